@@ -69,6 +69,7 @@
 //! backup/         all committed entries as files; node/restore.rs makes a new cluster from them
 //! client/         the Rust client over TCP and rings
 //! machine/        replicated state machines over the client, and a key-value store
+//! kafka/          the gateway for Kafka clients: a client of the lanes, on a thread of its own
 //! node/           configuration, start and stop, threads of lanes, restore, doctor
 //! metrics/        metrics and health over HTTP
 //! ffi/            the C ABI
@@ -81,7 +82,8 @@
 //! ffi, local → client, node
 //! machine    → client
 //! client     → wire, watermark, io/ring
-//! node       → lane, metrics → raft, log, wire, watermark → types, limits
+//! kafka      → wire, watermark, io/ring
+//! node       → kafka, lane, metrics → raft, log, wire, watermark → types, limits
 //! ```
 //! Only `node` names concrete backends of [`io`]. The protocol, the formats, the lanes and the traits of [`io`] know no
 //! operating system. Without the features `client`, `node` and `sim` the crate contains only them and is `no_std`.
@@ -102,6 +104,8 @@ pub mod client;
 #[cfg(feature = "node")]
 pub mod ffi;
 pub mod io;
+#[cfg(feature = "node")]
+pub mod kafka;
 pub mod lane;
 pub mod limits;
 #[cfg(feature = "node")]

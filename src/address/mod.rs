@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// An IP address or a DNS name, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "node", derive(serde::Deserialize), serde(try_from = "String"))]
+#[cfg_attr(feature = "node", derive(serde::Serialize, serde::Deserialize), serde(try_from = "String", into = "String"))]
 pub struct Address {
     host: Host,
     port: u16,
@@ -61,7 +61,12 @@ impl Address {
 
     /// Returns the address of a lane, given that of lane 0: lane i is at port + i.
     pub fn for_lane(&self, lane: LaneId) -> Address {
-        Address { host: self.host.clone(), port: self.port.saturating_add(lane.0) }
+        self.with_port(self.port.saturating_add(lane.0))
+    }
+
+    /// Returns the address of another port on the same machine.
+    pub fn with_port(&self, port: u16) -> Address {
+        Address { host: self.host.clone(), port }
     }
 }
 
@@ -103,6 +108,21 @@ impl TryFrom<String> for Address {
 
     fn try_from(text: String) -> Result<Address, String> {
         text.parse()
+    }
+}
+
+impl From<Address> for String {
+    fn from(address: Address) -> String {
+        address.to_string()
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Host::Ip(ip) => ip.fmt(f),
+            Host::Name(name) => name.fmt(f),
+        }
     }
 }
 

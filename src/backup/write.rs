@@ -30,6 +30,8 @@ pub struct BackupSource {
     pub streams: bool,
     /// The node's checkpoints, if its log drops only entries that they cover.
     pub checkpoints: Option<CheckpointStore>,
+    /// The first shard that is reserved for Kafka clients. Checkpoints cover only those before it.
+    pub first_reserved: ShardId,
 }
 
 /// Why a part of a backup could not be made.
@@ -87,7 +89,8 @@ fn write_once(source: &BackupSource, client: &mut Client, directory: &Path) -> R
     };
     for shard in shards {
         let covered = checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
-        backup.shard.push(copy.copy_shard(directory, shard, source.checkpoints.is_some().then_some(covered))?);
+        let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
+        backup.shard.push(copy.copy_shard(directory, shard, needs_checkpoint.then_some(covered))?);
     }
     let saved = checkpoint.map_or(Ok(()), |it| copy_checkpoint(&it, &directory.join(CHECKPOINT)));
     let saved = saved.and_then(|()| backup.save(directory));

@@ -254,7 +254,11 @@ impl fmt::Display for SubmitOutcome {
                 write!(f, "rejected: the epoch is closed; submit the record with epoch {open}")
             }
             SubmitOutcome::Forbidden => {
-                write!(f, "rejected: this client's certificate does not allow it; see `security.roles` of the nodes")
+                write!(
+                    f,
+                    "rejected: this client's certificate does not allow it, or the shard is reserved for Kafka clients; see \
+                     `security.roles` and `kafka.shards` of the nodes"
+                )
             }
             SubmitOutcome::Withdrawn => write!(f, "not sent: an earlier record of the shard failed"),
         }

@@ -140,7 +140,7 @@ impl From<StartError> for CallError {
     fn from(error: StartError) -> CallError {
         let status = match &error {
             StartError::Security(_) | StartError::Config(_) => Status::Config,
-            StartError::Listen { .. } => Status::Listen,
+            StartError::Listen { .. } | StartError::Kafka(_) => Status::Listen,
             StartError::Socket { .. } => Status::Socket,
             StartError::DataDirLocked { .. } => Status::DataHeld,
             StartError::DataDirMismatch { .. } => Status::DataForeign,

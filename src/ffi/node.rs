@@ -29,7 +29,7 @@ const _: () = {
 
 impl NodeHandle {
     pub(super) fn start(config: Config) -> Result<*mut NodeHandle, CallError> {
-        let shards = config.shards;
+        let shards = config.first_reserved_shard().0;
         let node = Node::start(config)?;
         let (attach_point, watermarks) = (node.attach_point(), node.watermarks());
         Ok(Box::into_raw(Box::new(NodeHandle { node, attach_point, shards, watermarks })))

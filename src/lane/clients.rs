@@ -211,6 +211,10 @@ impl Clients {
         request.is_allowed(&self.slots[client.slot as usize].access)
     }
 
+    pub(super) fn is_gateway(&self, client: ClientRef) -> bool {
+        self.slots[client.slot as usize].access == Access::Gateway
+    }
+
     /// Answers a submit that was not accepted.
     pub(super) fn reject_submit(&mut self, client: ClientRef, request: u64, outcome: Outcome) {
         self.rejected_submits.count(&outcome);

@@ -11,7 +11,7 @@ use super::streams::LaneStreams;
 use super::{LaneOptions, Platform};
 use crate::log::{Log, NoRoom};
 use crate::raft::{Effects, ReadId};
-use crate::types::{NodeId, NodeSet, StoreTags, Time};
+use crate::types::{NodeId, NodeSet, ShardId, StoreTags, Time};
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
 pub(super) struct Context<P: Platform> {
@@ -26,6 +26,8 @@ pub(super) struct Context<P: Platform> {
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
     pub(super) streams: Option<LaneStreams>,
+    /// The shards from this one on are reserved for the gateway.
+    pub(super) first_reserved: ShardId,
     /// Shards with something to replicate or to apply.
     pub(super) active: ShardSet,
     /// Shards whose streams the next update visits, besides those of active shards.
@@ -70,6 +72,7 @@ impl<P: Platform> Context<P> {
             drain: DrainState::default(),
             latencies: Latencies::new(&options.peers),
             streams: None,
+            first_reserved: ShardId(u32::MAX),
             active,
             due_streams: ShardSet::new(shards),
             large_records: ShardSet::new(shards),

@@ -11,6 +11,7 @@ use core::fmt;
 use core::time::Duration;
 
 use super::context::Context;
+use super::reserved::report_due_releases;
 use super::shard::Shard;
 use super::{LaneOptions, Observer, Platform};
 use crate::io::Disk;
@@ -210,6 +211,7 @@ impl HealthCheck {
         if let Some(streams) = &cx.streams {
             streams.report_log_usage(&cx.log);
         }
+        report_due_releases(shards, cx);
         if self.impairment != before {
             self.update_fitness(shards);
         }

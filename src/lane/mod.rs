@@ -31,6 +31,7 @@ mod outbox;
 mod peers;
 mod reads;
 mod requests;
+mod reserved;
 mod shard;
 mod stall;
 mod streams;

@@ -182,7 +182,7 @@ fn on_request<P: Platform>(
         | Request::Addresses { request, shard }
         | Request::Latencies { request, shard } => (request, shard),
     };
-    if !cx.clients.may_make(client, request) {
+    if !cx.clients.may_make(client, request) || cx.violates_reservation(client, request) {
         cx.clients.answer(client, number, Outcome::Forbidden);
         return Admission::Done;
     }

@@ -124,7 +124,7 @@ impl Shard {
         }
         let accepted = match self.submit_rejection(cx, client, submit.term) {
             Some(rejection) => Err(rejection),
-            None => match cx.room_for_submit(submit.payload.len()) {
+            None => match cx.room_for_record(submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx)),
                 Err(NoRoom::Busy) => {
@@ -347,9 +347,9 @@ impl Shard {
             // Entries of streams must be scanned before they are dropped.
             if cx.streams.is_none() {
                 cx.log.set_committed(self.id, commit);
-                // A new leader takes records after the first commit.
-                self.report_leadership(cx);
             }
+            // A new leader takes records after the first commit.
+            self.report_leadership(cx);
             cx.have_peers_promised = true;
             cx.observer.committed(self.id, commit);
         }
@@ -399,8 +399,8 @@ impl Shard {
         }
     }
 
-    /// Appends a release: no node needs the committed entries up to `through` any more. A cluster with an
-    /// engine drops nothing.
+    /// Appends a release: no node needs the committed entries up to `through` any more. The streams of an
+    /// engine accept none.
     pub(super) fn release<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
@@ -408,7 +408,7 @@ impl Shard {
         request: u64,
         through: Index,
     ) {
-        let is_invalid = through > self.raft.last().index || cx.streams.is_some();
+        let is_invalid = through > self.raft.last().index || cx.is_stream(self.id);
         if self.raft.role() == Role::Leader && !is_invalid {
             // A new leader does not know yet that all of it is committed. If logs are full, the release or what comes
             // before it finds room only after they have dropped the rest. Heartbeats tell the followers, which may know
@@ -471,7 +471,6 @@ pub(super) fn entry_of(submit: &SubmitRequest<'_>) -> NewEntry {
     }
 }
 
-/// An entry without a payload.
 pub(super) fn outcome_of(error: ProposeError) -> Outcome {
     match error {
         ProposeError::NotLeader { leader } => Outcome::NotLeader { leader },
@@ -479,6 +478,7 @@ pub(super) fn outcome_of(error: ProposeError) -> Outcome {
     }
 }
 
+/// An entry without a payload.
 pub(super) fn empty_entry(shard: ShardId, id: EntryId, kind: RecordKind) -> NewEntry {
     assert!(id.index > Index::ZERO, "an entry has a place in the log");
     NewEntry {

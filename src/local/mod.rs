@@ -61,6 +61,8 @@ pub struct ClusterOptions {
     pub sealed: bool,
     /// Whether each node serves metrics and health, on a port of its own.
     pub admin: bool,
+    /// Number of shards for Kafka clients. Unless it is 0, each node has a gateway on a port of its own.
+    pub kafka_shards: u32,
     /// Adjusts each node's configuration before it is written.
     pub tune: fn(&mut Config),
 }
@@ -79,6 +81,7 @@ impl Default for ClusterOptions {
             links: links_from_env(),
             sealed: std::env::var_os(SEALED_VARIABLE).is_some(),
             admin: false,
+            kafka_shards: 0,
             tune: |_| {},
         }
     }
@@ -110,11 +113,13 @@ impl Cluster {
         fs::create_dir_all(directory)?;
         let (nodes, lanes) = (options.nodes as usize, usize::from(options.lanes));
         let admin = 2 * nodes * lanes;
-        let ports = ports::PortRange::claim(admin + if options.admin { nodes } else { 0 })?;
+        let ports = ports::PortRange::claim(admin + 2 * nodes)?;
+        let kafka = |node: usize| (options.kafka_shards > 0).then(|| loopback(ports.at(admin + nodes + node)));
         let member = |node: usize| Member {
             id: node as u32 + 1,
             peer: loopback(ports.at(2 * node * lanes)).into(),
             client: loopback(ports.at((2 * node + 1) * lanes)).into(),
+            kafka: kafka(node).map(Into::into),
             role: MemberRole::Voter,
         };
         let members: Vec<Member> = (0..options.nodes as usize).map(member).collect();
@@ -132,6 +137,7 @@ impl Cluster {
             config.memory.buffer_mib = 4 * options.chunks as u64;
             config.links.clone_from(&options.links);
             config.admin.listen = options.admin.then(|| loopback(ports.at(admin + id as usize - 1)));
+            (config.kafka.listen, config.kafka.shards) = (kafka(id as usize - 1), options.kafka_shards);
             if options.links.contains(&LinkKind::Dpdk) {
                 config.dpdk = memif::memif_config(&cluster, id, options.nodes);
             }
@@ -378,17 +384,18 @@ impl Drop for Cluster {
     }
 }
 
-/// The links that [`LINK_VARIABLE`] names. Panics if it names an unknown link.
 /// Creates certificates for all nodes, and returns the section for this one.
 fn seal(directory: &Path, config: &Config) -> io::Result<SecurityConfig> {
     let authority = Authority::open(directory, &config.cluster)?;
     let holder = |node: u32| format!("node{node}");
-    let Credentials { authorities: ca, certificate, key } = authority.issue(&holder(config.node), true)?;
+    let host = config.kafka.listen.map(|address| address.ip().to_string());
+    let Credentials { authorities: ca, certificate, key } = authority.issue_for_node(&holder(config.node), host)?;
     let names = config.members.iter().map(|member| authority.name_of(&holder(member.id)));
     let roles = names.map(|name| (name, RoleConfig::Node)).collect();
     Ok(SecurityConfig { ca, certificate, key, roles, ..SecurityConfig::default() })
 }
 
+/// The links that [`LINK_VARIABLE`] names. Panics if it names an unknown link.
 fn links_from_env() -> Vec<LinkKind> {
     let named = std::env::var(LINK_VARIABLE).unwrap_or_default();
     if named.is_empty() {

@@ -78,11 +78,35 @@ impl<D: Disk> Log<D> {
         log.droppable = log.droppable.max(through);
     }
 
+    /// Keeps the shard's entries until they are released, whatever [`LogOptions::reclaim`] and checkpoints allow.
+    /// Call it before the first [`Log::reclaim_segment`].
+    pub fn keep_until_released(&mut self, shard: ShardId) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        log.needs_release = true;
+        log.droppable = log.droppable.min(log.released);
+    }
+
+    /// Returns whether [`Log::keep_until_released`] was called for the shard.
+    pub fn needs_release(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].needs_release
+    }
+
+    /// Returns whether the shard needs an entry after which about a quarter of the log was written.
+    pub fn pins_old_segment(&self, shard: ShardId) -> bool {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let old = self.head.next.segment.checked_sub(self.head.segments_max.div_ceil(4) as u32);
+        old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.droppable < last.index)
+    }
+
     /// Reports that a checkpoint on this node's disk covers the shard's entries up to `through`, which must be
     /// committed. If that is less than before, because a checkpoint was deleted, the log keeps what it still holds.
     pub fn set_saved(&mut self, shard: ShardId, through: Index) {
         let position = self.shards.position_of(shard);
         let log = &mut self.shards.logs[position];
+        if log.needs_release {
+            return;
+        }
         if through < log.saved {
             log.droppable = log.released;
             self.head.needed = self.head.first as u32;

@@ -39,6 +39,8 @@ pub(super) struct ShardLog {
     pub(super) saved: Index,
     /// The last index that this node may drop.
     pub(super) droppable: Index,
+    /// Whether only a release lets this node drop entries.
+    pub(super) needs_release: bool,
     /// Segments with the newest copy of the vote and of the base.
     pub(super) vote_segment: u32,
     pub(super) base_segment: u32,
@@ -68,6 +70,7 @@ impl ShardLog {
             last_data: Index::ZERO,
             saved: Index::ZERO,
             droppable: Index::ZERO,
+            needs_release: false,
             vote_segment: 0,
             base_segment: 0,
             members: MembersHistory::default(),
@@ -235,6 +238,7 @@ impl ShardLog {
 
     /// Marks committed entries as no longer needed, as far as `reclaim` allows.
     pub(super) fn set_committed(&mut self, commit: Index, reclaim: Reclaim) {
+        let reclaim = if self.needs_release { Reclaim::Saved } else { reclaim };
         self.committed = self.committed.max(commit);
         let is_all_released = self.last_data <= self.droppable.max(self.before.index);
         let droppable = if reclaim == Reclaim::Oldest || is_all_released { commit } else { self.released.min(commit) };

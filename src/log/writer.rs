@@ -91,6 +91,12 @@ impl<D: Disk> Log<D> {
         self.find_placement(RECORD_HEADER_BYTES, Priority::Normal).map(drop)
     }
 
+    /// Returns whether a leader can append a snapshot now, which allows a release. It may use the part that leaders
+    /// leave to followers.
+    pub fn room_for_snapshot(&self, payload_bytes: usize) -> Result<(), NoRoom> {
+        self.find_placement(record::span_bytes(payload_bytes), Priority::Normal).map(drop)
+    }
+
     /// Returns whether a leader can append an entry that names members now. It may use the part that leaders leave to
     /// followers.
     pub fn room_for_members(&self) -> Result<(), NoRoom> {

@@ -25,7 +25,7 @@ use rustix::net::{
 
 use super::logging::{Level, log};
 use crate::io::ring::attach::AttachPoint;
-use crate::io::ring::transport::AttachGuard;
+use crate::io::ring::transport::{AttachGuard, RingUser};
 use crate::io::ring::{LaneEnd, RingSizes, shared};
 use crate::limits::ATTACHMENTS_MAX;
 use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, encode_reply};
@@ -304,7 +304,7 @@ fn attach_engine(
     // A process of another container has the id 0 here.
     let (pid, uid) = (process.pid(), process.uid());
     let name = format!("session {:#x} at shard {}, process {pid} of user {uid}", hello.session, hello.shard);
-    let guard = attach_point.enqueue(hello.shard, LaneEnd::from_memory(region), name, lock)?;
+    let guard = attach_point.enqueue(hello.shard, LaneEnd::from_memory(region), RingUser::Engine, name, lock)?;
     let checkpoints = attach_point.checkpoints().as_os_str();
     send_welcome(socket, checkpoints.as_encoded_bytes(), &[memory.as_fd(), event.as_fd()])
         .map_err(|error| failed("the socket", error))?;

@@ -60,9 +60,18 @@ impl Authority {
         format!("{holder}.{}", self.domain)
     }
 
-    /// Returns the files with the certificate of `holder`, and creates them if they are missing. Only the certificates
-    /// of nodes authenticate the accepting end of a connection.
-    pub fn issue(&self, holder: &str, is_node: bool) -> io::Result<Credentials> {
+    /// Returns the files with a client's certificate, and creates them if they are missing.
+    pub fn issue_for_client(&self, holder: &str) -> io::Result<Credentials> {
+        self.issue(holder, false, None)
+    }
+
+    /// Returns the files with a node's certificate, and creates them if they are missing. It also authenticates the
+    /// accepting end of a connection. It names `host`, a DNS name or an IP address, because Kafka clients verify that.
+    pub fn issue_for_node(&self, holder: &str, host: Option<String>) -> io::Result<Credentials> {
+        self.issue(holder, true, host)
+    }
+
+    fn issue(&self, holder: &str, is_node: bool, host: Option<String>) -> io::Result<Credentials> {
         let credentials = Credentials {
             authorities: vec![self.directory.join("ca.pem")],
             certificate: self.directory.join(format!("{holder}.pem")),
@@ -72,7 +81,8 @@ impl Authority {
             return Ok(credentials);
         }
         let name = self.name_of(holder);
-        let mut params = parameters(&name, std::slice::from_ref(&name))?;
+        let names: Vec<String> = [name.clone()].into_iter().chain(host).collect();
+        let mut params = parameters(&name, &names)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if is_node {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);

@@ -10,7 +10,8 @@ use rustix::fs::Timespec;
 use rustls::pki_types::CertificateDer;
 
 use super::certificate;
-use super::config::SecurityConfig;
+use super::config::Config;
+use super::kafka::Passwords;
 use super::logging::{Level, log};
 use crate::io::link::tcp::Principal;
 use crate::metrics::HttpsConfig;
@@ -25,14 +26,15 @@ pub(super) struct SharedSecurity(Arc<Mutex<Arc<Security>>>);
 #[derive(Debug)]
 pub(super) struct Security {
     pub(super) identity: TlsIdentity,
-    roles: Roles,
+    pub(super) roles: Roles,
+    pub(super) passwords: Passwords,
     pub(super) accepts_plain: bool,
     expiry: Option<SystemTime>,
 }
 
 impl SharedSecurity {
     /// Loads the files of the configuration. Returns `None` if connections are plain.
-    pub(super) fn load(config: &SecurityConfig) -> Result<Option<SharedSecurity>, SecurityError> {
+    pub(super) fn load(config: &Config) -> Result<Option<SharedSecurity>, SecurityError> {
         let found = Security::load(config)?;
         Ok(found.map(|security| SharedSecurity(Arc::new(Mutex::new(Arc::new(security))))))
     }
@@ -53,7 +55,7 @@ impl SharedSecurity {
     /// Loads the files again. Established connections continue. After an error everything stays as it is.
     ///
     /// `security.required` changes only with a restart, which also checks the own addresses and applies to datagrams.
-    pub(super) fn reload(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
+    pub(super) fn reload(&self, config: &Config) -> Result<(), SecurityError> {
         if let Some(security) = Security::load(config)? {
             let security = Security { accepts_plain: self.get().accepts_plain, ..security };
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(security);
@@ -63,11 +65,12 @@ impl SharedSecurity {
 }
 
 impl Security {
-    fn load(config: &SecurityConfig) -> Result<Option<Security>, SecurityError> {
-        let Some(credentials) = config.credentials() else { return Ok(None) };
+    fn load(config: &Config) -> Result<Option<Security>, SecurityError> {
+        let Some(credentials) = config.security.credentials() else { return Ok(None) };
         let identity = credentials.load()?;
         let expiry = certificate::first_expiry(&credentials);
-        let security = Security { identity, roles: config.roles(), accepts_plain: !config.required, expiry };
+        let (roles, passwords) = (config.security.roles(), Passwords::load(&config.kafka.users)?);
+        let security = Security { identity, roles, passwords, accepts_plain: !config.security.required, expiry };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
             let advice = "create new ones with `plimsoll cert`, and send this node SIGHUP";
@@ -129,16 +132,19 @@ impl Security {
 mod tests {
     use super::*;
     use crate::node::authority::Authority;
+    use crate::node::config::SecurityConfig;
 
     /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
     #[test]
     fn reload_does_not_allow_plain_connections() {
         let directory = std::env::temp_dir().join(format!("plimsoll-credentials-{}", std::process::id()));
-        let files = Authority::open(&directory, "books").unwrap().issue("node1", true).unwrap();
+        let files = Authority::open(&directory, "books").unwrap().issue_for_node("node1", None).unwrap();
         let (ca, certificate, key) = (files.authorities, files.certificate, files.key);
         let sealed = SecurityConfig { ca, certificate, key, required: true, ..SecurityConfig::default() };
-        let security = SharedSecurity::load(&sealed).unwrap().unwrap();
-        security.reload(&SecurityConfig { required: false, ..sealed }).unwrap();
+        let mut config = Config { security: sealed, ..Config::example(1, 1) };
+        let security = SharedSecurity::load(&config).unwrap().unwrap();
+        config.security.required = false;
+        security.reload(&config).unwrap();
         std::fs::remove_dir_all(directory).unwrap();
         assert!(!security.get().accepts_plain);
     }

@@ -480,7 +480,7 @@ mod tests {
     /// A thread's state with one port, and the lane's end of the port. Plain connections are accepted, too.
     fn handshakes(name: &str) -> (HandshakeLoop, SecurePort) {
         let directory = std::env::temp_dir().join(format!("plimsoll-handshakes-{name}-{}", std::process::id()));
-        let files = Authority::open(&directory, "books").unwrap().issue("node1", true).unwrap();
+        let files = Authority::open(&directory, "books").unwrap().issue_for_node("node1", None).unwrap();
         let config = SecurityConfig {
             ca: files.authorities,
             certificate: files.certificate,
@@ -488,7 +488,7 @@ mod tests {
             required: false,
             ..SecurityConfig::default()
         };
-        let security = SharedSecurity::load(&config).unwrap().unwrap();
+        let security = SharedSecurity::load(&Config { security: config, ..Config::example(1, 1) }).unwrap().unwrap();
         std::fs::remove_dir_all(directory).unwrap();
         let mut handshakes = Handshakes::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

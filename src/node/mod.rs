@@ -37,6 +37,7 @@ pub mod doctor;
 mod handshakes;
 mod host_metrics;
 mod identity;
+mod kafka;
 mod lane;
 mod links;
 mod log_usage;
@@ -121,7 +122,7 @@ pub struct Stopper {
 pub enum StartError {
     /// The configuration is invalid.
     Config(ConfigError),
-    /// The node cannot listen on an address. `purpose` names its users: "peers", "clients" or "admin".
+    /// The node cannot listen on an address. `purpose` names its users, such as "peers".
     Listen { address: Address, purpose: &'static str, error: io::Error },
     /// The files of `[security]` cannot be used.
     Security(SecurityError),
@@ -141,6 +142,8 @@ pub enum StartError {
     DeviceMismatch { path: PathBuf, reason: String },
     /// The log of a lane does not open.
     Log { lane: LaneId, error: crate::log::OpenError },
+    /// The gateway for Kafka clients cannot be set up.
+    Kafka(io::Error),
     /// A lane cannot be set up.
     Lane { lane: LaneId, action: &'static str, error: io::Error },
 }
@@ -175,7 +178,7 @@ impl Node {
         for warning in &config.warnings {
             link::log(link::Level::Warning, format_args!("configuration: {warning}"));
         }
-        let security = SharedSecurity::load(&config.security).map_err(StartError::Security)?;
+        let security = SharedSecurity::load(&config).map_err(StartError::Security)?;
         let (sockets, handshakes) = listen_on_all_lanes(&config, security.as_ref())?;
         let socket_failed =
             |error| StartError::Socket { path: config.engine.socket.clone().unwrap_or_default(), error };
@@ -184,6 +187,7 @@ impl Node {
         let engine_listener = config.engine.socket.as_ref().map(bind_socket).transpose().map_err(socket_failed)?;
         let metrics_address = config.admin.listen;
         let admin = metrics_address.map(|at| bind(&at.into(), "admin", || TcpListener::bind(at))).transpose()?;
+        let kafka_listener = kafka::listen(&config)?;
         let claims = ClaimedDevices::claim(&config, may_format)?;
         let data_dir = DataDir::open(&config)?;
         descriptors::report_low_limit(&config);
@@ -220,11 +224,10 @@ impl Node {
         if let Some(listener) = engine_listener {
             supervisor.attach_server = Some(listener.serve(attach_point.clone()).map_err(socket_failed)?);
         }
-        let supervisor = supervisor.spawn().map_err(|error| StartError::Lane {
-            lane: LaneId(0),
-            action: "start its supervisor",
-            error,
-        })?;
+        let start_gateway = |it| kafka::start(&config, it, &attach_point, watermarks.clone(), security.clone());
+        supervisor.gateway = kafka_listener.map(start_gateway).transpose()?;
+        let failed = |error| StartError::Lane { lane: LaneId(0), action: "start its supervisor", error };
+        let supervisor = supervisor.spawn().map_err(failed)?;
         let (supervisor, metrics_server) = (Some(supervisor), None);
         let mut node = Node { stopper, supervisor, store, watermarks, attach_point, metrics_server, security };
         if let Some(listener) = admin {
@@ -307,7 +310,7 @@ impl SecurityReloader {
     /// Applies the files and roles that `config` names to new connections. Established ones continue. After an error,
     /// those from before stay in use. Has no effect if the node started without `[security]`.
     pub fn reload(&self, config: &Config) -> Result<(), SecurityError> {
-        self.0.as_ref().map_or(Ok(()), |security| security.reload(&config.security))
+        self.0.as_ref().map_or(Ok(()), |security| security.reload(config))
     }
 }
 
@@ -452,6 +455,7 @@ impl fmt::Display for StartError {
                 path.display()
             ),
             StartError::DataDir { path, action, error } => write!(f, "{}: {action}: {error}", path.display()),
+            StartError::Kafka(error) => write!(f, "cannot start the gateway of [kafka]: {error}"),
             StartError::Device { error } => error.fmt(f),
             StartError::DeviceMismatch { path, reason } => {
                 write!(f, "device {} {reason}; nothing was changed", path.display())

@@ -21,6 +21,7 @@ use super::logging::{Level, log};
 use super::{NodeError, StartError, Stopper};
 use crate::io::link::flush_log;
 use crate::io::ring::transport::AttachQueue;
+use crate::kafka::Gateway;
 use crate::metrics::LaneMetrics;
 use crate::types::{LaneId, Members};
 use crate::watermark::table::WatermarkTable;
@@ -41,6 +42,8 @@ pub(super) struct Supervisor {
     pub(super) attach_server: Option<AttachServer>,
     /// Keeps the engine's checkpoints. Ends after the lanes, too.
     pub(super) checkpoints: Option<CheckpointThreads>,
+    /// Serves Kafka clients. Ends after the lanes, whose last outcomes it passes on.
+    pub(super) gateway: Option<Gateway>,
     /// Does the handshakes of the lanes. Ends after them.
     pub(super) _handshakes: Option<Handshakes>,
     pub(super) data_dir: DataDir,
@@ -54,6 +57,7 @@ impl Supervisor {
             events,
             attach_server: None,
             checkpoints: None,
+            gateway: None,
             _handshakes: handshakes,
             data_dir,
         }

@@ -45,7 +45,7 @@ impl SingleNode {
         let _ = std::fs::remove_dir_all(&directory);
         std::fs::create_dir_all(&directory).unwrap();
         let (peer, client) = (two_ports(), two_ports());
-        let member = Member { id: 1, peer: peer.into(), client: client.into(), role: MemberRole::Voter };
+        let member = Member { id: 1, peer: peer.into(), client: client.into(), kafka: None, role: MemberRole::Voter };
         let mut config = Config::new(name, NodeId(1), directory.join("data"), vec![member]);
         (config.lanes, config.shards) = (2, 2);
         config.log.segment_mib = 8;

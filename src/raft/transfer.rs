@@ -80,6 +80,12 @@ impl Raft {
         self.is_peer_alive(id, now) && !leader.followers.iter().any(is_stalled)
     }
 
+    /// As leader, returns whether a follower is alive and reports an impairment, such as a full log.
+    pub fn has_impaired_follower(&self, now: Time) -> bool {
+        let RoleState::Leader(leader) = &self.state else { return false };
+        leader.followers.iter().any(|it| it.fitness == Fitness::Impaired && self.is_peer_alive(it.id, now))
+    }
+
     /// As leader, returns whether this voter could take over now without a delay: it is fit, answers in time, and lacks
     /// at most what is in transit to it. The caller asks repeatedly.
     pub fn is_ready_to_lead(&mut self, id: NodeId, now: Time) -> bool {

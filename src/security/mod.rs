@@ -18,7 +18,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{ClientCertVerifierBuilder, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 pub use self::handshake::Handshake;
@@ -59,6 +59,7 @@ pub struct TlsIdentity {
     datagrams: Arc<rustls::ClientConfig>,
     server: Arc<rustls::ServerConfig>,
     https: Arc<rustls::ServerConfig>,
+    kafka: Arc<rustls::ServerConfig>,
     verifier: Arc<NodeVerifier>,
 }
 
@@ -93,24 +94,27 @@ impl Credentials {
             .map_err(unusable)?;
         // A session that is resumed would outlive the rotation of an authority.
         client.resumption = rustls::client::Resumption::disabled();
-        let clients = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(&provider))
-            .build()
-            .map_err(|error| invalid(&self.certificate, &error))?;
-        let mut server = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(tls13)
-            .expect("the provider has TLS 1.3")
-            .with_client_cert_verifier(clients)
-            .with_single_cert(chain, key)
-            .map_err(unusable)?;
-        // Tickets would arrive among the frames.
-        server.send_tls13_tickets = 0;
+        let clients = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(&provider));
+        let server_for = |clients: ClientCertVerifierBuilder| {
+            let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_protocol_versions(tls13)
+                .expect("the provider has TLS 1.3")
+                .with_client_cert_verifier(clients.build().map_err(|error| invalid(&self.certificate, &error))?)
+                .with_single_cert(chain.clone(), key.clone_key())
+                .map_err(unusable)?;
+            // Tickets would arrive among the frames.
+            server.send_tls13_tickets = 0;
+            Ok(server)
+        };
+        let kafka = Arc::new(server_for(clients.clone().allow_unauthenticated())?);
+        let mut server = server_for(clients)?;
         let https = Arc::new(server.clone());
         let mut datagrams = client.clone();
         for protocols in [&mut datagrams.alpn_protocols, &mut server.alpn_protocols] {
             protocols.push(handshake::DATAGRAMS_PROTOCOL.to_vec());
         }
         let (client, datagrams) = (Arc::new(client), Arc::new(datagrams));
-        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, verifier })
+        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, verifier })
     }
 }
 
@@ -152,6 +156,11 @@ impl TlsIdentity {
         let Some((certificate, intermediates)) = certificates.split_first() else { return false };
         let soon = Duration::from_secs(UnixTime::now().as_secs()) + EXPIRY_NOTICE;
         self.verifier.verify(certificate, intermediates, UnixTime::since_unix_epoch(soon)).is_err()
+    }
+
+    /// Returns the configuration for Kafka clients. It also accepts those without a certificate, which need a password.
+    pub fn kafka(&self) -> Arc<rustls::ServerConfig> {
+        Arc::clone(&self.kafka)
     }
 
     /// Returns the configuration for HTTPS.

@@ -7,7 +7,9 @@ use super::ShardId;
 /// The requests that a client may make. Every client may read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Access {
-    /// Everything.
+    /// Everything. Only the node's own gateway has this access.
+    Gateway,
+    /// Everything except changes of the shards that are reserved for the gateway.
     #[default]
     All,
     /// Transfers of leadership, changes of members, releases and ends of streams.
@@ -16,4 +18,15 @@ pub enum Access {
     Write(Option<Arc<[ShardId]>>),
     /// Nothing else.
     Read,
+}
+
+impl Access {
+    /// Returns whether the client's role allows records for this shard.
+    pub fn may_write(&self, shard: ShardId) -> bool {
+        match self {
+            Access::Gateway | Access::All | Access::Write(None) => true,
+            Access::Write(Some(shards)) => shards.contains(&shard),
+            Access::Operate | Access::Read => false,
+        }
+    }
 }

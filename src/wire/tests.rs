@@ -184,6 +184,7 @@ fn sample_replies() -> Vec<Reply<'static>> {
         open: true,
         takes_records: true,
         closing: false,
+        release_due: false,
         watermark: Stamp::new(Epoch(1), Timestamp(u64::MAX)),
         stands_at: Timestamp(5),
     };
@@ -193,6 +194,7 @@ fn sample_replies() -> Vec<Reply<'static>> {
     list.push(Reply::Stream { request: 24, status: none });
     list.push(Reply::Stream { request: 24, status: StreamStatus { open: true, ..none } });
     list.push(Reply::Stream { request: 24, status: StreamStatus { closing: true, ..none } });
+    list.push(Reply::Stream { request: 24, status: StreamStatus { release_due: true, ..none } });
     list.push(Reply::Stream { request: 24, status: StreamStatus { takes_records: true, ..none } });
     let last = Stamp::new(Epoch(u32::MAX - 1), Timestamp(u64::MAX));
     list.push(Reply::EpochClosed { request: 24, shard: ShardId(6), last });

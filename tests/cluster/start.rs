@@ -138,6 +138,7 @@ fn member_tables_do_not_change_the_voters() {
                 id,
                 peer: peer.parse().unwrap(),
                 client: client.parse().unwrap(),
+                kafka: None,
                 role: MemberRole::Voter,
             });
         }

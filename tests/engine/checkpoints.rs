@@ -250,7 +250,9 @@ fn engine_continues_from_a_backup() {
     nodes.await_equal_tables();
     let config = nodes.cluster.config(NODE);
     let checkpoints = Some(CheckpointStore::new(config.checkpoints()));
-    let source = BackupSource { cluster: config.client_options(), node: NODE, streams: true, checkpoints };
+    let first_reserved = config.first_reserved_shard();
+    let source =
+        BackupSource { cluster: config.client_options(), node: NODE, streams: true, checkpoints, first_reserved };
     let directory = nodes.cluster.directory().join("backup");
     let manifest = backup::write(&source, &directory).unwrap();
     assert!(manifest.checkpoint && manifest.shard[0].first > 1, "the log has dropped entries: {manifest:?}");

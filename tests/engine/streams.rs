@@ -102,6 +102,7 @@ fn initial_status(shard: ShardId) -> StreamStatus {
         open: false,
         takes_records: false,
         closing: false,
+        release_due: false,
         watermark: Stamp::ZERO,
         stands_at: Timestamp(0),
     }

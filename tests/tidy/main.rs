@@ -44,9 +44,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("io::link",    &["types", "limits", "address", "io::reactor", "wire"]),
     ("security",    &["types", "limits", "wire"]),
     ("lane",       &["types", "limits", "io", "raft", "log", "wire", "watermark"]),
+    ("kafka",       &["types", "limits", "address", "io::link", "io::ring", "log::assemble", "log::record", "raft::Role",
+                      "watermark", "wire::client"]),
     ("metrics",       &["types", "limits"]),
     ("sim",         &["types", "limits", "io", "raft", "log", "wire", "watermark", "lane"]),
-    ("node",        &["types", "limits", "address", "backup", "checkpoint", "client::ClientOptions", "io", "raft", "log", "security", "wire", "watermark", "lane", "metrics",
+    ("node",        &["types", "limits", "address", "backup", "checkpoint", "client::ClientOptions", "io", "raft", "log", "security", "wire", "watermark", "lane", "metrics", "kafka",
                       "io::disk", "io::link", "io::clock", "io::reactor", "io::ring"]),
     ("node::members", &["types", "client", "io", "node", "raft::Role"]),
     ("node::overview", &["types", "client", "io", "node"]),
@@ -56,7 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("machine",     &["types", "client", "io"]),
     ("ffi",         &["types", "limits", "checkpoint", "client", "node", "watermark", "raft::Role", "wire::client", "wire::attach"]),
     ("local",       &["types", "limits", "client", "node", "raft::Role", "security"]),
-    ("bin::plimsoll-sim", &["types", "sim", "node::config"]),
+    ("bin::plimsoll-sim", &["types", "sim", "kafka", "node::config"]),
     ("bin",         &["types", "limits", "address", "backup", "checkpoint", "client", "machine", "node", "local", "log", "security", "wire::client",
                       "raft::Role"]),
 ];
@@ -150,12 +152,13 @@ const BANNED: &[(&str, &[&str])] = &[
     // A lane never sleeps: it polls, or it blocks in `Parker`. Tests wait for an event.
     ("thread::sleep", &["tests/", "bench/"]),
     // The protocol receives its time as an argument. Wall-clock time is for people and engines.
-    ("SystemTime::now", &["src/bin/", "src/node/", "examples/", "tests/", "bench/"]),
+    ("SystemTime::now", &["src/bin/", "src/kafka/mod.rs", "src/node/", "examples/", "tests/", "bench/"]),
     // Measured time comes from `io::Clock`.
     (
         "Instant::now",
         &[
             "src/backup/",
+            "src/kafka/",
             "src/machine/",
             "src/metrics/",
             "src/io/clock/",

@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+#[cfg(feature = "node")]
+use plimsoll::kafka::fuzz as kafka;
 use plimsoll::sim::fuzz::{Fuzzer, Target};
 use plimsoll::types::random::{Random, mix};
 
@@ -38,10 +40,11 @@ fn corpus(folder: &Path) -> Vec<Vec<u8>> {
 pub(crate) fn run(name: &str, time: Duration) -> bool {
     let folder = PathBuf::from("tests/corpus").join(name);
     let corpus = corpus(&folder);
-    if name == "config" {
-        return config(&folder, corpus, time);
-    }
     let target = match name {
+        #[cfg(feature = "node")]
+        "config" => return run_mutations(name, &folder, [corpus, vec![SAMPLE.into()]].concat(), time, try_config),
+        #[cfg(feature = "node")]
+        "kafka" => return run_mutations(name, &folder, [corpus, kafka::samples()].concat(), time, kafka::attempt),
         "wire" => Target::Wire,
         "ethernet" => Target::Ethernet,
         "log" => Target::Log,
@@ -49,7 +52,10 @@ pub(crate) fn run(name: &str, time: Duration) -> bool {
         "datagram" => Target::Datagram,
         "datagram-link" => Target::DatagramLink,
         _ => {
-            eprintln!("unknown fuzz target {name}; use wire, ethernet, log, raft, datagram, datagram-link or config");
+            eprintln!(
+                "unknown fuzz target {name}; use wire, ethernet, log, raft, datagram or datagram-link, or config or kafka \
+                 in a build with the feature \"node\""
+            );
             return false;
         }
     };
@@ -107,36 +113,28 @@ client = "127.0.0.1:7200"
 "#;
 
 #[cfg(feature = "node")]
-fn config(folder: &Path, corpus: Vec<Vec<u8>>, time: Duration) -> bool {
+fn try_config(bytes: &[u8]) -> bool {
     use plimsoll::node::config::Config;
-    use plimsoll::sim::fuzz::mutate;
 
-    let mut samples = corpus.clone();
-    samples.push(SAMPLE.as_bytes().to_vec());
-    let mut accepted = 0_u64;
-    let mut attempt_text = |bytes: &[u8]| {
-        let Ok(config) = Config::from_toml(&String::from_utf8_lossy(bytes)) else { return };
-        accepted += 1;
-        let _ = config.check_values();
-        let read_back = config.to_toml().and_then(|text| Config::from_toml(&text));
-        assert_eq!(read_back, Ok(config), "a written configuration is read back");
-    };
-    let attempts = run_inputs(folder, corpus, time, |random, input| match input {
-        Some(input) => attempt_text(input),
-        None => {
-            let mut bytes = random.pick(&samples).clone();
-            let other = random.pick(&samples).clone();
-            mutate(&mut bytes, random, &other);
-            CURRENT.set(Some((folder.to_owned(), bytes.clone())));
-            attempt_text(&bytes);
-        }
-    });
-    println!("config: {attempts} inputs, {accepted} accepted, no failure");
-    accepted > 0
+    let Ok(config) = Config::from_toml(&String::from_utf8_lossy(bytes)) else { return false };
+    let read_back = config.to_toml().and_then(|text| Config::from_toml(&text));
+    assert_eq!(read_back, Ok(config), "a written configuration is read back");
+    true
 }
 
-#[cfg(not(feature = "node"))]
-fn config(_folder: &Path, _kept: Vec<Vec<u8>>, _time: Duration) -> bool {
-    eprintln!("the target config needs a build with the feature \"node\"");
-    false
+/// Passes mutations of the samples to `attempt`, which returns whether it accepts one.
+#[cfg(feature = "node")]
+fn run_mutations(name: &str, folder: &Path, samples: Vec<Vec<u8>>, time: Duration, attempt: fn(&[u8]) -> bool) -> bool {
+    let mut accepted = 0;
+    let attempts = run_inputs(folder, samples.clone(), time, |random, input| match input {
+        Some(input) => accepted += u64::from(attempt(input)),
+        None => {
+            let (mut bytes, other) = (random.pick(&samples).clone(), random.pick(&samples));
+            plimsoll::sim::fuzz::mutate(&mut bytes, random, other);
+            CURRENT.set(Some((folder.to_owned(), bytes.clone())));
+            accepted += u64::from(attempt(&bytes));
+        }
+    });
+    println!("{name}: {attempts} inputs, {accepted} accepted, no failure");
+    accepted > 0
 }

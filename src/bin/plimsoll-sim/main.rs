@@ -51,7 +51,7 @@ struct Arguments {
     /// Explores every course of this number of steps in a small cluster
     #[arg(long, value_name = "STEPS")]
     explore: Option<u32>,
-    /// Fuzzes a target: wire, ethernet, log, raft, datagram, datagram-link or config; the corpus is in tests/corpus
+    /// Fuzzes a target: wire, ethernet, log, raft, datagram, datagram-link, config or kafka; corpus: tests/corpus
     #[arg(long, value_name = "TARGET")]
     fuzz: Option<String>,
     /// Duration of --fuzz in seconds

@@ -42,7 +42,8 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
     let streams = config.engine.streams;
     let needs_checkpoints = streams && config.log.reclaim == Reclaim::Saved;
     let checkpoints = needs_checkpoints.then(|| CheckpointStore::new(config.checkpoints()));
-    let source = BackupSource { cluster, node: config.node_id(), streams, checkpoints };
+    let first_reserved = config.first_reserved_shard();
+    let source = BackupSource { cluster, node: config.node_id(), streams, checkpoints, first_reserved };
     let backup = backup::write(&source, &arguments.directory).map_err(CommandError)?;
     print_line(&format!("backed up {} in {:.1?}", describe(&backup), begun.elapsed()));
     Ok(CommandResult::Passed)

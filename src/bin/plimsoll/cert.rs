@@ -24,7 +24,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let config = Config::load(&arguments.config).map_err(CommandError::new)?;
     let authority = Authority::open(&arguments.directory, &config.cluster).map_err(CommandError::new)?;
     if let Some(client) = &arguments.client {
-        authority.issue(client, false).map_err(CommandError::new)?;
+        authority.issue_for_client(client).map_err(CommandError::new)?;
         print_line("# Add this to [security.roles] of every node, and send the nodes SIGHUP:");
         print_line(&format!("\"{}\" = \"writer\"", authority.name_of(client)));
         return Ok(CommandResult::Passed);
@@ -32,10 +32,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let mut roles = String::new();
     for member in &config.members {
         let holder = format!("node{}", member.id);
-        authority.issue(&holder, true).map_err(CommandError::new)?;
+        let address = member.kafka.as_ref().unwrap_or(&member.client);
+        authority.issue_for_node(&holder, Some(address.host().to_string())).map_err(CommandError::new)?;
         let _ = writeln!(roles, "\"{}\" = \"node\"", authority.name_of(&holder));
     }
-    authority.issue("operator", false).map_err(CommandError::new)?;
+    authority.issue_for_client("operator").map_err(CommandError::new)?;
     let directory = std::path::absolute(&arguments.directory).unwrap_or_else(|_| arguments.directory.clone());
     let (at, node, operator) = (directory.display(), config.node, authority.name_of("operator"));
     print_line(&format!(

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::transport::{AttachGuard, AttachQueue, SessionLock};
+use super::transport::{AttachGuard, AttachQueue, RingUser, SessionLock};
 use super::{EngineEnd, LaneEnd, RingRegion, RingSizes};
 use crate::io::reactor::Waker;
 use crate::types::{ClusterId, ShardId};
@@ -105,10 +105,20 @@ impl AttachPoint {
 
     /// Attaches a thread of this process to the lane of `shard`.
     pub fn attach(&self, shard: ShardId, session: u64, sizes: RingSizes) -> Result<AttachedRings, AttachError> {
+        self.attach_as(RingUser::Engine, shard, session, sizes)
+    }
+
+    pub(crate) fn attach_as(
+        &self,
+        user: RingUser,
+        shard: ShardId,
+        session: u64,
+        sizes: RingSizes,
+    ) -> Result<AttachedRings, AttachError> {
         let lock = self.lock_session(shard, session, sizes).map_err(AttachError::Rejected)?;
         let (end, lane_end) = super::pair(RingRegion::allocate(sizes));
         let name = format!("session {session:#x} at shard {shard}, in this process");
-        let guard = self.enqueue(shard, lane_end, name, lock).map_err(AttachError::Rejected)?;
+        let guard = self.enqueue(shard, lane_end, user, name, lock).map_err(AttachError::Rejected)?;
         Ok(AttachedRings { end, waker: self.queue(shard).waker().clone(), guard })
     }
 
@@ -146,10 +156,11 @@ impl AttachPoint {
         &self,
         shard: ShardId,
         end: LaneEnd,
+        user: RingUser,
         name: String,
         lock: Box<dyn SessionLock>,
     ) -> Result<AttachGuard, AttachRejection> {
-        self.queue(shard).attach(end, name, lock).ok_or(AttachRejection::Stopping)
+        self.queue(shard).attach(end, user, name, lock).ok_or(AttachRejection::Stopping)
     }
 
     pub(crate) fn queue(&self, shard: ShardId) -> &AttachQueue {

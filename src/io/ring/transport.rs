@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,7 +23,7 @@ use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{
     APPEND_BYTES_MAX, ATTACHMENTS_MAX, CLIENT_BACKPRESSURE_BYTES, CLIENT_OUTGOING_BYTES_MAX, FRAME_HEADER_BYTES,
 };
-use crate::types::Time;
+use crate::types::{Access, Time};
 
 /// Bytes of a request's row that are written to the ring. The last 8 bytes are reserved and zero. The ring's header
 /// takes their place, so that the payload begins at a cache line.
@@ -60,9 +61,19 @@ struct AttachState {
 #[derive(Debug)]
 struct AttachRequest {
     end: LaneEnd,
+    user: RingUser,
     name: String,
     detached: Arc<AtomicBool>,
     session_lock: Box<dyn SessionLock>,
+}
+
+/// The thread at the other end of an attachment.
+#[derive(Debug)]
+pub enum RingUser {
+    /// A thread of an engine. It sleeps on a futex in the rings.
+    Engine,
+    /// The node's gateway. It also waits for sockets, so the lane wakes it through this eventfd.
+    Gateway(OwnedFd),
 }
 
 /// Held by the lane while it serves an attachment, and dropped when it no longer uses the shared memory.
@@ -84,13 +95,19 @@ impl Drop for AttachGuard {
 
 impl AttachQueue {
     /// Passes the lane's end of an attachment to the lane, with a name for log lines. `None` if the lane has ended.
-    pub fn attach(&self, end: LaneEnd, name: String, session_lock: Box<dyn SessionLock>) -> Option<AttachGuard> {
+    pub fn attach(
+        &self,
+        end: LaneEnd,
+        user: RingUser,
+        name: String,
+        session_lock: Box<dyn SessionLock>,
+    ) -> Option<AttachGuard> {
         let detached = Arc::new(AtomicBool::new(false));
         let mut arrivals = self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if self.shared.closed.load(Ordering::Acquire) {
             return None;
         }
-        arrivals.push(AttachRequest { end, name, detached: Arc::clone(&detached), session_lock });
+        arrivals.push(AttachRequest { end, user, name, detached: Arc::clone(&detached), session_lock });
         drop(arrivals);
         self.notify();
         Some(AttachGuard { detached, queue: self.clone() })
@@ -111,6 +128,7 @@ impl AttachQueue {
 struct AttachedEngine {
     id: ClientId,
     end: LaneEnd,
+    user: RingUser,
     name: String,
     detached: Arc<AtomicBool>,
     /// The lane had no room for the last request, so polling again is useless until something else has happened.
@@ -142,7 +160,7 @@ impl AttachedEngine {
 impl Drop for AttachedEngine {
     fn drop(&mut self) {
         self.end.close();
-        wake_sleeper(&self.end);
+        wake_sleeper(&self.end, &self.user);
     }
 }
 
@@ -158,6 +176,8 @@ pub struct RingClientTransport {
     /// Whether the engines were notified that the lane blocks.
     is_parked: bool,
     opened: VecDeque<ClientId>,
+    /// The gateway, until its access is reported.
+    new_gateway: Option<ClientId>,
     closed: VecDeque<ClientId>,
     now: Time,
     reporter: Reporter,
@@ -176,6 +196,7 @@ impl RingClientTransport {
             next_slot: 0,
             is_parked: false,
             opened: VecDeque::new(),
+            new_gateway: None,
             closed: VecDeque::new(),
             now: Time(0),
             reporter: Reporter::default(),
@@ -212,7 +233,7 @@ impl RingClientTransport {
     }
 
     fn accept(&mut self, arrival: AttachRequest) {
-        let AttachRequest { end, name, detached, session_lock } = arrival;
+        let AttachRequest { end, user, name, detached, session_lock } = arrival;
         if self.attached == ATTACHMENTS_MAX {
             self.reporter.log(self.now, format_args!("rejected {name}: {ATTACHMENTS_MAX} threads are attached"));
             return end.close();
@@ -226,9 +247,13 @@ impl RingClientTransport {
         });
         self.attach_count += 1;
         let id = ClientId(RING_CLIENT | self.attach_count << SLOT_BITS | slot as u64);
+        if matches!(user, RingUser::Gateway(_)) {
+            self.new_gateway = Some(id);
+        }
         self.engines[slot] = Some(AttachedEngine {
             id,
             end,
+            user,
             name,
             detached,
             is_blocked: false,
@@ -307,7 +332,7 @@ impl RingClientTransport {
     fn flush(&mut self, slot: usize) {
         let Some(engine) = self.engines[slot].as_mut() else { return };
         while let Some(frame) = engine.unsent_replies.front() {
-            match write(&mut engine.end, &[frame]) {
+            match write(&mut engine.end, &engine.user, &[frame]) {
                 Ok(()) => {
                     engine.unsent_bytes -= frame.len();
                     engine.unsent_replies.pop_front();
@@ -326,7 +351,7 @@ impl RingClientTransport {
     }
 }
 
-fn write(end: &mut LaneEnd, parts: &[&[u8]]) -> Result<(), ReserveError> {
+fn write(end: &mut LaneEnd, user: &RingUser, parts: &[&[u8]]) -> Result<(), ReserveError> {
     let len_bytes = parts.iter().map(|part| part.len()).sum();
     let mut reserved = end.completions.reserve(len_bytes)?;
     let mut at = 0;
@@ -335,15 +360,17 @@ fn write(end: &mut LaneEnd, parts: &[&[u8]]) -> Result<(), ReserveError> {
         at += part.len();
     }
     reserved.publish();
-    wake_sleeper(end);
+    wake_sleeper(end, user);
     Ok(())
 }
 
-fn wake_sleeper(end: &LaneEnd) {
-    if let Some(word) = end.take_sleeper() {
+fn wake_sleeper(end: &LaneEnd, user: &RingUser) {
+    let Some(word) = end.take_sleeper() else { return };
+    let _ = match user {
         // Not a private futex, because the sleeper may be in another process. An error is harmless: sleeps time out.
-        let _ = futex::wake(word, futex::Flags::empty(), 1);
-    }
+        RingUser::Engine => futex::wake(word, futex::Flags::empty(), 1),
+        RingUser::Gateway(event) => rustix::io::write(event, &1_u64.to_ne_bytes()),
+    };
 }
 
 impl ClientTransport for RingClientTransport {
@@ -357,7 +384,9 @@ impl ClientTransport for RingClientTransport {
         // Reports `Opened` before `Closed`, in case an engine attached and detached since the last poll.
         let next_change = |port: &mut RingClientTransport| {
             let opened = port.opened.pop_front().map(ClientEvent::Opened);
-            opened.or_else(|| port.closed.pop_front().map(ClientEvent::Closed))
+            opened
+                .or_else(|| port.new_gateway.take().map(|id| ClientEvent::Restricted(id, Access::Gateway)))
+                .or_else(|| port.closed.pop_front().map(ClientEvent::Closed))
         };
         while let Some(event) = next_change(self) {
             events += 1;
@@ -392,8 +421,11 @@ impl ClientTransport for RingClientTransport {
     fn send(&mut self, to: ClientId, parts: &[&[u8]]) {
         let Some(slot) = self.slot_of(to) else { return };
         let Some(engine) = self.engines[slot].as_mut() else { return };
-        let sent =
-            if engine.unsent_replies.is_empty() { write(&mut engine.end, parts) } else { Err(ReserveError::Full) };
+        let sent = if engine.unsent_replies.is_empty() {
+            write(&mut engine.end, &engine.user, parts)
+        } else {
+            Err(ReserveError::Full)
+        };
         match sent {
             Ok(()) => {}
             Err(ReserveError::Full) if engine.detached.load(Ordering::Acquire) => {}

@@ -181,7 +181,7 @@ pub(super) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     for at in visited.iter() {
         let shard = &mut shards[at];
         shard.append_due_controls(cx, &streams);
-        if shard.stream.subscribers.is_empty() {
+        if shard.stream.subscribers.is_empty() || cx.is_reserved(shard.id) {
             streams.subscribed.remove(at);
         } else {
             shard.notify_subscribers(cx, &streams);
@@ -243,7 +243,7 @@ impl LaneStreams {
     /// Returns whether this node's disk needs no entry of the shard up to `through`, because a checkpoint covers them.
     /// If not, the node requests one.
     pub(super) fn covers<D: Disk>(&self, log: &Log<D>, shard: ShardId, through: Index) -> bool {
-        if log.reclaim() == Reclaim::Oldest {
+        if log.reclaim() == Reclaim::Oldest || log.needs_release(shard) {
             return true;
         }
         self.table.require_checkpoint(shard, through);

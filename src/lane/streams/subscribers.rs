@@ -21,7 +21,9 @@ impl Shard {
     /// Sends the client every change of the stream from now on. A new subscription replaces the client's last one.
     /// Without an engine, only changes of leadership are sent.
     pub(in crate::lane) fn subscribe<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
-        if let Some(streams) = &mut cx.streams {
+        if cx.is_stream(self.id)
+            && let Some(streams) = &mut cx.streams
+        {
             streams.subscribed.insert(self.position);
             cx.due_streams.insert(self.position);
         }
@@ -36,9 +38,9 @@ impl Shard {
         self.report_leadership(cx);
     }
 
-    /// Without an engine, tells the subscribers who leads.
+    /// Reports the leader to the subscribers of a shard that is no stream.
     pub(in crate::lane) fn report_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if cx.streams.is_some() || self.stream.subscribers.is_empty() {
+        if self.stream.subscribers.is_empty() || cx.is_stream(self.id) {
             return;
         }
         let (role, term, leader) = (self.raft.role(), self.raft.term(), self.raft.leader());
@@ -51,6 +53,7 @@ impl Shard {
             open: false,
             takes_records: self.raft.can_propose().is_ok() && !cx.drain.has_started(),
             closing: false,
+            release_due: self.is_release_due(cx),
             watermark: Stamp::ZERO,
             stands_at: Timestamp(0),
         };
@@ -73,6 +76,7 @@ impl Shard {
             open: position.is_open() && !position.has_ended_epoch(open),
             takes_records,
             closing: streams.closing,
+            release_due: false,
             watermark: streams.watermark,
             stands_at: stands_at.timestamp,
         };

@@ -258,6 +258,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
+    use crate::node::Config;
     use crate::node::authority::Authority;
     use crate::node::config::{RoleConfig, SecurityConfig};
     use crate::types::{ClusterId, Incarnation, LaneId, StoreId};
@@ -274,7 +275,7 @@ mod tests {
         }
 
         fn of(&self, holder: &str) -> SharedSecurity {
-            let files = Authority::open(&self.0, "books").unwrap().issue(holder, true).unwrap();
+            let files = Authority::open(&self.0, "books").unwrap().issue_for_node(holder, None).unwrap();
             let nodes = ["node1.books", "node2.books"].map(|name| (name.to_owned(), RoleConfig::Node));
             let config = SecurityConfig {
                 ca: files.authorities,
@@ -283,7 +284,7 @@ mod tests {
                 roles: nodes.into(),
                 ..SecurityConfig::default()
             };
-            SharedSecurity::load(&config).unwrap().unwrap()
+            SharedSecurity::load(&Config { security: config, ..Config::example(1, 1) }).unwrap().unwrap()
         }
 
         fn connect(&self, peer: &TcpListener) -> io::Result<FrameSocket> {

@@ -7,6 +7,7 @@ mod admin;
 mod cpu;
 pub mod dpdk;
 mod engine;
+mod kafka;
 mod links;
 mod log;
 pub mod mako;
@@ -19,6 +20,7 @@ mod tests;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::time::Duration;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize, Serializer};
@@ -31,6 +33,7 @@ use crate::types::{ClusterId, LaneId, NodeId, ShardId};
 pub use self::admin::AdminConfig;
 pub use self::cpu::{CpuConfig, Spin};
 pub use self::engine::EngineConfig;
+pub use self::kafka::{KafkaConfig, TopicConfig};
 pub use self::links::{LinkKind, UdpConfig};
 pub use self::log::{DevicePaths, LogConfig, Reclaim};
 pub use self::memory::MemoryConfig;
@@ -92,6 +95,9 @@ pub struct Config {
     /// The HTTP server for metrics and health.
     #[serde(default, skip_serializing_if = "is_default")]
     pub admin: AdminConfig,
+    /// The gateway for Kafka clients.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kafka: KafkaConfig,
     /// The identity of the node, and the roles of others.
     #[serde(default, skip_serializing_if = "is_default")]
     pub security: SecurityConfig,
@@ -107,12 +113,12 @@ pub struct Member {
     /// The node's id: 1 to 64.
     pub id: u32,
     /// The address of its lane 0 for peers. Lane i uses port + i.
-    #[serde(serialize_with = "as_text")]
     pub peer: Address,
     /// The address of its lane 0 for clients. Lane i uses port + i. On the node itself, a DNS name must resolve to an
     /// address of that machine.
-    #[serde(serialize_with = "as_text")]
     pub client: Address,
+    /// The address at which Kafka clients reach it. `None`: the host of `client`, with the port of `kafka.listen`.
+    pub kafka: Option<Address>,
     /// The node's role in a new cluster.
     #[serde(default, skip_serializing_if = "MemberRole::is_voter")]
     pub role: MemberRole,
@@ -181,6 +187,7 @@ impl Config {
             join: false,
             warnings: Vec::new(),
             admin: AdminConfig::default(),
+            kafka: KafkaConfig::default(),
             security: SecurityConfig::default(),
             dpdk: dpdk::DpdkConfig::default(),
         }
@@ -209,6 +216,7 @@ impl Config {
         let mut config: Config = parse(text).map_err(|what| invalid("", what))?;
         config.warnings.extend(config.memory.migrate());
         let paths = config.log.device.0.iter_mut().chain(&mut config.engine.socket).chain(config.security.paths());
+        let paths = paths.chain(config.kafka.users.values_mut());
         // An empty path is an error, not the directory itself.
         for path in paths.chain([&mut config.data_dir]).filter(|path| !path.as_os_str().is_empty()) {
             *path = directory.join(&path);
@@ -268,7 +276,8 @@ impl Config {
         self.cpu.check(self.lanes)?;
         self.engine.check()?;
         self.rdma.check()?;
-        self.admin.check(self)?;
+        self.admin.listen.map_or(Ok(()), |listen| self.check_listener("admin.listen", listen))?;
+        self.kafka.check(self)?;
         self.security.check(self)?;
         self.dpdk.check(self)
     }
@@ -348,6 +357,28 @@ impl Config {
                     return Err(invalid(&key, what));
                 }
                 taken.push((address.host(), ports, key));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks an address that this node listens on besides those of its lanes.
+    fn check_listener(&self, key: &str, listen: SocketAddr) -> Result<(), ConfigError> {
+        let rejected = |what: String| Err(invalid(key, what));
+        if listen.ip().is_multicast() || listen.port() == 0 {
+            return rejected(format!("{listen} cannot be listened on; give an address of this machine and a port"));
+        }
+        let Some(me) = self.own_member() else { return Ok(()) };
+        for (address, name) in [(&me.peer, "peer"), (&me.client, "client")] {
+            let first = u32::from(address.port());
+            let ports = first..first + u32::from(self.lanes);
+            let same_ip = *address.host() == Host::Ip(listen.ip()) || listen.ip().is_unspecified();
+            if same_ip && ports.contains(&u32::from(listen.port())) {
+                return rejected(format!(
+                    "{listen} is among the ports {} to {} (one per lane) of this node's {name}; choose another",
+                    ports.start,
+                    ports.end - 1
+                ));
             }
         }
         Ok(())

@@ -7,8 +7,13 @@ impl Config {
     /// Returns a configuration of a node in a cluster on this machine, for tests.
     pub(crate) fn example(node: u32, nodes: u32) -> Config {
         let address = |port: u32| format!("127.0.0.1:{port}").parse().unwrap();
-        let member =
-            |id| Member { id, peer: address(7100 + 10 * id), client: address(7200 + 10 * id), role: MemberRole::Voter };
+        let member = |id| Member {
+            id,
+            peer: address(7100 + 10 * id),
+            client: address(7200 + 10 * id),
+            kafka: None,
+            role: MemberRole::Voter,
+        };
         Config::new("books", NodeId(node), "/data", (1..=nodes).map(member).collect())
     }
 }

@@ -6,12 +6,8 @@ use crate::types::{Access, ShardId};
 impl Request<'_> {
     /// Returns whether a client with this access may make the request.
     pub fn is_allowed(&self, access: &Access) -> bool {
-        let writes = |shard: ShardId| match access {
-            Access::All | Access::Write(None) => true,
-            Access::Write(Some(shards)) => shards.contains(&shard),
-            Access::Operate | Access::Read => false,
-        };
-        let operates = matches!(access, Access::All | Access::Operate);
+        let writes = |shard: ShardId| access.may_write(shard);
+        let operates = matches!(access, Access::Gateway | Access::All | Access::Operate);
         match *self {
             Request::Submit(SubmitRequest { shard, .. }) => writes(shard),
             Request::Stream { command: StreamRequest::Register(stream), .. } => writes(stream),

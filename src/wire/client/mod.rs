@@ -32,7 +32,7 @@
 //!         16 term         u64  committed: the entry's; 3, 6: the node's
 //!         24 index        u64  committed: the entry's; compacted: the first one; 2: next; 3: of the last entry;
 //!                              4: the read index; 6: bit 0: the open epoch is closing, bit 1: open,
-//!                              bit 2: takes_records
+//!                              bit 2: takes_records, bit 3: release_due
 //!         32 stamp        u64  committed, behind: the timestamp; 3: the last entry's term; 6: the watermark's
 //!                              timestamp; 7: the last timestamp that survives
 //!         40 commit       u64  2, 3; 6: the watermark's epoch
@@ -71,7 +71,7 @@ use self::members::set_members_row;
 pub use self::status::ShardStatus;
 pub use self::stream::{StreamRequest, StreamStatus};
 use self::stream::{epoch_closed_from_row, epoch_closed_row};
-pub use self::submit::SubmitRequest;
+pub use self::submit::{SNAPSHOT_SERIAL, SubmitRequest};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX, RECORD_ALIGN_BYTES};
@@ -152,7 +152,7 @@ pub enum Outcome {
     EpochClosed { open: Epoch },
     /// This node has dropped the requested entries. Its log begins with `first`.
     Compacted { first: Index },
-    /// Rejected: the client's certificate has no role that allows the request.
+    /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka.
     Forbidden,
 }
 

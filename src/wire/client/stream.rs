@@ -56,6 +56,8 @@ pub struct StreamStatus {
     pub takes_records: bool,
     /// Whether the open epoch is closing. The engine then submits its last records and [`StreamRequest::EndOfEpoch`].
     pub closing: bool,
+    /// Whether the log needs a release of old entries. Only for shards that are reserved for the node's gateway.
+    pub release_due: bool,
     /// The stamp up to which every registered stream is committed.
     pub watermark: Stamp,
     /// The timestamp that this stream has reached in the open epoch.
@@ -94,7 +96,10 @@ impl StreamStatus {
             code: encode_role(self.role),
             extent: self.epoch.0,
             term: self.term.0,
-            index: u64::from(self.closing) | u64::from(self.open) << 1 | u64::from(self.takes_records) << 2,
+            index: u64::from(self.closing)
+                | u64::from(self.open) << 1
+                | u64::from(self.takes_records) << 2
+                | u64::from(self.release_due) << 3,
             stamp: self.watermark.timestamp.0,
             commit: u64::from(self.watermark.epoch.0),
             durable: self.stands_at.0,
@@ -115,6 +120,7 @@ impl StreamStatus {
             open: row.index & 2 != 0,
             closing: row.index & 1 != 0,
             takes_records: row.index & 4 != 0,
+            release_due: row.index & 8 != 0,
             watermark: Stamp::new(Epoch(epoch), Timestamp(row.stamp)),
             stands_at: Timestamp(row.durable),
         })

@@ -6,6 +6,9 @@ use crate::types::{Acks, Epoch, ShardId, SharedBytes, Term, Timestamp};
 use crate::wire::DecodeError;
 use crate::wire::frame::check_position;
 
+/// The serial number with which the node's gateway marks a snapshot. A log that is full for other records accepts it.
+pub const SNAPSHOT_SERIAL: u64 = u64::MAX;
+
 /// A record, or one part of a record that is longer than an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]

@@ -245,7 +245,7 @@ impl MakoConfig {
         })?;
         let is_learner = locale == LEARNER && self.sites[0].len() == LEARNER + 1;
         let role = if is_learner { MemberRole::Learner } else { MemberRole::Voter };
-        Ok(Member { id: locale as u32 + 1, peer: at(*port)?, client: at(client)?, role })
+        Ok(Member { id: locale as u32 + 1, peer: at(*port)?, client: at(client)?, kafka: None, role })
     }
 
     fn warnings(&self, nodes: &[(String, Config)], shares_host: bool) -> Vec<String> {

@@ -1,0 +1,134 @@
+//! `Fetch`: reads batches from partitions, and waits if there are too few.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::error_code;
+use super::fetch_session::{FetchPosition, FetchSession};
+use crate::kafka::KafkaResult;
+use crate::kafka::broker::Broker;
+use crate::kafka::store::{FetchedBatches, PartitionReader};
+
+/// Bytes of batches in a response. Only a single batch may be longer.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// Interval in which a fetch of an engine's stream checks the watermark. That costs the lanes nothing.
+const WATERMARK_POLL_PERIOD: Duration = Duration::from_millis(5);
+
+/// A fetch that has found too few bytes reads them again at most this often.
+const REREADS_MAX: u32 = 8;
+
+pub(super) async fn fetch(broker: &Broker, session: &RefCell<FetchSession>, request: &FetchRequest) -> FetchResponse {
+    let mut updated = match session.take().update(request) {
+        Ok(updated) => updated,
+        Err(error) => return FetchResponse::default().with_error_code(error.code()),
+    };
+    let results = await_batches(broker, &updated.partitions, request).await;
+    let response = respond(&mut updated, results);
+    if updated.id != 0 {
+        session.replace(updated);
+    }
+    response
+}
+
+/// Reads the partitions until they have enough bytes or an error, or the request's time has passed.
+async fn await_batches(
+    broker: &Broker,
+    positions: &[FetchPosition],
+    request: &FetchRequest,
+) -> Vec<KafkaResult<FetchedBatches>> {
+    let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+    let deadline = Instant::now() + wait;
+    let has_streams = || positions.iter().any(|it| broker.topic(&it.topic).is_ok_and(|topic| topic.is_stream));
+    let watermarks = broker.options.watermarks.as_ref().filter(|_| has_streams());
+    loop {
+        let (changed, version) = (Rc::new(Notify::new()), watermarks.map(|table| table.version()));
+        let results =
+            read(broker, positions, (request.max_bytes.max(1) as usize).min(RESPONSE_BYTES_MAX), &changed).await;
+        let len_bytes: usize = results.iter().flatten().filter(|it| it.has_records).map(|it| it.bytes.len()).sum();
+        let is_final = results.iter().any(|result| !matches!(result, Ok(FetchedBatches { has_more: false, .. })));
+        if is_final || len_bytes >= request.min_bytes.max(0) as usize || Instant::now() >= deadline {
+            return results;
+        }
+        // A waiting fetch holds no records.
+        drop(results);
+        let watermark_moved = async {
+            sleep(WATERMARK_POLL_PERIOD).await;
+            while watermarks.map(|table| table.version()) == version {
+                sleep(WATERMARK_POLL_PERIOD).await;
+            }
+        };
+        let more = async {
+            if len_bytes > 0 {
+                sleep(wait / REREADS_MAX).await;
+            }
+            tokio::select! {
+                () = changed.notified() => {}
+                () = watermark_moved, if watermarks.is_some() => {}
+            }
+        };
+        let _ = timeout_at(deadline, more).await;
+    }
+}
+
+/// Reads each partition once. `changed` is notified when a produced one has more.
+async fn read(
+    broker: &Broker,
+    positions: &[FetchPosition],
+    bytes_max: usize,
+    changed: &Rc<Notify>,
+) -> Vec<KafkaResult<FetchedBatches>> {
+    let _permit = broker.readers.acquire().await;
+    let (mut results, mut room) = (Vec::new(), bytes_max);
+    for position in positions {
+        let read = async {
+            let reader = broker.reader(&position.topic, position.partition)?;
+            if let PartitionReader::Produced(partition) = &reader {
+                partition.notify_of_change(changed);
+            }
+            let mut fetched = reader.fetch(position.offset, position.bytes_max.min(room)).await?;
+            // Only the response's first batch may exceed the limit (KIP-74).
+            if fetched.bytes.len() > room && room < bytes_max {
+                (fetched.bytes, fetched.has_more, room) = (Vec::new(), true, 0);
+            }
+            room = room.saturating_sub(fetched.bytes.len());
+            Ok(fetched)
+        };
+        results.push(read.await);
+    }
+    results
+}
+
+/// Builds the response. Partitions with records move to the session's end, so that all get their turn.
+fn respond(session: &mut FetchSession, results: Vec<KafkaResult<FetchedBatches>>) -> FetchResponse {
+    let (mut topics, mut served) = (Vec::<FetchableTopicResponse>::new(), Vec::new());
+    for (mut position, result) in std::mem::take(&mut session.partitions).into_iter().zip(results) {
+        let error_code = error_code(&result);
+        let (bytes, high_watermark) = result.map_or((Vec::new(), -1), |it| (it.bytes, it.high_watermark));
+        let (has_batches, before) = (!bytes.is_empty(), position.reported.replace(high_watermark));
+        if has_batches || error_code != 0 || before != position.reported {
+            let data = PartitionData::default()
+                .with_partition_index(position.partition)
+                .with_error_code(error_code)
+                .with_high_watermark(high_watermark)
+                .with_last_stable_offset(high_watermark)
+                .with_records(Some(bytes.into()));
+            match topics.last_mut().filter(|topic| topic.topic.0 == position.topic) {
+                Some(topic) => topic.partitions.push(data),
+                None => {
+                    let topic = FetchableTopicResponse::default().with_topic(position.topic.clone().into());
+                    topics.push(topic.with_partitions(vec![data]));
+                }
+            }
+        }
+        if has_batches { served.push(position) } else { session.partitions.push(position) }
+    }
+    session.partitions.append(&mut served);
+    FetchResponse::default().with_session_id(session.id).with_responses(topics)
+}

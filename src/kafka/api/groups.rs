@@ -1,0 +1,141 @@
+//! Requests about the members of consumer groups. [`crate::kafka::groups`] has their rules.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
+use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
+use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
+use kafka_protocol::messages::leave_group_response::MemberResponse;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, HeartbeatRequest,
+    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
+    ListGroupsResponse, RequestHeader, SyncGroupRequest, SyncGroupResponse,
+};
+
+use super::{error_code, text};
+use crate::kafka::broker::Broker;
+use crate::kafka::groups::{MemberClaim, subscription};
+use crate::kafka::store::catalog::StoredMember;
+
+pub(super) async fn join(
+    broker: &Broker,
+    header: &RequestHeader,
+    address: SocketAddr,
+    request: JoinGroupRequest,
+) -> JoinGroupResponse {
+    let session_timeout_ms = request.session_timeout_ms.max(0) as u32;
+    // Copies do not keep the whole request in memory.
+    let protocols = request.protocols.iter().map(|it| (it.name.to_string(), Bytes::copy_from_slice(&it.metadata)));
+    let member = StoredMember {
+        id: request.member_id.to_string(),
+        instance: request.group_instance_id.as_deref().map(str::to_owned),
+        client: format!("{:.128}", header.client_id.as_deref().unwrap_or_default()),
+        host: format!("/{}", address.ip()),
+        session_timeout_ms,
+        rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
+        protocols: protocols.collect(),
+        assignment: Bytes::new(),
+    };
+    let joined = async { broker.coordinator()?.join(&request.group_id, &request.protocol_type, member).await }.await;
+    let response = JoinGroupResponse::default().with_error_code(error_code(&joined));
+    let Ok((id, group)) = joined else { return response.with_member_id(request.member_id) };
+    let leader = &group.members[0].id;
+    let members = group.members.iter().filter(|_| id == *leader).map(|member| {
+        JoinGroupResponseMember::default()
+            .with_member_id(text(&member.id))
+            .with_group_instance_id(member.instance.as_ref().map(text))
+            .with_metadata(subscription(member, &group.protocol).cloned().unwrap_or_default())
+    });
+    response
+        .with_generation_id(group.generation)
+        .with_protocol_type(Some(text(&group.protocol_type)))
+        .with_protocol_name(Some(text(&group.protocol)))
+        .with_leader(text(leader))
+        .with_member_id(text(&id))
+        .with_members(members.collect())
+}
+
+pub(super) async fn sync(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {
+    let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
+    let assignments = request.assignments.iter().map(|it| (it.member_id.as_str(), &it.assignment[..])).collect();
+    let synced =
+        async { broker.coordinator()?.sync(&request.group_id, claim, request.generation_id, &assignments).await };
+    let synced = synced.await;
+    SyncGroupResponse::default().with_error_code(error_code(&synced)).with_assignment(synced.unwrap_or_default())
+}
+
+pub(super) fn heartbeat(broker: &Broker, request: &HeartbeatRequest) -> HeartbeatResponse {
+    let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
+    let result = broker.coordinator().and_then(|coordinator| {
+        coordinator.with_group(&request.group_id, |group, now| group.heartbeat(claim, request.generation_id, now))
+    });
+    HeartbeatResponse::default().with_error_code(error_code(&result))
+}
+
+pub(super) fn leave(broker: &Broker, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+    let leave = |id: &str, instance: Option<&str>| {
+        broker.coordinator()?.with_group(&request.group_id, |group, now| group.leave(MemberClaim { id, instance }, now))
+    };
+    if version < 3 {
+        return LeaveGroupResponse::default().with_error_code(error_code(&leave(&request.member_id, None)));
+    }
+    let members = request.members.into_iter().map(|member| {
+        MemberResponse::default()
+            .with_error_code(error_code(&leave(&member.member_id, member.group_instance_id.as_deref())))
+            .with_member_id(member.member_id)
+            .with_group_instance_id(member.group_instance_id)
+    });
+    LeaveGroupResponse::default().with_error_code(error_code(&broker.coordinator())).with_members(members.collect())
+}
+
+/// Lists the groups that this node coordinates. Clients ask every node.
+pub(super) fn list(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
+    let Ok(coordinator) = broker.coordinator() else { return ListGroupsResponse::default() };
+    let wanted: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_lowercase()).collect();
+    let groups = coordinator.names().into_iter().filter_map(|name| {
+        let (state, group) = coordinator.describe(&name)?;
+        let listed = ListedGroup::default().with_group_id(text(name).into()).with_group_state(text(state));
+        let is_wanted = wanted.is_empty() || wanted.contains(&state.to_lowercase());
+        is_wanted.then(|| listed.with_protocol_type(text(group.protocol_type)))
+    });
+    ListGroupsResponse::default().with_groups(groups.collect())
+}
+
+pub(super) fn describe(broker: &Broker, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+    let groups = BTreeSet::from_iter(request.groups).into_iter().map(|name| {
+        let found = broker.coordinator().map(|coordinator| coordinator.describe(&name));
+        let described = DescribedGroup::default().with_group_id(name).with_error_code(error_code(&found));
+        let Ok(Some((state, group))) = found else { return described.with_group_state(text("Dead")) };
+        let members = group.members.iter().map(|member| {
+            DescribedGroupMember::default()
+                .with_member_id(text(&member.id))
+                .with_group_instance_id(member.instance.as_ref().map(text))
+                .with_client_id(text(&member.client))
+                .with_client_host(text(&member.host))
+                .with_member_metadata(subscription(member, &group.protocol).cloned().unwrap_or_default())
+                .with_member_assignment(member.assignment.clone())
+        });
+        described
+            .with_group_state(text(state))
+            .with_protocol_type(text(&group.protocol_type))
+            .with_protocol_data(text(&group.protocol))
+            .with_members(members.collect())
+    });
+    DescribeGroupsResponse::default().with_groups(groups.collect())
+}
+
+pub(super) async fn delete(broker: &Broker, request: DeleteGroupsRequest, is_admin: bool) -> DeleteGroupsResponse {
+    let mut response = DeleteGroupsResponse::default();
+    for name in request.groups_names {
+        let coordinator = if is_admin { broker.coordinator() } else { Err(ResponseError::GroupAuthorizationFailed) };
+        let deleted = async { coordinator?.delete(&name).await }.await;
+        response
+            .results
+            .push(DeletableGroupResult::default().with_group_id(name).with_error_code(error_code(&deleted)));
+    }
+    response
+}

@@ -1,0 +1,123 @@
+//! `ListOffsets`, `OffsetCommit` and `OffsetFetch`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
+use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
+use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
+use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
+use kafka_protocol::messages::offset_fetch_response::{OffsetFetchResponsePartition, OffsetFetchResponseTopic};
+use kafka_protocol::messages::{
+    ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest,
+    OffsetFetchResponse,
+};
+
+use super::{error_code, text};
+use crate::kafka::broker::Broker;
+use crate::kafka::groups::MemberClaim;
+use crate::kafka::store::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset};
+use crate::kafka::store::{FoundOffset, OffsetQuery};
+use crate::kafka::{KafkaResult, wall_clock_ms};
+
+/// Kafka's `offset.metadata.max.bytes`.
+const METADATA_BYTES_MAX: usize = 4096;
+
+pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut response = ListOffsetsResponse::default();
+    for topic in request.topics {
+        let mut partitions = Vec::new();
+        for partition in &topic.partitions {
+            let found = find(broker, &topic.name, partition).await;
+            let FoundOffset { offset, timestamp } = found.unwrap_or(FoundOffset::NONE);
+            let answer = ListOffsetsPartitionResponse::default().with_partition_index(partition.partition_index);
+            partitions.push(answer.with_error_code(error_code(&found)).with_offset(offset).with_timestamp(timestamp));
+        }
+        response.topics.push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
+    }
+    response
+}
+
+async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) -> KafkaResult<FoundOffset> {
+    let query = match partition.timestamp {
+        ..-2 => return Err(ResponseError::UnsupportedVersion),
+        -2 => OffsetQuery::Earliest,
+        -1 => OffsetQuery::Latest,
+        timestamp => OffsetQuery::Timestamp(timestamp),
+    };
+    let _permit = broker.readers.acquire().await;
+    match broker.reader(topic, partition.partition_index)?.find_offset(query).await {
+        // The log has dropped entries during the search. The client retries after this error.
+        Err(ResponseError::OffsetOutOfRange) => Err(ResponseError::LeaderNotAvailable),
+        found => found,
+    }
+}
+
+pub(super) async fn commit(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
+    let coordinator = broker.coordinator().and_then(|coordinator| {
+        coordinator.with_group(&request.group_id, |group, now| {
+            group.check_commit(claim, request.generation_id_or_member_epoch, now)
+        })?;
+        Ok(coordinator)
+    });
+    let (mut response, mut changes) = (OffsetCommitResponse::default(), Vec::new());
+    for topic in request.topics {
+        let answer = |partition: &OffsetCommitRequestPartition| {
+            let change = coordinator.clone().and_then(|_| change(broker, &request.group_id, &topic.name, partition));
+            let answer = OffsetCommitResponsePartition::default().with_error_code(error_code(&change));
+            changes.extend(change);
+            answer.with_partition_index(partition.partition_index)
+        };
+        let partitions = topic.partitions.iter().map(answer).collect();
+        response.topics.push(OffsetCommitResponseTopic::default().with_name(topic.name).with_partitions(partitions));
+    }
+    if let Ok(coordinator) = coordinator
+        && let Err(error) = coordinator.writer.write(changes).await
+    {
+        let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions.filter(|it| it.error_code == 0).for_each(|it| it.error_code = error.code());
+    }
+    response
+}
+
+fn change(
+    broker: &Broker,
+    group: &str,
+    topic: &str,
+    partition: &OffsetCommitRequestPartition,
+) -> KafkaResult<CatalogChange> {
+    let (index, metadata) = (partition.partition_index, partition.committed_metadata.as_deref().unwrap_or_default());
+    broker.catalog.shard_of(topic, index).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    if metadata.len() > METADATA_BYTES_MAX {
+        return Err(ResponseError::OffsetMetadataTooLarge);
+    }
+    let offset = CommittedOffset {
+        offset: partition.committed_offset,
+        metadata: metadata.to_owned(),
+        updated_ms: wall_clock_ms(),
+    };
+    Ok((CatalogKey::Offset(group.to_owned(), topic.to_owned(), index), Some(CatalogValue::Offset(offset))))
+}
+
+pub(super) async fn fetch(broker: &Broker, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let confirmed = async { broker.coordinator()?.writer.confirm().await }.await;
+    let offsets = confirmed.map(|()| broker.catalog.offsets(&request.group_id)).unwrap_or_default();
+    let mut wanted = BTreeMap::<&str, BTreeSet<i32>>::new();
+    match &request.topics {
+        Some(topics) => topics.iter().for_each(|it| wanted.entry(&it.name).or_default().extend(&it.partition_indexes)),
+        None => offsets.keys().for_each(|(topic, partition)| wanted.entry(topic).or_default().extend([partition])),
+    }
+    let topics = wanted.into_iter().map(|(topic, partitions)| {
+        let partitions = partitions.into_iter().map(|partition| {
+            let committed = offsets.get(&(topic.to_owned(), partition));
+            OffsetFetchResponsePartition::default()
+                .with_partition_index(partition)
+                .with_error_code(error_code(&confirmed))
+                .with_committed_offset(committed.map_or(-1, |it| it.offset))
+                .with_metadata(Some(text(committed.map_or("", |it| &it.metadata))))
+        });
+        OffsetFetchResponseTopic::default().with_name(text(topic).into()).with_partitions(partitions.collect())
+    });
+    OffsetFetchResponse::default().with_error_code(error_code(&confirmed)).with_topics(topics.collect())
+}

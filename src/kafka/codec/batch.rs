@@ -1,0 +1,238 @@
+//! Kafka's record batches of format 2, read in place. Compressed records stay compressed.
+//!
+//! ```text
+//!  0 base offset    i64     21 attributes         i16     43 producer id     i64
+//!  8 length         i32     23 last offset delta  i32     51 producer epoch  i16
+//! 12 leader epoch   i32     27 base timestamp     i64     53 base sequence   i32
+//! 16 format         i8      35 highest timestamp  i64     57 records         i32
+//! 17 CRC32C of all bytes after it                         61 the records
+//! ```
+
+use bytes::{Buf as _, BufMut as _};
+use kafka_protocol::ResponseError;
+
+use super::varint;
+use crate::kafka::KafkaResult;
+use crate::types::crc32c;
+
+const HEADER_BYTES: usize = 61;
+
+/// Bytes that the length field does not count.
+const PREFIX_BYTES: usize = 12;
+
+const COMPRESSION: i16 = 0x07;
+
+/// The last compression that Kafka defines.
+const ZSTD: i16 = 4;
+
+/// A batch with a complete header.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kafka) struct RecordBatch<'a>(&'a [u8]);
+
+/// The sequence numbers in a batch of an idempotent producer.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kafka) struct ProducerSequence {
+    pub(in crate::kafka) producer: i64,
+    pub(in crate::kafka) epoch: i16,
+    pub(in crate::kafka) first: i32,
+    pub(in crate::kafka) last: i32,
+}
+
+/// Sets a batch's offset, which its checksum does not cover.
+pub(in crate::kafka) fn set_base_offset(mut batch: &mut [u8], offset: i64) {
+    batch.put_i64(offset);
+}
+
+/// Sets a batch's checksum.
+pub(super) fn seal(batch: &mut [u8]) {
+    let checksum = crc32c(&batch[21..]);
+    (&mut batch[17..]).put_u32(checksum);
+}
+
+impl<'a> RecordBatch<'a> {
+    /// Checks a producer's records for one partition: exactly one batch, outside any transaction.
+    pub(in crate::kafka) fn check(bytes: &'a [u8]) -> KafkaResult<RecordBatch<'a>> {
+        if bytes.get(16).is_some_and(|format| *format != 2) {
+            return Err(ResponseError::UnsupportedForMessageFormat);
+        }
+        let batch = RecordBatch::all_in(bytes).next().filter(|batch| batch.at(17).get_u32() == crc32c(batch.at(21)));
+        let batch = batch.ok_or(ResponseError::CorruptMessage)?;
+        // Higher bits of the attributes mark transactions, or values that only a broker sets.
+        let is_valid = batch.0.len() == bytes.len()
+            && (0..=ZSTD).contains(&batch.at(21).get_i16())
+            && batch.count() > 0
+            && batch.count() == i64::from(batch.at(57).get_i32())
+            && batch.sequence().is_none_or(|sequence| sequence.first >= 0 && sequence.epoch >= 0)
+            && (batch.is_compressed() || batch.has_valid_records());
+        if is_valid { Ok(batch) } else { Err(ResponseError::InvalidRecord) }
+    }
+
+    /// Returns the consecutive batches in these bytes.
+    pub(in crate::kafka) fn all_in(mut bytes: &'a [u8]) -> impl Iterator<Item = RecordBatch<'a>> {
+        std::iter::from_fn(move || {
+            let len_bytes = PREFIX_BYTES + bytes.get(8..)?.try_get_u32().ok()? as usize;
+            bytes.split_off(..len_bytes).filter(|batch| batch.len() >= HEADER_BYTES).map(RecordBatch)
+        })
+    }
+
+    pub(in crate::kafka) fn bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    fn at(self, position: usize) -> &'a [u8] {
+        &self.0[position..]
+    }
+
+    fn count(self) -> i64 {
+        i64::from(self.at(23).get_i32()) + 1
+    }
+
+    fn is_compressed(self) -> bool {
+        self.at(21).get_i16() & COMPRESSION != 0
+    }
+
+    pub(in crate::kafka) fn base_offset(self) -> i64 {
+        self.at(0).get_i64()
+    }
+
+    /// Returns the offset after the last record.
+    pub(in crate::kafka) fn end_offset(self) -> i64 {
+        self.base_offset().saturating_add(self.count())
+    }
+
+    pub(in crate::kafka) fn timestamp_max(self) -> i64 {
+        // Some producers leave the field to the broker, and write -1.
+        self.at(35).get_i64().max(self.at(27).get_i64())
+    }
+
+    pub(in crate::kafka) fn sequence(self) -> Option<ProducerSequence> {
+        let (producer, epoch, first) = (self.at(43).get_i64(), self.at(51).get_i16(), self.at(53).get_i32());
+        let last = first.wrapping_add(self.at(23).get_i32()) & i32::MAX;
+        (producer >= 0).then_some(ProducerSequence { producer, epoch, first, last })
+    }
+
+    fn has_valid_records(self) -> bool {
+        let mut records = self.at(HEADER_BYTES);
+        (0..self.count()).all(|number| next_record(&mut records).is_some_and(|(offset, _)| offset == number))
+            && records.is_empty()
+    }
+
+    /// Returns offset and timestamp of the first record with `timestamp` or a later one. If that is in a compressed
+    /// batch, returns those of the batch's first record.
+    pub(in crate::kafka) fn first_since(self, timestamp: i64) -> Option<(i64, i64)> {
+        let (base_offset, base_timestamp) = (self.base_offset(), self.at(27).get_i64());
+        if self.is_compressed() {
+            return (self.timestamp_max() >= timestamp).then_some((base_offset, base_timestamp));
+        }
+        let mut records = self.at(HEADER_BYTES);
+        std::iter::from_fn(|| next_record(&mut records))
+            .map(|(offset, time)| (base_offset.saturating_add(offset), base_timestamp.saturating_add(time)))
+            .find(|&(_, found)| found >= timestamp)
+    }
+}
+
+/// Checks and skips a record. Returns its offset and timestamp, relative to those of its batch.
+fn next_record(records: &mut &[u8]) -> Option<(i64, i64)> {
+    let mut record = next_field(records)??;
+    let _attributes = record.split_off_first()?;
+    let (timestamp, offset) = (signed_varint(&mut record, 10)?, signed_varint(&mut record, 5)?);
+    let (_key, _value) = (next_field(&mut record)?, next_field(&mut record)?);
+    for _ in 0..usize::try_from(signed_varint(&mut record, 5)?).ok()? {
+        let (_name, _value) = (next_field(&mut record)??, next_field(&mut record)?);
+    }
+    record.is_empty().then_some((offset, timestamp))
+}
+
+/// Reads bytes that follow their length. The inner `None` is Kafka's null.
+fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    match signed_varint(bytes, 5)? {
+        -1 => Some(None),
+        len_bytes => bytes.split_off(..usize::try_from(len_bytes).ok()?).map(Some),
+    }
+}
+
+fn signed_varint(bytes: &mut &[u8], bytes_max: u32) -> Option<i64> {
+    varint(bytes, bytes_max).map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+}
+
+fn put_signed_varint(into: &mut Vec<u8>, value: i64) {
+    let mut zigzag = (value << 1 ^ value >> 63) as u64;
+    while zigzag >= 0x80 {
+        into.push(zigzag as u8 | 0x80);
+        zigzag >>= 7;
+    }
+    into.push(zigzag as u8);
+}
+
+fn put_field(into: &mut Vec<u8>, bytes: &[u8]) {
+    put_signed_varint(into, bytes.len() as i64);
+    into.extend_from_slice(bytes);
+}
+
+/// Builds a batch whose offsets may have gaps, also at its ends. Consumers continue after the last covered offset.
+pub(in crate::kafka) struct BatchBuilder {
+    bytes: Vec<u8>,
+    offsets: std::ops::Range<i64>,
+    /// The first and the highest timestamp.
+    timestamps: Option<(i64, i64)>,
+    count: i32,
+}
+
+impl BatchBuilder {
+    pub(in crate::kafka) fn new(base_offset: i64) -> BatchBuilder {
+        BatchBuilder { bytes: vec![0; HEADER_BYTES], offsets: base_offset..base_offset, timestamps: None, count: 0 }
+    }
+
+    /// Adds a record without a key, and with one header. The timestamp must not be negative.
+    pub(in crate::kafka) fn push(&mut self, offset: i64, timestamp: i64, value: &[u8], header: (&str, &str)) {
+        let (base_timestamp, highest) = self.timestamps.unwrap_or((timestamp, timestamp));
+        self.timestamps = Some((base_timestamp, highest.max(timestamp)));
+        let mut record = Vec::with_capacity(value.len() + 64);
+        for number in [0, timestamp - base_timestamp, offset - self.offsets.start, -1] {
+            put_signed_varint(&mut record, number);
+        }
+        put_field(&mut record, value);
+        put_signed_varint(&mut record, 1);
+        put_field(&mut record, header.0.as_bytes());
+        put_field(&mut record, header.1.as_bytes());
+        put_field(&mut self.bytes, &record);
+        self.count += 1;
+        self.cover(offset);
+    }
+
+    /// Extends the batch to this offset.
+    pub(in crate::kafka) fn cover(&mut self, offset: i64) {
+        self.offsets.end = offset + 1;
+    }
+
+    pub(in crate::kafka) fn has_offsets(&self) -> bool {
+        !self.offsets.is_empty()
+    }
+
+    pub(in crate::kafka) fn has_records(&self) -> bool {
+        self.count > 0
+    }
+
+    /// Returns the batch, or no bytes if it covers no offset.
+    pub(in crate::kafka) fn finish(mut self) -> Vec<u8> {
+        if !self.has_offsets() {
+            return Vec::new();
+        }
+        let (len_bytes, (base_timestamp, highest)) = (self.bytes.len(), self.timestamps.unwrap_or((-1, -1)));
+        let mut header = &mut self.bytes[..HEADER_BYTES];
+        header.put_i64(self.offsets.start);
+        header.put_u32((len_bytes - PREFIX_BYTES) as u32);
+        header.put_i32(-1);
+        header.put_i8(2);
+        // The checksum, and no attributes.
+        header.put_bytes(0, 6);
+        header.put_i32((self.offsets.end - 1 - self.offsets.start) as i32);
+        header.put_i64(base_timestamp);
+        header.put_i64(highest);
+        // No producer id, epoch and sequence.
+        header.put_bytes(0xff, 14);
+        header.put_i32(self.count);
+        seal(&mut self.bytes);
+        self.bytes
+    }
+}

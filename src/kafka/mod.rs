@@ -1,0 +1,147 @@
+//! The gateway for Kafka clients. `docs/kafka.md` describes it for users.
+//!
+//! The gateway is one thread outside the lanes' cores. It is a client of its node's lanes, over one pair of rings each.
+//! Gateways never talk to each other: everything that they share is in the logs of the shards reserved for them.
+//!
+//! ```text
+//! net/      sockets, TLS, and the bounds of connections
+//! codec/    requests and record batches, from bytes to types
+//! api/      one function per request
+//! groups/   the coordinator of consumer groups
+//! store/    partitions, streams and the catalog, in the logs of shards
+//! ```
+//! A produced batch passes `net/connection.rs`, `api/produce.rs`, `store/partition.rs`, `store/journal.rs` and
+//! `store/ring.rs`. From there on it is a record like any other.
+
+mod api;
+mod broker;
+mod codec;
+mod groups;
+mod net;
+mod store;
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::net::TcpListener;
+use std::ops::Range;
+use std::os::fd::RawFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::SystemTime;
+
+use kafka_protocol::ResponseError;
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::task::LocalSet;
+
+use self::broker::Broker;
+#[cfg(feature = "sim")]
+pub use self::codec::fuzz;
+pub(crate) use self::store::catalog::check_topic_name;
+use self::store::ring::LaneRing;
+use crate::address::Address;
+use crate::io::ring::attach::AttachPoint;
+use crate::types::{Access, LaneId, NodeId};
+use crate::watermark::table::WatermarkTable;
+
+/// Maximum number of shards that are reserved for the gateway.
+pub const RESERVED_SHARDS_MAX: u32 = 1024;
+
+/// A result whose error is the code that the client gets.
+type KafkaResult<T> = Result<T, ResponseError>;
+
+/// A topic as the configuration or a client requests it. It has either partitions or streams.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TopicConfig {
+    /// The number of partitions that producers write.
+    pub partitions: u32,
+    /// The engine's streams, one per partition. Such a topic is read-only.
+    pub streams: Vec<u32>,
+    /// Minimum time for which a record is kept, even if that fills the log.
+    pub retention_ms: u64,
+}
+
+/// Decides which requests a client may make.
+pub(crate) trait Authenticator: Send {
+    /// Returns the configuration for a new TLS connection.
+    fn tls(&self) -> Arc<rustls::ServerConfig>;
+    /// Returns whether connections without TLS are accepted, too.
+    fn accepts_plain(&self) -> bool;
+    /// Returns the access of a verified certificate. Fails if it has no role.
+    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> io::Result<Access>;
+    /// Returns the access of a user, if the password is correct.
+    fn check_password(&self, user: &str, password: &str) -> Option<Access>;
+}
+
+pub(crate) struct GatewayOptions {
+    pub(crate) cluster: String,
+    /// The address of each member for Kafka clients.
+    pub(crate) brokers: BTreeMap<NodeId, Address>,
+    /// The reserved shards. The last one holds the catalog.
+    pub(crate) shards: Range<u32>,
+    pub(crate) topics: BTreeMap<String, TopicConfig>,
+    /// `None` without an engine.
+    pub(crate) watermarks: Option<Arc<WatermarkTable>>,
+    /// `None`: connections are plain, and every client may do everything.
+    pub(crate) authenticator: Option<Box<dyn Authenticator>>,
+    /// The lowest descriptor number that clients must not get.
+    pub(crate) descriptor_limit: RawFd,
+}
+
+/// The gateway's thread. Dropping it closes all connections and waits for its end.
+#[derive(Debug)]
+pub(crate) struct Gateway(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Gateway {
+    /// Attaches to all lanes and starts the thread, which first runs `prepare`.
+    pub(crate) fn start(
+        options: GatewayOptions,
+        listener: TcpListener,
+        attach_point: &AttachPoint,
+        prepare: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Gateway> {
+        let (stop, stopped) = oneshot::channel();
+        let (report, started) = std::sync::mpsc::channel();
+        let attach_point = attach_point.clone();
+        let is_ready = report.clone();
+        let serve = async move || {
+            listener.set_nonblocking(true)?;
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            let attach = |lane| LaneRing::attach(&attach_point, LaneId(lane as u16));
+            let rings = (0..attach_point.lanes()).map(attach).collect::<io::Result<_>>()?;
+            tokio::task::spawn_local(net::accept(Broker::start(options, rings), listener));
+            let _ = is_ready.send(Ok(()));
+            let _ = stopped.await;
+            Ok(())
+        };
+        let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
+            prepare();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve())));
+        })?;
+        let gateway = Gateway(Some((stop, thread)));
+        started.recv().map_err(io::Error::other)?.map(|()| gateway)
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Returns the milliseconds since 1970.
+fn wall_clock_ms() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+/// Returns an id that no gateway has returned before, unless 64 random bits are equal.
+fn random_id() -> u64 {
+    RandomState::new().hash_one(())
+}

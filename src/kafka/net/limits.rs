@@ -1,0 +1,137 @@
+//! Bounds the connections and their memory. At a bound, the gateway closes the connection that has stalled for longest.
+//! Waiting instead would let a few stalled clients stop all others.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+const CONNECTIONS_MAX: usize = 1024;
+
+/// Memory of all requests without a response, and of all responses that are being sent.
+const BUFFER_BYTES_MAX: usize = 128 << 20;
+
+/// Shorter buffers are not counted. The number of connections bounds them.
+const SHORT_BUFFER_BYTES: usize = 8 << 10;
+
+/// Time for a new connection to authenticate and to send a request.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time after a request within which the next one must follow: Kafka's `connections.max.idle.ms`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct ConnectionLimits {
+    /// The last id of a connection or a buffer.
+    last_id: Cell<u64>,
+    connections: RefCell<BTreeMap<u64, Rc<ConnectionLease>>>,
+    /// The owner and the length of each buffer, oldest first.
+    buffers: RefCell<BTreeMap<u64, (Rc<ConnectionLease>, usize)>>,
+    buffer_bytes: Cell<usize>,
+}
+
+struct ConnectionLease {
+    deadline: Cell<Instant>,
+    /// The reason to close the connection, once it is revoked or has reached the deadline.
+    reason: Cell<&'static str>,
+    revoked: Notify,
+}
+
+/// The place of one connection. Dropping it frees the place.
+pub(super) struct ConnectionPermit {
+    limits: Rc<ConnectionLimits>,
+    id: u64,
+    lease: Rc<ConnectionLease>,
+}
+
+/// Accounts for one buffer until it is dropped.
+pub(super) struct BufferPermit<'a> {
+    connection: &'a ConnectionPermit,
+    id: u64,
+}
+
+impl ConnectionLease {
+    fn revoke(&self, reason: &'static str) {
+        self.reason.set(reason);
+        self.revoked.notify_one();
+    }
+}
+
+impl ConnectionLimits {
+    pub(super) fn admit(self: &Rc<Self>) -> ConnectionPermit {
+        if self.connections.borrow().len() >= CONNECTIONS_MAX {
+            self.evict_connection();
+        }
+        let (deadline, reason) = (Cell::new(Instant::now() + GREETING_TIMEOUT), Cell::new("it was idle for too long"));
+        let (id, lease) = (self.next_id(), Rc::new(ConnectionLease { deadline, reason, revoked: Notify::new() }));
+        self.connections.borrow_mut().insert(id, Rc::clone(&lease));
+        ConnectionPermit { limits: Rc::clone(self), id, lease }
+    }
+
+    /// Closes the connection with the earliest deadline. Those that have not authenticated come first.
+    pub(super) fn evict_connection(&self) {
+        let mut connections = self.connections.borrow_mut();
+        let idlest = connections.iter().min_by_key(|(_, lease)| lease.deadline.get()).map(|(id, _)| *id);
+        if let Some(lease) = idlest.and_then(|id| connections.remove(&id)) {
+            lease.revoke("a new client needs its place");
+        }
+    }
+
+    fn next_id(&self) -> u64 {
+        self.last_id.update(|last| last + 1);
+        self.last_id.get()
+    }
+}
+
+impl ConnectionPermit {
+    /// Waits until the connection must close, and returns the reason.
+    pub(super) async fn revoked(&self) -> &'static str {
+        let ConnectionLease { deadline, reason, revoked } = &*self.lease;
+        while deadline.get() > Instant::now() && timeout_at(deadline.get(), revoked.notified()).await.is_err() {}
+        reason.get()
+    }
+
+    /// Notes that an authenticated client makes progress.
+    pub(super) fn renew(&self) {
+        self.lease.deadline.set(Instant::now() + IDLE_TIMEOUT);
+    }
+
+    pub(super) fn buffer(&self) -> BufferPermit<'_> {
+        BufferPermit { connection: self, id: self.limits.next_id() }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.limits.connections.borrow_mut().remove(&self.id);
+    }
+}
+
+impl BufferPermit<'_> {
+    /// Sets the buffer's length. Closes the connections with the oldest buffers if memory is short.
+    pub(super) fn resize(&self, len_bytes: usize) {
+        let ConnectionPermit { limits, lease, .. } = self.connection;
+        let mut buffers = limits.buffers.borrow_mut();
+        let mut total = limits.buffer_bytes.get() - buffers.remove(&self.id).map_or(0, |(_, before)| before);
+        if len_bytes > SHORT_BUFFER_BYTES {
+            buffers.insert(self.id, (Rc::clone(lease), len_bytes));
+            total += len_bytes;
+        }
+        while total > BUFFER_BYTES_MAX
+            && let Some((_, (owner, freed))) = buffers.pop_first()
+        {
+            owner.revoke("it sends or reads too slowly, and other clients need the memory");
+            total -= freed;
+        }
+        limits.buffer_bytes.set(total);
+    }
+}
+
+impl Drop for BufferPermit<'_> {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}

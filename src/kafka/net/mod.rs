@@ -1,0 +1,84 @@
+//! Accepts the connections of Kafka clients, and secures them.
+
+mod connection;
+mod limits;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{spawn_local, yield_now};
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use self::limits::{ConnectionLimits, ConnectionPermit};
+use super::api::KafkaSession;
+use super::broker::Broker;
+use crate::types::Access;
+
+/// The first byte of a TLS connection. A request that began with it would be far too long.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// Starts a task for each connection.
+pub(super) async fn accept(broker: Rc<Broker>, listener: TcpListener) {
+    let limits = Rc::new(ConnectionLimits::default());
+    loop {
+        match listener.accept().await {
+            Ok((socket, address)) if socket.as_raw_fd() >= broker.options.descriptor_limit => {
+                broker.warn(format_args!("rejected Kafka client {address}: too many open files; raise their limit"));
+                limits.evict_connection();
+            }
+            Ok((socket, address)) => drop(spawn_local(serve(Rc::clone(&broker), socket, address, limits.admit()))),
+            Err(error) => {
+                broker.warn(format_args!("cannot accept a Kafka client: {error}"));
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        // Established connections come before a flood of new ones.
+        yield_now().await;
+    }
+}
+
+async fn serve(broker: Rc<Broker>, socket: TcpStream, address: SocketAddr, permit: ConnectionPermit) {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let ended = tokio::select! {
+        biased;
+        ended = secure_and_serve(&broker, socket, address, &permit) => ended,
+        why = permit.revoked() => Err(io::Error::other(why)),
+    };
+    if let Err(error) = ended
+        && !matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+    {
+        broker.warn(format_args!("disconnected Kafka client {address}: {error}"));
+    }
+}
+
+async fn secure_and_serve(
+    broker: &Broker,
+    socket: TcpStream,
+    address: SocketAddr,
+    permit: &ConnectionPermit,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let session = |access| KafkaSession::new(broker, address, access);
+    let mut first = [0];
+    if socket.peek(&mut first).await? == 0 {
+        return Ok(());
+    }
+    match (&broker.options.authenticator, first == [TLS_HANDSHAKE]) {
+        (Some(authenticator), true) => {
+            let stream = TlsAcceptor::from(authenticator.tls()).accept(socket).await?;
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let access = certificate.map(|certificate| authenticator.check_certificate(certificate)).transpose()?;
+            connection::serve(stream, &session(access), permit).await
+        }
+        (None, true) => Err(io::Error::other("this node has no [security]; set security.protocol to PLAINTEXT")),
+        (Some(authenticator), false) if !authenticator.accepts_plain() => {
+            Err(io::Error::other("this node requires TLS; set security.protocol to SSL or SASL_SSL"))
+        }
+        (_, false) => connection::serve(socket, &session(Some(Access::All)), permit).await,
+    }
+}

@@ -1,0 +1,367 @@
+//! The gateway's records in a reserved shard: snapshots of a state, and the changes after them.
+//!
+//! Only the gateway of the shard's leader writes, one record at a time. Writes that arrive meanwhile share the next
+//! record (group commit). A rejected record therefore leaves no gap, because no later one depends on it.
+//!
+//! Each record names the term in which its writer recovered the state. It counts only if its entry has that term. A
+//! writer that has missed two changes of leadership cannot harm the state.
+//!
+//! Each record also names the last snapshot. A new leader reads from there on, and releases only earlier entries.
+//! Released entries stay readable until the log overwrites them.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytemuck::{Pod, Zeroable};
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::queue::{QueuedWrite, WriteQueue};
+use super::ring::{LogEntry, ShardClient};
+use crate::io::link::{Level, log};
+use crate::kafka::{KafkaResult, wall_clock_ms};
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
+use crate::log::record::RecordKind;
+use crate::raft::Role;
+use crate::types::{Acks, Index, NodeId, Term};
+use crate::wire::client::{SNAPSHOT_SERIAL, StreamStatus};
+
+/// Largest content of a record.
+pub(in crate::kafka) const BODY_BYTES_MAX: usize = ENTRY_PAYLOAD_BYTES_MAX - size_of::<JournalHeader>();
+
+/// Pause before a failed step is repeated.
+pub(in crate::kafka) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Pause between two releases while the lane keeps requesting one.
+const RELEASE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Searches for expired records within one retention time. Each reads the disk about 20 times.
+const SEARCHES_PER_RETENTION: u64 = 64;
+
+/// A snapshot follows after this many records or bytes. They bound the work of a new leader.
+const RECORDS_PER_SNAPSHOT: usize = 256;
+const BYTES_PER_SNAPSHOT: usize = 16 << 20;
+
+/// Identifies the format and its version.
+const FORMAT: [u8; 8] = *b"kafka\0\0\x01";
+
+/// The beginning of each record. Its offsets and times never decrease along a log, which allows binary searches.
+#[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
+#[repr(C)]
+pub(super) struct JournalHeader {
+    format: [u8; 8],
+    term: u64,
+    /// Index of the last snapshot before this record; 0: none.
+    snapshot: u64,
+    /// Offsets of the Kafka records in this one. The range is empty in snapshots and in the catalog.
+    pub(super) base_offset: i64,
+    pub(super) end_offset: i64,
+    /// The highest timestamp of all Kafka records so far.
+    pub(super) timestamp_max: i64,
+    /// The time at which the last Kafka record was appended, in milliseconds since 1970.
+    pub(super) appended_ms: u64,
+}
+
+pub(super) struct JournalRecord {
+    pub(super) index: Index,
+    pub(super) header: JournalHeader,
+    pub(super) is_snapshot: bool,
+    pub(super) body: Bytes,
+}
+
+impl JournalHeader {
+    fn of(entry: &LogEntry) -> Option<JournalHeader> {
+        let header: JournalHeader = bytemuck::pod_read_unaligned(entry.payload.get(..size_of::<JournalHeader>())?);
+        (entry.header.kind() == Some(RecordKind::Data) && header.format == FORMAT).then_some(header)
+    }
+}
+
+impl JournalRecord {
+    /// Returns the entry's record, if it has one that counts.
+    pub(super) fn of(entry: &LogEntry) -> Option<JournalRecord> {
+        Some(JournalRecord {
+            header: JournalHeader::of(entry).filter(|header| header.term == entry.header.term)?,
+            index: Index(entry.header.index),
+            is_snapshot: entry.header.serial == SNAPSHOT_SERIAL,
+            body: entry.payload.slice(size_of::<JournalHeader>()..),
+        })
+    }
+
+    /// Returns the header of an empty record that follows this one.
+    fn next_header(&self) -> JournalHeader {
+        let snapshot = if self.is_snapshot { self.index.0 } else { self.header.snapshot };
+        JournalHeader { snapshot, base_offset: self.header.end_offset, ..self.header }
+    }
+
+    /// Decodes a body that [`encode`] has made.
+    pub(super) fn decode<T: DeserializeOwned>(&self) -> Option<T> {
+        rmp_serde::from_slice(&self.body).ok()
+    }
+}
+
+/// Encodes a state or its changes as MessagePack.
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(value).expect("MessagePack encodes all types of the gateway")
+}
+
+/// A state that is computed from a journal's records.
+pub(super) trait JournalState: Default {
+    /// Applies the next record. Returns `None` if it is malformed.
+    fn apply(&mut self, record: &JournalRecord) -> Option<()>;
+}
+
+#[derive(Clone)]
+pub(in crate::kafka) struct Journal {
+    pub(super) shard: ShardClient,
+    status: watch::Receiver<Option<StreamStatus>>,
+    /// Whether the shard holds a record that this build cannot read. The gateway then leaves the shard alone.
+    is_unreadable: Rc<Cell<bool>>,
+}
+
+impl Journal {
+    pub(in crate::kafka) fn new(shard: ShardClient) -> Journal {
+        Journal { status: shard.subscribe(), shard, is_unreadable: Rc::default() }
+    }
+
+    pub(in crate::kafka) fn leader(&self) -> Option<NodeId> {
+        self.status.borrow().and_then(|status| status.leader)
+    }
+
+    /// Waits for a status that `is_wanted` accepts. Waits for ever if the lane has ended or the shard is unreadable.
+    pub(super) async fn await_status(&self, is_wanted: impl Fn(&StreamStatus) -> bool) -> StreamStatus {
+        let is_wanted = |it: &Option<StreamStatus>| !self.is_unreadable.get() && it.as_ref().is_some_and(&is_wanted);
+        let mut status = self.status.clone();
+        let found = status.wait_for(is_wanted).await.ok().and_then(|found| *found);
+        found.expect("the shard's ring keeps the sender")
+    }
+
+    /// Waits until this node leads the shard and accepts records.
+    pub(in crate::kafka) async fn await_leadership(&self) -> Term {
+        self.await_status(|status| status.takes_records).await.term
+    }
+
+    async fn await_loss(&self, term: Term) {
+        let leads = |status: StreamStatus| status.role == Role::Leader && status.term == term;
+        let _ = self.status.clone().wait_for(|status| !status.is_some_and(leads)).await;
+    }
+
+    /// Computes the state after the committed entry `through`. Returns it with the header of the next record.
+    pub(super) async fn load<S: JournalState>(&self, through: Index) -> KafkaResult<(S, JournalHeader)> {
+        let mut state = S::default();
+        let Some(last) = self.last_record(through).await? else { return Ok((state, JournalHeader::default())) };
+        let header = last.next_header();
+        self.scan(Index(header.snapshot), last.index, |record| state.apply(&record)).await?;
+        Ok((state, header))
+    }
+
+    async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
+        let (mut last, mut count) = (None, 2);
+        while last.is_none() && through > Index::ZERO {
+            let from = Index(through.0.saturating_sub(count));
+            let keep = |record| {
+                last = Some(record);
+                Some(())
+            };
+            match self.scan(from, through, keep).await {
+                Ok(()) => (through, count) = (from, count.saturating_mul(2)),
+                // The next scan begins with the log's first entry.
+                Err(ResponseError::OffsetOutOfRange) => (last, count) = (None, u64::MAX),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(last)
+    }
+
+    async fn scan(
+        &self,
+        mut from: Index,
+        through: Index,
+        mut each: impl FnMut(JournalRecord) -> Option<()>,
+    ) -> KafkaResult<()> {
+        while from <= through {
+            let mut page = self.shard.read(from, usize::MAX).await?;
+            page.entries.retain(|entry| entry.header.index <= through.0);
+            self.visit(&page.entries, &mut each)?;
+            from = page.next;
+        }
+        Ok(())
+    }
+
+    /// Passes the records in these entries to `each`, which returns `None` for a malformed one.
+    pub(super) fn visit(
+        &self,
+        entries: &[LogEntry],
+        mut each: impl FnMut(JournalRecord) -> Option<()>,
+    ) -> KafkaResult<()> {
+        for entry in entries.iter().filter(|entry| entry.header.kind() == Some(RecordKind::Data)) {
+            if JournalHeader::of(entry).is_none() || JournalRecord::of(entry).is_some_and(|it| each(it).is_none()) {
+                let (shard, index) = (self.shard.id, entry.header.index);
+                let what = format!(
+                    "shard {shard} does not serve Kafka clients: entry {index} is from another client or a newer \
+                     version; lower kafka.shards, or upgrade this node"
+                );
+                log(Level::Error, format_args!("{what}"));
+                self.is_unreadable.set(true);
+                return Err(ResponseError::KafkaStorageError);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the first committed record whose header `is_reached` accepts, as it does all later ones.
+    pub(super) async fn search(
+        &self,
+        is_reached: impl Fn(&JournalHeader) -> bool,
+    ) -> KafkaResult<Option<JournalRecord>> {
+        let (_, found) = self.shard.search(|entry| Some(is_reached(&JournalRecord::of(entry)?.header))).await?;
+        Ok(found.as_ref().and_then(JournalRecord::of))
+    }
+}
+
+/// Appends to a journal during one term.
+pub(super) struct JournalWriter {
+    pub(super) journal: Journal,
+    term: Term,
+    next_header: Cell<JournalHeader>,
+    /// Records and bytes after the last snapshot.
+    since_snapshot: Cell<(usize, usize)>,
+    snapshot_wanted: Notify,
+    /// The last snapshot that is known to be committed. Changes after each attempt to write a wanted one.
+    committed_snapshot: watch::Sender<Index>,
+}
+
+impl JournalWriter {
+    /// Waits until the entries of earlier leaders are committed, and computes the state from them.
+    pub(super) async fn recover<S: JournalState>(journal: &Journal, term: Term) -> KafkaResult<(JournalWriter, S)> {
+        let load = async {
+            let status = journal.shard.status().await?;
+            if status.commit < status.last.index {
+                journal.shard.await_entries(status.last.index, 1).await?;
+            }
+            journal.load(status.last.index).await
+        };
+        let (state, header) = tokio::select! {
+            biased;
+            () = journal.await_loss(term) => return Err(ResponseError::NotLeaderOrFollower),
+            loaded = load => loaded?,
+        };
+        let writer = JournalWriter {
+            journal: journal.clone(),
+            term,
+            next_header: Cell::new(JournalHeader { format: FORMAT, term: term.0, ..header }),
+            // Short terms must not postpone snapshots for ever.
+            since_snapshot: Cell::new((RECORDS_PER_SNAPSHOT - 1, 0)),
+            snapshot_wanted: Notify::new(),
+            committed_snapshot: watch::Sender::new(Index(header.snapshot)),
+        };
+        Ok((writer, state))
+    }
+
+    /// Fails unless a majority confirms that this writer's term lasts.
+    pub(super) async fn confirm(&self) -> KafkaResult<()> {
+        self.journal.shard.confirm_leadership().await?;
+        let is_same = self.journal.status.borrow().is_some_and(|status| status.term == self.term);
+        if is_same { Ok(()) } else { Err(ResponseError::NotLeaderOrFollower) }
+    }
+
+    /// Waits until a record of this writer is committed. Fails if another leader has replaced it.
+    pub(super) async fn await_commit(&self, index: Index) -> KafkaResult<()> {
+        let page = self.journal.shard.await_entries(index, 1).await?;
+        let is_own = page.entries.first().is_some_and(|entry| entry.header.term == self.term.0);
+        if is_own { Ok(()) } else { Err(ResponseError::NotLeaderOrFollower) }
+    }
+
+    /// Returns the header of the next record, as if that held no Kafka records.
+    pub(super) fn next_header(&self) -> JournalHeader {
+        self.next_header.get()
+    }
+
+    /// Waits for writes that fit one record, and appends snapshots meanwhile. Returns `None` once the term has ended.
+    pub(super) async fn next_writes<T, R>(
+        &self,
+        queue: &WriteQueue<T, R>,
+        snapshot: impl Fn() -> Vec<u8>,
+    ) -> Option<Vec<QueuedWrite<T, R>>> {
+        let append_snapshot = async |acks| self.submit(self.next_header(), &[&snapshot()], true, acks).await;
+        let (records, bytes) = self.since_snapshot.get();
+        if records >= RECORDS_PER_SNAPSHOT || bytes >= BYTES_PER_SNAPSHOT {
+            // No write waits for its commit: a record that names this snapshot can only commit after it.
+            let _ = append_snapshot(Acks::None).await;
+        }
+        loop {
+            tokio::select! {
+                biased;
+                () = self.journal.await_loss(self.term) => break,
+                () = self.snapshot_wanted.notified() => {}
+                writes = queue.pop(BODY_BYTES_MAX) => return Some(writes),
+            }
+            let appended = append_snapshot(Acks::Quorum).await;
+            self.committed_snapshot.send_modify(|index| *index = appended.unwrap_or(*index));
+        }
+        queue.close();
+        None
+    }
+
+    /// Appends a record. After an error, the record is not in the log, or no later one of this writer counts.
+    pub(super) async fn append(&self, header: JournalHeader, body: &[&[u8]], acks: Acks) -> KafkaResult<Index> {
+        self.submit(header, body, false, acks).await
+    }
+
+    async fn submit(&self, header: JournalHeader, body: &[&[u8]], is_snapshot: bool, acks: Acks) -> KafkaResult<Index> {
+        let payload = [&[bytemuck::bytes_of(&header)], body].concat().concat();
+        let id = self.journal.shard.submit(&payload, if is_snapshot { SNAPSHOT_SERIAL } else { 0 }, acks).await?;
+        if id.term != self.term {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
+        self.next_header.set(JournalRecord { index: id.index, header, is_snapshot, body: Bytes::new() }.next_header());
+        let (records, bytes) = self.since_snapshot.get();
+        self.since_snapshot.set(if is_snapshot { (0, 0) } else { (records + 1, bytes + payload.len()) });
+        Ok(id.index)
+    }
+
+    /// Releases entries whenever the lane requests it. Releases none while `retention_ms` returns `None`.
+    pub(super) async fn run_releases(&self, retention_ms: impl Fn() -> Option<u64>) -> Infallible {
+        let (mut released, mut pause) = (Index::ZERO, RETRY_PAUSE);
+        loop {
+            self.journal.await_status(|status| status.release_due).await;
+            if let Some(retention_ms) = retention_ms()
+                && let Ok(first_needed) = self.first_needed(retention_ms).await
+                && first_needed > released.next()
+                && self.journal.shard.release(first_needed.previous()).await.is_ok()
+            {
+                released = first_needed.previous();
+            }
+            // The request lasts if records must be kept, or if a follower is impaired for another reason.
+            let period =
+                RELEASE_PERIOD.max(Duration::from_millis(retention_ms().unwrap_or(0) / SEARCHES_PER_RETENTION));
+            let is_over = timeout(pause, self.journal.await_status(|status| !status.release_due)).await.is_ok();
+            pause = if is_over { RETRY_PAUSE } else { (2 * pause).min(period) };
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the first entry that the state or the retention needs. Writes a snapshot if that makes it a later one.
+    async fn first_needed(&self, retention_ms: u64) -> KafkaResult<Index> {
+        let expired_ms = wall_clock_ms().saturating_sub(retention_ms);
+        let first_retained = async || match retention_ms {
+            0 => Ok(None),
+            _ => self.journal.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index)),
+        };
+        let mut committed = self.committed_snapshot.subscribe();
+        let mut retained = first_retained().await?;
+        if retained.is_none_or(|retained| *committed.borrow() < retained) {
+            self.snapshot_wanted.notify_one();
+            let _ = committed.changed().await;
+            // Records may have been appended between the search and the snapshot.
+            retained = first_retained().await?;
+        }
+        let snapshot = *committed.borrow();
+        Ok(retained.map_or(snapshot, |retained| retained.min(snapshot)))
+    }
+}

@@ -1,0 +1,82 @@
+//! Partitions and the catalog, in the logs of shards.
+//!
+//! ```text
+//! partition, producers   batches of producers: offsets and sequence numbers
+//! catalog                topics, groups and committed offsets
+//! stream                 an engine's stream as a read-only partition
+//! journal                the format of partitions and the catalog: snapshots, recovery, releases
+//! ring                   requests to a lane
+//! ```
+
+pub(super) mod catalog;
+pub(super) mod journal;
+pub(super) mod partition;
+mod producers;
+mod queue;
+pub(super) mod ring;
+pub(super) mod stream;
+
+use std::rc::Rc;
+
+use self::partition::PartitionLeader;
+pub(super) use self::queue::QueueBudget;
+use self::stream::StreamPartition;
+use super::KafkaResult;
+
+/// A partition that this node can read now.
+pub(super) enum PartitionReader {
+    Produced(Rc<PartitionLeader>),
+    Stream(StreamPartition),
+}
+
+/// Record batches that were read from a partition.
+#[derive(Debug, Default)]
+pub(super) struct FetchedBatches {
+    pub(super) bytes: Vec<u8>,
+    pub(super) has_records: bool,
+    /// Whether the limit of bytes has ended the read.
+    pub(super) has_more: bool,
+    /// The offset after the last record that consumers may read.
+    pub(super) high_watermark: i64,
+}
+
+/// The offset that a client looks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OffsetQuery {
+    Earliest,
+    Latest,
+    /// The first record with this timestamp or a later one.
+    Timestamp(i64),
+}
+
+/// The answer to an [`OffsetQuery`]. Kafka writes an absent value as -1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FoundOffset {
+    pub(super) offset: i64,
+    pub(super) timestamp: i64,
+}
+
+impl FoundOffset {
+    pub(super) const NONE: FoundOffset = FoundOffset::at(-1);
+
+    const fn at(offset: i64) -> FoundOffset {
+        FoundOffset { offset, timestamp: -1 }
+    }
+}
+
+impl PartitionReader {
+    /// Reads batches from the one with `offset` on. Only the first may exceed `bytes_max`. Reads none if that is 0.
+    pub(super) async fn fetch(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
+        match self {
+            PartitionReader::Produced(partition) => partition.fetch(offset, bytes_max).await,
+            PartitionReader::Stream(stream) => stream.fetch(offset, bytes_max).await,
+        }
+    }
+
+    pub(super) async fn find_offset(&self, query: OffsetQuery) -> KafkaResult<FoundOffset> {
+        match self {
+            PartitionReader::Produced(partition) => partition.find_offset(query).await,
+            PartitionReader::Stream(stream) => stream.find_offset(query).await,
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Requests to a lane as futures. All shards of a lane share one pair of rings, so an idle gateway adds one poll of
+//! memory to a turn.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use rustix::event::{EventfdFlags, eventfd};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::task::spawn_local;
+
+use crate::io::link::{Level, log};
+use crate::io::ring::attach::{AttachPoint, AttachedRings};
+use crate::io::ring::transport::{REQUEST_ROW_BYTES, RingUser};
+use crate::io::ring::{RingSizes, wake};
+use crate::kafka::KafkaResult;
+use crate::log::record::{self, RecordHeader};
+use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
+use crate::wire::client::{Outcome, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply};
+
+/// The session of the gateway's attachments and records.
+const SESSION: u64 = u64::from_be_bytes(*b"\0\0\0kafka");
+
+/// Bytes that one step of a search reads.
+const PROBE_BYTES: usize = 4096;
+
+/// The gateway's attachment to one lane.
+pub(in crate::kafka) struct LaneRing {
+    rings: RefCell<AttachedRings>,
+    /// Keeps requests in order while they wait for room in the ring.
+    sending: Mutex<()>,
+    last_request: Cell<u64>,
+    awaited: RefCell<HashMap<u64, oneshot::Sender<LaneReply>>>,
+    subscriptions: RefCell<HashMap<ShardId, watch::Sender<Option<StreamStatus>>>>,
+}
+
+enum LaneReply {
+    Outcome(Outcome),
+    Records { next: Index, commit: Index, records: Bytes },
+    Status(ShardStatus),
+    ReadIndex,
+}
+
+/// A committed entry with verified checksums.
+pub(super) struct LogEntry {
+    pub(super) header: RecordHeader,
+    pub(super) payload: Bytes,
+}
+
+/// Consecutive committed entries.
+pub(super) struct EntryPage {
+    pub(super) entries: Vec<LogEntry>,
+    /// The index at which the next read continues.
+    pub(super) next: Index,
+    pub(super) commit: Index,
+}
+
+impl LaneRing {
+    /// Attaches to a lane, and starts the task that receives its replies.
+    pub(in crate::kafka) fn attach(attach_point: &AttachPoint, lane: LaneId) -> io::Result<Rc<LaneRing>> {
+        let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let user = RingUser::Gateway(event.try_clone()?);
+        let rings = attach_point.attach_as(user, ShardId(lane.0.into()), SESSION, RingSizes::default());
+        let ring = Rc::new(LaneRing {
+            rings: RefCell::new(rings.map_err(io::Error::other)?),
+            sending: Mutex::default(),
+            last_request: Cell::default(),
+            awaited: RefCell::default(),
+            subscriptions: RefCell::default(),
+        });
+        #[allow(
+            deprecated,
+            reason = "its successor is unsafe, for types that can swap their descriptor; this one cannot"
+        )]
+        spawn_local(Rc::clone(&ring).receive(AsyncFd::with_interest(event, Interest::READABLE)?));
+        Ok(ring)
+    }
+
+    /// Passes replies to their requests until the lane ends.
+    async fn receive(self: Rc<LaneRing>, event: AsyncFd<OwnedFd>) {
+        loop {
+            // Read before the ring: everything that the lane wrote before it closed the ring is then visible.
+            let is_closed = self.rings.borrow().end.is_closed();
+            while let Some(frame) = self.next_frame() {
+                for_each_reply(&frame, |reply| self.dispatch(&frame, reply)).expect("a lane writes valid replies");
+            }
+            if is_closed {
+                break;
+            }
+            self.rings.borrow().end.enter_sleep();
+            wake::fence_before_sleep();
+            if !self.rings.borrow().end.has_event() {
+                // Every write to an eventfd is a new edge, so its counter is never read.
+                let Ok(mut ready) = event.readable().await else { break };
+                ready.clear_ready();
+            }
+            self.rings.borrow().end.leave_sleep();
+        }
+        self.awaited.take();
+        for subscription in self.subscriptions.borrow().values() {
+            subscription.send_replace(None);
+        }
+    }
+
+    fn next_frame(&self) -> Option<Bytes> {
+        let AttachedRings { end, waker, .. } = &mut *self.rings.borrow_mut();
+        let frame = end.completions.peek().expect("only the lane writes to this ring")?.to_vec();
+        end.completions.advance();
+        if end.must_wake_for_room() {
+            waker.wake();
+        }
+        Some(frame.into())
+    }
+
+    fn dispatch(&self, frame: &Bytes, reply: Reply<'_>) {
+        let (request, reply) = match reply {
+            Reply::Outcome { request, outcome } => (request, LaneReply::Outcome(outcome)),
+            Reply::Records { request, next, commit, records } => {
+                (request, LaneReply::Records { next, commit, records: frame.slice_ref(records) })
+            }
+            Reply::Status { request, status } => (request, LaneReply::Status(status)),
+            Reply::ReadIndex { request, .. } => (request, LaneReply::ReadIndex),
+            Reply::Stream { status, .. } => {
+                self.subscriptions.borrow()[&status.shard].send_replace(Some(status));
+                return;
+            }
+            _ => return,
+        };
+        if let Some(sender) = self.awaited.borrow_mut().remove(&request) {
+            let _ = sender.send(reply);
+        }
+    }
+
+    async fn call<'a>(&self, make: impl FnOnce(u64) -> Request<'a>, payload: &[u8]) -> LaneReply {
+        self.last_request.update(|last| last + 1);
+        let (request, (sender, reply)) = (self.last_request.get(), oneshot::channel());
+        let stopping = LaneReply::Outcome(Outcome::Stopping);
+        if !self.send(&make(request), payload).await {
+            return stopping;
+        }
+        self.awaited.borrow_mut().insert(request, sender);
+        reply.await.unwrap_or(stopping)
+    }
+
+    /// Waits for room and sends a request. Returns false if the lane has ended.
+    async fn send(&self, request: &Request<'_>, payload: &[u8]) -> bool {
+        let _turn = self.sending.lock().await;
+        while !self.rings.borrow().end.is_closed() {
+            if self.try_send(request, payload) {
+                return true;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        false
+    }
+
+    fn try_send(&self, request: &Request<'_>, payload: &[u8]) -> bool {
+        let AttachedRings { end, waker, .. } = &mut *self.rings.borrow_mut();
+        let Ok(mut reserved) = end.submits.reserve(REQUEST_ROW_BYTES + payload.len()) else { return false };
+        reserved.write(0, &request.encode()[..REQUEST_ROW_BYTES]);
+        reserved.write(REQUEST_ROW_BYTES, payload);
+        reserved.publish();
+        if end.must_wake() {
+            waker.wake();
+        }
+        true
+    }
+}
+
+impl LaneReply {
+    /// Returns the error for a reply that is not the wanted one. Clients retry after all but `OffsetOutOfRange`.
+    fn error(&self) -> ResponseError {
+        match self {
+            LaneReply::Outcome(Outcome::Compacted { .. }) => ResponseError::OffsetOutOfRange,
+            LaneReply::Outcome(Outcome::LogFull | Outcome::Busy(_)) => ResponseError::KafkaStorageError,
+            _ => ResponseError::NotLeaderOrFollower,
+        }
+    }
+}
+
+/// Sends requests for one shard to its lane on this node.
+#[derive(Clone)]
+pub(in crate::kafka) struct ShardClient {
+    ring: Rc<LaneRing>,
+    pub(super) id: ShardId,
+}
+
+impl ShardClient {
+    pub(in crate::kafka) fn new(rings: &[Rc<LaneRing>], id: ShardId) -> ShardClient {
+        ShardClient { ring: Rc::clone(&rings[usize::from(id.lane(rings.len() as u16).0)]), id }
+    }
+
+    /// Returns the status that the lane keeps current. It is `None` before the first report and after the lane's end.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<StreamStatus>> {
+        let (ShardClient { ring, id: shard }, (sender, status)) = (self.clone(), watch::channel(None));
+        ring.subscriptions.borrow_mut().insert(shard, sender);
+        spawn_local(async move { ring.send(&Request::Subscribe { request: 0, shard }, &[]).await });
+        status
+    }
+
+    pub(in crate::kafka) async fn status(&self) -> KafkaResult<ShardStatus> {
+        match self.ring.call(|request| Request::Status { request, shard: self.id }, &[]).await {
+            LaneReply::Status(status) => Ok(status),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Fails unless a majority confirms that this node leads the shard.
+    pub(super) async fn confirm_leadership(&self) -> KafkaResult<()> {
+        match self.ring.call(|request| Request::ReadIndex { request, shard: self.id }, &[]).await {
+            LaneReply::ReadIndex => Ok(()),
+            other => Err(other.error()),
+        }
+    }
+
+    pub(super) async fn submit(&self, payload: &[u8], serial: u64, acks: Acks) -> KafkaResult<EntryId> {
+        let submit = |request| {
+            Request::Submit(SubmitRequest {
+                request,
+                shard: self.id,
+                acks,
+                timestamp: Timestamp(0),
+                epoch: Epoch(0),
+                session: SESSION,
+                serial,
+                payload_crc: record::payload_crc(payload),
+                more_bytes: 0,
+                term: Term(0),
+                payload: payload.into(),
+            })
+        };
+        match self.ring.call(submit, payload).await {
+            LaneReply::Outcome(Outcome::Committed { id, .. }) => Ok(id),
+            other => Err(other.error()),
+        }
+    }
+
+    pub(super) async fn release(&self, through: Index) -> KafkaResult<()> {
+        match self.ring.call(|request| Request::Release { request, shard: self.id, through }, &[]).await {
+            LaneReply::Outcome(Outcome::Committed { .. } | Outcome::Accepted) => Ok(()),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Reads entries from `from` on, or from the log's first one if that is 0. Only the first may exceed `bytes_max`.
+    /// Fails with `OffsetOutOfRange` if the log has dropped `from`.
+    pub(super) async fn read(&self, from: Index, bytes_max: usize) -> KafkaResult<EntryPage> {
+        loop {
+            match self.read_once(from, bytes_max, false).await {
+                // The log has dropped its first entry while the read waited for the disk.
+                Err(ResponseError::OffsetOutOfRange) if from == Index::ZERO => {}
+                page => return page,
+            }
+        }
+    }
+
+    /// Waits until the entry `from` is committed, and reads from there on.
+    pub(super) async fn await_entries(&self, from: Index, bytes_max: usize) -> KafkaResult<EntryPage> {
+        self.read_once(from, bytes_max, true).await
+    }
+
+    async fn read_once(&self, from: Index, bytes_max: usize, wait: bool) -> KafkaResult<EntryPage> {
+        let (shard, bytes_max) = (self.id, u32::try_from(bytes_max).unwrap_or(u32::MAX));
+        let reply = self.ring.call(|request| Request::Read { request, shard, from, bytes_max, wait }, &[]).await;
+        let LaneReply::Records { next, commit, records } = reply else { return Err(reply.error()) };
+        let entries = record::records(&records)
+            .map(|found| found.map(|it| LogEntry { header: it.header, payload: records.slice_ref(it.payload) }));
+        let entries = entries.collect::<Result<_, _>>().map_err(|error| {
+            log(Level::Warning, format_args!("shard {shard} has a damaged entry after {from}: {error}"));
+            ResponseError::KafkaStorageError
+        })?;
+        Ok(EntryPage { entries, next, commit })
+    }
+
+    /// Finds the first committed entry that `is_reached` accepts, by binary search. `is_reached` must accept all later
+    /// entries, too, except those that it skips by returning `None`. Returns the entry's index and the entry. If there
+    /// is none, the index is the one after the searched entries.
+    pub(super) async fn search(
+        &self,
+        is_reached: impl Fn(&LogEntry) -> Option<bool>,
+    ) -> KafkaResult<(Index, Option<LogEntry>)> {
+        let end = self.status().await?.commit.next();
+        // No entry before `low` is reached. From `high` on, `found` is the first one. Those from `middle` to `at` are
+        // skipped.
+        let (mut low, mut high, mut found) = (Index::ZERO, end, None);
+        let (mut middle, mut at) = (low, low);
+        while low < high {
+            match self.read(at, PROBE_BYTES).await {
+                Err(ResponseError::OffsetOutOfRange) => low = at.next(),
+                Err(error) => return Err(error),
+                Ok(EntryPage { entries, next, .. }) => {
+                    let mut entries = entries.into_iter().take_while(|entry| entry.header.index < high.0);
+                    match entries.find_map(|entry| Some((is_reached(&entry)?, entry))) {
+                        Some((true, entry)) => (high, found) = (middle, Some(entry)),
+                        Some((false, entry)) => low = Index(entry.header.index).next(),
+                        None if next >= high => high = middle,
+                        None => {
+                            at = next;
+                            continue;
+                        }
+                    }
+                }
+            }
+            middle = Index(low.0.midpoint(high.0));
+            at = middle;
+        }
+        Ok((found.as_ref().map_or(end, |entry| Index(entry.header.index)), found))
+    }
+}

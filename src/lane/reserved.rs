@@ -1,0 +1,73 @@
+//! Shards that are reserved for the node's gateway, which stores the records of Kafka clients in them.
+//!
+//! The gateway keeps its whole state in these shards, as snapshots and later records. Three rules protect that state:
+//! - Only the gateway submits to them and releases their entries.
+//! - The log drops their entries only after a release, whatever it does with those of other shards.
+//! - The lane requests a new snapshot before an old one keeps the log from overwriting a segment. A log that is full
+//!   for other records still accepts that snapshot.
+
+use super::clients::ClientRef;
+use super::context::Context;
+use super::shard::Shard;
+use super::{Lane, Platform};
+use crate::log::NoRoom;
+use crate::raft::Role;
+use crate::types::ShardId;
+use crate::wire::client::{Request, SNAPSHOT_SERIAL, StreamRequest, SubmitRequest};
+
+impl<P: Platform> Lane<P> {
+    /// Reserves the shards from `first` on for the node's gateway. Call it before any other method.
+    pub fn reserve_shards(&mut self, first: ShardId) {
+        self.context.first_reserved = first;
+        for shard in self.shards.iter().filter(|shard| shard.id >= first) {
+            self.context.log.keep_until_released(shard.id);
+        }
+    }
+}
+
+impl<P: Platform> Context<P> {
+    pub(super) fn is_reserved(&self, shard: ShardId) -> bool {
+        shard >= self.first_reserved
+    }
+
+    /// Whether the shard is a stream of an engine, or may become one.
+    pub(super) fn is_stream(&self, shard: ShardId) -> bool {
+        self.streams.is_some() && !self.is_reserved(shard)
+    }
+
+    /// Whether the request would change a reserved shard, and its client is not the gateway.
+    pub(super) fn violates_reservation(&self, client: ClientRef, request: &Request<'_>) -> bool {
+        match *request {
+            Request::Stream { command: StreamRequest::Register(shard), .. }
+            | Request::Submit(SubmitRequest { shard, .. })
+            | Request::Release { shard, .. } => self.is_reserved(shard) && !self.clients.is_gateway(client),
+            _ => false,
+        }
+    }
+
+    /// Whether the log accepts this record in this turn.
+    pub(super) fn room_for_record(&self, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
+        if self.is_reserved(submit.shard) && submit.serial == SNAPSHOT_SERIAL {
+            self.log.room_for_snapshot(submit.payload.len())
+        } else {
+            self.room_for_submit(submit.payload.len())
+        }
+    }
+}
+
+impl Shard {
+    /// Whether the gateway must release old entries of this shard.
+    pub(super) fn is_release_due<P: Platform>(&self, cx: &Context<P>) -> bool {
+        // A follower that catches up gets quiet shards first. Their entries are older in its log than in this one.
+        let may_fill_follower = || self.raft.has_impaired_follower(cx.now) && cx.log.room_for(0) != Err(NoRoom::Full);
+        cx.is_reserved(self.id)
+            && self.raft.role() == Role::Leader
+            && (cx.log.pins_old_segment(self.id) || may_fill_follower())
+    }
+}
+
+/// Reports to the gateway which shards need a release. Writes of other shards change that.
+pub(super) fn report_due_releases<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    let first = shards.partition_point(|shard| !cx.is_reserved(shard.id));
+    shards[first..].iter_mut().for_each(|shard| shard.report_leadership(cx));
+}

@@ -1,0 +1,90 @@
+//! Starts the gateway for Kafka clients, with the node's lanes and security.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fs, io};
+
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+
+use super::credentials::SharedSecurity;
+use super::{AttachPoint, Config, StartError, bind, descriptors};
+use crate::kafka::{Authenticator, Gateway, GatewayOptions};
+use crate::metrics;
+use crate::security::SecurityError;
+use crate::types::Access;
+use crate::watermark::table::WatermarkTable;
+
+/// Binds the gateway's socket, if the node has a gateway.
+pub(super) fn listen(config: &Config) -> Result<Option<TcpListener>, StartError> {
+    let Some(address) = config.kafka.listen else { return Ok(None) };
+    config.security.check_exposure(address.ip()).map_err(StartError::Config)?;
+    bind(&address.into(), "Kafka clients", || TcpListener::bind(address)).map(Some)
+}
+
+pub(super) fn start(
+    config: &Config,
+    listener: TcpListener,
+    attach_point: &AttachPoint,
+    watermarks: Option<Arc<WatermarkTable>>,
+    security: Option<SharedSecurity>,
+) -> Result<Gateway, StartError> {
+    let brokers = config.members.iter().filter_map(|member| Some((member.node_id(), config.kafka_address(member)?)));
+    let options = GatewayOptions {
+        cluster: config.cluster.clone(),
+        brokers: brokers.collect(),
+        shards: config.first_reserved_shard().0..config.shards,
+        topics: config.kafka.topics.clone(),
+        watermarks,
+        authenticator: security.map(|security| Box::new(security) as _),
+        descriptor_limit: descriptors::client_descriptor_limit(config),
+    };
+    let cores = config.cpu.cores.clone();
+    Gateway::start(options, listener, attach_point, move || metrics::avoid_cores(&cores)).map_err(StartError::Kafka)
+}
+
+/// Hashes of the users' passwords. The time to compare hashes reveals nothing of a password.
+#[derive(Default)]
+pub(super) struct Passwords(BTreeMap<String, ring::digest::Digest>);
+
+impl Passwords {
+    /// Reads the first line of each user's file.
+    pub(super) fn load(files: &BTreeMap<String, PathBuf>) -> Result<Passwords, SecurityError> {
+        let load = |(user, path): (&String, &PathBuf)| {
+            let failed = |why| SecurityError(format!("{}: {why}; write the password of {user} there", path.display()));
+            let text = fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+            let password = text.lines().next().filter(|line| !line.is_empty());
+            let password = password.ok_or_else(|| failed("the first line is empty".to_owned()))?;
+            Ok((user.clone(), digest(&SHA256, password.as_bytes())))
+        };
+        files.iter().map(load).collect::<Result<_, _>>().map(Passwords)
+    }
+}
+
+impl std::fmt::Debug for Passwords {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+impl Authenticator for SharedSecurity {
+    fn tls(&self) -> Arc<rustls::ServerConfig> {
+        self.get().identity.kafka()
+    }
+
+    fn accepts_plain(&self) -> bool {
+        self.get().accepts_plain
+    }
+
+    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> io::Result<Access> {
+        self.get().access(Some(certificate), false).map(|(_, access)| access)
+    }
+
+    fn check_password(&self, user: &str, password: &str) -> Option<Access> {
+        let (security, given) = (self.get(), digest(&SHA256, password.as_bytes()));
+        let (_, role) = security.roles.of([user])?;
+        (security.passwords.0.get(user)?.as_ref() == given.as_ref()).then(|| role.access())
+    }
+}

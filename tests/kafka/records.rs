@@ -1,0 +1,133 @@
+//! Producing and fetching, also while nodes fail.
+
+use plimsoll::client::{Client, Submit, SubmitOutcome};
+use rustix::process::Signal;
+
+use crate::harness::*;
+
+#[test]
+fn offsets_and_producers_survive_the_leader_and_a_restart() {
+    let mut cluster = start(&ClusterOptions { lanes: 2, ..shape(3) });
+    // More batches than fit between two snapshots.
+    let batches: Vec<_> = (0..300).map(|number| batch(3 * number..3 * number + 3, 8)).collect();
+    for (offset, batch) in (0..).step_by(3).zip(&batches) {
+        assert_eq!(retry(&cluster, |it| it.produce("orders", batch.clone())), Ok(offset));
+    }
+    let killed = leader(&cluster, "orders").node;
+    cluster.kill(killed).unwrap();
+    for _ in 0..2 {
+        assert_eq!(retry(&cluster, |it| it.produce("orders", batches[296].clone())), Ok(888), "a duplicate");
+        let gap = retry(&cluster, |it| it.produce("orders", batch(901..902, 8)));
+        assert_eq!(gap, Err(ResponseError::OutOfOrderSequenceNumber));
+        for offset in [0, 1, 451, 899] {
+            let fetched = retry(&cluster, |it| it.fetch("orders", offset)).unwrap();
+            assert!(fetched == batches[offset as usize / 3..].concat(), "the same bytes from {offset} on");
+        }
+        for (query, offset) in [(EARLIEST, 0), (LATEST, 900), (0, 0), (4505, 451), (8990, 899), (8991, -1)] {
+            assert_eq!(retry(&cluster, |it| it.offset("orders", query)), Ok(offset), "{query}");
+        }
+        assert_eq!(retry(&cluster, |it| it.fetch("orders", 901)), Err(ResponseError::OffsetOutOfRange));
+        restart(&mut cluster);
+    }
+}
+
+#[test]
+fn only_acks_1_is_answered_without_a_quorum() {
+    // The leader must outlast the pause of its followers.
+    let tune = |config: &mut Config| {
+        declare_topics(config);
+        config.raft.election_timeout_ms = 5000;
+    };
+    let mut cluster = start(&ClusterOptions { tune, ..shape(3) });
+    let mut client = leader(&cluster, "orders");
+    let followers: Vec<_> = cluster.ids().into_iter().filter(|node| *node != client.node).collect();
+    for &follower in &followers {
+        let mut other = Connection::open(&cluster, follower);
+        assert_eq!(other.produce("orders", batch(0..1, 8)), Err(ResponseError::NotLeaderOrFollower));
+        assert_eq!(other.fetch("orders", 0), Err(ResponseError::NotLeaderOrFollower));
+    }
+    followers.iter().for_each(|node| cluster.signal(*node, Signal::STOP).unwrap());
+    client.send(9, &produce_request("orders", batch(0..1, 8), 0));
+    client.send(9, &produce_request("orders", batch(1..2, 8), 1));
+    assert_eq!(client.produced(), Ok(1), "acks=0 has no response");
+    client.send(9, &produce_request("orders", batch(1..2, 8), -1).with_timeout_ms(100));
+    assert_eq!(client.produced(), Err(ResponseError::RequestTimedOut), "even a duplicate waits for the commit");
+    assert_eq!(client.fetch("orders", 0).unwrap().len(), 0);
+    client.send(12, &fetch_request("orders", 0).with_min_bytes(1).with_max_wait_ms(i32::MAX));
+    followers.iter().for_each(|node| cluster.signal(*node, Signal::CONT).unwrap());
+    assert!(client.fetched().unwrap().starts_with(&batch(0..1, 8)));
+}
+
+#[test]
+fn pipelined_batches_stay_in_order_while_leadership_moves() {
+    let cluster = start(&shape(3));
+    let (mut operator, mut next) = (Client::connect(cluster.client_options()).unwrap(), 0);
+    for _ in 0..30 {
+        let (mut client, first) = (leader(&cluster, "orders"), next);
+        for sequence in first..first + 5 {
+            client.send(9, &produce_request("orders", batch(sequence..sequence + 1, 8), -1));
+            if sequence == first + 2 {
+                let _ = operator.transfer(ShardId(6), NodeId(client.node.0 % 3 + 1), PATIENCE);
+            }
+        }
+        for offset in (0..5).map_while(|_| client.produced().ok()) {
+            assert_eq!(offset, i64::from(next));
+            next += 1;
+        }
+    }
+    let records = decode(retry(&cluster, |it| it.fetch("orders", 0)).unwrap());
+    assert!(next >= 10 && records.len() >= next as usize, "{next} of {}", records.len());
+    assert!((0..).zip(records).all(|(at, it)| it.offset == i64::from(at) && it.value == Some(value(at, 8))));
+    assert!(operator.status(NodeId(1), ShardId(6), PATIENCE).unwrap().elections >= 10);
+}
+
+#[test]
+fn session_reports_only_partitions_that_changed() {
+    let cluster = start(&shape(1));
+    let (mut producer, mut consumer) = (leader(&cluster, "orders"), leader(&cluster, "quiet"));
+    let mut both = fetch_request("orders", 0).with_session_epoch(0);
+    both.topics.extend(fetch_request("quiet", 0).topics);
+    let full = consumer.call(12, &both);
+    assert!(full.session_id != 0 && full.responses.len() == 2);
+    let next = |epoch| FetchRequest::default().with_session_id(full.session_id).with_session_epoch(epoch);
+    assert_eq!(consumer.call(12, &next(1)).responses, []);
+    consumer.send(12, &next(2).with_min_bytes(1).with_max_wait_ms(i32::MAX));
+    producer.send(9, &produce_request("quiet", batch(0..1, 8), 0));
+    assert_eq!(consumer.fetched(), Ok(batch(0..1, 8)));
+    assert_eq!(check(producer.call(12, &next(3)).error_code), Err(ResponseError::FetchSessionIdNotFound));
+    assert_eq!(check(consumer.call(12, &next(9)).error_code), Err(ResponseError::InvalidFetchSessionEpoch));
+}
+
+#[test]
+fn topics_are_created_only_with_settings_that_hold() {
+    let cluster = start(&shape(1));
+    let mut client = leader(&cluster, "quiet");
+    let plain = ("cleanup.policy", "delete");
+    for (topic, partitions, setting, expected) in [
+        ("a", 1, ("cleanup.policy", "compact"), Err(ResponseError::InvalidConfig)),
+        ("a", 1, ("retention.ms", "-1"), Err(ResponseError::InvalidConfig)),
+        ("a/b", 1, plain, Err(ResponseError::InvalidTopicException)),
+        ("a", 2, plain, Ok(())),
+        ("a", 1, plain, Err(ResponseError::TopicAlreadyExists)),
+        ("b", 2, plain, Err(ResponseError::InvalidPartitions)),
+    ] {
+        assert_eq!(client.create_topic(topic, partitions, setting), expected, "{topic} {setting:?}");
+    }
+    assert_eq!(client.produce("b", batch(0..1, 8)), Err(ResponseError::UnknownTopicOrPartition));
+}
+
+#[test]
+fn gateway_and_other_clients_never_share_a_shard() {
+    let mut cluster = start(&shape(1));
+    let submit = |cluster: &Cluster| {
+        let (mut client, mut completions) = (Client::connect(cluster.client_options()).unwrap(), Vec::new());
+        client.submit(Submit::new(ShardId(1), b"a record")).unwrap();
+        client.poll(PATIENCE, &mut completions);
+        completions[0].outcome
+    };
+    assert!(submit(&cluster).is_committed());
+    cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    restart(&mut cluster);
+    assert_eq!(submit(&cluster), SubmitOutcome::Forbidden);
+    wait_for(&cluster, "the log names the shard", || cluster.log(NodeId(1)).find("shard 1 does not serve Kafka"));
+}

@@ -1,0 +1,98 @@
+//! Logs that are overwritten many times, and logs that are full.
+
+use std::ops::Range;
+use std::process::Command;
+
+use plimsoll::log::Reclaim;
+
+use crate::harness::*;
+
+const LONG: usize = 256 << 10;
+
+/// Records of `LONG` that fill a log once.
+const LAP: i32 = 192;
+
+fn produce(cluster: &Cluster, topic: &str, sequences: Range<i32>) {
+    for sequence in sequences {
+        let batch = batch(sequence..sequence + 1, LONG);
+        assert_eq!(retry(cluster, |it| it.produce(topic, batch.clone())), Ok(sequence.into()));
+    }
+}
+
+/// Writes to `quiet` and the catalog once, then overwrites the log twice.
+fn overwrite(cluster: &Cluster) {
+    produce(cluster, "quiet", 0..3);
+    retry(cluster, |it| it.commit("audit", ("", -1), 17, "")).unwrap();
+    produce(cluster, "orders", 0..2 * LAP);
+}
+
+fn assert_state_is_kept(cluster: &Cluster) {
+    assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(Some(17)));
+    assert_eq!(retry(cluster, |it| it.offset("quiet", EARLIEST)), Ok(3));
+    assert_eq!(retry(cluster, |it| it.fetch("quiet", 2)), Err(ResponseError::OffsetOutOfRange));
+    // The first of these is a duplicate.
+    produce(cluster, "quiet", 2..4);
+    assert_eq!(retry(cluster, |it| it.fetch("orders", 0)), Err(ResponseError::OffsetOutOfRange));
+    for offset in 2 * LAP - LAP / 2..2 * LAP {
+        let fetched = retry(cluster, |it| it.fetch("orders", offset.into())).unwrap();
+        assert!(fetched.starts_with(&batch(offset..offset + 1, LONG)), "{offset}");
+    }
+}
+
+#[test]
+fn node_that_missed_two_laps_completes_the_quorum() {
+    let beside_engine = |config: &mut Config| {
+        declare_topics(config);
+        config.engine.streams = true;
+    };
+    let dropping_oldest = |config: &mut Config| {
+        declare_topics(config);
+        config.log.reclaim = Reclaim::Oldest;
+    };
+    for tune in [beside_engine, dropping_oldest] {
+        let mut cluster = start(&ClusterOptions { tune, ..shape(3) });
+        cluster.kill(NodeId(3)).unwrap();
+        overwrite(&cluster);
+        cluster.kill(NodeId(1)).unwrap();
+        cluster.start(NodeId(3)).unwrap();
+        assert_state_is_kept(&cluster);
+        produce(&cluster, "orders", 2 * LAP..3 * LAP);
+    }
+}
+
+#[test]
+fn backup_restores_topics_offsets_and_groups() {
+    let tune = |config: &mut Config| {
+        declare_topics(config);
+        config.engine.streams = true;
+    };
+    let lost = start(&ClusterOptions { tune, ..shape(1) });
+    overwrite(&lost);
+    let mut restored = create(&ClusterOptions { tune, capacity_mib: 96, ..shape(1) });
+    for (command, cluster) in [("backup", &lost), ("restore", &restored)] {
+        let (backup, config) = (lost.directory().join("backup"), cluster.config_path(NodeId(1)));
+        let output = Command::new(PROGRAM).arg(command).arg(backup).arg("--config").arg(config).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    restart(&mut restored);
+    assert_state_is_kept(&restored);
+}
+
+#[test]
+fn retention_fills_the_log_instead_of_losing_records() {
+    let mut cluster = start(&shape(1));
+    retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();
+    produce(&cluster, "kept", 0..1);
+    let mut client = leader(&cluster, "orders");
+    let rejection = |at| Some((at, client.produce("orders", batch(at..at + 1, LONG)).err()?));
+    let (rejected, error) = (0..LAP).find_map(rejection).unwrap();
+    assert!(error == ResponseError::KafkaStorageError && error.is_retriable() && rejected > LAP / 2);
+    restart(&mut cluster);
+    assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
+
+    let shorter = TopicConfig { partitions: 1, retention_ms: 200, ..TopicConfig::default() };
+    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("kept".to_owned(), shorter))).unwrap();
+    restart(&mut cluster);
+    produce(&cluster, "orders", rejected..rejected + 1);
+    produce(&cluster, "kept", 1..2 * LAP);
+}

@@ -1,0 +1,66 @@
+//! An engine's stream as a topic.
+
+use crate::engine::Engine;
+use crate::harness::*;
+
+fn timestamps(client: &mut Connection, offset: i64) -> Vec<i64> {
+    decode(client.fetch("ledger", offset).unwrap()).iter().map(|record| record.timestamp).collect()
+}
+
+#[test]
+fn consumer_never_sees_a_transaction_that_dies() {
+    let mut engine = Engine::start();
+    let mut client = leader(&engine.cluster, "ledger");
+    let (lives, dies) = (engine.submit(0, 10, b"lives"), engine.submit(0, 30, b"dies"));
+    assert_eq!((timestamps(&mut client, 0), client.offset("ledger", LATEST)), (vec![], Ok(lives)));
+    engine.advance(1, 0, 20);
+    assert_eq!((timestamps(&mut client, 0), client.offset("ledger", LATEST)), (vec![10], Ok(dies)));
+
+    client.send(12, &fetch_request("ledger", dies).with_min_bytes(1).with_max_wait_ms(i32::MAX));
+    engine.cut(0);
+    let later = engine.submit(1, 25, b"later");
+    engine.advance(1, 1, 99);
+    let awaited = decode(client.fetched().unwrap());
+    assert_eq!((awaited.len(), awaited[0].offset, awaited[0].value.clone()), (1, later, Some("later".into())));
+    assert_eq!(awaited[0].headers[&b"epoch"[..]], Some("1".into()));
+    assert_eq!(timestamps(&mut client, 0), [10, 25]);
+    for (query, offset) in [(EARLIEST, lives), (11, later), (26, -1), (LATEST, later + 1)] {
+        assert_eq!(client.offset("ledger", query), Ok(offset), "{query}");
+    }
+    assert_eq!(client.fetch("ledger", later + 2), Err(ResponseError::OffsetOutOfRange));
+    assert_eq!(client.produce("ledger", batch(0..1, 4)), Err(ResponseError::InvalidTopicException));
+    assert_eq!(client.create_topic("kept", 1, ("retention.ms", "1000")), Err(ResponseError::InvalidConfig));
+}
+
+#[test]
+fn record_in_parts_arrives_whole_and_once() {
+    let mut engine = Engine::start();
+    let values = [value(1, 8), value(2, 3 << 20), value(3, 8)];
+    for (timestamp, value) in (1..).zip(&values) {
+        engine.submit(0, timestamp, value);
+    }
+    engine.advance(1, 0, 9);
+    let (mut client, mut offset, mut found) = (leader(&engine.cluster, "ledger"), 0, Vec::new());
+    while found.len() < values.len() {
+        let records = decode(client.fetch("ledger", offset).unwrap());
+        offset = records.last().map_or(offset, |record| record.offset) + 1;
+        found.extend(records.into_iter().filter_map(|record| record.value));
+    }
+    assert!(found == values);
+}
+
+#[test]
+fn records_of_forgotten_epochs_are_out_of_range() {
+    let mut engine = Engine::start();
+    let mut offsets = Vec::new();
+    for epoch in 0..65 {
+        offsets.push(engine.submit(epoch, 1, b"lives"));
+        engine.advance(1, epoch, 2);
+        engine.cut(epoch);
+    }
+    engine.advance(0, 65, 1);
+    let mut client = leader(&engine.cluster, "ledger");
+    assert_eq!(client.fetch("ledger", offsets[0]), Err(ResponseError::OffsetOutOfRange));
+    assert_eq!(client.offset("ledger", EARLIEST), Ok(offsets[1]));
+    assert_eq!(timestamps(&mut client, offsets[1]).len(), 64);
+}
