@@ -33,6 +33,9 @@ pub(crate) struct Arguments {
     /// Whether the connections are sealed
     #[arg(long)]
     sealed: bool,
+    /// Whether each node has an idle gateway for Kafka clients, with one more shard
+    #[arg(long)]
+    kafka: bool,
     /// Output as JSON
     #[arg(long)]
     json: bool,
@@ -66,6 +69,8 @@ fn count_instructions(
     let directory = Cluster::fresh_directory(&std::env::temp_dir(), "instructions").map_err(CommandError::new)?;
     let options = ClusterOptions {
         sealed: arguments.sealed,
+        shards: 1 + u32::from(arguments.kafka),
+        kafka_shards: arguments.kafka.into(),
         segment_mib: 16,
         capacity_mib: 256,
         tune: |config| {

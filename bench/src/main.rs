@@ -62,6 +62,8 @@ enum Command {
     Restart(restart::Arguments),
     /// Plimsoll, etcd and Dragonboat in turn: commit latency and commits per second of three processes each
     Peers(peers::Arguments),
+    /// Plimsoll and Apache Kafka in turn: latency and throughput of Kafka's own producer
+    Kafka(peers::kafka::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -83,6 +85,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
             | Command::Flat(_)
             | Command::CatchUp(_)
             | Command::Instructions(_)
+            | Command::Kafka(_)
             | Command::Open(_)
             | Command::Restart(_)
     ) {
@@ -101,9 +104,9 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
         Command::Instructions(arguments) => instructions::run(&arguments),
         Command::Open(arguments) => open::run(&arguments),
         Command::Restart(arguments) => restart::run(&arguments),
-        Command::Peers(arguments) => {
-            peers::run(&arguments).map_err(CommandError)?;
-            Ok(CommandResult::Passed)
+        Command::Peers(arguments) => peers::run(&arguments).map(|()| CommandResult::Passed).map_err(CommandError),
+        Command::Kafka(arguments) => {
+            peers::kafka::run(&arguments).map(|()| CommandResult::Passed).map_err(CommandError)
         }
     }
 }

@@ -4,6 +4,7 @@
 mod dragonboat;
 mod etcd;
 mod grpc;
+pub(crate) mod kafka;
 mod plimsoll;
 mod process;
 mod report;

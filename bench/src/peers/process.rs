@@ -78,7 +78,8 @@ impl Process {
         serde_json::from_str(&text).map_err(|error| format!("{name} printed no report ({error}): {}", text.trim()))
     }
 
-    fn output(mut self, patience: Duration) -> Result<String, String> {
+    /// Waits until the process succeeds. Returns the text that it printed.
+    pub(crate) fn output(mut self, patience: Duration) -> Result<String, String> {
         let give_up = Instant::now() + patience;
         loop {
             if let Some(status) = self.exit_status()? {
