@@ -28,6 +28,9 @@ pub(super) struct Context<P: Platform> {
     pub(super) streams: Option<LaneStreams>,
     /// The shards from this one on are reserved for the gateway.
     pub(super) first_reserved: ShardId,
+    pub(super) has_reserved_shards: bool,
+    /// Until this time, the lane expects old entries that it has missed as a follower.
+    pub(super) catches_up_until: Time,
     /// Shards with something to replicate or to apply.
     pub(super) active: ShardSet,
     /// Shards whose streams the next update visits, besides those of active shards.
@@ -73,6 +76,8 @@ impl<P: Platform> Context<P> {
             latencies: Latencies::new(&options.peers),
             streams: None,
             first_reserved: ShardId(u32::MAX),
+            has_reserved_shards: false,
+            catches_up_until: Time(0),
             active,
             due_streams: ShardSet::new(shards),
             large_records: ShardSet::new(shards),

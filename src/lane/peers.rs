@@ -104,7 +104,7 @@ impl Peers {
 
 impl Shard {
     /// Checks the records of an append, and that the log has room for them. Returns the message to process. An append
-    /// without room counts as lost: the leader repeats it.
+    /// without room, or one that must wait, counts as lost: the leader repeats it.
     fn check_append<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
@@ -116,6 +116,9 @@ impl Shard {
         else {
             return Some(message);
         };
+        if cx.has_reserved_shards && self.defers_append(cx, &message) {
+            return None;
+        }
         if count == 0 {
             // An engine's entries are dropped only once a checkpoint covers them.
             if released > Index::ZERO && !cx.is_stream(self.id) {

@@ -1,25 +1,41 @@
 //! Shards that are reserved for the node's gateway, which stores the records of Kafka clients in them.
 //!
-//! The gateway keeps its whole state in these shards, as snapshots and later records. Three rules protect that state:
+//! The gateway keeps its whole state in these shards, as snapshots and later records. Four rules protect that state:
 //! - Only the gateway submits to them and releases their entries.
 //! - The log drops their entries only after a release, whatever it does with those of other shards.
 //! - The lane requests a new snapshot before an old one keeps the log from overwriting a segment. A log that is full
 //!   for other records still accepts that snapshot.
+//! - A follower that catches up accepts their unreleased entries last. Those may have to stay for days. Behind them,
+//!   the old entries of other shards could not be overwritten, and would fill the log.
 
 use super::clients::ClientRef;
 use super::context::Context;
 use super::shard::Shard;
 use super::{Lane, Platform};
 use crate::log::NoRoom;
-use crate::raft::Role;
-use crate::types::ShardId;
+use crate::raft::{Message, Role};
+use crate::types::{Index, ShardId, Time};
 use crate::wire::client::{Request, SNAPSHOT_SERIAL, StreamRequest, SubmitRequest};
+
+/// Election timeouts without an append after which a follower may have missed much.
+const ABSENCE_TIMEOUTS: u32 = 4;
+
+/// Election timeouts within which the leaders of all shards reach a follower that has returned.
+const CATCH_UP_TIMEOUTS: u32 = 2;
+
+/// A follower's knowledge of its leader.
+#[derive(Default)]
+pub(super) struct LeaderContact {
+    heard_at: Option<Time>,
+    released: Index,
+}
 
 impl<P: Platform> Lane<P> {
     /// Reserves the shards from `first` on for the node's gateway. Call it before any other method.
     pub fn reserve_shards(&mut self, first: ShardId) {
         self.context.first_reserved = first;
         for shard in self.shards.iter().filter(|shard| shard.id >= first) {
+            self.context.has_reserved_shards = true;
             self.context.log.keep_until_released(shard.id);
         }
     }
@@ -56,6 +72,23 @@ impl<P: Platform> Context<P> {
 }
 
 impl Shard {
+    /// Follower: notes an append or a heartbeat. Returns whether its entries must wait for older ones of other shards.
+    pub(super) fn defers_append<P: Platform>(&mut self, cx: &mut Context<P>, message: &Message) -> bool {
+        let Message::Append { count, commit, released, .. } = *message else { return false };
+        let (contact, last, timeout) = (&mut self.leader_contact, self.raft.last().index, cx.options.election_timeout);
+        let was_absent =
+            contact.heard_at.replace(cx.now).is_none_or(|at| cx.now.since(at) > ABSENCE_TIMEOUTS * timeout);
+        contact.released = contact.released.max(released);
+        let is_behind = commit.0 > last.0 + u64::from(count);
+        let lacks_old_entries = if cx.is_reserved(self.id) { contact.released > last } else { is_behind };
+        // A full log receives no more old entries. It may need a new snapshot first.
+        let continues = lacks_old_entries && cx.now < cx.catches_up_until && cx.log.room_for(0) != Err(NoRoom::Full);
+        if continues || was_absent && commit > last {
+            cx.catches_up_until = cx.now.plus(CATCH_UP_TIMEOUTS * timeout);
+        }
+        count > 0 && cx.is_reserved(self.id) && !lacks_old_entries && cx.now < cx.catches_up_until
+    }
+
     /// Whether the gateway must release old entries of this shard.
     pub(super) fn is_release_due<P: Platform>(&self, cx: &Context<P>) -> bool {
         // A follower that catches up gets quiet shards first. Their entries are older in its log than in this one.

@@ -19,6 +19,7 @@ use super::large_records::LargeRecord;
 use super::outbox::{AppendSpan, ShardEntries};
 use super::reads::Reads;
 use super::requests::Admission;
+use super::reserved::LeaderContact;
 use super::streams::ShardStream;
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
@@ -53,6 +54,7 @@ pub(super) struct Shard {
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
     pub(super) balance: LeaderBalance,
+    pub(super) leader_contact: LeaderContact,
     /// Number of leaders that this node has seen.
     elections: u32,
 }
@@ -108,6 +110,7 @@ impl Shard {
             stream: ShardStream::default(),
             transfer_attempts: TransferAttempts::default(),
             balance: LeaderBalance::default(),
+            leader_contact: LeaderContact::default(),
             elections: 0,
         }
     }

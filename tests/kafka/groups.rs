@@ -1,5 +1,7 @@
 //! Consumer groups and their offsets.
 
+use plimsoll::client::Client;
+
 use crate::harness::*;
 
 /// Forms a group of one member. Returns its id and generation.
@@ -39,15 +41,29 @@ fn full_catalog_rejects_only_growth() {
     let (mut client, metadata) = (leader(&cluster, "quiet"), "x".repeat(4000));
     let rejection = |group: i32| Some((group, client.commit(&group.to_string(), ("", -1), 1, &metadata).err()?));
     let (groups, error) = (0..1000).find_map(rejection).unwrap();
-    assert!(groups > 250 && error == ResponseError::InvalidCommitOffsetSize, "{groups}: {error}");
+    assert!(groups > 190 && error == ResponseError::InvalidCommitOffsetSize, "{groups}: {error}");
     // Short entries fill the rest.
     assert!((0..1000).any(|group| client.commit(&format!("s{group}"), ("", -1), 1, "").is_err()));
     for offset in 0..300 {
-        assert_eq!(client.commit(&(offset % 250).to_string(), ("", -1), i64::MAX - offset, &metadata), Ok(()));
+        assert_eq!(client.commit(&(offset % 125).to_string(), ("", -1), i64::MAX - offset, &metadata), Ok(()));
     }
+    assert!(join(&mut client).is_ok(), "groups still rebalance");
     restart(&mut cluster);
     assert_eq!(retry(&cluster, |it| it.committed("49")), Ok(Some(i64::MAX - 299)));
-    assert_eq!(retry(&cluster, |it| delete(it, "49")), Ok(()));
+    for group in ["48", "49"] {
+        assert_eq!(retry(&cluster, |it| delete(it, group)), Ok(()));
+    }
     assert_eq!(retry(&cluster, |it| it.committed("49")), Ok(None));
     assert_eq!(retry(&cluster, |it| it.commit("a", ("", -1), 1, &metadata)), Ok(()));
+}
+
+#[test]
+fn idle_consumer_does_not_write_the_log() {
+    let cluster = start(&shape(1));
+    let (mut client, mut operator) = (leader(&cluster, "quiet"), Client::connect(cluster.client_options()).unwrap());
+    let ends = [5, 5, 6].map(|offset| {
+        assert_eq!(client.commit("audit", ("", -1), offset, ""), Ok(()));
+        operator.status(NodeId(1), ShardId(7), PATIENCE).unwrap().last.index
+    });
+    assert!(ends[0] == ends[1] && ends[1] < ends[2], "{ends:?}");
 }

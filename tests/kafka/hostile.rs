@@ -15,6 +15,11 @@ fn assert_disconnected(cluster: &Cluster, mut client: Connection, reason: &str) 
     assert!(matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)), "{ended:?}");
 }
 
+fn seal(batch: &mut [u8]) {
+    let checksum = crc32c::crc32c(&batch[21..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+}
+
 fn peak_memory_mib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(NODE).unwrap())).unwrap();
     status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).unwrap().parse::<u64>().unwrap() >> 10
@@ -50,8 +55,7 @@ fn invalid_batches_never_reach_consumers() {
         let mut bytes = batch(0..2, 8).to_vec();
         bytes[at] ^= 0x10;
         if at > 20 {
-            let checksum = crc32c::crc32c(&bytes[21..]);
-            bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
+            seal(&mut bytes);
         }
         assert_eq!(client.produce("orders", bytes.into()), Err(error), "byte {at}");
     }
@@ -59,6 +63,21 @@ fn invalid_batches_never_reach_consumers() {
     let longest = batch(0..1, 1_048_384);
     assert_eq!((longest.len(), client.produce("orders", longest.clone())), (1_048_456, Ok(0)));
     assert!(client.fetch("orders", 0) == Ok(longest));
+}
+
+#[test]
+fn header_of_a_batch_misleads_no_consumer() {
+    let cluster = start(&shape(1));
+    let mut client = leader(&cluster, "orders");
+    for (highest_timestamp, expected) in [(i64::MAX, Err(ResponseError::InvalidTimestamp)), (-1, Ok(0))] {
+        let (mut bytes, leader_epoch) = (batch(0..3, 8).to_vec(), 7_i32);
+        bytes[12..16].copy_from_slice(&leader_epoch.to_be_bytes());
+        bytes[35..43].copy_from_slice(&highest_timestamp.to_be_bytes());
+        seal(&mut bytes);
+        assert_eq!(client.produce("orders", bytes.into()), expected);
+    }
+    assert_eq!(client.offset("orders", 10), Ok(1));
+    assert_eq!(decode(client.fetch("orders", 0).unwrap())[0].partition_leader_epoch, -1);
 }
 
 #[test]

@@ -96,3 +96,17 @@ fn retention_fills_the_log_instead_of_losing_records() {
     produce(&cluster, "orders", rejected..rejected + 1);
     produce(&cluster, "kept", 1..2 * LAP);
 }
+
+/// Regression: the follower got the retained record first. The old records behind it filled its log.
+#[test]
+fn retained_record_does_not_fill_a_follower_that_catches_up() {
+    let mut cluster = start(&ClusterOptions { capacity_mib: 96, ..shape(3) });
+    retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();
+    cluster.kill(NodeId(3)).unwrap();
+    produce(&cluster, "orders", 0..2 * LAP);
+    produce(&cluster, "kept", 0..1);
+    cluster.kill(NodeId(1)).unwrap();
+    cluster.start(NodeId(3)).unwrap();
+    produce(&cluster, "orders", 2 * LAP..2 * LAP + 2 * LAP / 3);
+    assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
+}

@@ -24,11 +24,13 @@ use crate::kafka::{KafkaResult, wall_clock_ms};
 const METADATA_BYTES_MAX: usize = 4096;
 
 pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let mut response = ListOffsetsResponse::default();
+    let (mut response, mut seen) = (ListOffsetsResponse::default(), BTreeSet::new());
     for topic in request.topics {
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
-            let found = find(broker, &topic.name, partition).await;
+            let is_new = seen.insert((partition.partition_index, topic.name.clone()));
+            let found =
+                if is_new { find(broker, &topic.name, partition).await } else { Err(ResponseError::InvalidRequest) };
             let FoundOffset { offset, timestamp } = found.unwrap_or(FoundOffset::NONE);
             let answer = ListOffsetsPartitionResponse::default().with_partition_index(partition.partition_index);
             partitions.push(answer.with_error_code(error_code(&found)).with_offset(offset).with_timestamp(timestamp));

@@ -15,11 +15,14 @@ use crate::kafka::broker::Broker;
 use crate::kafka::codec::batch::RecordBatch;
 use crate::kafka::codec::encode_response;
 use crate::kafka::store::journal::BODY_BYTES_MAX;
-use crate::kafka::{KafkaResult, random_id};
+use crate::kafka::{KafkaResult, random_id, wall_clock_ms};
 use crate::types::{Access, Acks};
 
 /// The error for transactions. Clients report it at once, and do not retry.
 pub(super) const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalIdAuthorizationFailed;
+
+/// Kafka's `message.timestamp.after.max.ms`. One later timestamp would make all searches before it read the whole log.
+const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
 /// Queues all batches at once. The future returns the response's frame.
 pub(super) fn produce(
@@ -77,10 +80,15 @@ fn queue(
     match broker.partition(shard) {
         _ if !access.may_write(shard) => Err(ResponseError::TopicAuthorizationFailed),
         _ if records.len() > BODY_BYTES_MAX => Err(ResponseError::MessageTooLarge),
-        Some(partition) => Ok(partition.leader()?.produce(RecordBatch::check(records)?, acks)),
+        Some(partition) => Ok(partition.leader()?.produce(check_batch(records)?, acks)),
         None if broker.topic(topic)?.is_stream => Err(ResponseError::InvalidTopicException),
         None => Err(ResponseError::NotLeaderOrFollower),
     }
+}
+
+fn check_batch(records: &[u8]) -> KafkaResult<RecordBatch<'_>> {
+    let (batch, latest) = (RecordBatch::check(records)?, wall_clock_ms() + TIMESTAMP_AHEAD_MS_MAX);
+    if batch.timestamp_max() > latest as i64 { Err(ResponseError::InvalidTimestamp) } else { Ok(batch) }
 }
 
 fn partition_response(index: i32, offset: KafkaResult<i64>) -> PartitionProduceResponse {

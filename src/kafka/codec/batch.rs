@@ -38,9 +38,11 @@ pub(in crate::kafka) struct ProducerSequence {
     pub(in crate::kafka) last: i32,
 }
 
-/// Sets a batch's offset, which its checksum does not cover.
+/// Sets a batch's offset, and clears its leader epoch. The checksum covers neither.
 pub(in crate::kafka) fn set_base_offset(mut batch: &mut [u8], offset: i64) {
     batch.put_i64(offset);
+    // Consumers would take the batches after one with a higher epoch for stale ones.
+    (&mut batch[4..]).put_i32(-1);
 }
 
 /// Sets a batch's checksum.
@@ -102,7 +104,10 @@ impl<'a> RecordBatch<'a> {
 
     pub(in crate::kafka) fn timestamp_max(self) -> i64 {
         // Some producers leave the field to the broker, and write -1.
-        self.at(35).get_i64().max(self.at(27).get_i64())
+        match self.at(35).get_i64() {
+            -1 if !self.is_compressed() => self.records().map(|(_, timestamp)| timestamp).max().unwrap_or(-1),
+            stated => stated.max(self.at(27).get_i64()),
+        }
     }
 
     pub(in crate::kafka) fn sequence(self) -> Option<ProducerSequence> {
@@ -120,14 +125,18 @@ impl<'a> RecordBatch<'a> {
     /// Returns offset and timestamp of the first record with `timestamp` or a later one. If that is in a compressed
     /// batch, returns those of the batch's first record.
     pub(in crate::kafka) fn first_since(self, timestamp: i64) -> Option<(i64, i64)> {
-        let (base_offset, base_timestamp) = (self.base_offset(), self.at(27).get_i64());
         if self.is_compressed() {
-            return (self.timestamp_max() >= timestamp).then_some((base_offset, base_timestamp));
+            return (self.timestamp_max() >= timestamp).then_some((self.base_offset(), self.at(27).get_i64()));
         }
-        let mut records = self.at(HEADER_BYTES);
-        std::iter::from_fn(|| next_record(&mut records))
-            .map(|(offset, time)| (base_offset.saturating_add(offset), base_timestamp.saturating_add(time)))
-            .find(|&(_, found)| found >= timestamp)
+        self.records().find(|&(_, found)| found >= timestamp)
+    }
+
+    /// Returns offset and timestamp of each record in an uncompressed batch.
+    fn records(self) -> impl Iterator<Item = (i64, i64)> {
+        let (base_offset, base_timestamp, mut records) =
+            (self.base_offset(), self.at(27).get_i64(), self.at(HEADER_BYTES));
+        std::iter::from_fn(move || next_record(&mut records))
+            .map(move |(offset, time)| (base_offset.saturating_add(offset), base_timestamp.saturating_add(time)))
     }
 }
 

@@ -90,6 +90,10 @@ async fn write_responses(
         writer.write_all(&frame).await?;
         writer.flush().await?;
         session.check_login().map_err(io::Error::other)?;
+        if !pipeline.is_empty() {
+            // Other connections get a turn between two responses.
+            tokio::task::yield_now().await;
+        }
     }
     Ok(())
 }

@@ -23,6 +23,14 @@ use crate::types::{Acks, ShardId, Term};
 /// Largest encoded size of all keys and values. A snapshot of them, with their number, is one record.
 const CATALOG_BYTES_MAX: usize = BODY_BYTES_MAX - 8;
 
+/// Size from which the catalog accepts no further offsets. The rest is for topics and rebalances.
+const OFFSETS_BYTES_MAX: usize = CATALOG_BYTES_MAX / 4 * 3;
+
+/// Time after which an unchanged offset is written again, so that it does not expire.
+const OFFSET_REFRESH_MS: u64 = 3_600_000;
+
+const TOPIC_NAME_BYTES_MAX: usize = 249;
+
 /// The error for a change that does not fit the catalog.
 pub(in crate::kafka) const CATALOG_FULL: ResponseError = ResponseError::InvalidCommitOffsetSize;
 
@@ -96,7 +104,7 @@ impl Topic {
 /// Checks a topic's name by Kafka's rules.
 pub(crate) fn check_topic_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && !matches!(name, "." | "..") {
+    if (1..=TOPIC_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !matches!(name, "." | "..") {
         return Ok(());
     }
     Err(format!("invalid topic name \"{name:.249}\"; use 1 to 249 letters, digits, dots, hyphens and underscores"))
@@ -125,6 +133,14 @@ impl CatalogState {
         self.bytes -= entry_bytes(&key, self.entries.remove(&key).as_ref());
         self.bytes += entry_bytes(&key, value.as_ref());
         self.entries.extend(value.map(|value| (key, value)));
+    }
+
+    /// Returns whether a change repeats a recent offset. Idle consumers would otherwise overwrite the log with those.
+    fn is_repeated(&self, (key, value): &CatalogChange) -> bool {
+        let (Some(CatalogValue::Offset(old)), Some(CatalogValue::Offset(new))) = (self.entries.get(key), value) else {
+            return false;
+        };
+        old.offset == new.offset && old.metadata == new.metadata && new.updated_ms < old.updated_ms + OFFSET_REFRESH_MS
     }
 
     /// Returns by how many bytes a change enlarges the catalog.
@@ -192,6 +208,7 @@ impl Catalog {
     }
 
     pub(in crate::kafka) fn topic(&self, name: &str) -> Option<Topic> {
+        let name = Some(name).filter(|name| name.len() <= TOPIC_NAME_BYTES_MAX)?;
         match self.entries().get(&CatalogKey::Topic(name.to_owned()))? {
             CatalogValue::Topic(topic) => Some(topic.clone()),
             _ => None,
@@ -272,10 +289,12 @@ impl CatalogWriter {
         let state = &self.catalog.state;
         let snapshot = || encode(&Vec::from_iter(&state.borrow().entries));
         while let Some(writes) = self.writer.next_writes(&self.queue, snapshot).await {
-            let (mut changes, mut replies, mut bytes) = (Vec::new(), Vec::new(), state.borrow().bytes);
+            let (mut changes, mut replies, mut bytes) = (BTreeMap::new(), Vec::new(), state.borrow().bytes);
             for write in writes {
                 let growth: usize = write.content.iter().map(|change| state.borrow().growth(change)).sum();
-                if bytes + growth > CATALOG_BYTES_MAX {
+                let has_offsets = write.content.iter().any(|(key, _)| matches!(key, CatalogKey::Offset(..)));
+                let bytes_max = if has_offsets { OFFSETS_BYTES_MAX } else { CATALOG_BYTES_MAX };
+                if growth > 0 && bytes + growth > bytes_max {
                     let _ = write.reply.send(Err(CATALOG_FULL));
                     continue;
                 }
@@ -283,12 +302,17 @@ impl CatalogWriter {
                 changes.extend(write.content);
                 replies.push(write.reply);
             }
-            let appended = self.writer.append(self.writer.next_header(), &[&encode(&changes)], Acks::Quorum).await;
+            let changes = Vec::from_iter(changes.into_iter().filter(|change| !state.borrow().is_repeated(change)));
+            let appended = if changes.is_empty() {
+                self.writer.confirm().await
+            } else {
+                self.writer.append(self.writer.next_header(), &[&encode(&changes)], Acks::Quorum).await.map(drop)
+            };
             if appended.is_ok() {
                 changes.into_iter().for_each(|change| state.borrow_mut().change(change));
             }
             for reply in replies {
-                let _ = reply.send(appended.map(drop));
+                let _ = reply.send(appended);
             }
         }
     }

@@ -204,7 +204,7 @@ impl Journal {
                 let (shard, index) = (self.shard.id, entry.header.index);
                 let what = format!(
                     "shard {shard} does not serve Kafka clients: entry {index} is from another client or a newer \
-                     version; lower kafka.shards, or upgrade this node"
+                     version, and will fill the log; lower kafka.shards, or upgrade this node"
                 );
                 log(Level::Error, format_args!("{what}"));
                 self.is_unreadable.set(true);
