@@ -317,6 +317,7 @@ impl Consumer {
     }
 
     /// Whether there is a record, valid or not.
+    #[inline]
     pub fn has_record(&self) -> bool {
         self.lines.header(offset(&self.lines, self.position)).load(Ordering::Acquire) as u32 != 0
     }

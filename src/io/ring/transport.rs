@@ -287,6 +287,58 @@ impl RingClientTransport {
         }
     }
 
+    /// Whether a poll would find nothing, as most do.
+    #[inline]
+    fn is_idle(&self) -> bool {
+        let has_work =
+            |it: &AttachedEngine| it.end.submits.has_record() || it.wants_room || !it.unsent_replies.is_empty();
+        let has_events = !self.opened.is_empty() || !self.closed.is_empty() || self.new_gateway.is_some();
+        !has_events && !self.shared.has_changes.load(Ordering::Relaxed) && !self.engines.iter().flatten().any(has_work)
+    }
+
+    #[inline(never)]
+    fn poll_all(&mut self, sink: &mut impl FnMut(ClientEvent<'_>) -> Flow) -> usize {
+        if self.shared.has_changes.load(Ordering::Acquire) {
+            self.process_attach_queue();
+        }
+        let mut events = 0;
+        // Reports `Opened` before `Closed`, in case an engine attached and detached since the last poll.
+        let next_change = |port: &mut RingClientTransport| {
+            let opened = port.opened.pop_front().map(ClientEvent::Opened);
+            opened
+                .or_else(|| port.new_gateway.take().map(|id| ClientEvent::Restricted(id, Access::Gateway)))
+                .or_else(|| port.closed.pop_front().map(ClientEvent::Closed))
+        };
+        while let Some(event) = next_change(self) {
+            events += 1;
+            if sink(event) == Flow::Stop {
+                return events;
+            }
+        }
+        let mut has_room = false;
+        for engine in self.engines.iter_mut().flatten().filter(|engine| engine.wants_room) {
+            engine.wants_room = engine.room().is_none();
+            has_room |= !engine.wants_room;
+        }
+        if has_room {
+            events += 1;
+            if sink(ClientEvent::Writable) == Flow::Stop {
+                return events;
+            }
+        }
+        let count = self.engines.len();
+        for step in 0..count {
+            let slot = (self.next_slot + step) % count;
+            self.flush(slot);
+            if self.poll_ring(slot, &mut events, sink).is_none() {
+                // The next turn begins with the next ring, so that this one does not always come first.
+                self.next_slot = (slot + 1) % count;
+                return events;
+            }
+        }
+        events + self.closed.len()
+    }
+
     /// Passes the records of one ring to the sink. Returns `None` if the sink accepts no more in this turn.
     fn poll_ring(
         &mut self,
@@ -374,48 +426,11 @@ fn wake_sleeper(end: &LaneEnd, user: &RingUser) {
 }
 
 impl ClientTransport for RingClientTransport {
+    #[inline]
     fn poll(&mut self, now: Time, sink: &mut impl FnMut(ClientEvent<'_>) -> Flow) -> usize {
         self.now = now;
         self.leave_park();
-        if self.shared.has_changes.load(Ordering::Acquire) {
-            self.process_attach_queue();
-        }
-        let mut events = 0;
-        // Reports `Opened` before `Closed`, in case an engine attached and detached since the last poll.
-        let next_change = |port: &mut RingClientTransport| {
-            let opened = port.opened.pop_front().map(ClientEvent::Opened);
-            opened
-                .or_else(|| port.new_gateway.take().map(|id| ClientEvent::Restricted(id, Access::Gateway)))
-                .or_else(|| port.closed.pop_front().map(ClientEvent::Closed))
-        };
-        while let Some(event) = next_change(self) {
-            events += 1;
-            if sink(event) == Flow::Stop {
-                return events;
-            }
-        }
-        let mut has_room = false;
-        for engine in self.engines.iter_mut().flatten().filter(|engine| engine.wants_room) {
-            engine.wants_room = engine.room().is_none();
-            has_room |= !engine.wants_room;
-        }
-        if has_room {
-            events += 1;
-            if sink(ClientEvent::Writable) == Flow::Stop {
-                return events;
-            }
-        }
-        let count = self.engines.len();
-        for step in 0..count {
-            let slot = (self.next_slot + step) % count;
-            self.flush(slot);
-            if self.poll_ring(slot, &mut events, sink).is_none() {
-                // The next turn begins with the next ring, so that this one does not always come first.
-                self.next_slot = (slot + 1) % count;
-                return events;
-            }
-        }
-        events + self.closed.len()
+        if self.is_idle() { 0 } else { self.poll_all(sink) }
     }
 
     fn send(&mut self, to: ClientId, parts: &[&[u8]]) {

@@ -109,7 +109,9 @@ impl PeerTransport for TcpLink {
                 connection.stream.on_ready(ready);
             }
         }
-        self.accept(now);
+        if self.acceptor.ready {
+            self.accept(now);
+        }
         let mut events = 0;
         let mut sink = |event: PeerEvent<'_>| {
             events += 1;
@@ -120,7 +122,9 @@ impl PeerTransport for TcpLink {
                 self.close_on_error(now, slot, broken, &mut sink);
             }
         }
-        self.dial_due(now);
+        if self.peers.iter().any(|peer| peer.up.is_none()) {
+            self.dial_due(now);
+        }
         events
     }
 

@@ -212,7 +212,16 @@ impl FramedStream {
     }
 
     /// Returns the next frame, or the step that is needed to complete it.
+    #[inline]
     pub(super) fn next_frame(&mut self) -> Result<ReadStep, StreamError> {
+        if self.is_mid_frame() {
+            return self.parse_frame();
+        }
+        (self.start, self.end, self.stop) = (0, 0, self.incoming.len());
+        Ok(ReadStep::Incomplete)
+    }
+
+    fn parse_frame(&mut self) -> Result<ReadStep, StreamError> {
         let held = &self.incoming[self.start..self.end];
         let Some(header) = held.first_chunk::<FRAME_HEADER_BYTES>() else {
             self.make_room(FRAME_HEADER_BYTES);
@@ -244,9 +253,7 @@ impl FramedStream {
 
     /// Moves a partial frame to the front of the buffer if it would not fit where it is.
     fn make_room(&mut self, len: usize) {
-        if self.start == self.end {
-            (self.start, self.end) = (0, 0);
-        } else if self.start + len > self.incoming.len() {
+        if self.start + len > self.incoming.len() {
             self.incoming.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;
