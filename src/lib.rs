@@ -82,7 +82,7 @@
 //! ffi, local → client, node
 //! machine    → client
 //! client     → wire, watermark, io/ring
-//! kafka      → wire, watermark, io/ring
+//! kafka      → wire, watermark, io/ring, metrics
 //! node       → kafka, lane, metrics → raft, log, wire, watermark → types, limits
 //! ```
 //! Only `node` names concrete backends of [`io`]. The protocol, the formats, the lanes and the traits of [`io`] know no

@@ -45,7 +45,7 @@ impl Broker {
         let partition = |shard| (ShardId(shard), Partition::new(journal(shard), budget.clone()));
         let broker = Rc::new(Broker {
             partitions: data_shards.clone().map(partition).collect(),
-            catalog: Rc::new(Catalog::new(journal(data_shards.end), data_shards)),
+            catalog: Rc::new(Catalog::new(journal(data_shards.end), data_shards, options.metrics.clone())),
             readers: Semaphore::new(READERS_MAX),
             coordinator: RefCell::default(),
             reporter: RefCell::default(),

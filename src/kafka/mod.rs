@@ -17,6 +17,7 @@ mod api;
 mod broker;
 mod codec;
 mod groups;
+mod metrics;
 mod net;
 mod store;
 
@@ -39,6 +40,7 @@ use tokio::task::LocalSet;
 use self::broker::Broker;
 #[cfg(feature = "sim")]
 pub use self::codec::fuzz;
+pub(crate) use self::metrics::GatewayMetrics;
 pub(crate) use self::store::catalog::check_topic_name;
 use self::store::ring::LaneRing;
 use crate::address::Address;
@@ -89,11 +91,16 @@ pub(crate) struct GatewayOptions {
     pub(crate) authenticator: Option<Box<dyn Authenticator>>,
     /// The lowest descriptor number that clients must not get.
     pub(crate) descriptor_limit: RawFd,
+    pub(crate) metrics: Arc<GatewayMetrics>,
 }
 
 /// The gateway's thread. Dropping it closes all connections and waits for its end.
 #[derive(Debug)]
-pub(crate) struct Gateway(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+pub(crate) struct Gateway {
+    /// The thread ends when the sender is dropped.
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    pub(crate) metrics: Arc<GatewayMetrics>,
+}
 
 impl Gateway {
     /// Attaches to all lanes and starts the thread, which first runs `prepare`.
@@ -105,7 +112,7 @@ impl Gateway {
     ) -> io::Result<Gateway> {
         let (stop, stopped) = oneshot::channel();
         let (report, started) = std::sync::mpsc::channel();
-        let attach_point = attach_point.clone();
+        let (attach_point, metrics) = (attach_point.clone(), Arc::clone(&options.metrics));
         let is_ready = report.clone();
         let serve = async move || {
             listener.set_nonblocking(true)?;
@@ -122,14 +129,14 @@ impl Gateway {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve())));
         })?;
-        let gateway = Gateway(Some((stop, thread)));
+        let gateway = Gateway { thread: Some((stop, thread)), metrics };
         started.recv().map_err(io::Error::other)?.map(|()| gateway)
     }
 }
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
+        if let Some((stop, thread)) = self.thread.take() {
             drop(stop);
             let _ = thread.join();
         }

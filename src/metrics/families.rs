@@ -149,6 +149,13 @@ families! {
     CarrierHandedOver Counter "plimsoll_carrier_handed_over_total" "DPDK: frames forwarded to the lane that they belong to."
     CarrierConflicts Counter "plimsoll_carrier_address_conflicts_total" "DPDK: packets from other hosts that claim a port's own address."
 
+    KafkaConnections Gauge "plimsoll_kafka_connections" "Connections of Kafka clients."
+    KafkaDisconnects Counter "plimsoll_kafka_disconnects_total" "Connections of Kafka clients that this node has closed. Its log says why."
+    KafkaBatchesAccepted Counter "plimsoll_kafka_batches_accepted_total" "Batches of Kafka producers that got an offset."
+    KafkaBatchesFailed Counter "plimsoll_kafka_batches_failed_total" "Batches of Kafka producers that got an error."
+    KafkaFetched Counter "plimsoll_kafka_fetched_bytes_total" "Bytes of the batches that Kafka consumers have fetched."
+    KafkaCatalog Gauge "plimsoll_kafka_catalog_bytes" "Size of all topics, groups and committed offsets. New offsets are rejected near 768 KiB."
+
     Streams Gauge "plimsoll_streams_registered" "Engine streams registered."
     EpochOpen Gauge "plimsoll_epoch_open" "Epoch that accepts records."
     WatermarkEpoch Gauge "plimsoll_watermark_epoch" "Epoch of this node's watermark. Absent while no stream is registered."

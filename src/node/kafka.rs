@@ -40,6 +40,7 @@ pub(super) fn start(
         watermarks,
         authenticator: security.map(|security| Box::new(security) as _),
         descriptor_limit: descriptors::client_descriptor_limit(config),
+        metrics: Arc::default(),
     };
     let cores = config.cpu.cores.clone();
     Gateway::start(options, listener, attach_point, move || metrics::avoid_cores(&cores)).map_err(StartError::Kafka)

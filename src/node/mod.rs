@@ -84,6 +84,7 @@ use crate::io::link;
 use crate::io::link::tcp::ConnectionSource;
 pub use crate::io::ring::attach::{AttachError, AttachPoint};
 use crate::io::ring::transport::AttachQueue;
+use crate::kafka::GatewayMetrics;
 use crate::metrics;
 use crate::metrics::{LaneMetrics, MetricRegistry};
 use crate::security::SecurityError;
@@ -226,13 +227,13 @@ impl Node {
         }
         let start_gateway = |it| kafka::start(&config, it, &attach_point, watermarks.clone(), security.clone());
         supervisor.gateway = kafka_listener.map(start_gateway).transpose()?;
+        let gateway_metrics = supervisor.gateway.as_ref().map(|gateway| Arc::clone(&gateway.metrics));
         let failed = |error| StartError::Lane { lane: LaneId(0), action: "start its supervisor", error };
         let supervisor = supervisor.spawn().map_err(failed)?;
         let (supervisor, metrics_server) = (Some(supervisor), None);
         let mut node = Node { stopper, supervisor, store, watermarks, attach_point, metrics_server, security };
-        if let Some(listener) = admin {
-            node.metrics_server = Some(node.serve_metrics(&config, listener, lane_metrics)?);
-        }
+        let serve = |listener| node.serve_metrics(&config, listener, lane_metrics, gateway_metrics);
+        node.metrics_server = admin.map(serve).transpose()?;
         Ok(node)
     }
 
@@ -241,6 +242,7 @@ impl Node {
         config: &Arc<Config>,
         listener: TcpListener,
         lanes: Vec<Arc<LaneMetrics>>,
+        gateway: Option<Arc<GatewayMetrics>>,
     ) -> Result<metrics::Server, StartError> {
         let (attach_queues, watermarks) = (Arc::clone(&self.stopper.attach_queues), self.watermarks.clone());
         let wake = move || attach_queues.iter().for_each(|queue| queue.waker().wake());
@@ -248,6 +250,7 @@ impl Node {
         let node_metrics = move |sink: &mut dyn metrics::MetricSink| {
             let validity = validity.as_ref().map(|security| security.get().time_left());
             collect::node(&node_config.cluster, node_config.node_id(), validity, watermarks.as_deref(), sink);
+            gateway.iter().for_each(|gateway| gateway.collect(sink));
         };
         let overview = OverviewFeed::new(config);
         let registry = MetricRegistry::new(lanes, wake, node_metrics, move || overview.newest());

@@ -1,6 +1,7 @@
 //! Clients that send garbage or stall. They are disconnected and logged, and the others do not notice.
 
 use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
 
 use kafka_protocol::protocol::Request;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -27,7 +28,7 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
 
 #[test]
 fn malformed_requests_close_only_their_connection() {
-    let cluster = start(&shape(1));
+    let cluster = start(&ClusterOptions { admin: true, ..shape(1) });
     let mut neighbour = leader(&cluster, "orders");
     let attacks: [(&[u8], &str); 6] = [
         (b"\xff\xff\xff\xff", "a request has 4294967295 bytes"),
@@ -42,6 +43,12 @@ fn malformed_requests_close_only_their_connection() {
         attacker.socket.write_all(bytes).unwrap();
         assert_disconnected(&cluster, attacker, reason);
         assert_eq!(neighbour.produce("orders", batch(sequence..sequence + 1, 8)), Ok(sequence.into()));
+    }
+    let mut admin = TcpStream::connect(cluster.config(NODE).admin.listen.unwrap()).unwrap();
+    admin.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let metrics = std::io::read_to_string(admin).unwrap();
+    for line in ["connections 1", "disconnects_total 6", "batches_accepted_total 6", "batches_failed_total 0"] {
+        assert!(metrics.contains(&format!("plimsoll_kafka_{line}\n")), "{line}: {metrics}");
     }
 }
 

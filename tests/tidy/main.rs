@@ -45,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("security",    &["types", "limits", "wire"]),
     ("lane",       &["types", "limits", "io", "raft", "log", "wire", "watermark"]),
     ("kafka",       &["types", "limits", "address", "io::link", "io::ring", "log::assemble", "log::record", "raft::Role",
-                      "watermark", "wire::client"]),
+                      "metrics", "watermark", "wire::client"]),
     ("metrics",       &["types", "limits"]),
     ("sim",         &["types", "limits", "io", "raft", "log", "wire", "watermark", "lane"]),
     ("node",        &["types", "limits", "address", "backup", "checkpoint", "client::ClientOptions", "io", "raft", "log", "security", "wire", "watermark", "lane", "metrics", "kafka",

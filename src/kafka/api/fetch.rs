@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
@@ -30,6 +31,8 @@ pub(super) async fn fetch(broker: &Broker, session: &RefCell<FetchSession>, requ
         Err(error) => return FetchResponse::default().with_error_code(error.code()),
     };
     let results = await_batches(broker, &updated.partitions, request).await;
+    let len_bytes = results.iter().flatten().map(|fetched| fetched.bytes.len() as u64).sum();
+    broker.options.metrics.fetched_bytes.fetch_add(len_bytes, Ordering::Relaxed);
     let response = respond(&mut updated, results);
     if updated.id != 0 {
         session.replace(updated);

@@ -1,5 +1,6 @@
 //! `Produce` and `InitProducerId`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -25,12 +26,12 @@ pub(super) const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalId
 const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
 /// Queues all batches at once. The future returns the response's frame.
-pub(super) fn produce(
-    broker: &Broker,
+pub(super) fn produce<'a>(
+    broker: &'a Broker,
     access: &Access,
     header: RequestHeader,
     request: ProduceRequest,
-) -> impl Future<Output = Result<Vec<u8>, String>> + use<> {
+) -> impl Future<Output = Result<Vec<u8>, String>> + use<'a> {
     let acks = match request.acks {
         _ if request.transactional_id.is_some() => Err(NO_TRANSACTIONS),
         -1 => Ok(Acks::Quorum),
@@ -46,7 +47,7 @@ pub(super) fn produce(
         topics.push((Vec::from_iter(topic.partition_data.iter().map(queue)), topic.name));
     }
     async move {
-        let mut response = ProduceResponse::default();
+        let (mut response, metrics) = (ProduceResponse::default(), &broker.options.metrics);
         for (partitions, name) in topics {
             let mut topic = TopicProduceResponse::default().with_name(name);
             for (index, queued) in partitions {
@@ -57,6 +58,8 @@ pub(super) fn produce(
                     Ok(offset) => offset.await,
                     Err(error) => Err(error),
                 };
+                let counter = if offset.is_ok() { &metrics.accepted_batches } else { &metrics.failed_batches };
+                counter.fetch_add(1, Ordering::Relaxed);
                 // Only a closed connection makes a producer without responses look for the leader.
                 if let (0, Err(error)) = (request.acks, offset) {
                     return Err(format!("records with acks=0 for partition {index} were rejected: {error}"));

@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -44,14 +45,18 @@ pub(super) async fn accept(broker: Rc<Broker>, listener: TcpListener) {
 
 async fn serve(broker: Rc<Broker>, socket: TcpStream, address: SocketAddr, permit: ConnectionPermit) {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let metrics = &broker.options.metrics;
+    metrics.connections.fetch_add(1, Ordering::Relaxed);
     let ended = tokio::select! {
         biased;
         ended = secure_and_serve(&broker, socket, address, &permit) => ended,
         why = permit.revoked() => Err(io::Error::other(why)),
     };
+    metrics.connections.fetch_sub(1, Ordering::Relaxed);
     if let Err(error) = ended
         && !matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
     {
+        metrics.disconnects.fetch_add(1, Ordering::Relaxed);
         broker.warn(format_args!("disconnected Kafka client {address}: {error}"));
     }
 }

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -17,7 +19,7 @@ use tokio::time::sleep;
 
 use super::journal::{BODY_BYTES_MAX, Journal, JournalRecord, JournalState, JournalWriter, RETRY_PAUSE, encode};
 use super::queue::{QueueBudget, WriteQueue};
-use crate::kafka::{KafkaResult, TopicConfig};
+use crate::kafka::{GatewayMetrics, KafkaResult, TopicConfig};
 use crate::types::{Acks, ShardId, Term};
 
 /// Largest encoded size of all keys and values. A snapshot of them, with their number, is one record.
@@ -167,11 +169,12 @@ pub(in crate::kafka) struct Catalog {
     shards: Range<u32>,
     state: RefCell<CatalogState>,
     is_loaded: Cell<bool>,
+    metrics: Arc<GatewayMetrics>,
 }
 
 impl Catalog {
-    pub(in crate::kafka) fn new(journal: Journal, shards: Range<u32>) -> Catalog {
-        Catalog { journal, shards, state: RefCell::default(), is_loaded: Cell::new(false) }
+    pub(in crate::kafka) fn new(journal: Journal, shards: Range<u32>, metrics: Arc<GatewayMetrics>) -> Catalog {
+        Catalog { journal, shards, state: RefCell::default(), is_loaded: Cell::new(false), metrics }
     }
 
     /// Keeps the copy current while another node leads.
@@ -189,13 +192,19 @@ impl Catalog {
         let mut next = commit.next();
         loop {
             let page = self.journal.shard.await_entries(next, usize::MAX).await?;
-            self.journal.visit(&page.entries, |record| self.state.borrow_mut().apply(&record))?;
+            self.journal.visit(&page.entries, |record| self.update(|state| state.apply(&record)))?;
             next = page.next;
         }
     }
 
+    fn update<T>(&self, change: impl FnOnce(&mut CatalogState) -> T) -> T {
+        let result = change(&mut self.state.borrow_mut());
+        self.metrics.catalog_bytes.store(self.state.borrow().bytes as u64, Ordering::Relaxed);
+        result
+    }
+
     fn replace(&self, state: CatalogState) {
-        self.state.replace(state);
+        self.update(|old| *old = state);
         self.is_loaded.set(true);
     }
 
@@ -309,7 +318,7 @@ impl CatalogWriter {
                 self.writer.append(self.writer.next_header(), &[&encode(&changes)], Acks::Quorum).await.map(drop)
             };
             if appended.is_ok() {
-                changes.into_iter().for_each(|change| state.borrow_mut().change(change));
+                self.catalog.update(|state| changes.into_iter().for_each(|change| state.change(change)));
             }
             for reply in replies {
                 let _ = reply.send(appended);
