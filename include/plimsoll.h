@@ -632,6 +632,7 @@ plimsoll_status plimsoll_read_index(struct plimsoll_stream *stream,
                                     uint64_t user_data);
 
 // Follows all shards of a node of this process, from the beginning of their logs: see also plimsoll_replica_resume.
+// Shards that are reserved for Kafka clients are left out.
 // `session` is as in plimsoll_stream_options; no stream of these shards may use the same one. `bytes_max` bounds the
 // records of each stream that wait for the watermark, counting 64 extra bytes per record. A full one is read again
 // when the watermark moves. On PLIMSOLL_OK, `*replica` is a new handle: free it with plimsoll_replica_close. Any

@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::clients::Clients;
 use super::drain::DrainState;
@@ -11,7 +12,7 @@ use super::streams::LaneStreams;
 use super::{LaneOptions, Platform};
 use crate::log::{Log, NoRoom};
 use crate::raft::{Effects, ReadId};
-use crate::types::{NodeId, NodeSet, ShardId, StoreTags, Time};
+use crate::types::{NodeId, NodeSet, StoreTags, Time};
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
 pub(super) struct Context<P: Platform> {
@@ -26,9 +27,8 @@ pub(super) struct Context<P: Platform> {
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
     pub(super) streams: Option<LaneStreams>,
-    /// The shards from this one on are reserved for the gateway.
-    pub(super) first_reserved: ShardId,
-    pub(super) has_reserved_shards: bool,
+    /// The cluster's shards that are reserved for the gateway.
+    pub(super) reserved: Range<u32>,
     /// Until this time, the lane expects old entries that it has missed as a follower.
     pub(super) catches_up_until: Time,
     /// Shards with something to replicate or to apply.
@@ -75,8 +75,7 @@ impl<P: Platform> Context<P> {
             drain: DrainState::default(),
             latencies: Latencies::new(&options.peers),
             streams: None,
-            first_reserved: ShardId(u32::MAX),
-            has_reserved_shards: false,
+            reserved: 0..0,
             catches_up_until: Time(0),
             active,
             due_streams: ShardSet::new(shards),

@@ -116,7 +116,7 @@ impl Shard {
         else {
             return Some(message);
         };
-        if cx.has_reserved_shards && self.defers_append(cx, &message) {
+        if !cx.reserved.is_empty() && self.defers_append(cx, &message) {
             return None;
         }
         if count == 0 {

@@ -8,6 +8,8 @@
 //! - A follower that catches up accepts their unreleased entries last. Those may have to stay for days. Behind them,
 //!   the old entries of other shards could not be overwritten, and would fill the log.
 
+use core::ops::Range;
+
 use super::clients::ClientRef;
 use super::context::Context;
 use super::shard::Shard;
@@ -31,19 +33,18 @@ pub(super) struct LeaderContact {
 }
 
 impl<P: Platform> Lane<P> {
-    /// Reserves the shards from `first` on for the node's gateway. Call it before any other method.
-    pub fn reserve_shards(&mut self, first: ShardId) {
-        self.context.first_reserved = first;
-        for shard in self.shards.iter().filter(|shard| shard.id >= first) {
-            self.context.has_reserved_shards = true;
+    /// Reserves the cluster's last shards for the node's gateway. Call it before any other method.
+    pub fn reserve_shards(&mut self, reserved: Range<u32>) {
+        for shard in self.shards.iter().filter(|shard| reserved.contains(&shard.id.0)) {
             self.context.log.keep_until_released(shard.id);
         }
+        self.context.reserved = reserved;
     }
 }
 
 impl<P: Platform> Context<P> {
     pub(super) fn is_reserved(&self, shard: ShardId) -> bool {
-        shard >= self.first_reserved
+        self.reserved.contains(&shard.0)
     }
 
     /// Whether the shard is a stream of an engine, or may become one.

@@ -202,7 +202,7 @@ impl LaneBuilder {
         let clients = ClientMux::new(tcp, rings);
         let mut lane: Lane<Production> =
             Lane::new(self.lane_options(), log, link, clients, clock, reactor, self.logger());
-        lane.reserve_shards(self.config.first_reserved_shard());
+        lane.reserve_shards(self.config.first_reserved_shard().0..self.config.shards);
         if let Some(watermarks) = &self.watermarks {
             lane.serve_engine(Arc::clone(watermarks));
         }
