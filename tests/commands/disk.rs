@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use plimsoll::client::{Client, Submit};
-use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::Signal;
 
@@ -361,19 +361,21 @@ fn why_names_the_disk_that_commits_wait_for() {
         return;
     };
     // Both nodes of two must have a record.
-    let mut cluster = Cluster::new(binary(), &directory.join("cluster"), &small(2)).unwrap();
+    let shape = ClusterOptions { tune: relax_timeouts, ..small(2) };
+    let mut cluster = Cluster::new(binary(), &directory.join("cluster"), &shape).unwrap();
     let slow = NodeId(2);
     cluster.reconfigure(slow, |config| config.data_dir = disk.0.clone()).unwrap();
     cluster.start_all().unwrap();
     lead_with_node_1(&mut cluster);
     let config = cluster.config_path(NODE_1).display().to_string();
-    let mut why = plimsoll(&["why", "--config", &config, "--seconds", "3"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut why = plimsoll(&["why", "--config", &config, "--seconds", "8"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let mut committed = Vec::new();
     while why.try_wait().unwrap().is_none() {
         assert!(disk.freeze(true));
         client.submit(Submit::new(ShardId(0), b"a record")).unwrap();
-        client.poll(Duration::from_millis(10), &mut committed);
+        // Far longer than the pauses of a busy machine, which would rightly be named instead.
+        client.poll(Duration::from_millis(150), &mut committed);
         assert!(disk.freeze(false));
         client.poll(Duration::from_secs(10), &mut committed);
     }
