@@ -1,7 +1,8 @@
 //! [`Diagnosis`]: where the time of commits goes.
 //!
 //! A commit waits for the slowest node of the fastest majority. That node's time consists of waiting for its lane, its
-//! disk, and the network. The largest of the three is the cause.
+//! disk, and the network. The leader adds the wait for its own lane, and for room in its log. The largest part is the
+//! cause.
 
 use core::fmt;
 use core::time::Duration;
@@ -22,6 +23,8 @@ pub enum Cause {
     Core(NodeId),
     /// The network between the leader and this follower.
     Network(NodeId),
+    /// The queue before the leader's log, which had no memory or no segment for more records.
+    Queue(NodeId),
 }
 
 /// The commits of the slowest lane during an interval, and the cause of their latency.
@@ -76,12 +79,17 @@ fn diagnose(lane: usize, voters: &[(NodeId, LaneLatencies)], majority: usize, el
     }
     confirmed.sort_unstable();
     let &(whole, slowest) = confirmed.get(majority - 1)?;
-    let core = of(slowest, RecordStage::Turn).map_or(Duration::ZERO, |turns| turns.met_by(0.01, elapsed));
+    let core_of = |node| of(node, RecordStage::Turn).map_or(Duration::ZERO, |turns| turns.met_by(0.01, elapsed));
+    let (core, leader_core) = (core_of(slowest), core_of(leader));
     let disk = p99(slowest, RecordStage::Disk).unwrap_or_default();
+    let queue = p99(leader, RecordStage::Queue).unwrap_or_default();
     let parts = [
+        (leader_core, Cause::Core(leader)),
         (core, Cause::Core(slowest)),
         (disk.saturating_sub(core), Cause::Disk(slowest)),
-        (whole.saturating_sub(disk.max(core)), Cause::Network(slowest)),
+        // A leader that runs late reads the answers of its followers late.
+        (whole.saturating_sub(disk.max(core) + leader_core), Cause::Network(slowest)),
+        (queue.saturating_sub(leader_core), Cause::Queue(leader)),
     ];
     let (cause_takes, cause) = parts.into_iter().max_by_key(|(takes, _)| *takes)?;
     let commits = of(leader, RecordStage::Commit)?;
@@ -106,6 +114,11 @@ impl fmt::Display for Diagnosis {
                 f,
                 "most of a slow one: node {node} waits for its core, up to {cause_takes:.1?}\n\
                  next: find what else runs there, and give the lanes cores of their own with cpu.cores"
+            ),
+            Cause::Queue(node) => write!(
+                f,
+                "before a slow one: records wait for room in the log of node {node}, up to {cause_takes:.1?}\n\
+                 next: submit less at once, set log.preallocate, or give the log a faster disk"
             ),
             Cause::Network(node) => write!(
                 f,
@@ -134,6 +147,7 @@ mod tests {
         let nodes = (1..=3).map(|id| {
             let mut stages = LaneLatencies::from([
                 (RecordStage::Turn, histogram(1000, 5)),
+                (RecordStage::Queue, histogram(100, 5)),
                 (RecordStage::Disk, histogram(100, 100)),
             ]);
             if id == 1 {
@@ -165,6 +179,18 @@ mod tests {
         let (found, takes) = cause(&hogged);
         assert_eq!(found, Cause::Core(NodeId(2)));
         assert!((10_000..12_000).contains(&takes), "{takes}");
+    }
+
+    #[test]
+    fn leader_without_its_core_is_not_mistaken_for_a_slow_network() {
+        let [two, three] = [2, 3].map(|id| RecordStage::Follower(NodeId(id)));
+        let late = [RecordStage::Turn, RecordStage::Queue, RecordStage::Disk, two, three];
+        assert_eq!(cause(&late.map(|stage| (1, stage, 10_000))).0, Cause::Core(NodeId(1)));
+    }
+
+    #[test]
+    fn diagnosis_names_a_queue_before_fast_commits() {
+        assert_eq!(cause(&[(1, RecordStage::Queue, 30_000)]).0, Cause::Queue(NodeId(1)));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::large_records::{RecordAssembly, RecordParts};
 use super::metrics::RejectedSubmits;
 use super::shard::AcceptedSubmit;
 use crate::io::{ClientId, ClientTransport};
-use crate::types::Access;
+use crate::types::{Access, Time};
 use crate::wire::client::{Outcome, Reply, Request};
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
@@ -43,6 +43,8 @@ pub(super) struct ClientSlot {
     assembly: Option<RecordAssembly>,
     /// Accepted requests of the frame that the transport offers again.
     accepted_requests: usize,
+    /// The turn that first deferred the client's next submit.
+    deferred_at: Option<Time>,
     pub(super) pending_submits: usize,
     /// Other requests without an answer, and subscriptions.
     pending_requests: usize,
@@ -68,6 +70,7 @@ impl Clients {
                 full_frames: Vec::new(),
                 assembly: None,
                 accepted_requests: 0,
+                deferred_at: None,
                 pending_submits: 0,
                 pending_requests: 0,
                 sent_go_away: false,
@@ -81,6 +84,7 @@ impl Clients {
         entry.generation = entry.generation.wrapping_add(1);
         entry.open = true;
         entry.accepted_requests = 0;
+        entry.deferred_at = None;
         entry.access = Access::All;
         (entry.pending_submits, entry.pending_requests, entry.sent_go_away) = (0, 0, false);
         let before = self.by_id.insert(id, slot);
@@ -174,6 +178,11 @@ impl Clients {
     /// The number of accepted requests of the frame that the transport offers again.
     pub(super) fn accepted_requests(&mut self, client: ClientRef) -> &mut usize {
         &mut self.slots[client.slot as usize].accepted_requests
+    }
+
+    /// The time of the turn that first deferred the client's next submit.
+    pub(super) fn deferred_at(&mut self, client: ClientRef) -> &mut Option<Time> {
+        &mut self.slots[client.slot as usize].deferred_at
     }
 
     /// The client's unfinished large record, or `None` if it has disconnected.

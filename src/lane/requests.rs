@@ -192,13 +192,7 @@ fn on_request<P: Platform>(
     };
     let shard = &mut shards[at];
     match *request {
-        Request::Submit(ref submit) => {
-            return if submit.more_bytes == 0 && !cx.clients.is_assembling(client) {
-                shard.submit(cx, client, submit)
-            } else {
-                large_records::submit_part(shards, at, cx, client, submit)
-            };
-        }
+        Request::Submit(ref submit) => return on_submit(shards, at, cx, client, submit),
         Request::Read { request, from, bytes_max, wait, .. } => {
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);
             shard.read(cx, LogRead { client, request, from, bytes_max, wait, content });
@@ -228,4 +222,26 @@ fn on_request<P: Platform>(
         }
     }
     Admission::Done
+}
+
+/// Offers a submit to the shard at position `at`, and measures for how long it is deferred.
+fn on_submit<P: Platform>(
+    shards: &mut [Shard],
+    at: usize,
+    cx: &mut Context<P>,
+    client: ClientRef,
+    submit: &SubmitRequest<'_>,
+) -> Admission {
+    let admission = if submit.more_bytes == 0 && !cx.clients.is_assembling(client) {
+        shards[at].submit(cx, client, submit)
+    } else {
+        large_records::submit_part(shards, at, cx, client, submit)
+    };
+    let deferred_at = cx.clients.deferred_at(client);
+    if admission == Admission::Deferred {
+        deferred_at.get_or_insert(cx.now);
+    } else if let Some(since) = deferred_at.take() {
+        cx.latencies.watch_deferred(since);
+    }
+    admission
 }

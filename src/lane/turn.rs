@@ -171,12 +171,13 @@ impl<P: Platform> Lane<P> {
         self.parker.poll_throttled(now);
 
         let mut work = self.poll_disk()?;
-        let Lane { shards, context: cx, link, client_transport, peers, requests, .. } = self;
+        let Lane { shards, context: cx, link, client_transport, peers, requests, clock, .. } = self;
         work += link.poll(now, &mut |event| peers.on_event(shards, cx, event));
         peers.process_rejections(shards, cx, link);
         tick(shards, cx);
         self.health.run(shards, cx, was_idle);
         work += requests.poll(shards, cx, client_transport);
+        cx.latencies.end_queue(clock);
         let drained = drain::poll(shards, cx, self.health.impairment() == Some(Impairment::DiskStalled));
 
         streams::update(shards, cx);
@@ -184,11 +185,15 @@ impl<P: Platform> Lane<P> {
         cx.outbox.send(&cx.log, link);
         cx.log.submit();
         self.parker.submit_io();
+        cx.latencies.end_append(clock);
 
         work += apply(shards, cx, client_transport);
-        cx.latencies.record(shards, now);
+        if work > 0 {
+            cx.latencies.end_apply(shards, now, clock);
+        }
         Peers::pin(cx, link);
         cx.clients.send(client_transport);
+        cx.latencies.end_reply(clock);
         if let Some(drained) = drained {
             return Err(StopReason::Drained(drained));
         }

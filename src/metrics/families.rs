@@ -72,7 +72,7 @@ families! {
     TurnsSlow Counter "plimsoll_turns_slow_total" "Turns with work that took longer than 1 ms."
     TurnLongest Seconds "plimsoll_turn_longest_seconds" "Longest turn with work since the node started."
 
-    StageBuckets Buckets "plimsoll_stage_seconds_bucket" "Latency of the stages of a record's way: turn (how late the lane looked for work), disk, follower (until this one has confirmed it), commit. Each stage measures one record at a time."
+    StageBuckets Buckets "plimsoll_stage_seconds_bucket" "Latency of the stages of a record's way: turn (how late the lane looked for work), queue, append, disk, follower (until this one has confirmed it), commit, apply, reply. Each stage measures one record at a time."
     StageSum HistogramSum "plimsoll_stage_seconds_sum" "Sum of the latencies."
     StageCount HistogramCount "plimsoll_stage_seconds_count" "Number of the latencies."
 

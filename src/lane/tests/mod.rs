@@ -6,6 +6,7 @@ mod balance;
 mod bases;
 mod fairness;
 mod health;
+mod latencies;
 mod lessons;
 mod peers;
 mod releases;

@@ -14,12 +14,21 @@ pub enum RecordStage {
     /// From when a turn of the lane was due until it began. A turn is due at once after one with work, so this includes
     /// the time of that turn.
     Turn,
+    /// From the start of the turn that first read a submit until the leader has accepted it. This includes the wait for
+    /// room in the log.
+    Queue,
+    /// From when the leader has accepted a record until it has sent it to the followers and started to write it.
+    Append,
     /// From an entry's append until this node's disk has confirmed it.
     Disk,
     /// From the append on the leader until the commit.
     Commit,
     /// From the append on the leader until this follower has confirmed the entry.
     Follower(NodeId),
+    /// From the start of the turn that commits a record until its outcome is ready.
+    Apply,
+    /// From when a record's outcome is ready until the lane has sent the replies to all clients.
+    Reply,
 }
 
 impl RecordStage {
@@ -27,9 +36,13 @@ impl RecordStage {
     pub fn name(self) -> &'static str {
         match self {
             RecordStage::Turn => "turn",
+            RecordStage::Queue => "queue",
+            RecordStage::Append => "append",
             RecordStage::Disk => "disk",
             RecordStage::Commit => "commit",
             RecordStage::Follower(_) => "follower",
+            RecordStage::Apply => "apply",
+            RecordStage::Reply => "reply",
         }
     }
 }
@@ -51,6 +64,10 @@ pub fn encode_latencies<'a>(stages: impl IntoIterator<Item = (RecordStage, &'a H
             RecordStage::Disk => (2, 0),
             RecordStage::Commit => (3, 0),
             RecordStage::Follower(node) => (4, node.0),
+            RecordStage::Queue => (5, 0),
+            RecordStage::Append => (6, 0),
+            RecordStage::Apply => (7, 0),
+            RecordStage::Reply => (8, 0),
         };
         body.extend_from_slice(bytemuck::bytes_of(&StageRow { stage, node, latencies: *latencies }));
     }
@@ -66,6 +83,10 @@ pub fn decode_latencies(body: &[u8]) -> impl Iterator<Item = (RecordStage, Histo
             2 => RecordStage::Disk,
             3 => RecordStage::Commit,
             4 => RecordStage::Follower(NodeId(node)),
+            5 => RecordStage::Queue,
+            6 => RecordStage::Append,
+            7 => RecordStage::Apply,
+            8 => RecordStage::Reply,
             _ => return None,
         };
         Some((stage, latencies))
@@ -96,7 +117,16 @@ mod tests {
     fn latencies_pass_through_a_reply_and_changed_ones_do_not() {
         let mut latencies = Histogram::default();
         latencies.record(Duration::from_micros(57));
-        let stages = [RecordStage::Turn, RecordStage::Disk, RecordStage::Commit, RecordStage::Follower(NodeId(3))];
+        let stages = [
+            RecordStage::Turn,
+            RecordStage::Disk,
+            RecordStage::Commit,
+            RecordStage::Follower(NodeId(3)),
+            RecordStage::Queue,
+            RecordStage::Append,
+            RecordStage::Apply,
+            RecordStage::Reply,
+        ];
         let mut body = encode_latencies(stages.map(|stage| (stage, &latencies)));
         let reply = |body: &[u8]| {
             let mut head = FrameBuilder::new(FrameKind::Reply);
