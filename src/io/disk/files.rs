@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
 
@@ -19,6 +20,10 @@ use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
 
 /// Suffix of a segment that is being created.
 const UNFINISHED: &str = ".unfinished";
+
+/// `FALLOC_FL_WRITE_ZEROES` of Linux 6.17. It allocates blocks as written ones, without a transfer of zeros. Only
+/// devices that zero blocks by unmapping them support it.
+const WRITE_ZEROES: FallocateFlags = FallocateFlags::from_bits_retain(0x80);
 
 /// Smallest block of any device.
 const BLOCK_BYTES_MIN: usize = 512;
@@ -138,33 +143,42 @@ impl SegmentDirectory {
         if self.is_full.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        let is_reserved = match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, self.segment_bytes) {
-            Ok(()) => true,
-            // If the space cannot be reserved at once, writing the zeros allocates it piece by piece.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => false,
-            Err(error) => return Err(error.into()),
-        };
-        // A filesystem in memory needs no zeros: it has no block table for later writes to change and flush.
-        if !(is_reserved && is_in_memory(&file)?) {
-            let mut zeros = AlignedBuffer::zeroed(ZERO_PIECE_BYTES);
-            let mut pace = Pace::Continue;
-            // Reserved space reads as zeros, too, but the filesystem flushes its block table after each first write.
-            // That costs a lane less than waiting for zeros, which use as much of the disk as its own writes.
-            let mut continues = |fair| {
-                pace = pause(fair);
-                pace == Pace::Continue || pace == Pace::Hurry && !is_reserved
-            };
-            in_pieces(self.segment_bytes, ZERO_PIECE_BYTES as u64, &mut continues, |offset, piece| {
-                file.write_all_at(&zeros.bytes()[..piece as usize], offset)
-            })?;
-            if pace == Pace::Stop {
-                return Ok(None);
-            }
+        // The device zeroes the blocks itself if it can. Errors that matter occur again in the second attempt.
+        let is_zeroed = rustix::fs::fallocate(&file, WRITE_ZEROES, 0, self.segment_bytes).is_ok();
+        let pace = if is_zeroed { pause(Duration::ZERO) } else { self.fill_with_zeros(&file, pause)? };
+        if pace == Pace::Stop {
+            return Ok(None);
         }
         file.sync_data()?;
         std::fs::rename(unfinished, path)?;
         self.directory.sync_all().map_err(permanent)?;
         Ok(Some(segment))
+    }
+
+    /// Reserves a segment's space and writes zeros to it. Returns the last answer of `pause`.
+    fn fill_with_zeros(&self, file: &File, pause: PauseFn<'_>) -> io::Result<Pace> {
+        let is_reserved = match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, self.segment_bytes) {
+            Ok(()) => true,
+            // If the space cannot be reserved at once, writing the zeros allocates it piece by piece.
+            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => false,
+            Err(error) => return Err(error.into()),
+        };
+        let mut pace = Pace::Continue;
+        // A filesystem in memory needs no zeros: it has no block table for later writes to change and flush.
+        if is_reserved && is_in_memory(file)? {
+            return Ok(pace);
+        }
+        let mut zeros = AlignedBuffer::zeroed(ZERO_PIECE_BYTES);
+        // Reserved space reads as zeros, too, but the filesystem flushes its block table after each first write.
+        // That costs a lane less than waiting for zeros, which use as much of the disk as its own writes.
+        let mut continues = |fair| {
+            pace = pause(fair);
+            pace == Pace::Continue || pace == Pace::Hurry && !is_reserved
+        };
+        in_pieces(self.segment_bytes, ZERO_PIECE_BYTES as u64, &mut continues, |offset, piece| {
+            file.write_all_at(&zeros.bytes()[..piece as usize], offset)
+        })?;
+        Ok(pace)
     }
 
     /// Gives the segment `old` the number `segment`, durably. Its data stays.
