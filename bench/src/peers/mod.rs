@@ -36,6 +36,9 @@ pub(crate) struct Arguments {
     /// Directory for the clusters' data, on the disk to measure [default: beside the executable]
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
+    /// Fills Plimsoll's logs once before each measurement, and runs only the workloads that the disk limits
+    #[arg(long)]
+    later_pass: bool,
     /// Systems to measure, separated by commas
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["plimsoll", "etcd", "dragonboat"])]
     systems: Vec<SystemName>,
@@ -60,6 +63,9 @@ const WORKLOADS: [Workload; 9] = [
     Workload { bytes: 1024, clients: 64, outstanding: 16 },
     Workload { bytes: 286_000, clients: 1, outstanding: 4 },
 ];
+
+/// The workloads whose throughput the disk limits.
+const DISK_WORKLOADS: [Workload; 2] = [WORKLOADS[7], WORKLOADS[8]];
 
 type MeasureFn = dyn Fn(&Workload, u64, &Path) -> Result<(RunStats, Value), String>;
 
@@ -87,10 +93,11 @@ struct WorkloadRuns {
 /// Measures every workload. Prints the table, and writes the JSON and the pictures if requested.
 pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     process::watch_signals()?;
-    let systems = systems(&arguments.systems)?;
+    let systems = systems(arguments)?;
     let scratch = TempDir::new_in(&parent_directory(arguments)?)?;
     let mut all = Vec::new();
-    for workload in WORKLOADS {
+    let workloads = if arguments.later_pass { &DISK_WORKLOADS[..] } else { &WORKLOADS };
+    for &workload in workloads {
         let unmeasured = |system: &System| SystemRuns { name: system.name, rounds: vec![], floors: vec![] };
         let mut measured: Vec<SystemRuns> = systems.iter().map(unmeasured).collect();
         for round in 1..=arguments.rounds {
@@ -109,10 +116,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 }
 
 /// Finds the requested systems. Prints their versions, and the reason for each that is left out.
-fn systems(names: &[SystemName]) -> Result<Vec<System>, String> {
+fn systems(arguments: &Arguments) -> Result<Vec<System>, String> {
     let mut systems = Vec::new();
-    for name in names {
-        match find(*name) {
+    for name in &arguments.systems {
+        match find(*name, arguments.later_pass) {
             Ok(system) => {
                 eprintln!("{} {}: three processes, every commit flushed", system.name, system.version);
                 systems.push(system);
@@ -125,14 +132,16 @@ fn systems(names: &[SystemName]) -> Result<Vec<System>, String> {
     if systems.is_empty() { Err("no system to measure; see the messages above".to_owned()) } else { Ok(systems) }
 }
 
-fn find(name: SystemName) -> Result<System, String> {
+fn find(name: SystemName, is_later_pass: bool) -> Result<System, String> {
     Ok(match name {
         SystemName::Plimsoll => {
             node_program::build()?;
             System {
                 name: "plimsoll",
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                measure: Box::new(plimsoll::measure),
+                measure: Box::new(move |workload, seconds, directory| {
+                    plimsoll::measure(workload, seconds, directory, is_later_pass)
+                }),
             }
         }
         SystemName::Etcd => {

@@ -10,12 +10,20 @@ use super::process::Process;
 use super::stats::{RunStats, Workload};
 
 /// Runs the workload on a fresh cluster below `directory`. Returns its figures, and the floor measured beside them.
-pub(crate) fn measure(workload: &Workload, seconds: u64, directory: &Path) -> Result<(RunStats, Value), String> {
+pub(crate) fn measure(
+    workload: &Workload,
+    seconds: u64,
+    directory: &Path,
+    is_later_pass: bool,
+) -> Result<(RunStats, Value), String> {
     let own = std::env::current_exe().map_err(|error| format!("finding this program: {error}"))?;
     let mut command = Command::new(own);
     command.args(["commit", "--json", "--nodes", "3"]);
     command.args(["--bytes", &workload.bytes.to_string(), "--clients", &workload.clients.to_string()]);
     command.args(["--outstanding", &workload.outstanding.to_string(), "--seconds", &seconds.to_string()]);
+    if is_later_pass {
+        command.args(["--capacity-mib", "512"]);
+    }
     // The nodes use the same disk as the peers. The `plimsoll` command is already built.
     command.env("TMPDIR", directory).env_remove("CARGO");
     let process = Process::start(&mut command, "plimsoll-bench-commit", directory)?;
