@@ -118,7 +118,8 @@ fn sum_counts(directory: &Path) -> io::Result<u64> {
         if path.file_stem().is_some_and(|stem| stem == "count") {
             let text = std::fs::read_to_string(&path)?;
             let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<u64>().ok());
-            sum += total.ok_or_else(|| io::Error::other(format!("{} has no totals", path.display())))?;
+            let missing = format!("{} counts nothing in {TURN}; build plimsoll with its symbols", path.display());
+            sum += total.filter(|total| *total > 0).ok_or_else(|| io::Error::other(missing))?;
         }
     }
     Ok(sum)

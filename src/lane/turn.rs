@@ -64,7 +64,7 @@ pub struct Lane<P: Platform> {
 pub struct Turn {
     /// The number of processed events.
     pub work: usize,
-    /// When the next timer is due.
+    /// When the next turn is due: at once after a turn with work, otherwise with the next timer.
     pub next_wake: Time,
 }
 
@@ -157,6 +157,7 @@ impl<P: Platform> Lane<P> {
     ///
     /// # Errors
     /// The lane has stopped.
+    #[inline(never)] // `plimsoll-bench instructions` finds the turns by this symbol.
     pub fn turn(&mut self) -> Result<Turn, StopReason> {
         let now = self.clock.now();
         self.context.now = now;
@@ -201,8 +202,8 @@ impl<P: Platform> Lane<P> {
         if work > 0 {
             self.last_work_at = now;
         }
-        let next_wake = self.next_wake();
-        self.stalls.expect_turn(if work > 0 { now } else { next_wake.max(now) });
+        let next_wake = if work > 0 { now } else { self.next_wake() };
+        self.stalls.expect_turn(next_wake.max(now));
         Ok(Turn { work, next_wake })
     }
 

@@ -78,6 +78,7 @@ impl InFlightWrites {
     /// Removes the finished prefix. Reports its votes, and then each shard's last durable entry. Returns the last
     /// sequence of the prefix, or `None` if nothing became durable.
     pub(super) fn pop_durable(&mut self, logs: &[ShardLog], sink: &mut impl FnMut(LogEvent)) -> Option<u64> {
+        self.writes.front()?.done.as_ref()?;
         let mut durable = None;
         while let Some(InFlightWrite { sequence, mut shards, done: Some(proof) }) =
             self.writes.pop_front_if(|write| write.done.is_some())

@@ -154,13 +154,14 @@ pub(super) fn encode_header(header: RecordHeader, into: &mut [u8]) -> usize {
     debug_assert_eq!(header.payload_crc, payload_crc(payload_mut(into, len_bytes)), "the payload matches its checksum");
     let span = span_bytes(len_bytes);
     let mut header = header;
-    header.header_crc = header_crc(bytemuck::bytes_of(&header));
+    header.header_crc = header_crc(bytemuck::cast_ref(&header));
     into[..RECORD_HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header));
     into[RECORD_HEADER_BYTES + len_bytes..span].fill(0);
     span
 }
 
 /// Decodes and checks the record at the front of `bytes`. Returns it with its length in bytes, padding included.
+#[inline]
 pub fn decode(bytes: &[u8]) -> Result<(RecordRef<'_>, usize), RecordError> {
     let (header, span) = decode_header(bytes)?;
     let end = RECORD_HEADER_BYTES + header.len_bytes as usize;
@@ -176,8 +177,9 @@ pub fn decode(bytes: &[u8]) -> Result<(RecordRef<'_>, usize), RecordError> {
 
 /// Decodes the header at the front of `bytes`, which must hold the whole record. Returns it with the record's length.
 /// Checks the same as [`decode`], except the payload's checksum and the padding.
+#[inline]
 pub fn decode_header(bytes: &[u8]) -> Result<(RecordHeader, usize), RecordError> {
-    let Some(head) = bytes.get(..RECORD_HEADER_BYTES) else { return Err(RecordError::Truncated) };
+    let Some(head) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else { return Err(RecordError::Truncated) };
     let header: RecordHeader = bytemuck::pod_read_unaligned(head);
     if header.header_crc != header_crc(head) {
         return Err(RecordError::HeaderChecksum);
@@ -297,8 +299,9 @@ impl<'a> RecordRef<'a> {
     }
 }
 
-fn header_crc(header: &[u8]) -> u32 {
-    crc32c(&header[size_of::<u32>()..RECORD_HEADER_BYTES])
+fn header_crc(header: &[u8; RECORD_HEADER_BYTES]) -> u32 {
+    let [_, _, _, _, after_crc @ ..] = header;
+    crc32c(after_crc)
 }
 
 impl RecordHeader {

@@ -58,7 +58,7 @@ fn a_header_with_a_good_checksum_and_bad_fields_is_refused() {
     let refused = |change: fn(&mut RecordHeader)| {
         let mut header = header(5, b"");
         change(&mut header);
-        header.header_crc = header_crc(bytemuck::bytes_of(&header));
+        header.header_crc = header_crc(bytemuck::cast_ref(&header));
         decode(bytemuck::bytes_of(&header)).unwrap_err()
     };
     assert_eq!(refused(|h| h.kind = 0), RecordError::Field("kind"));

@@ -191,7 +191,9 @@ impl WriteHead {
 
     /// Returns the length on disk of a batch of `len_bytes`.
     pub(super) fn span_bytes(&self, place: LogPosition, len_bytes: usize) -> usize {
-        len_bytes.next_multiple_of(self.block_of(place, len_bytes))
+        // Blocks are powers of two. A division for every record would be slow.
+        let mask = self.block_of(place, len_bytes) - 1;
+        (len_bytes + mask) & !mask
     }
 
     /// Returns the position after a batch. Long batches usually follow each other, so a long one aligns the next.

@@ -41,6 +41,9 @@ impl AdaptiveTimeout {
     /// absence, such as a restart, and does not measure the peer's pace.
     pub fn observe(&mut self, now: Time, silence: Duration) {
         let age = now.since(self.period_began);
+        if age < PERIOD && silence <= self.longest {
+            return;
+        }
         if age >= PERIOD {
             self.longest_before = if age < 2 * PERIOD { self.longest } else { Duration::ZERO };
             (self.longest, self.period_began) = (Duration::ZERO, now);

@@ -3,7 +3,7 @@
 #![allow(unsafe_code, reason = "functions for some processors are unsafe to call")]
 
 #[cfg(all(target_arch = "x86_64", not(miri)))]
-use core::arch::x86_64::{__cpuid, _mm_crc32_u8, _mm_crc32_u64};
+use core::arch::x86_64::{__cpuid, _mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 use core::sync::atomic::{AtomicU8, Ordering};
 
@@ -11,21 +11,21 @@ use core::sync::atomic::{AtomicU8, Ordering};
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 const LONG_BYTES: usize = 768;
 
-/// Returns the CRC32C of these bytes.
+/// Returns the CRC32C of these bytes. An array is faster than a slice, because it needs no loop.
 #[inline]
-pub fn crc32c(bytes: &[u8]) -> u32 {
+pub fn crc32c(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u32 {
     crc32c_append(0, bytes)
 }
 
 /// Returns the CRC32C of earlier bytes, whose own is `crc`, and these.
 #[inline]
-pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
+pub fn crc32c_append(crc: u32, bytes: &(impl AsRef<[u8]> + ?Sized)) -> u32 {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    if bytes.len() < LONG_BYTES && has_sse42() {
+    if bytes.as_ref().len() < LONG_BYTES && has_sse42() {
         // SAFETY: the processor supports the only feature that the function needs.
         return unsafe { append_words(crc, bytes) };
     }
-    crc32c::crc32c_append(crc, bytes)
+    crc32c::crc32c_append(crc, bytes.as_ref())
 }
 
 /// Whether the processor has the instruction for CRC32C. Asks it once, because that takes long.
@@ -49,10 +49,12 @@ fn has_sse42() -> bool {
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
 #[target_feature(enable = "sse4.2")]
-fn append_words(crc: u32, bytes: &[u8]) -> u32 {
-    let (words, rest) = bytes.as_chunks();
+fn append_words(crc: u32, bytes: &(impl AsRef<[u8]> + ?Sized)) -> u32 {
+    let (words, rest) = bytes.as_ref().as_chunks();
+    let (halves, rest) = rest.as_chunks();
     let sum = words.iter().fold(u64::from(!crc), |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
-    !rest.iter().fold(sum as u32, |sum, byte| _mm_crc32_u8(sum, *byte))
+    let sum = halves.iter().fold(sum as u32, |sum, half| _mm_crc32_u32(sum, u32::from_le_bytes(*half)));
+    !rest.iter().fold(sum, |sum, byte| _mm_crc32_u8(sum, *byte))
 }
 
 #[cfg(test)]

@@ -167,12 +167,13 @@ fn encode_header(kind: FrameKind, len_bytes: usize, count: usize, table: &[u8]) 
         reserved: [0; 16],
         crc: 0,
     };
-    header.crc = checksum(bytemuck::bytes_of(&header), table);
+    header.crc = checksum(bytemuck::cast_ref(&header), table);
     bytemuck::cast(header)
 }
 
-fn checksum(header: &[u8], table: &[u8]) -> u32 {
-    crc32c_append(crc32c(&header[..CRC_OFFSET]), table)
+fn checksum(header: &[u8; FRAME_HEADER_BYTES], table: &[u8]) -> u32 {
+    let [before_crc @ .., _, _, _, _] = header;
+    crc32c_append(crc32c(before_crc), table)
 }
 
 /// Prepares the header of a frame that is to be sealed.

@@ -344,7 +344,9 @@ impl Disk for FileDisk {
         }
         self.start_opened();
         let count = self.common.events.len();
-        self.common.events.drain(..).for_each(sink);
+        while let Some(event) = self.common.events.pop_front() {
+            sink(event);
+        }
         count
     }
 }

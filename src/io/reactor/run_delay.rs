@@ -26,7 +26,8 @@ impl RunDelay {
             return Duration::ZERO;
         };
         // Time on a core, time waiting for one, and the number of time slices.
-        let waited = str::from_utf8(&text[..len]).ok().and_then(|text| text.split(' ').nth(1)?.parse().ok());
+        let waited =
+            text[..len].split(|byte| *byte == b' ').nth(1).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
         let total_ns: u64 = waited.unwrap_or(self.total_ns);
         Duration::from_nanos(total_ns.saturating_sub(std::mem::replace(&mut self.total_ns, total_ns)))
     }

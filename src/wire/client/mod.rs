@@ -352,7 +352,9 @@ fn decode_request_row<'a>(
     let shard = frame::check_shard(row.shard)?;
     let request = row.request;
     let found = match row.kind {
-        SUBMIT => Request::Submit(SubmitRequest::from_row(&row, shard, next_bytes)?),
+        // A submit uses all other fields.
+        SUBMIT if row.reserved != 0 => return Err(DecodeError::Field("reserved")),
+        SUBMIT => return SubmitRequest::from_row(&row, shard, next_bytes).map(Request::Submit),
         READ => Request::Read {
             request,
             shard,

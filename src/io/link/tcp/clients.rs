@@ -113,7 +113,9 @@ impl ClientTransport for TcpClientTransport {
         self.now = now;
         self.queue.resume_postponed();
         self.collect();
-        self.accept();
+        if self.acceptor.ready {
+            self.accept();
+        }
         if now >= self.next_sweep {
             self.next_sweep = now.plus(SWEEP_PERIOD);
             self.sweep();
@@ -276,6 +278,7 @@ impl TcpClientTransport {
         }
     }
 
+    #[cold]
     fn accept(&mut self) {
         let mut fresh = Vec::new();
         self.acceptor.poll(self.now, &mut self.reporter, |result| {
@@ -339,6 +342,7 @@ impl TcpClientTransport {
     }
 
     /// Disconnects clients that have missed a deadline or hold resources that others need.
+    #[cold]
     fn sweep(&mut self) {
         for slot in 0..self.slots.len() {
             let Some(client) = self.slots[slot].as_ref() else { continue };
@@ -411,6 +415,7 @@ impl TcpClientTransport {
         Ok(ServeResult::Done)
     }
 
+    #[cold]
     fn on_greeting(
         &mut self,
         slot: usize,
@@ -493,6 +498,7 @@ impl TcpClientTransport {
         }
     }
 
+    #[cold]
     fn close_on_error(&mut self, slot: usize, broken: &StreamError) {
         self.counters.malformed += u64::from(matches!(broken, StreamError::Malformed(_)));
         match broken {

@@ -199,6 +199,7 @@ impl TcpLink {
         &self.counters
     }
 
+    #[cold]
     fn accept(&mut self, now: Time) {
         let TcpLink { acceptor, reporter, reactor, slots, counters, .. } = self;
         let mut dialled = Vec::new();
@@ -261,8 +262,10 @@ impl TcpLink {
             }
         }
         connection.assume_ready();
-        connection.stream.flush()?;
-        connection.watch_writes(&self.reactor);
+        if connection.stream.outgoing_bytes() > 0 {
+            connection.stream.flush()?;
+            connection.watch_writes(&self.reactor);
+        }
         self.receive(now, slot, sink)?;
         // A greeting that was unread while this lane did not run is in time.
         if self.slots[slot].as_ref().is_some_and(|c| !c.is_up() && now >= c.deadline) {
@@ -312,6 +315,7 @@ impl TcpLink {
         Ok(())
     }
 
+    #[cold]
     fn on_greeting(
         &mut self,
         now: Time,
@@ -445,6 +449,7 @@ impl TcpLink {
     }
 
     /// Closes a broken connection and logs the reason.
+    #[cold]
     fn close_on_error(&mut self, now: Time, slot: usize, broken: StreamError, sink: &mut impl FnMut(PeerEvent<'_>)) {
         let Some(connection) = self.slots[slot].as_ref() else { return };
         let address = connection.address;
@@ -516,6 +521,7 @@ impl TcpLink {
         }
     }
 
+    #[cold]
     fn dial_due(&mut self, now: Time) {
         for place in 0..self.peers.len() {
             let peer = &self.peers[place];

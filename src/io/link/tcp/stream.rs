@@ -356,7 +356,9 @@ impl FramedStream {
         }
         let sent = retry_on_intr(|| send(&self.socket, &whole[..total], SendFlags::NOSIGNAL));
         let sent = self.on_sent(sent)?;
-        self.outgoing.extend(&whole[sent..total]);
+        if sent < total {
+            self.outgoing.extend(&whole[sent..total]);
+        }
         Ok(())
     }
 
