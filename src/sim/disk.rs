@@ -92,10 +92,10 @@ impl DiskState {
 
     fn write_at(&mut self, segment: u64, offset: usize, bytes: &[u8]) {
         let held = self.segments.entry(segment).or_default();
-        if held.len() < offset + bytes.len() {
-            held.resize(offset + bytes.len(), 0);
-        }
-        held[offset..offset + bytes.len()].copy_from_slice(bytes);
+        held.resize(held.len().max(offset), 0);
+        let (replaced, added) = bytes.split_at(bytes.len().min(held.len() - offset));
+        held[offset..offset + replaced.len()].copy_from_slice(replaced);
+        held.extend_from_slice(added);
     }
 
     fn create(&mut self, segment: SegmentId, old: Option<SegmentId>) {

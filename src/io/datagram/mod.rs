@@ -10,7 +10,7 @@
 //! whatever the source address of later datagrams.
 //!
 //! **MTU.** Hellos, welcomes and occasional probes are as long as the configured MTU allows. A path that does not carry
-//! them is detected and reported, and the link continues with shorter datagrams.
+//! them is detected and reported, and the link continues with the longest datagrams that arrive.
 //!
 //! **End of a peer.** A peer's process has ended if the peer closes the session, or if its port is reported closed and
 //! it stays silent for some milliseconds. Silence alone, a broken path or an unknown session do not prove that.
@@ -38,6 +38,7 @@ mod flow_control;
 mod handshake;
 mod keyed_random;
 mod link;
+mod mtu_search;
 mod notice;
 mod peer;
 pub(super) mod rate_limiter;

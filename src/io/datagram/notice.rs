@@ -96,7 +96,7 @@ impl<A: fmt::Debug> fmt::Display for LinkNotice<A> {
             LinkNotice::PathNarrow { peer, wanted_bytes, path_bytes } => write!(
                 f,
                 "the path to node {peer} does not carry datagrams of {wanted_bytes} bytes: continuing with \
-                 {path_bytes}; correct the configured MTU, or the path"
+                 {path_bytes} or more; correct the configured MTU, or the path"
             ),
             LinkNotice::PathRestored { peer, path_bytes } => {
                 write!(f, "the path to node {peer} carries datagrams of {path_bytes} bytes now")

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::flow_control::{CreditClass, Credits, ReceiveWindow};
+use super::mtu_search::MtuSearch;
 use super::notice::CloseReason;
 use super::reassembly::Reassembly;
 use super::retransmit::RetransmitBuffer;
@@ -165,8 +166,8 @@ pub(super) struct RetryTimer {
     pub(super) pause: Duration,
 }
 
-/// Search for the longest datagram that the path carries.
-#[derive(Clone, Copy, Debug, Default)]
+/// Probes whether the path carries the configured length.
+#[derive(Clone, Debug, Default)]
 pub(super) struct MtuDiscovery {
     pub(super) next_at: Time,
     pub(super) pause: Duration,
@@ -181,6 +182,8 @@ pub(super) struct MtuDiscovery {
     lost_probes: u32,
     /// The path was reported as narrow.
     pub(super) is_reported: bool,
+    /// Set while the path is narrow.
+    pub(super) search: Option<MtuSearch>,
 }
 
 impl<A: Copy> DatagramPeer<A> {
@@ -221,6 +224,7 @@ impl<A: Copy> DatagramPeer<A> {
             session.received_at.plus(self.idle_timeout.get()),
             session.sent_at.plus(session.keepalive(keepalive)),
             session.path.next_at,
+            session.path.search.as_ref().map_or(Time::NEVER, MtuSearch::next_wake),
             asking(&session.credit_retry),
             asking(&session.suspicion.map(|suspicion| suspicion.timer)),
             self.reassembly.next_wake(),
@@ -341,6 +345,9 @@ impl<A: Copy> Session<A> {
             path.pause = (2 * path.pause).min(PATH_PROBE_MAX);
         }
         let narrow = self.path_bytes < self.wanted_bytes && path.lost_probes >= LOST_PROBES_REPORTED;
+        if narrow {
+            path.search.get_or_insert(MtuSearch::new(now, self.path_bytes..self.wanted_bytes));
+        }
         narrow && !core::mem::replace(&mut path.is_reported, true)
     }
 
@@ -370,6 +377,9 @@ impl<A: Copy> Session<A> {
     pub(super) fn on_echo(&mut self, now: Time, echo: u32, got_bytes: usize) -> bool {
         if echo == self.probe && got_bytes > 0 {
             self.measured(now.since(self.probe_at));
+        }
+        if let Some(search) = &mut self.path.search {
+            search.on_echo(now, echo, got_bytes);
         }
         self.path.control_answered |= self.path.control_probe == Some(echo);
         if self.path.pending_probe != Some(echo) || got_bytes < self.wanted_bytes {

@@ -42,6 +42,8 @@ pub(super) struct RetransmitBuffer {
     must_drain: bool,
     /// New fragments sent, which decides when long frames have their turn.
     chosen: u32,
+    /// Length of fragments at the last [`RetransmitBuffer::recut`].
+    fragment_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +91,7 @@ impl RetransmitBuffer {
             nacks: Vec::with_capacity(NACKS_MAX),
             must_drain: false,
             chosen: 0,
+            fragment_bytes: 0,
         }
     }
 
@@ -104,6 +107,20 @@ impl RetransmitBuffer {
     /// Returns the fragmentation of the next frame.
     pub(super) fn cut(&self, frame_bytes: usize, unit: usize) -> Fragmentation {
         Fragmentation { frame: self.next_frame, frame_bytes: frame_bytes as u32, fragment_bytes: unit as u16 }
+    }
+
+    /// Applies a new length of fragments to the frames of which nothing was sent yet.
+    pub(super) fn recut(&mut self, fragment_bytes: usize) {
+        if core::mem::replace(&mut self.fragment_bytes, fragment_bytes) == fragment_bytes {
+            return;
+        }
+        // A fragmented frame has at least two fragments.
+        let may_change =
+            |frame: &&mut BufferedFrame| frame.sent == 0 && frame.cut.frame_bytes as usize > fragment_bytes;
+        for frame in self.frames.range_mut(self.unsent_from..).filter(may_change) {
+            frame.cut.fragment_bytes = fragment_bytes as u16;
+            frame.count = frame.cut.fragments();
+        }
     }
 
     /// Uses up the next frame's number without keeping the frame.

@@ -100,6 +100,7 @@ impl<C: Carrier> DatagramLink<C> {
     /// Sends as many fragments to one peer as credits and carrier allow.
     pub(super) fn send_fragments(&mut self, place: usize) {
         let Some((mut peer, retransmit, _)) = self.transmitter_to(place) else { return };
+        retransmit.recut(peer.session.fragment_bytes());
         let mut left = FRAGMENTS_AT_ONCE;
         while left > 0
             && peer.session.credits.allows(CreditClass::Fragment)
@@ -133,6 +134,7 @@ impl<C: Carrier> DatagramLink<C> {
                 }
             }
         }
+        peer.search_mtu();
         let starves = peer.session.credit_retry.as_mut().is_some_and(|asking| asking.try_fire_with_backoff(now));
         if starves || peer.session.suspicion.as_mut().is_some_and(|suspicion| suspicion.timer.try_fire(now)) {
             peer.out.counters.credit_requests += u64::from(starves);
@@ -309,6 +311,18 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
         let (echo, got_bytes) = self.session.echo.unwrap_or_default();
         let credit = Keepalive { probe, echo, received_bytes: got_bytes as u32, reserved: 0 };
         self.send_body(class, &Body::Keepalive(credit), pad_to.max(KEEPALIVE_BYTES))
+    }
+
+    /// Continues the search on a narrow path, and uses the length that it has found.
+    fn search_mtu(&mut self) {
+        let Some(mut search) = self.session.path.search.take() else { return };
+        if let Some(len_bytes) = search.next_probe(self.out.now, self.session.rtt)
+            && let Some(probe) = self.send_probe(CreditClass::Data, len_bytes)
+        {
+            search.on_sent(probe, len_bytes);
+        }
+        self.session.path_bytes = search.path_bytes();
+        self.session.path.search = Some(search);
     }
 
     /// Sends a probe. Returns its number if it was sent.

@@ -283,6 +283,22 @@ fn narrow_path_is_reported_and_used() {
     assert_eq!(world.events[1].iter().filter(|told| !matches!(told, TestEvent::Frame(..))).count(), 1, "still up");
 }
 
+/// A regression test: with datagrams of 1200 bytes, a follower took three times as long to catch up.
+#[test]
+fn narrow_path_is_used_nearly_to_its_limit() {
+    let mut world = World::<false>::with(2, 9, CALM, 256, 8972);
+    world.meet();
+    for (round, path_bytes) in [8922, 4108, 1472, 6000, 1200].into_iter().enumerate() {
+        world.net.borrow_mut().adversary.path_bytes = path_bytes;
+        world.advance(1_000 * MS);
+        let used_bytes = world.link(0).state.peers[0].session.as_ref().unwrap().path_bytes;
+        assert!((path_bytes * 15 / 16..=path_bytes).contains(&used_bytes), "{used_bytes} of {path_bytes}");
+        assert!(world.send(0, 1, &frame(1, 100_000)));
+        world.advance(10 * MS);
+        assert_eq!(world.frames(1).len(), round + 1);
+    }
+}
+
 #[test]
 fn a_path_may_be_narrow_one_way() {
     let mut world = World::<false>::with(2, 10, CALM, 256, 8972);
