@@ -13,7 +13,7 @@ use serde_json::json;
 use super::floor;
 use super::open::fill;
 use super::plot::exceeded_us;
-use super::submitter::{Load, LoadShape};
+use super::submitter::{Load, LoadResult, LoadShape};
 use plimsoll::local::program::{
     CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line, quantiles_header, quantiles_json,
     quantiles_row,
@@ -72,7 +72,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
             cluster.check_running().map_err(CommandError::new)
         })
     });
-    let (latencies, seconds) = measured.map_err(|CommandError(what)| {
+    let LoadResult { latencies, pauses, seconds } = measured.map_err(|CommandError(what)| {
         if interrupt.is_set() { CommandError(what) } else { CommandError(format!("{what}{}", cluster.all_log_tails())) }
     })?;
     let ops_per_s = (latencies.len() as f64 / seconds).round();
@@ -82,6 +82,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
                 "ops_per_s": ops_per_s,
                 "commit_us": quantiles_json(&latencies),
                 "curve_us": exceeded_us(&latencies),
+                "pauses_us": quantiles_json(&pauses),
                 "floor": { "disk_us": quantiles_json(&disk), "udp_rtt_us": quantiles_json(&udp) },
             })
             .to_string(),
@@ -92,6 +93,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&quantiles_row("commit", &latencies));
         print_line(&quantiles_row("floor: durable", &disk));
         print_line(&quantiles_row("floor: UDP round trip", &udp));
+        print_line(&quantiles_row("pauses of the machine", &pauses));
     }
     Ok(if latencies.is_empty() { CommandResult::Failed } else { CommandResult::Passed })
 }

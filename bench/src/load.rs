@@ -9,15 +9,23 @@ use clap::Args;
 use hdrhistogram::Histogram;
 use plimsoll::client::diagnosis::Diagnosis;
 use plimsoll::client::overview::Overview;
-use plimsoll::client::{Client, ClientError};
+use plimsoll::client::{Client, ClientError, ClientOptions, Reader};
 use plimsoll::limits::RECORD_BYTES_MAX;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
-use plimsoll::types::ShardId;
+use plimsoll::types::{Index, ShardId};
 use serde_json::{Value, json};
 
+use crate::floor;
 use crate::plot::{self, QUANTILES, exceeded_us};
-use crate::submitter::{Load, LoadShape};
+use crate::submitter::{Load, LoadResult, LoadShape, payload};
+
+/// Duration of each measurement of the floor.
+const FLOOR_TIME: Duration = Duration::from_secs(1);
+
+/// The columns of the table, with their keys in the report.
+const COLUMNS: [(&str, &str); 4] =
+    [("commit", "us"), ("pauses", "pauses_us"), ("disk", "disk_us"), ("loopback", "udp_rtt_us")];
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -53,12 +61,12 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     let earlier = arguments.compare.as_deref().map(read_report).transpose()?;
-    let options = Config::load(&arguments.config).map_err(CommandError::new)?.client_options();
+    let config = Config::load(&arguments.config).map_err(CommandError::new)?;
+    let options = config.client_options();
     let mut client = Client::connect(options.clone())?;
     let shard = ShardId(arguments.shard);
-    if shard.0 >= client.shards() {
-        return Err(ClientError::NoSuchShard { shard, shards: client.shards() }.into());
-    }
+    let checked = check_unused(&options, shard, Index::ZERO, &interrupt)?;
+    let (disk, udp) = (disk_floor(&config, &interrupt), floor::udp(FLOOR_TIME, &interrupt)?);
     let lanes = 0..u32::from(client.lanes()).min(client.shards());
     let &Arguments { bytes, clients, rate, .. } = arguments;
     // As many as are due in a second, so that slow commits do not lower the rate.
@@ -66,12 +74,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let shape = LoadShape { bytes, clients, outstanding, rate: Some(rate), shards: shard.0..shard.0 + 1 };
     let before = Overview::collect(&mut client, lanes.clone(), options.deadline);
     let mut load = Load::open(shape, &options)?;
-    let (latencies, seconds) = load.run(Duration::from_secs(arguments.seconds), &mut || interrupt.check())?;
+    let LoadResult { latencies, pauses, seconds } =
+        load.run(Duration::from_secs(arguments.seconds), &mut || interrupt.check())?;
     let after = Overview::collect(&mut client, lanes, options.deadline);
     let report = json!({
         "rate": rate, "bytes": bytes, "clients": clients, "commits": latencies.len(),
         "commits_per_s": (latencies.len() as f64 / seconds).round(),
-        "us": QUANTILES.map(|(_, part)| us(&latencies, part)),
+        "us": us(&latencies), "pauses_us": us(&pauses), "disk_us": disk.as_ref().map(us), "udp_rtt_us": us(&udp),
         "curve_us": exceeded_us(&latencies),
     });
     print_line(&table(&report, earlier.as_ref()));
@@ -86,21 +95,54 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         curves.extend(earlier.as_ref().map(|earlier| ("earlier", curve(earlier))));
         write(path, &plot::draw(&curves))?;
     }
-    release(&mut client, shard, options.deadline)?;
+    let through = check_unused(&options, shard, checked.next(), &interrupt)?;
+    // Streams accept no release: engines drop their records with checkpoints.
+    if let Err(error) = client.release(shard, through, options.deadline) {
+        print_line(&format!("\nthe records stay in the log: {error}"));
+    }
     Ok(if latencies.is_empty() { CommandResult::Failed } else { CommandResult::Passed })
 }
 
-/// Lets the nodes drop the records. Engines decide that themselves, with their checkpoints.
-fn release(client: &mut Client, shard: ShardId, deadline: Duration) -> Result<(), CommandError> {
-    let (_, through) = client.read_index(shard, deadline)?;
-    if let Err(error) = client.release(shard, through, deadline) {
-        print_line(&format!("\nthe records stay in the log: {error}"));
+/// Checks that all committed records from `from` on are those of a load, because a release would drop others, too.
+/// Returns the last index that it has checked.
+fn check_unused(
+    options: &ClientOptions,
+    shard: ShardId,
+    from: Index,
+    interrupt: &Interrupt,
+) -> Result<Index, CommandError> {
+    let mut reader = Reader::open_any(options.clone(), shard, from)?;
+    let (through, mut expected) = (reader.confirm(options.deadline)?, Vec::new());
+    loop {
+        interrupt.check()?;
+        match reader.next_record(Duration::ZERO) {
+            Ok(None) => return Ok(through),
+            Ok(Some(record)) => {
+                if expected.len() != record.payload.len() {
+                    expected = payload(record.payload.len());
+                }
+                if record.payload != expected {
+                    let index = record.id.index;
+                    return Err(CommandError(format!(
+                        "shard {shard} has a record of another client at index {index}; give an unused one with --shard"
+                    )));
+                }
+            }
+            Err(ClientError::Compacted { first, .. }) => reader.seek(first),
+            Err(error) => return Err(error.into()),
+        }
     }
-    Ok(())
 }
 
-fn us(latencies: &Histogram<u64>, part: f64) -> f64 {
-    latencies.value_at_quantile(part) as f64 / 1000.0
+/// Measures durable writes beside the node's log. Returns `None` if the log is not in a writable directory here.
+fn disk_floor(config: &Config, interrupt: &Interrupt) -> Option<Histogram<u64>> {
+    let has_log = config.log.device.0.is_empty() && config.data_dir.is_dir();
+    let writes = has_log.then(|| floor::majority(&config.data_dir, 1, FLOOR_TIME, interrupt))?;
+    writes.ok().filter(|writes| !writes.is_empty())
+}
+
+fn us(latencies: &Histogram<u64>) -> [f64; QUANTILES.len()] {
+    QUANTILES.map(|(_, part)| latencies.value_at_quantile(part) as f64 / 1000.0)
 }
 
 fn curve(report: &Value) -> Vec<f64> {
@@ -118,15 +160,18 @@ fn write(path: &Path, text: &str) -> Result<(), CommandError> {
 
 fn table(report: &Value, earlier: Option<&Value>) -> String {
     let mut table = format!("{} commits, {} per second\n", report["commits"], report["commits_per_s"]);
-    let _ = write!(table, "{:<8}{:>12}", "", "us");
+    let columns = || COLUMNS.iter().filter(|(_, key)| report[key].is_array());
+    let _ = write!(table, "{:<8}", "us");
+    table.extend(columns().map(|(name, _)| format!("{name:>12}")));
     if earlier.is_some() {
         let _ = write!(table, "{:>12}{:>8}", "earlier", "ratio");
     }
     for (at, (name, _)) in QUANTILES.iter().enumerate() {
-        let now = report["us"][at].as_f64().unwrap_or(0.0);
-        let _ = write!(table, "\n{name:<8}{now:>12.1}");
+        let now = |key: &str| report[key][at].as_f64().unwrap_or(0.0);
+        let _ = write!(table, "\n{name:<8}");
+        table.extend(columns().map(|(_, key)| format!("{:>12.1}", now(key))));
         if let Some(before) = earlier.and_then(|earlier| earlier["us"][at].as_f64()) {
-            let _ = write!(table, "{before:>12.1}{:>8.2}", now / before);
+            let _ = write!(table, "{before:>12.1}{:>8.2}", now("us") / before);
         }
     }
     table

@@ -15,6 +15,7 @@ mod link;
 mod load;
 mod node_program;
 mod open;
+mod pauses;
 mod peers;
 mod plot;
 mod restart;

@@ -10,6 +10,8 @@ use plimsoll::local::program::{CommandError, Interrupt, histogram, record};
 use plimsoll::types::ShardId;
 use rustix::event::{Timespec, epoll};
 
+use crate::pauses;
+
 const WARM_UP: Duration = Duration::from_secs(1);
 const SPIN: Duration = Duration::from_micros(50);
 
@@ -41,6 +43,14 @@ pub(crate) struct Load {
     due: Vec<std::collections::BTreeMap<u64, Instant>>,
 }
 
+/// The result of [`Load::run`]. Latencies are in nanoseconds.
+pub(crate) struct LoadResult {
+    pub(crate) latencies: Histogram<u64>,
+    /// Pauses of this machine during the load.
+    pub(crate) pauses: Histogram<u64>,
+    pub(crate) seconds: f64,
+}
+
 impl Load {
     pub(crate) fn open(shape: LoadShape, options: &ClientOptions) -> Result<Load, CommandError> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).map_err(CommandError::context("epoll"))?;
@@ -61,25 +71,21 @@ impl Load {
             due: clients.iter().map(|_| Default::default()).collect(),
             clients,
             epoll,
-            payload: (0..shape.bytes).map(|at| at as u8).collect(),
+            payload: payload(shape.bytes as usize),
             completions: Vec::new(),
             latencies: histogram(),
             shape,
         })
     }
 
-    /// Runs the load for this time, after a second of warm-up. Returns the latencies and the time it took in seconds.
-    pub(crate) fn run(
-        &mut self,
-        duration: Duration,
-        check: CheckFn<'_>,
-    ) -> Result<(Histogram<u64>, f64), CommandError> {
+    /// Runs the load for this time, after a second of warm-up.
+    pub(crate) fn run(&mut self, duration: Duration, check: CheckFn<'_>) -> Result<LoadResult, CommandError> {
         self.find_leaders(check)?;
         self.run_phase(WARM_UP, check)?;
         self.latencies.reset();
         let begun = Instant::now();
-        self.run_phase(duration, check)?;
-        Ok((self.latencies.clone(), begun.elapsed().as_secs_f64()))
+        let (ended, pauses) = pauses::during(|| self.run_phase(duration, check));
+        ended.map(|()| LoadResult { latencies: self.latencies.clone(), pauses, seconds: begun.elapsed().as_secs_f64() })
     }
 
     /// Commits a record of each client, so that all know their leader.
@@ -195,6 +201,11 @@ impl Load {
         }
         Ok(())
     }
+}
+
+/// Returns the payload that every record of a [`Load`] has.
+pub(crate) fn payload(len_bytes: usize) -> Vec<u8> {
+    b"plimsoll-bench ".iter().copied().cycle().take(len_bytes).collect()
 }
 
 /// Commits `count` records of `bytes` each, with a new submit for each that ends.

@@ -52,6 +52,7 @@ fn bench_commit_reports_latency_throughput_and_the_floor() {
     assert_figures(&result["commit_us"]);
     assert_figures(&result["floor"]["disk_us"]);
     assert_figures(&result["floor"]["udp_rtt_us"]);
+    assert_figures(&result["pauses_us"]);
     let ops_per_s = result["ops_per_s"].as_f64().unwrap();
     assert!(ops_per_s > 10.0, "{result}");
     // With one submit at a time, throughput and latency depend on each other.
@@ -191,9 +192,20 @@ fn load_measures_a_running_cluster_and_compares_two_runs() {
         let [printed, errors] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         assert!(output.status.success() && printed.starts_with("200 commits"), "{printed}{errors}");
         assert!(printed.contains("half of the commits take up to"), "{printed}");
+        assert!(printed.contains("pauses") && printed.contains("loopback"), "{printed}");
         assert_eq!(printed.contains("ratio"), more.len() > 2, "{printed}");
         let picture = std::fs::read_to_string(&plot).unwrap();
         assert_eq!(picture.matches("<polyline").count(), more.len() / 2, "{picture}");
     }
+    // The release after a load would drop this record.
+    let put = Command::new(&program)
+        .args(["kv", "put", "--config", &config, "--shard", "1", "door", "open"])
+        .output()
+        .unwrap();
+    assert!(put.status.success(), "{put:?}");
+    let rejected = output(&load);
+    let errors = String::from_utf8(rejected.stderr).unwrap();
+    assert!(!rejected.status.success() && rejected.stdout.is_empty(), "{errors}");
+    assert!(errors.contains("shard 1 has a record of another client"), "{errors}");
     [report, plot].iter().for_each(|file| std::fs::remove_file(file).unwrap());
 }
