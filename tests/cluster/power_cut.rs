@@ -1,9 +1,9 @@
 //! Power cuts. `dm-log-writes` records every write to a device in the order in which it became durable, with a mark for
 //! every 25 acknowledged records. The test replays the recording to another device, and stops at many points. At each
-//! one, the log must open with every record acknowledged until then. Larger records fill the log twice, so that some
-//! cuts happen while it drops its oldest segment.
+//! one, the log must open with every record acknowledged until then. Larger records fill the log twice. The power is cut
+//! within and after every write of the last reuse of a segment: the bases, the log's new beginning, and both tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,12 @@ use crate::{cluster, small, turn};
 
 const NODE: NodeId = NodeId(1);
 const SECTOR: u64 = 512;
+
+/// Position of the first copy of the table that maps slots to segments.
+const TABLE_AT: u64 = 1 << 20;
+
+/// Writes before and after that of the table, which include all steps of a segment's reuse.
+const REUSE_WRITES: usize = 12;
 
 const DISCARD: u64 = 1 << 2;
 const MARK: u64 = 1 << 3;
@@ -194,10 +200,14 @@ fn acknowledged_records_survive_a_power_cut() {
     let first_mark = entries.iter().position(is_mark).unwrap();
     // Few points before the first acknowledged record, because most of those writes are zeros; many after it.
     let (every_before, every_after) = (first_mark / 8 + 1, (entries.len() - first_mark) / 40 + 1);
+    let reused_at =
+        entries.iter().rposition(|entry| matches!(entry, RecordedEvent::Write { at: TABLE_AT, .. })).unwrap();
+    let mut firsts_in_reuse = BTreeSet::new();
     let mut acknowledged = 0;
     for (at, entry) in entries.iter().enumerate() {
         let every = if at < first_mark { every_before } else { every_after };
-        let is_point = at % every == 0 && !is_mark(entry);
+        let is_reuse = at.abs_diff(reused_at) <= REUSE_WRITES;
+        let is_point = (is_reuse || at % every == 0) && !is_mark(entry);
         if is_point {
             replay.play(entry, true);
             replay.check(acknowledged, &format!("within write {at}"));
@@ -208,11 +218,13 @@ fn acknowledged_records_survive_a_power_cut() {
         }
         if is_point || is_mark(entry) {
             replay.check(acknowledged, &format!("after write {at}"));
+            firsts_in_reuse.extend(replay.firsts.last().copied().filter(|_| is_reuse));
         }
     }
     println!("{} writes, {acknowledged} acknowledged, {} cuts: {:?}", entries.len(), replay.checks, replay.ends);
     assert!(acknowledged >= 900 && replay.checks >= 60, "too few records or power cuts");
     assert!(replay.firsts.len() >= 5 && replay.firsts.is_sorted(), "dropped entries: {:?}", replay.firsts);
+    assert!(firsts_in_reuse.len() >= 2, "no cut came before and after the new base: {firsts_in_reuse:?}");
     assert!(replay.ends.get("clean").is_some_and(|count| *count >= 20), "{:?}", replay.ends);
 
     // Finally a node continues on the replayed device, with every record intact.
