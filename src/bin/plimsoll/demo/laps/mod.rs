@@ -41,7 +41,7 @@ pub(super) struct LapCounts {
 }
 
 /// The next change to the cluster.
-enum RecordStage {
+enum DemoStage {
     /// Stops a follower after half a lap.
     StopFollower,
     /// A follower is away.
@@ -59,7 +59,7 @@ struct Demo<'a> {
     nodes: Vec<EngineNode>,
     load: EngineLoad<'a>,
     printer: &'a ProgressPrinter,
-    stage: RecordStage,
+    stage: DemoStage,
     kills: u32,
     failovers: Vec<Duration>,
     lap_bytes: f64,
@@ -90,7 +90,7 @@ pub(super) fn run(arguments: &Arguments, laps: u32, interrupt: &Interrupt) -> Re
         cluster,
         load: EngineLoad::new(&source, shards),
         printer: &printer,
-        stage: RecordStage::StopFollower,
+        stage: DemoStage::StopFollower,
         kills: arguments.kills,
         failovers: Vec::new(),
         lap_bytes: (CAPACITY_MIB << 20) as f64 * f64::from(lanes),
@@ -113,7 +113,7 @@ impl Demo<'_> {
         loop {
             interrupt.check()?;
             self.cluster.check_running().map_err(CommandError::new)?;
-            let is_full = self.laps() >= f64::from(laps) && matches!(self.stage, RecordStage::Complete);
+            let is_full = self.laps() >= f64::from(laps) && matches!(self.stage, DemoStage::Complete);
             for node in &mut self.nodes {
                 node.poll(self.load.source, &mut |shard, event| self.load.on_event(shard, event))?;
             }
@@ -144,31 +144,31 @@ impl Demo<'_> {
     fn change_cluster(&mut self) -> Result<(), CommandError> {
         let laps = self.laps();
         match self.stage {
-            RecordStage::StopFollower if laps >= AWAY.0 => {
+            DemoStage::StopFollower if laps >= AWAY.0 => {
                 let leader = self.leader();
                 let Some(follower) = self.cluster.ids().into_iter().find(|id| Some(*id) != leader) else {
                     return Ok(());
                 };
                 self.kill(follower)?;
                 self.printer.print(&format!("killed node {follower}, a follower"));
-                self.stage = RecordStage::Away(follower);
+                self.stage = DemoStage::Away(follower);
             }
-            RecordStage::Away(follower) if laps >= AWAY.1 => {
+            DemoStage::Away(follower) if laps >= AWAY.1 => {
                 self.start(follower)?;
                 self.printer.print(&format!("restarted node {follower} on its old data"));
             }
-            RecordStage::CatchingUp(node) if self.load.is_nearly_complete(&self.nodes[node.0 as usize - 1]) => {
+            DemoStage::CatchingUp(node) if self.load.is_nearly_complete(&self.nodes[node.0 as usize - 1]) => {
                 self.printer.print(&format!("node {node} has caught up"));
-                self.stage = RecordStage::Complete;
+                self.stage = DemoStage::Complete;
             }
-            RecordStage::Complete if (self.failovers.len() as u32) < self.kills => {
+            DemoStage::Complete if (self.failovers.len() as u32) < self.kills => {
                 let Some(leader) = self.leader() else { return Ok(()) };
                 let killed = self.kill(leader)?;
                 self.printer.print(&format!("killed node {leader}, the leader of shard 0"));
                 self.load.await_acknowledgement();
-                self.stage = RecordStage::Leaderless(leader, killed);
+                self.stage = DemoStage::Leaderless(leader, killed);
             }
-            RecordStage::Leaderless(node, killed) => {
+            DemoStage::Leaderless(node, killed) => {
                 let Some(acknowledged) = self.load.next_acknowledgement() else { return Ok(()) };
                 let failover = acknowledged.duration_since(killed);
                 self.printer.print(&format!("next reply {:.1} ms after the kill", failover.as_secs_f64() * 1e3));
@@ -192,7 +192,7 @@ impl Demo<'_> {
 
     fn start(&mut self, id: NodeId) -> Result<(), CommandError> {
         self.cluster.start(id).map_err(CommandError::new)?;
-        self.stage = RecordStage::CatchingUp(id);
+        self.stage = DemoStage::CatchingUp(id);
         Ok(())
     }
 
