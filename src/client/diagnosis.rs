@@ -118,7 +118,7 @@ impl fmt::Display for Diagnosis {
             Cause::Queue(node) => write!(
                 f,
                 "before a slow one: records wait for room in the log of node {node}, up to {cause_takes:.1?}\n\
-                 next: submit less at once, set log.preallocate, or give the log a faster disk"
+                 next: submit less at once, or give the log a faster disk"
             ),
             Cause::Network(node) => write!(
                 f,
