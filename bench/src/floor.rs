@@ -63,6 +63,8 @@ fn time_majorities(
         ring.submit()?;
         let (mut written, mut failed) = (0, None);
         while written < count {
+            // A thread of the kernel finishes durable writes. It may need this core, and would wait for the next tick.
+            std::thread::yield_now();
             for completion in ring.completion() {
                 written += 1;
                 if written == count / 2 + 1 {
