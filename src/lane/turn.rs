@@ -21,6 +21,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::context::Context;
 use super::drain::{self, DrainSummary};
@@ -53,6 +54,8 @@ pub struct Lane<P: Platform> {
     clock: P::Clock,
     parker: P::Parker,
     last_work_at: Time,
+    /// Duration of the last block, up to when the lane had its core again.
+    parked_for: Duration,
     turn_stats: TurnStats,
     stalls: StallDetector,
     /// Reused by every turn.
@@ -108,6 +111,7 @@ impl<P: Platform> Lane<P> {
             clock,
             parker,
             last_work_at: now,
+            parked_for: Duration::ZERO,
             turn_stats: TurnStats::default(),
             stalls: StallDetector::default(),
             log_events: Vec::with_capacity(64),
@@ -208,7 +212,7 @@ impl<P: Platform> Lane<P> {
     }
 
     /// Gives every peer more time to respond, because this lane itself did not run.
-    fn extend_deadlines(&mut self, stall: core::time::Duration) {
+    fn extend_deadlines(&mut self, stall: Duration) {
         for shard in &mut self.shards {
             shard.raft.extend_deadlines(stall);
             self.context.timers.set(shard.position, shard.raft.next_wake());
@@ -276,11 +280,13 @@ impl<P: Platform> Lane<P> {
         let timeout = turn.next_wake.since(now);
         if !timeout.is_zero() && self.client_transport.before_park() {
             // Nothing shows when an event should have woken the lane, but the system counts the time until it did.
-            let waited = self.parker.run_delay();
+            // It also counts the waits in all turns since, which are recorded already.
+            let waited = self.parker.run_delay().min(self.parked_for);
             if waited >= LATE_MIN {
                 self.context.latencies.record_turn(waited);
             }
             self.parker.park(timeout);
+            self.parked_for = self.clock.now().since(now);
         }
     }
 
