@@ -283,7 +283,7 @@ fn narrow_path_is_reported_and_used() {
     assert_eq!(world.events[1].iter().filter(|told| !matches!(told, TestEvent::Frame(..))).count(), 1, "still up");
 }
 
-/// A regression test: with datagrams of 1200 bytes, a follower took three times as long to catch up.
+/// A regression test: with datagrams of 1200 bytes, a follower caught up too slowly.
 #[test]
 fn narrow_path_is_used_nearly_to_its_limit() {
     let mut world = World::<false>::with(2, 9, CALM, 256, 8972);
