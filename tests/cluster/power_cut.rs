@@ -1,7 +1,7 @@
 //! Power cuts. `dm-log-writes` records every write to a device in the order in which it became durable, with a mark for
 //! every 25 acknowledged records. The test replays the recording to another device, and stops at many points. At each
-//! one, the log must open with every record acknowledged until then. Larger records fill the log twice. The power is cut
-//! within and after every write of the last reuse of a segment: the bases, the log's new beginning, and both tables.
+//! one, the log must open with every record acknowledged until then. Larger records fill the log twice.
+//! The power is also cut within and after every write of the last reuse of a segment: bases, beginning and tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
