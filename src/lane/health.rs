@@ -87,6 +87,8 @@ impl fmt::Display for Impairment {
 /// How many other disks have written more than this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum DisksAhead {
+    /// No entry of this leader is being written, so the other disks have nothing to compare.
+    Unknown,
     None,
     Minority,
     Majority,
@@ -107,6 +109,8 @@ pub(super) struct HealthCheck {
     read_stall: Duration,
     /// The part of `write_stall` in which another disk had written more.
     behind_time: Duration,
+    /// The part of `write_stall` in which the other disks had the same entries to write, and had not finished either.
+    level_time: Duration,
     slow_time: Duration,
     late_time: Duration,
     /// Slowness causes no transfer before this time.
@@ -143,6 +147,8 @@ impl HealthCheck {
         self.write_stall = if is_same { self.write_stall + passed } else { Duration::ZERO };
         self.behind_time =
             if is_same && others >= DisksAhead::Minority { self.behind_time + passed } else { Duration::ZERO };
+        let level = if others == DisksAhead::None { passed } else { Duration::ZERO };
+        self.level_time = if is_same { self.level_time + level } else { Duration::ZERO };
         self.oldest_write = oldest;
         let read = log.oldest_read();
         let is_same = read.is_some() && read == self.oldest_read;
@@ -177,10 +183,9 @@ impl HealthCheck {
     /// Whether another node could do what this lane cannot. A stalled disk counts only if another disk needed at most a
     /// third of its delay for the same data.
     fn is_worse_than_others(&self, options: &LaneOptions) -> bool {
-        let others_took = self.write_stall.saturating_sub(self.behind_time);
         self.impairment != Some(Impairment::DiskStalled)
             || self.cannot_read(options)
-            || self.behind_time >= options.election_timeout && self.behind_time >= 3 * others_took
+            || self.behind_time >= options.election_timeout && self.behind_time >= 3 * self.level_time
     }
 
     fn start_backoff(&mut self, now: Time, options: &LaneOptions) {
@@ -249,7 +254,7 @@ impl HealthCheck {
 /// Compares the disks of other nodes with this one, in the shards that this node leads.
 fn disks_ahead<P: Platform>(shards: &[Shard], cx: &Context<P>) -> DisksAhead {
     if cx.log.oldest_write().is_none() {
-        return DisksAhead::None;
+        return DisksAhead::Unknown;
     }
     let is_led = |shard: &&Shard| shard.raft.role() == Role::Leader;
     let ahead = |shard: &Shard| {
@@ -257,11 +262,13 @@ fn disks_ahead<P: Platform>(shards: &[Shard], cx: &Context<P>) -> DisksAhead {
             DisksAhead::Majority
         } else if shard.raft.progress().any(|(_, written)| written > shard.durable) {
             DisksAhead::Minority
-        } else {
+        } else if shard.raft.last().index > shard.durable {
             DisksAhead::None
+        } else {
+            DisksAhead::Unknown
         }
     };
-    shards.iter().filter(is_led).map(ahead).max().unwrap_or(DisksAhead::None)
+    shards.iter().filter(is_led).map(ahead).max().unwrap_or(DisksAhead::Unknown)
 }
 
 impl Shard {

@@ -51,6 +51,18 @@ fn leader_with_hung_disk_transfers_leadership_or_steps_down() {
     assert!(bench.sent().iter().any(|(_, message)| matches!(message, Message::PreVote { .. })));
 }
 
+/// A regression test: the idle time counted as time that the other disks took, and the leader waited three times that.
+#[test]
+fn leader_whose_disk_hung_while_idle_transfers_leadership_soon_after_a_submit() {
+    let mut bench = settled_leader(16);
+    bench.disk().eager = false;
+    bench.lane.context.log.note_commits();
+    assert_eq!(bench.run_turns(300, &[TWO, THREE]), [], "nothing shows that the other disks are better");
+    assert_eq!(bench.lane.impairment(), Some(Impairment::DiskStalled));
+    bench.send(ALICE, &[Request::Submit(submit(1, b"committed by the others"))]);
+    assert!(!bench.run_turns(25, &[TWO, THREE]).is_empty());
+}
+
 /// A node that was stopped while its disk hung kept its shards until the end of the drain.
 #[test]
 fn draining_leader_with_hung_disk_transfers_leadership_without_waiting_for_submits() {
