@@ -65,7 +65,8 @@ const WORKLOADS: [Workload; 9] = [
 ];
 
 /// The workloads whose throughput the disk limits.
-const DISK_WORKLOADS: [Workload; 2] = [WORKLOADS[7], WORKLOADS[8]];
+const DISK_WORKLOADS: [Workload; 2] =
+    [Workload { bytes: 1024, clients: 64, outstanding: 16 }, Workload { bytes: 286_000, clients: 1, outstanding: 4 }];
 
 type MeasureFn = dyn Fn(&Workload, u64, &Path) -> Result<(RunStats, Value), String>;
 
