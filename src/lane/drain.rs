@@ -22,6 +22,9 @@ pub const DRAIN_BOUND: Duration = Duration::from_secs(3);
 /// Election timeouts that a drain waits for other voters to return.
 const PEER_RETURN_TIMEOUTS: u32 = 2;
 
+/// Election timeouts, from the request on, that a drain waits for followers that cannot write.
+const BLOCKED_TIMEOUTS: u32 = 6;
+
 /// The part of [`DRAIN_BOUND`] in which clients read the go-away and close.
 const DISCONNECT_BOUND: Duration = Duration::from_millis(200);
 
@@ -107,7 +110,8 @@ pub(super) fn poll<P: Platform>(
     match cx.drain {
         DrainState::Inactive | DrainState::Requested { .. } => None,
         DrainState::Finishing { until } => {
-            if has_finished(shards) || is_disk_stalled || cx.now >= until {
+            let is_waiting = |shard: &Shard| !has_finished(shard) && !is_blocked(shard, cx, until);
+            if !shards.iter().any(is_waiting) || is_disk_stalled || cx.now >= until {
                 transfer_all(shards, cx, until, 0, is_disk_stalled);
             }
             None
@@ -120,7 +124,7 @@ pub(super) fn poll<P: Platform>(
             let can_transfer = |shard: &Shard| shard.raft.role() == Role::Leader && !shard.is_only_elector(cx);
             let is_transferred = !shards.iter().any(can_transfer);
             // After a stall, the outcomes of accepted submits may still come.
-            let is_done = is_transferred && cx.log.is_flushed() && has_finished(shards);
+            let is_done = is_transferred && cx.log.is_flushed() && shards.iter().all(has_finished);
             if is_done || cx.now >= until {
                 let drained = disconnect_clients(shards, cx, untransferred_shards);
                 cx.drain = DrainState::Disconnecting { until: cx.now.plus(DISCONNECT_BOUND), drained };
@@ -135,12 +139,23 @@ pub(super) fn poll<P: Platform>(
 }
 
 /// Whether every accepted submit has its outcome.
-fn has_finished(shards: &[Shard]) -> bool {
-    shards.iter().all(|shard| shard.pending_submits() == 0 && shard.large_record.is_none())
+fn has_finished(shard: &Shard) -> bool {
+    shard.pending_submits() == 0 && shard.large_record.is_none()
+}
+
+/// Whether a leader still cannot commit after [`BLOCKED_TIMEOUTS`], because too few followers can write. Such a shard
+/// must not delay the transfer of the others. `until` is the end of the drain.
+fn is_blocked<P: Platform>(shard: &Shard, cx: &Context<P>, until: Time) -> bool {
+    let waited = (DRAIN_BOUND - DISCONNECT_BOUND).saturating_sub(until.since(cx.now));
+    let raft = &shard.raft;
+    waited >= BLOCKED_TIMEOUTS * cx.options.election_timeout
+        && raft.commit() < raft.last().index
+        && 2 * raft.fit_transfer_targets(cx.now, false).len() < raft.transfer_targets(cx.now).len()
 }
 
 /// Transfers every shard that this node leads to the best successor, or to the next one after a failed attempt. A node
-/// with a stalled disk steps down then: it may be unable to read what its successors lack.
+/// with a stalled disk steps down then: it may be unable to read what its successors lack. The leader of a
+/// blocked shard steps down too: its successors cannot write what they lack.
 fn transfer_all<P: Platform>(
     shards: &mut [Shard],
     cx: &mut Context<P>,
@@ -154,7 +169,7 @@ fn transfer_all<P: Platform>(
         let successors = shard.raft.transfer_targets(cx.now);
         // A node can send acknowledgements and still not receive, so the next attempt asks another one.
         if let Some(&to) = successors.get(attempts % successors.len().max(1)) {
-            let steps_down = is_disk_stalled && attempts > 0;
+            let steps_down = attempts > 0 && (is_disk_stalled || is_blocked(shard, cx, until));
             shard.step(cx, if steps_down { Input::StepDown } else { Input::Transfer { to } }, &[]);
         }
     }

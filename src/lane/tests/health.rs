@@ -89,6 +89,29 @@ fn stopping_node_with_hung_disk_steps_down_if_no_successor_takes_over() {
     assert_eq!(role(&bench), Role::Follower);
 }
 
+/// A regression test: one shard that could not commit kept all shards on the node until the end of the drain.
+#[test]
+fn stopping_node_steps_down_if_its_followers_cannot_write() {
+    for (fitness, expected) in [(Fitness::Impaired, Role::Follower), (Fitness::Fit, Role::Leader)] {
+        let mut bench = settled_leader(16);
+        let written = bench.lane.status(ShardId(0)).unwrap().last.index;
+        bench.send(ALICE, &[Request::Submit(submit(1, b"on no follower's disk"))]);
+        bench.turn().unwrap();
+        bench.lane.drain();
+        for _ in 0..100 {
+            bench.advance_clock(TEN_MS);
+            bench.turn().unwrap();
+            for (to, message) in bench.sent() {
+                let Message::Append { term, round, .. } = message else { continue };
+                let ack = Ack::received(term, written, round).with_fitness(fitness);
+                bench.deliver(to, &Message::AppendAccepted(ack), &[]);
+            }
+        }
+        assert_eq!(role(&bench), expected, "{fitness:?}");
+        assert_eq!(bench.received(ALICE), [], "the submit may still commit");
+    }
+}
+
 #[test]
 fn leadership_does_not_return_to_a_stopping_node() {
     let mut follower = Bench::with_voters(3, 16);
