@@ -18,6 +18,7 @@
 //! exception: a node whose log needs entries that only a peer's checkpoint covers adopts that one.
 
 mod manifest;
+mod merge;
 #[cfg(test)]
 mod tests;
 
@@ -31,9 +32,10 @@ pub use self::manifest::{CheckpointFile, Manifest};
 use crate::io::durable_file;
 use crate::io::flock::LockedFile;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
+use crate::watermark::replay::ReplayQueue;
 
 /// Name of the file with the state of the replica.
-pub(crate) const REPLICA: &str = "replica";
+const REPLICA: &str = "replica";
 
 /// Name of the file that lists the others.
 pub(crate) const MANIFEST: &str = "manifest";
@@ -140,11 +142,7 @@ impl CheckpointStore {
 
     /// Gives a fetched checkpoint, whose files are durable, its final name. Deletes it instead if it is damaged.
     pub(crate) fn adopt(&self, fetched: &Path) -> io::Result<Checkpoint> {
-        let mut checkpoint = Checkpoint::open(fetched.to_owned())?;
-        if let Err(error) = checkpoint.verify() {
-            fs::remove_dir_all(fetched)?;
-            return Err(error);
-        }
+        let mut checkpoint = Checkpoint::open_fetched(fetched)?;
         let store = self.lock()?;
         checkpoint.path = self.path_of(self.next_number()?);
         fs::rename(fetched, &checkpoint.path)?;
@@ -199,6 +197,13 @@ impl CheckpointWriter {
     /// The directory for the engine's files. They may have any names but `manifest` and `replica`.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Writes the state of the replica.
+    pub(crate) fn write_replica(&self, replica: &ReplayQueue) -> io::Result<()> {
+        let mut state = Vec::new();
+        replica.encode(&mut state);
+        fs::write(self.path.join(REPLICA), state)
     }
 
     /// Makes all files durable and finishes the checkpoint. The node's log may then drop the entries that it covers.
@@ -268,6 +273,23 @@ impl Checkpoint {
         let text = fs::read_to_string(path.join(MANIFEST))?;
         let manifest = Manifest::decode(&text).map_err(|what| damaged(&path, &what))?;
         Ok(Checkpoint { path, manifest, _lock: lock })
+    }
+
+    /// Opens and verifies a fetched checkpoint. Deletes it if it is damaged.
+    fn open_fetched(path: &Path) -> io::Result<Checkpoint> {
+        let checkpoint = Checkpoint::open(path.to_owned())?;
+        if let Err(error) = checkpoint.verify() {
+            fs::remove_dir_all(path)?;
+            return Err(error);
+        }
+        Ok(checkpoint)
+    }
+
+    /// Reads the state of the replica. Each stream gets room for `bytes_max` of deferred records.
+    pub(crate) fn read_replica(&self, bytes_max: usize) -> io::Result<ReplayQueue> {
+        let state = fs::read(self.path.join(REPLICA))?;
+        let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "this build cannot read the replica's state");
+        ReplayQueue::decode(&state, bytes_max).ok_or_else(unreadable)
     }
 
     /// The directory with the files.

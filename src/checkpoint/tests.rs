@@ -3,6 +3,8 @@
 
 use super::*;
 use crate::types::random::Random;
+use crate::types::{Epoch, Stamp, Timestamp};
+use crate::watermark::ControlRecord;
 
 struct TestStore(CheckpointStore);
 
@@ -17,6 +19,25 @@ impl TestStore {
         let writer = self.0.begin(ClusterId(7), vec![Index(index), Index(3)]).unwrap();
         fs::write(writer.path().join("tables"), format!("state at {index}")).unwrap();
         writer.save().unwrap()
+    }
+
+    /// Saves a replica that has read two streams up to these timestamps. Stream 0 has the even ones, stream 1 the odd
+    /// ones. The tables hold a byte for each replayed timestamp.
+    fn save_replica(&self, read: [u8; 2]) -> PathBuf {
+        let mut replica = ReplayQueue::new(1 << 20);
+        for stream in [0, 1].map(ShardId) {
+            replica.push(ShardId(0), &ControlRecord::Register { stream }, &[]).unwrap();
+        }
+        for time in (1..100).filter(|time| *time <= read[usize::from(time % 2)]) {
+            let record = ControlRecord::Data(Stamp::new(Epoch(0), Timestamp(time.into())));
+            replica.push(ShardId((time % 2).into()), &record, &[time]).unwrap();
+        }
+        let mut tables = Vec::new();
+        replica.drain(|_, _, record| tables.extend_from_slice(record));
+        let writer = self.0.begin(ClusterId(7), read.map(|time| Index(time.into())).into()).unwrap();
+        writer.write_replica(&replica).unwrap();
+        fs::write(writer.path().join("tables"), tables).unwrap();
+        writer.save().unwrap().path().to_owned()
     }
 }
 
@@ -122,4 +143,33 @@ fn checkpoint_that_was_written_for_long_counts() {
     drop(store.save(5000));
     drop(better.save().unwrap());
     assert_eq!(store.0.newest().unwrap().unwrap().covered(ShardId(0)), Index(6000));
+}
+
+#[test]
+fn merged_checkpoint_holds_each_record_of_both_once() {
+    for (own, other) in [([20, 5], [10, 21]), ([10, 21], [20, 5])] {
+        let (store, peer) = (TestStore::new("merged"), TestStore::new("merged-peer"));
+        store.save_replica(own);
+        let fetched = peer.save_replica(other);
+        let merged = store.0.merge(&fetched).unwrap();
+        assert!(!fetched.exists());
+        merged.verify().unwrap();
+        assert_eq!(store.0.newest().unwrap().unwrap().manifest().covered, [Index(20), Index(21)]);
+        let mut tables = fs::read(merged.path().join("tables")).unwrap();
+        merged.read_replica(1).unwrap().drain(|_, _, record| tables.extend_from_slice(record));
+        tables.sort_unstable();
+        assert_eq!(tables, Vec::from_iter(1..=20));
+    }
+}
+
+#[test]
+fn damaged_checkpoint_is_not_merged() {
+    for damaged in 0..2 {
+        let (store, peer) = (TestStore::new("unmerged"), TestStore::new("unmerged-peer"));
+        let both = [store.save_replica([10, 21]), peer.save_replica([20, 5])];
+        fs::write(both[damaged].join("tables"), "decayed").unwrap();
+        let error = store.0.merge(&both[1]).unwrap_err().to_string();
+        assert!(error.contains("tables does not match its checksum"), "{error}");
+        assert_eq!(store.0.finished().unwrap(), both[..1]);
+    }
 }

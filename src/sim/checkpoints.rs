@@ -1,5 +1,6 @@
 //! Checkpoints of the simulated engine. On most nodes the engine saves one from time to time. A node fetches one from a
-//! peer if its log fills up, or begins, or is to begin, behind its own checkpoint.
+//! peer if its log fills up, or begins, or is to begin, behind its own checkpoint. It merges a peer's with its own if
+//! none covers enough. Checkpoints are only indexes here: `engine/checker.rs` checks the content of merged replicas.
 
 use super::environment::SimEvent;
 use super::simulator::Simulator;
@@ -43,10 +44,9 @@ impl Simulator {
             let wanted = missing.unwrap_or_else(|| own.clone());
             let covers = |other: &&Vec<Index>| other.iter().zip(&wanted).all(|(has, needs)| has >= needs);
             let others = env.oracle.checkpoints.iter().filter(covers);
-            let Some(fetched) = others.max_by_key(|other| other.iter().map(|index| index.0).sum::<u64>()) else {
-                return;
-            };
-            let fetched = fetched.clone();
+            let whole = others.max_by_key(|other| other.iter().map(|index| index.0).sum::<u64>()).cloned();
+            let merged = || env.oracle.checkpoints.iter().find_map(|other| merge(&own, other, &wanted));
+            let Some(fetched) = whole.or_else(merged) else { return };
             env.oracle.counts.fetched += 1;
             fetched
         };
@@ -54,4 +54,10 @@ impl Simulator {
         table.set_saved(shards().zip(checkpoint.iter().copied()));
         env.oracle.checkpoints[node] = checkpoint;
     }
+}
+
+/// Merges two checkpoints, if the other one covers a shard that the own one does not cover up to `wanted`.
+fn merge(own: &[Index], other: &[Index], wanted: &[Index]) -> Option<Vec<Index>> {
+    let is_useful = (0..own.len()).any(|shard| own[shard] < wanted[shard] && wanted[shard] <= other[shard]);
+    is_useful.then(|| own.iter().zip(other).map(|(own, other)| *own.max(other)).collect())
 }

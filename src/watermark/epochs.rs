@@ -291,7 +291,45 @@ impl EpochState {
         counts
     }
 
-    /// Forgets closed epochs that all registered streams have ended. The caller holds no entries of closed epochs.
+    /// Adopts another replica's state of the streams that it has read further.
+    pub(super) fn merge(&mut self, other: EpochState, is_ahead: impl Fn(ShardId) -> bool) {
+        let EpochState { mut registry, positions, .. } = other;
+        self.positions.extend(positions.into_iter().filter(|(stream, _)| is_ahead(*stream)));
+        if is_ahead(REGISTRY_SHARD) {
+            core::mem::swap(&mut self.registry, &mut registry);
+        }
+        self.registry.last_live.append(&mut registry.last_live);
+        self.watermark = watermark(self.progress());
+        self.dead_after = dead_after(self.progress());
+    }
+
+    /// The stamp up to which entries may be replayed: all live ones up to it were read, in every stream. It is the
+    /// watermark, unless a stream was not read to the end of a closed epoch. Never goes back.
+    pub fn replay_limit(&self) -> Stamp {
+        if self.watermark > Stamp::epoch_start(self.registry.open_epoch()) {
+            return self.watermark;
+        }
+        let read = self.registry.floors.iter().map(|(&stream, &floor)| {
+            let position = self.position(stream);
+            position.ended_through().map_or(Stamp::ZERO, Stamp::epoch_end).max(position.last).max(floor)
+        });
+        read.fold(self.watermark, Stamp::min)
+    }
+
+    /// The watermark as far as it can be replayed. It enters an epoch only when every stream was read to the end of all
+    /// earlier ones. It covers no dead entry of its own epoch, and never goes back.
+    pub fn replayable_watermark(&self) -> Stamp {
+        let limit = self.replay_limit();
+        if limit == self.watermark {
+            limit
+        } else if limit == Stamp::epoch_end(limit.epoch) {
+            Stamp::epoch_start(limit.epoch.next())
+        } else {
+            limit.min(Stamp::new(limit.epoch, self.registry.last_live(limit.epoch).unwrap_or_default()))
+        }
+    }
+
+    /// Forgets closed epochs that all registered streams have ended. The caller holds no entries of those epochs.
     pub(super) fn forget_closed(&mut self) {
         if self.registry.last_live.len() <= 2 * EPOCHS_KEPT as usize {
             return;

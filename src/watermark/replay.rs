@@ -11,6 +11,11 @@
 //!
 //! Queued entries beyond the position of a cut stream are dead at once ([`super::epochs::dead_after`]). The queue of
 //! the registry stream therefore drains before the epoch closes, which comes later in the same log.
+//!
+//! # Any two replicas can be merged
+//! A replica replays nothing beyond [`EpochState::replay_limit`], and has read every stream up to that limit. The
+//! replica with the higher limit has therefore read all that the other has replayed. Any live entry that it lacks is
+//! still in the other's queue. Its tables and both queues thus hold all that either has read: [`ReplayQueue::merge`].
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -94,6 +99,22 @@ impl ReplayQueue {
         Some(replay)
     }
 
+    /// Adds what another replica has read beyond this one. `is_ahead` says whether that replica has read a stream
+    /// further. A queue may exceed its bound afterwards, until it is drained.
+    ///
+    /// # Panics
+    /// If the other replica has the higher [`EpochState::replay_limit`].
+    pub fn merge(&mut self, other: ReplayQueue, is_ahead: impl Fn(ShardId) -> bool) {
+        assert!(other.epochs.replay_limit() <= self.epochs.replay_limit(), "the other replica has replayed more");
+        for (stream, queue) in other.queues {
+            let last = self.epochs.position(stream).last();
+            for (stamp, payload) in queue.entries.into_iter().filter(|(stamp, _)| *stamp > last) {
+                self.queues.entry(stream).or_default().push(stamp, &payload);
+            }
+        }
+        self.epochs.merge(other.epochs, is_ahead);
+    }
+
     /// Adds the stream's next committed entry. `payload` is the whole record, joined if it came in parts. Do not push
     /// records without a stamp: they are not deferred.
     ///
@@ -132,9 +153,11 @@ impl ReplayQueue {
     /// Like [`ReplayQueue::drain`], for at most `max` entries, which `replay` may keep.
     pub fn take(&mut self, max: usize, mut replay: impl FnMut(ShardId, Stamp, Box<[u8]>)) -> usize {
         let ReplayQueue { epochs, queues, counters, .. } = self;
+        let limit = epochs.replay_limit();
         let mut count = 0;
         for (&stream, queue) in queues {
-            let is_decided = |entry: &mut (Stamp, _)| epochs.visibility(entry.0) != Visibility::Undecided;
+            let is_decided =
+                |entry: &mut (Stamp, _)| entry.0 <= limit || epochs.visibility(entry.0) == Visibility::Dead;
             while count < max
                 && let Some((stamp, payload)) = queue.entries.pop_front_if(is_decided)
             {

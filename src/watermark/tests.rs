@@ -347,6 +347,32 @@ fn dead_entries_are_dropped_and_counted() {
     assert_eq!(replay.deferred_bytes(), 0);
 }
 
+/// The record of stream 0 may have read from that of stream 1.
+#[test]
+fn entry_of_a_closed_epoch_waits_until_all_streams_are_read_that_far() {
+    let mut replay = ReplayQueue::new(1 << 10);
+    for record in [register(0), register(1), data(0, 5), end(0, true), closed(0, u64::MAX)] {
+        replay.push(REGISTRY_SHARD, &record, b"x").unwrap();
+    }
+    for (record, expected) in [(data(0, 3), at(0, 3)), (end(0, true), at(0, 5))] {
+        replay.push(ShardId(1), &record, b"x").unwrap();
+        let mut out = Vec::new();
+        replay.drain(|_, stamp, _| out.push(stamp));
+        assert_eq!(out, [expected]);
+    }
+}
+
+/// An engine starts to lead when its replica's watermark enters the open epoch.
+#[test]
+fn replayable_watermark_enters_an_epoch_when_all_streams_are_read_that_far() {
+    let registry = [register(0), register(1), data(0, 5), end(0, false), closed(0, 5)];
+    let mut state = state_after(&registry.map(|record| (0, record)));
+    for (record, expected) in [(data(0, 3), at(0, 3)), (data(0, 9), at(0, 5)), (end(0, true), at(1, 0))] {
+        state.apply(ShardId(1), &record);
+        assert_eq!(state.replayable_watermark(), expected);
+    }
+}
+
 /// The table, written stream by stream, must agree with [`EpochState`] over the same records.
 #[test]
 fn watermark_table_agrees_with_epoch_state() {

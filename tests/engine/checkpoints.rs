@@ -278,15 +278,54 @@ fn node_gets_a_checkpoint_that_covers_less_of_a_quiet_shard_than_its_own() {
     nodes.register();
     nodes.submit(TWO_LAPS);
     nodes.await_equal_tables();
-    let store = CheckpointStore::new(nodes.cluster.config(NodeId(NODES)).checkpoints());
-    let writer = store.begin(nodes.cluster.config(NODE).cluster_id(), vec![Index(0), Index(2)]).unwrap();
-    let mut state = Vec::new();
-    ReplayQueue::new(8 << 20).encode(&mut state);
-    fs::write(writer.path().join("replica"), state).unwrap();
-    fs::write(writer.path().join("table"), Table::default().write()).unwrap();
-    drop(writer.save().unwrap());
+    let quiet = vec![Index(0), Index(2)];
+    replace_checkpoints(nodes.cluster.config(NodeId(NODES)), quiet, &empty_replica(), Table::default());
     nodes.nodes.insert(NODES, EngineNode::start(&nodes.cluster, NodeId(NODES)));
     nodes.await_equal_tables();
+}
+
+/// The logs have dropped entries of both shards. Node 1 has a checkpoint of shard 0 only, node 2 one of shard 1 only,
+/// and node 3 has none. No replica can continue from any of them.
+#[test]
+fn nodes_merge_checkpoints_of_which_none_covers_all_shards() {
+    let mut nodes = EngineCluster::start("checkpoints-merged", 2, NODES - 1);
+    nodes.register();
+    let mut client = Client::connect(nodes.cluster.client_options()).unwrap();
+    client.submit(client::Submit::new(ShardId(1), b"needs a checkpoint")).unwrap();
+    let mut completions = Vec::new();
+    while completions.is_empty() {
+        client.poll(PATIENCE, &mut completions);
+    }
+    assert!(matches!(completions[0].outcome, client::SubmitOutcome::Committed { .. }), "{completions:?}");
+    nodes.submit(TWO_LAPS);
+    nodes.await_equal_tables();
+    let whole = nodes.nodes[&1].replica.checkpoint().unwrap().save().unwrap();
+    let [first, second] = [0, 1].map(|shard| whole.covered(ShardId(shard)));
+    let replica = fs::read(whole.path().join("replica")).unwrap();
+    std::mem::take(&mut nodes.nodes).into_values().for_each(EngineNode::stop);
+
+    let EngineCluster { cluster, expected, .. } = nodes;
+    replace_checkpoints(cluster.config(NodeId(1)), vec![first, Index(0)], &replica, expected);
+    replace_checkpoints(cluster.config(NodeId(2)), vec![Index(0), second], &empty_replica(), Table::default());
+    let mut nodes = EngineCluster { expected, ..EngineCluster::start_nodes(cluster, NODES) };
+    nodes.await_equal_tables();
+    nodes.submit(CHECKPOINT_RECORDS);
+    nodes.await_equal_tables();
+}
+
+/// Gives a stopped node one checkpoint with this content.
+fn replace_checkpoints(config: &Config, covered: Vec<Index>, replica: &[u8], table: Table) {
+    let _ = fs::remove_dir_all(config.checkpoints());
+    let writer = CheckpointStore::new(config.checkpoints()).begin(config.cluster_id(), covered).unwrap();
+    fs::write(writer.path().join("replica"), replica).unwrap();
+    fs::write(writer.path().join("table"), table.write()).unwrap();
+    writer.save().unwrap();
+}
+
+fn empty_replica() -> Vec<u8> {
+    let mut state = Vec::new();
+    ReplayQueue::new(8 << 20).encode(&mut state);
+    state
 }
 
 /// A writer that fails, perhaps because the disk is full, must not leave its files there.

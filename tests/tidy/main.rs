@@ -27,7 +27,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("limits",      &[]),
     ("address",     &["types", "io::affinity"]),
     ("backup",      &["types", "limits", "checkpoint", "client", "io", "log::record", "watermark"]),
-    ("checkpoint",  &["types", "limits", "io"]),
+    ("checkpoint",  &["types", "limits", "io", "watermark"]),
     ("raft",        &["types", "limits"]),
     ("wire",        &["types", "limits", "raft::Message", "raft::message", "raft::Role"]),
     ("log",         &["types", "limits", "io", "raft::effects::Entries", "raft::effects::Span",

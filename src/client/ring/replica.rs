@@ -7,7 +7,7 @@ use super::Attachment;
 use super::stream::ReadError;
 use super::tail::TailReader;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
-use crate::checkpoint::{self, Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
+use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
 use crate::client::records::CommittedItem;
 use crate::io::ring::attach::AttachError;
 use crate::types::{Index, ShardId, Stamp};
@@ -98,9 +98,7 @@ impl Replica {
             covered[shard] = reader.resumes_at.previous();
         }
         let writer = self.checkpoints()?.begin(self.rings[0].options.cluster, covered)?;
-        let mut state = Vec::new();
-        self.replay.encode(&mut state);
-        std::fs::write(writer.path().join(checkpoint::REPLICA), &state)?;
+        writer.write_replica(&self.replay)?;
         Ok(writer)
     }
 
@@ -117,9 +115,7 @@ impl Replica {
             |checkpoint: &Checkpoint| self.is_resumed_too_old && self.resumed.as_ref() == Some(checkpoint.manifest());
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
         checkpoint.verify()?;
-        let state = std::fs::read(checkpoint.path().join(checkpoint::REPLICA))?;
-        let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "this build cannot read the replica's state");
-        self.replay = ReplayQueue::decode(&state, self.bytes_max).ok_or_else(unreadable)?;
+        self.replay = checkpoint.read_replica(self.bytes_max)?;
         for (ring, reader) in self.rings.iter().zip(&mut self.readers) {
             *reader = ShardReader::new(ring, checkpoint.covered(ring.options.shard).next());
         }
@@ -203,9 +199,10 @@ impl Replica {
         &self.replay
     }
 
-    /// The stamp up to which every registered stream is committed, according to the logs as read here.
+    /// The stamp up to which every registered stream is committed, according to the logs as read here. After
+    /// [`Replica::poll`], all live records up to it are replayed, including those of all earlier epochs.
     pub fn watermark(&self) -> Stamp {
-        self.replay.epochs().watermark()
+        self.replay.epochs().replayable_watermark()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Fetches a checkpoint from a peer. An interrupted transfer continues where it ended, also from another peer that has
 //! the same checkpoint.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -41,6 +42,15 @@ pub(super) struct Fetcher {
     security: Option<SharedSecurity>,
 }
 
+/// The result of asking one peer.
+enum Attempt {
+    Fetched(Checkpoint),
+    /// The peer's checkpoint covers only some of the shards that this node lacks. It was not fetched.
+    Partial,
+    /// The node is stopping.
+    Stopped,
+}
+
 #[derive(Debug)]
 pub(super) enum FetchError {
     /// The node is stopping.
@@ -74,22 +84,25 @@ impl Fetcher {
     }
 
     /// Fetches a checkpoint that covers each shard up to `needed`, and at least one of them beyond `saved`. Asks one
-    /// peer after another.
+    /// peer after another. If none has such a checkpoint, merges one that covers some of the lacking shards with the own
+    /// one. The caller repeats the call for the other shards.
     pub(super) fn fetch(
         &mut self,
         needed: Coverage<'_>,
         pause: PauseFn<'_>,
     ) -> Result<(Checkpoint, NodeId), FetchError> {
         let mut problems = Vec::new();
-        for at in 0..self.peers.len() {
+        let mut attempts: VecDeque<_> = (0..self.peers.len()).map(|at| (at, false)).collect();
+        while let Some((at, may_merge)) = attempts.pop_front() {
             let (peer, address) = self.peers[at].clone();
-            match self.fetch_from(peer, &address, needed, pause) {
-                Ok(Some(checkpoint)) => {
+            match self.fetch_from(peer, &address, needed, may_merge, pause) {
+                Ok(Attempt::Fetched(checkpoint)) => {
                     // The next transfer begins with the same peer.
                     self.peers.rotate_left(at);
                     return Ok((checkpoint, peer));
                 }
-                Ok(None) => return Err(FetchError::Stopped),
+                Ok(Attempt::Partial) => attempts.push_back((at, true)),
+                Ok(Attempt::Stopped) => return Err(FetchError::Stopped),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     let _ = fs::remove_dir_all(self.store.directory().join(FETCHED));
                     return Err(FetchError::Local(error));
@@ -116,38 +129,46 @@ impl Fetcher {
         greet(&self.identity, peer, FrameSocket::new(socket, keys))
     }
 
-    /// Returns `None` if `pause` ends the transfer.
     fn fetch_from(
         &self,
         peer: NodeId,
         address: &Address,
         needed: Coverage<'_>,
+        may_merge: bool,
         pause: PauseFn<'_>,
-    ) -> io::Result<Option<Checkpoint>> {
+    ) -> io::Result<Attempt> {
         let identity = &self.identity;
         let mut source = Source { socket: self.connect(peer, address)?, frame: Vec::new() };
         let text = source.manifest()?;
         let manifest = Manifest::decode(&text).map_err(invalid)?;
-        check(&manifest, identity, needed)?;
+        let covers_all = check(&manifest, identity, needed)?;
+        if !covers_all && !may_merge {
+            return Ok(Attempt::Partial);
+        }
         let directory = self.store.directory().join(FETCHED);
         prepare(&directory, &text)?;
         for (number, file) in (1..).zip(&manifest.files) {
             let path = directory.join(&file.name);
             if !source.fetch_file(number, file.len_bytes, &path, pause)? {
-                return Ok(None);
+                return Ok(Attempt::Stopped);
             }
         }
         File::open(&directory)?.sync_all()?;
-        self.store.adopt(&directory).map(Some)
+        let stored = if covers_all { self.store.adopt(&directory) } else { self.store.merge(&directory) };
+        stored.map(Attempt::Fetched)
     }
 }
 
-/// Rejects a checkpoint that this node has no use for.
-fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>) -> io::Result<()> {
+/// Rejects a checkpoint that this node has no use for. Returns whether it covers all shards up to `needed`.
+fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>) -> io::Result<bool> {
     if manifest.cluster != identity.cluster {
         return Err(io::Error::other("its checkpoint belongs to another cluster"));
     }
     if let Some(shard) = manifest.first_uncovered(needed) {
+        let mut shards = saved.iter().zip(needed).zip(&manifest.covered);
+        if shards.any(|((saved, needed), covered)| saved < needed && needed <= covered) {
+            return Ok(false);
+        }
         let (covered, needed) = (manifest.covered_of(shard), needed[shard.0 as usize]);
         let what = format!("its checkpoint covers shard {shard} up to entry {covered}, and {needed} is needed");
         return Err(io::Error::other(what));
@@ -155,7 +176,7 @@ fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>
     if (0..).map(ShardId).zip(saved).all(|(shard, saved)| manifest.covered_of(shard) <= *saved) {
         return Err(io::Error::other("its checkpoint is not newer"));
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Creates the directory of a transfer, unless it holds a part of the same checkpoint.

@@ -1,6 +1,6 @@
 //! Invariants of the engine:
 //! - No watermark passes a registered stream or goes back.
-//! - Every replica replays the same entries in order, and no dead one.
+//! - Every replica replays the same entries in order, and no dead one. That also holds for merged replicas.
 //! - If a transaction is lost, all later ones of its epoch are dead.
 
 use std::collections::BTreeMap;
@@ -92,8 +92,8 @@ impl EngineChecker {
             let (node, all) = (node + 1, truth.watermark());
             return Err(format!("node {node} stops at the watermark {reported}, instead of {all}"));
         }
-        let first = replay_in_random_order(&logs, truth.watermark(), &mut env.random)?;
-        let second = replay_in_random_order(&logs, truth.watermark(), &mut env.random)?;
+        let first = replay_in_random_order(&logs, truth.watermark(), 0, &mut env.random)?;
+        let second = replay_in_random_order(&logs, truth.watermark(), 3, &mut env.random)?;
         if first != second {
             return Err("two replicas replay different entries".to_owned());
         }
@@ -182,56 +182,97 @@ fn committed_logs(env: &Environment) -> Option<Vec<StreamLog>> {
     env.oracle.shards.iter().map(log_of).collect()
 }
 
-/// Replays the streams as a replica that reads them in random order, often with one stream behind the others and with
-/// little memory. Now and then it continues from its saved state. Ends when it has read all it can and its watermark is
-/// `last`.
-fn replay_in_random_order(logs: &[StreamLog], last: Stamp, random: &mut Random) -> Result<Vec<Vec<Stamp>>, String> {
-    let bytes_max = *random.pick(&[3, 3, 40, 10_000]) * (RECORD_BYTES + ENTRY_OVERHEAD_BYTES);
-    let mut replay = ReplayQueue::new(bytes_max);
-    let restores_ppm = *random.pick(&[0, 100_000]);
-    let many_max = *random.pick(&[8, 8, 100]);
-    let behind = random.below(logs.len() as u64) as usize;
-    let behind_ppm = *random.pick(&[0, 900_000]);
-    let mut next = vec![0; logs.len()];
-    let mut replayed = vec![Vec::new(); logs.len()];
-    loop {
-        if random.chance(restores_ppm) {
-            let mut state = Vec::new();
-            replay.encode(&mut state);
-            replay = ReplayQueue::decode(&state, bytes_max).ok_or("a replica's state cannot be decoded")?;
-        }
-        let mut moved = false;
-        for _ in 0..logs.len() {
-            let stream = random.below(logs.len() as u64) as usize;
-            if stream == behind && random.chance(behind_ppm) {
-                continue;
+/// A replica that reads the streams in random order, often with one stream behind the others and with little memory.
+struct RandomReplica<'a> {
+    logs: &'a [StreamLog],
+    replay: ReplayQueue,
+    /// The number of records that were read of each stream.
+    read: Vec<usize>,
+    replayed: Vec<Vec<Stamp>>,
+    bytes_max: usize,
+}
+
+impl<'a> RandomReplica<'a> {
+    fn new(logs: &'a [StreamLog], random: &mut Random) -> RandomReplica<'a> {
+        let bytes_max = *random.pick(&[3, 3, 40, 10_000]) * (RECORD_BYTES + ENTRY_OVERHEAD_BYTES);
+        let (read, replayed) = (vec![0; logs.len()], vec![Vec::new(); logs.len()]);
+        RandomReplica { logs, replay: ReplayQueue::new(bytes_max), read, replayed, bytes_max }
+    }
+
+    /// Reads and replays until it has read `records` in all, or can read no more. Now and then it continues from its
+    /// saved state.
+    fn read_until(&mut self, records: usize, random: &mut Random) -> Result<(), String> {
+        let streams = self.logs.len() as u64;
+        let restores_ppm = *random.pick(&[0, 100_000]);
+        let many_max = *random.pick(&[8, 8, 100]);
+        let behind = random.below(streams) as usize;
+        let behind_ppm = *random.pick(&[0, 900_000]);
+        loop {
+            if random.chance(restores_ppm) {
+                let mut state = Vec::new();
+                self.replay.encode(&mut state);
+                self.replay =
+                    ReplayQueue::decode(&state, self.bytes_max).ok_or("a replica's state cannot be decoded")?;
             }
-            let many = random.between(1, many_max) as usize;
-            for (record, _) in logs[stream].iter().skip(next[stream]).take(many) {
-                if replay.push(ShardId(stream as u32), record, &[0; RECORD_BYTES]).is_err() {
-                    break;
+            for _ in 0..streams {
+                let stream = random.below(streams) as usize;
+                if stream == behind && random.chance(behind_ppm) {
+                    continue;
                 }
-                next[stream] += 1;
-                moved = true;
+                let many = random.between(1, many_max) as usize;
+                for (record, _) in self.logs[stream].iter().skip(self.read[stream]).take(many) {
+                    if self.replay.push(ShardId(stream as u32), record, &[0; RECORD_BYTES]).is_err() {
+                        break;
+                    }
+                    self.read[stream] += 1;
+                }
+            }
+            self.replay.drain(|stream, stamp, _| self.replayed[stream.0 as usize].push(stamp));
+            if self.read.iter().sum::<usize>() >= records || !self.can_read() {
+                return Ok(());
             }
         }
-        moved |= replay.drain(|stream, stamp, _| replayed[stream.0 as usize].push(stamp)) > 0;
-        let left = (0..logs.len()).any(|stream| next[stream] < logs[stream].len());
-        let stands_still = !moved && !can_progress(logs, &next, &replay);
-        if !left || stands_still && replay.epochs().watermark() == last {
-            return Ok(replayed);
+    }
+
+    /// Whether any stream has room for its next entry.
+    fn can_read(&self) -> bool {
+        (0..self.logs.len()).any(|stream| {
+            self.logs[stream].get(self.read[stream]).is_some_and(|(record, _)| {
+                !matches!(record, ControlRecord::Data(_)) || self.replay.has_room(ShardId(stream as u32), RECORD_BYTES)
+            })
+        })
+    }
+
+    /// Merges two replicas, as a node merges their checkpoints.
+    fn merge(mut self, other: RandomReplica<'a>) -> RandomReplica<'a> {
+        if self.replay.epochs().replay_limit() < other.replay.epochs().replay_limit() {
+            return other.merge(self);
         }
-        if stands_still {
-            return Err("deferred replay is deadlocked: every unfinished stream waits for another one".to_owned());
-        }
+        self.replay.merge(other.replay, |stream| other.read[stream.0 as usize] > self.read[stream.0 as usize]);
+        self.read.iter_mut().zip(other.read).for_each(|(own, other)| *own = other.max(*own));
+        self
     }
 }
 
-/// Whether any stream has room for its next entry.
-fn can_progress(logs: &[StreamLog], next: &[usize], replay: &ReplayQueue) -> bool {
-    (0..logs.len()).any(|stream| {
-        logs[stream].get(next[stream]).is_some_and(|(record, _)| {
-            !matches!(record, ControlRecord::Data(_)) || replay.has_room(ShardId(stream as u32), RECORD_BYTES)
-        })
-    })
+/// Replays the streams as a [`RandomReplica`] that is merged with `merges` others on its way. Ends when it has read all
+/// it can and its watermark is `last`.
+fn replay_in_random_order(
+    logs: &[StreamLog],
+    last: Stamp,
+    merges: usize,
+    random: &mut Random,
+) -> Result<Vec<Vec<Stamp>>, String> {
+    let records: usize = logs.iter().map(Vec::len).sum();
+    let mut replica = RandomReplica::new(logs, random);
+    for merge in 1..=merges {
+        let mut other = RandomReplica::new(logs, random);
+        other.read_until(records * merge / (merges + 1), random)?;
+        replica.read_until(records * merge / (merges + 1), random)?;
+        replica = replica.merge(other);
+    }
+    replica.read_until(records, random)?;
+    if replica.read.iter().sum::<usize>() < records && replica.replay.epochs().watermark() != last {
+        return Err("deferred replay is deadlocked: every unfinished stream waits for another one".to_owned());
+    }
+    Ok(replica.replayed)
 }
