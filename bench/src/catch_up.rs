@@ -1,16 +1,20 @@
 //! `plimsoll-bench catch-up`: latency of commits while a follower that is far behind catches up, and its speed. The
 //! follower's start, in which it reads its own log, is measured apart from the transfer that follows. With `--replace`
-//! its disk was replaced by an empty one.
+//! its disk was replaced by an empty one. With `--checkpoint` it was away for two laps of the log, and needs a checkpoint.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
+use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::client::{Client, Completion, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::types::{NodeId, NodeSet, ShardId};
+use plimsoll::node::Config;
+use plimsoll::types::{Index, NodeId, NodeSet, ShardId};
 use serde_json::json;
 
 use crate::open::fill;
@@ -21,6 +25,9 @@ use plimsoll::local::program::{
 
 /// Maximum time for the follower to catch up.
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// Capacity of the log with `--checkpoint`, in MiB.
+const LAP_MIB: u64 = 512;
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -41,6 +48,9 @@ pub(crate) struct Arguments {
     /// Replace the follower's disk
     #[arg(long)]
     replace: bool,
+    /// Put the lacking data into a checkpoint, and overwrite a log of 512 MiB twice
+    #[arg(long)]
+    checkpoint: bool,
     /// Output as JSON
     #[arg(long)]
     json: bool,
@@ -57,9 +67,12 @@ pub(crate) fn check_cluster(cluster: &LocalClusterArgs) -> Result<(), CommandErr
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     check_cluster(&arguments.cluster)?;
-    let mut cluster = arguments
-        .cluster
-        .start("catch-up", ClusterOptions { segment_mib: 64, capacity_mib: 64 << 11, ..ClusterOptions::default() })?;
+    let mut options = ClusterOptions { segment_mib: 64, capacity_mib: 64 << 11, ..ClusterOptions::default() };
+    if arguments.checkpoint {
+        options.capacity_mib = LAP_MIB;
+        options.tune = |config| config.engine.streams = true;
+    }
+    let mut cluster = arguments.cluster.start("catch-up", options)?;
     let played = measure(arguments, &interrupt, &mut cluster);
     let CatchUpStats { before, starting, during, after, start_took, took } =
         played.map_err(|CommandError(what)| CommandError(format!("{what}{}", cluster.all_log_tails())))?;
@@ -112,7 +125,11 @@ fn measure(arguments: &Arguments, interrupt: &Interrupt, cluster: &mut Cluster) 
     let mut load = Load::new(interrupt, Client::connect(options.clone())?, arguments.bytes, arguments.rate);
     let follower = cluster.ids().into_iter().rev().find(|id| *id != leader).expect("there are three nodes");
     cluster.kill(follower).map_err(CommandError::new)?;
-    fill(&mut load.client, interrupt, arguments.mib << 20)?;
+    if arguments.checkpoint {
+        write_two_laps(&mut load.client, interrupt, cluster, follower, arguments.mib << 20)?;
+    } else {
+        fill(&mut load.client, interrupt, arguments.mib << 20)?;
+    }
 
     let period = Duration::from_secs(arguments.seconds);
     let before = load.measure(|passed| Ok(passed >= period))?;
@@ -148,6 +165,32 @@ fn measure(arguments: &Arguments, interrupt: &Interrupt, cluster: &mut Cluster) 
     let after = load.measure(|passed| Ok(passed >= period))?;
     cluster.check_running().map_err(CommandError::new)?;
     Ok(CatchUpStats { before, starting, during, after, start_took, took })
+}
+
+/// Overwrites the logs twice. All nodes but `absent` save checkpoints meanwhile. The last one has `tables_bytes`.
+fn write_two_laps(
+    client: &mut Client,
+    interrupt: &Interrupt,
+    cluster: &Cluster,
+    absent: NodeId,
+    tables_bytes: u64,
+) -> Result<(), CommandError> {
+    const STEPS: u64 = 8;
+    for step in 1..=STEPS {
+        fill(client, interrupt, (2 * LAP_MIB / STEPS) << 20)?;
+        for id in cluster.ids().into_iter().filter(|id| *id != absent) {
+            let commit = client.status(id, ShardId(0), PATIENCE).map_err(CommandError::new)?.commit;
+            save_checkpoint(cluster.config(id), commit, if step == STEPS { tables_bytes } else { 0 })
+                .map_err(CommandError::context("saving a checkpoint"))?;
+        }
+    }
+    Ok(())
+}
+
+fn save_checkpoint(config: &Config, covered: Index, tables_bytes: u64) -> io::Result<()> {
+    let writer = CheckpointStore::new(config.checkpoints()).begin(config.cluster_id(), vec![covered])?;
+    io::copy(&mut io::repeat(1).take(tables_bytes), &mut File::create(writer.path().join("tables"))?)?;
+    writer.save().map(drop)
 }
 
 /// Stages of the follower's catch-up.
