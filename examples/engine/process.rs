@@ -264,13 +264,8 @@ impl Controller {
     fn next_tenure(&self) -> Option<(Epoch, u64)> {
         let ready: Vec<Stamp> = self.ready.iter().flatten().map(|&ReadyFrom(stamp)| stamp).collect();
         let epoch = ready.first()?.epoch;
-        let epochs = self.replica.replay().epochs();
-        let streams = epochs.registry().streams().collect::<Vec<_>>();
-        let is_replayed = epochs.registry().open_epoch() == epoch
-            && streams.len() == self.workers.len()
-            && epoch.0.checked_sub(1).is_none_or(|before| {
-                streams.iter().all(|&stream| epochs.position(stream).has_ended_epoch(Epoch(before)))
-            });
+        let streams = self.replica.replay().epochs().registry().streams().count();
+        let is_replayed = self.replica.watermark().epoch == epoch && streams == self.workers.len();
         let can_start = self.serving == 0
             && self.last_tenure.is_none_or(|last| last < epoch)
             && ready.len() == self.workers.len()

@@ -51,6 +51,11 @@ impl Manifest {
             .map(|(shard, _)| shard)
     }
 
+    /// Whether the checkpoint covers more of some shard than another one of the same cluster.
+    pub(super) fn covers_more_than(&self, other: &Manifest) -> bool {
+        self.cluster == other.cluster && other.first_uncovered(&self.covered).is_some()
+    }
+
     /// Returns the text of the manifest.
     pub fn encode(&self) -> String {
         let Manifest { cluster, covered, files } = self;

@@ -14,8 +14,8 @@
 //! All files are durable before the directory gets its final name. A directory with a final name never changes. A
 //! process that writes or reads one holds a lock on it (`flock`), so that the node deletes only unused directories.
 //!
-//! The finished checkpoint with the highest number is the one that counts. No later one covers less, with one
-//! exception: a node whose log needs entries that only a peer's checkpoint covers adopts that one.
+//! The finished checkpoint with the highest number is the one that counts. No later one covers less, unless it
+//! replaces a damaged one.
 
 mod manifest;
 mod merge;
@@ -140,16 +140,6 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Gives a fetched checkpoint, whose files are durable, its final name. Deletes it instead if it is damaged.
-    pub(crate) fn adopt(&self, fetched: &Path) -> io::Result<Checkpoint> {
-        let mut checkpoint = Checkpoint::open_fetched(fetched)?;
-        let store = self.lock()?;
-        checkpoint.path = self.path_of(self.next_number()?);
-        fs::rename(fetched, &checkpoint.path)?;
-        store.sync_all()?;
-        Ok(checkpoint)
-    }
-
     /// Makes the names of all finished checkpoints durable. Their writers may have ended before they could.
     pub(crate) fn sync(&self) -> io::Result<()> {
         File::open(&self.directory)?.sync_all()
@@ -223,18 +213,14 @@ impl CheckpointWriter {
                     format!("{}: a checkpoint may contain only files with names in UTF-8", entry.path().display());
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
             };
-            let file = File::open(entry.path())?;
-            file.sync_all()?;
-            let (len_bytes, crc) = checksum(file)?;
-            files.push(CheckpointFile { name, len_bytes, crc });
+            files.push(sync_file(&path, name)?);
         }
         files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let manifest = Manifest { cluster, covered, files };
         durable_file::replace(&path.join(MANIFEST), manifest.encode().as_bytes())?;
         let names = store.lock()?;
         if let Ok(Some(newest)) = store.newest()
-            && newest.manifest.cluster == cluster
-            && manifest.first_uncovered(&newest.manifest.covered).is_some()
+            && newest.manifest.covers_more_than(&manifest)
         {
             fs::remove_dir_all(&path)?;
             return Ok(newest);
@@ -250,6 +236,14 @@ impl CheckpointWriter {
         flock(&*lock, FlockOperation::LockShared)?;
         Ok(Checkpoint { path: finished, manifest, _lock: lock })
     }
+}
+
+/// Makes a file durable, and returns its entry for the manifest.
+fn sync_file(directory: &Path, name: String) -> io::Result<CheckpointFile> {
+    let file = File::open(directory.join(&name))?;
+    file.sync_all()?;
+    let (len_bytes, crc) = checksum(file)?;
+    Ok(CheckpointFile { name, len_bytes, crc })
 }
 
 /// Returns the length and the CRC32C of a file.
@@ -273,16 +267,6 @@ impl Checkpoint {
         let text = fs::read_to_string(path.join(MANIFEST))?;
         let manifest = Manifest::decode(&text).map_err(|what| damaged(&path, &what))?;
         Ok(Checkpoint { path, manifest, _lock: lock })
-    }
-
-    /// Opens and verifies a fetched checkpoint. Deletes it if it is damaged.
-    fn open_fetched(path: &Path) -> io::Result<Checkpoint> {
-        let checkpoint = Checkpoint::open(path.to_owned())?;
-        if let Err(error) = checkpoint.verify() {
-            fs::remove_dir_all(path)?;
-            return Err(error);
-        }
-        Ok(checkpoint)
     }
 
     /// Reads the state of the replica. Each stream gets room for `bytes_max` of deferred records.
@@ -309,7 +293,11 @@ impl Checkpoint {
 
     /// Reads all files and compares their checksums. Fails if one is missing or damaged.
     pub fn verify(&self) -> io::Result<()> {
-        for CheckpointFile { name, len_bytes, crc } in &self.manifest.files {
+        self.verify_files(|_| true)
+    }
+
+    fn verify_files(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<()> {
+        for CheckpointFile { name, len_bytes, crc } in self.manifest.files.iter().filter(|file| is_chosen(&file.name)) {
             let found = File::open(self.path.join(name)).and_then(checksum);
             match found {
                 Ok(found) if found == (*len_bytes, *crc) => {}

@@ -151,7 +151,7 @@ fn merged_checkpoint_holds_each_record_of_both_once() {
         let (store, peer) = (TestStore::new("merged"), TestStore::new("merged-peer"));
         store.save_replica(own);
         let fetched = peer.save_replica(other);
-        let merged = store.0.merge(&fetched).unwrap();
+        let merged = store.0.adopt(&fetched).unwrap();
         assert!(!fetched.exists());
         merged.verify().unwrap();
         assert_eq!(store.0.newest().unwrap().unwrap().manifest().covered, [Index(20), Index(21)]);
@@ -163,13 +163,16 @@ fn merged_checkpoint_holds_each_record_of_both_once() {
 }
 
 #[test]
-fn damaged_checkpoint_is_not_merged() {
-    for damaged in 0..2 {
+fn merge_hides_no_damage() {
+    let adopt = |side: usize, file: &str| {
         let (store, peer) = (TestStore::new("unmerged"), TestStore::new("unmerged-peer"));
         let both = [store.save_replica([10, 21]), peer.save_replica([20, 5])];
-        fs::write(both[damaged].join("tables"), "decayed").unwrap();
-        let error = store.0.merge(&both[1]).unwrap_err().to_string();
+        fs::write(both[side].join(file), "decayed").unwrap();
+        store.0.adopt(&both[1]).and_then(|adopted| adopted.verify().map(|()| adopted.manifest().covered.clone()))
+    };
+    for side in 0..2 {
+        let error = adopt(side, "tables").unwrap_err().to_string();
         assert!(error.contains("tables does not match its checksum"), "{error}");
-        assert_eq!(store.0.finished().unwrap(), both[..1]);
     }
+    assert_eq!(adopt(0, REPLICA).unwrap(), [Index(20), Index(5)], "the fetched checkpoint replaces the damaged one");
 }

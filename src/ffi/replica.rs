@@ -162,7 +162,8 @@ pub unsafe extern "C" fn plimsoll_replica_waker(replica: *mut ReplicaHandle, wak
 /// Returns the watermark of the logs as far as this replica has read them: everything up to it is committed in every
 /// registered stream, although some of it may still wait for plimsoll_replica_poll: it was all delivered if the last
 /// poll returned no record. It covers records of its own epoch. After the epoch changes, records of the earlier epoch
-/// may be dead; plimsoll_replica_poll delivers only those that live.
+/// may be dead; plimsoll_replica_poll delivers only those that live. The watermark is zero from
+/// plimsoll_replica_resume until the next successful poll.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_replica_watermark(replica: *mut ReplicaHandle, watermark: *mut Stamp) -> Status {
     ffi_call(|| {

@@ -148,7 +148,7 @@ fn has_finished(shard: &Shard) -> bool {
 fn is_blocked<P: Platform>(shard: &Shard, cx: &Context<P>, until: Time) -> bool {
     let waited = (DRAIN_BOUND - DISCONNECT_BOUND).saturating_sub(until.since(cx.now));
     let raft = &shard.raft;
-    waited >= BLOCKED_TIMEOUTS * cx.options.election_timeout
+    waited >= (BLOCKED_TIMEOUTS * cx.options.election_timeout).min(DRAIN_BOUND / 2)
         && raft.commit() < raft.last().index
         && 2 * raft.fit_transfer_targets(cx.now, false).len() < raft.transfer_targets(cx.now).len()
 }

@@ -99,13 +99,20 @@ impl ReplayQueue {
         Some(replay)
     }
 
-    /// Adds what another replica has read beyond this one. `is_ahead` says whether that replica has read a stream
-    /// further. A queue may exceed its bound afterwards, until it is drained.
+    /// Whether the other replica may have replayed entries that this one has not read, or has forgotten their epoch.
+    /// At most one of two replicas is behind the other.
+    pub fn is_behind(&self, other: &ReplayQueue) -> bool {
+        let progress = |epochs: &EpochState| (epochs.replay_limit(), epochs.registry().open_epoch());
+        progress(&self.epochs) < progress(&other.epochs)
+    }
+
+    /// Adds the entries that another replica has read beyond this one. `is_ahead` says whether that replica has read a
+    /// stream further. A queue may exceed its bound afterwards, until it is drained.
     ///
     /// # Panics
-    /// If the other replica has the higher [`EpochState::replay_limit`].
+    /// If this replica [is behind](ReplayQueue::is_behind) the other.
     pub fn merge(&mut self, other: ReplayQueue, is_ahead: impl Fn(ShardId) -> bool) {
-        assert!(other.epochs.replay_limit() <= self.epochs.replay_limit(), "the other replica has replayed more");
+        assert!(!self.is_behind(&other), "the other replica has replayed more");
         for (stream, queue) in other.queues {
             let last = self.epochs.position(stream).last();
             for (stamp, payload) in queue.entries.into_iter().filter(|(stamp, _)| *stamp > last) {

@@ -373,6 +373,27 @@ fn replayable_watermark_enters_an_epoch_when_all_streams_are_read_that_far() {
     }
 }
 
+/// Both replicas have read stream 1 to the end of epoch 0. Only one of them still defers its record.
+#[test]
+fn replica_is_behind_one_that_has_forgotten_its_open_epoch() {
+    let [deferring, mut ahead] = [(); 2].map(|()| {
+        let mut replay = ReplayQueue::new(1 << 10);
+        for (stream, record) in
+            [(0, register(0)), (0, register(1)), (1, data(0, 1)), (1, end(0, true)), (0, end(0, true))]
+        {
+            replay.push(ShardId(stream), &record, b"x").unwrap();
+        }
+        replay
+    });
+    for record in (0..3 * EPOCHS_KEPT).flat_map(|epoch| [closed(epoch, u64::MAX), end(epoch + 1, true)]) {
+        ahead.push(REGISTRY_SHARD, &record, &[]).unwrap();
+    }
+    assert_eq!(ahead.drain(|_, _, _| ()), 1);
+    assert_eq!(ahead.epochs().registry().last_live(Epoch(0)), None);
+    assert_eq!(ahead.epochs().replay_limit(), deferring.epochs().replay_limit());
+    assert!(deferring.is_behind(&ahead) && !ahead.is_behind(&deferring));
+}
+
 /// The table, written stream by stream, must agree with [`EpochState`] over the same records.
 #[test]
 fn watermark_table_agrees_with_epoch_state() {

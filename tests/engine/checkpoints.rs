@@ -80,6 +80,7 @@ impl EngineNode {
             self.table = Table::read(&fs::read_to_string(checkpoint.path().join("table")).unwrap());
             self.saved = self.table.records;
             self.resumed += 1;
+            assert_eq!(self.replica.watermark(), Stamp::ZERO, "the checkpoint may defer records");
         }
     }
 

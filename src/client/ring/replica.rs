@@ -59,6 +59,8 @@ pub struct Replica {
     resumed: Option<Manifest>,
     /// Whether the log no longer holds what follows that checkpoint.
     is_resumed_too_old: bool,
+    /// The watermark at the last successful poll. That of a checkpoint may cover records that it still defers.
+    watermark: Stamp,
 }
 
 #[derive(Debug)]
@@ -81,7 +83,16 @@ impl Replica {
         let readers = rings.iter().map(|ring| ShardReader::new(ring, Index(1))).collect();
         let signal = WakeSignal::new(rings.first());
         let replay = ReplayQueue::new(bytes_max);
-        Replica { rings, readers, replay, bytes_max, signal, resumed: None, is_resumed_too_old: false }
+        Replica {
+            rings,
+            readers,
+            replay,
+            bytes_max,
+            signal,
+            resumed: None,
+            is_resumed_too_old: false,
+            watermark: Stamp::ZERO,
+        }
     }
 
     /// Starts a checkpoint. It covers what the replica has replayed, and contains the records that it still defers.
@@ -120,6 +131,7 @@ impl Replica {
             *reader = ShardReader::new(ring, checkpoint.covered(ring.options.shard).next());
         }
         (self.resumed, self.is_resumed_too_old) = (Some(checkpoint.manifest().clone()), false);
+        self.watermark = Stamp::ZERO;
         Ok(Some(checkpoint))
     }
 
@@ -142,6 +154,7 @@ impl Replica {
                 self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. });
             })?;
         }
+        self.watermark = self.replay.epochs().replayable_watermark();
         Ok(self.replay.take(max, replay))
     }
 
@@ -201,8 +214,9 @@ impl Replica {
 
     /// The stamp up to which every registered stream is committed, according to the logs as read here. After
     /// [`Replica::poll`], all live records up to it are replayed, including those of all earlier epochs.
+    /// [`Stamp::ZERO`] from [`Replica::resume`] until the next successful poll.
     pub fn watermark(&self) -> Stamp {
-        self.replay.epochs().replayable_watermark()
+        self.watermark
     }
 }
 

@@ -93,9 +93,9 @@ impl Fetcher {
     ) -> Result<(Checkpoint, NodeId), FetchError> {
         let mut problems = Vec::new();
         let mut attempts: VecDeque<_> = (0..self.peers.len()).map(|at| (at, false)).collect();
-        while let Some((at, may_merge)) = attempts.pop_front() {
+        while let Some((at, accepts_partial)) = attempts.pop_front() {
             let (peer, address) = self.peers[at].clone();
-            match self.fetch_from(peer, &address, needed, may_merge, pause) {
+            match self.fetch_from(peer, &address, needed, accepts_partial, pause) {
                 Ok(Attempt::Fetched(checkpoint)) => {
                     // The next transfer begins with the same peer.
                     self.peers.rotate_left(at);
@@ -134,7 +134,7 @@ impl Fetcher {
         peer: NodeId,
         address: &Address,
         needed: Coverage<'_>,
-        may_merge: bool,
+        accepts_partial: bool,
         pause: PauseFn<'_>,
     ) -> io::Result<Attempt> {
         let identity = &self.identity;
@@ -142,7 +142,7 @@ impl Fetcher {
         let text = source.manifest()?;
         let manifest = Manifest::decode(&text).map_err(invalid)?;
         let covers_all = check(&manifest, identity, needed)?;
-        if !covers_all && !may_merge {
+        if !covers_all && !accepts_partial {
             return Ok(Attempt::Partial);
         }
         let directory = self.store.directory().join(FETCHED);
@@ -154,8 +154,7 @@ impl Fetcher {
             }
         }
         File::open(&directory)?.sync_all()?;
-        let stored = if covers_all { self.store.adopt(&directory) } else { self.store.merge(&directory) };
-        stored.map(Attempt::Fetched)
+        self.store.adopt(&directory).map(Attempt::Fetched)
     }
 }
 

@@ -245,7 +245,7 @@ impl<'a> RandomReplica<'a> {
 
     /// Merges two replicas, as a node merges their checkpoints.
     fn merge(mut self, other: RandomReplica<'a>) -> RandomReplica<'a> {
-        if self.replay.epochs().replay_limit() < other.replay.epochs().replay_limit() {
+        if self.replay.is_behind(&other.replay) {
             return other.merge(self);
         }
         self.replay.merge(other.replay, |stream| other.read[stream.0 as usize] > self.read[stream.0 as usize]);
