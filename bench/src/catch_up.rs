@@ -1,6 +1,6 @@
 //! `plimsoll-bench catch-up`: latency of commits while a follower that is far behind catches up, and its speed. The
 //! follower's start, in which it reads its own log, is measured apart from the transfer that follows. With `--replace`
-//! its disk was replaced by an empty one. With `--checkpoint` it was away for two laps of the log, and needs a checkpoint.
+//! its disk was replaced by an empty one. With `--checkpoint` it was away for two laps, and needs a checkpoint.
 
 use std::collections::BTreeMap;
 use std::fs::File;

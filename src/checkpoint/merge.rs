@@ -33,8 +33,10 @@ impl CheckpointStore {
                 fs::remove_dir_all(path)?;
                 return Ok(merged);
             }
-            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-            Ok(None) | Err(_) => {}
+            Ok(None) => {}
+            // A file of the own checkpoint is damaged or missing.
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {}
+            Err(error) => return Err(error),
         }
         fetched.path = self.path_of(self.next_number()?);
         fs::rename(path, &fetched.path)?;

@@ -84,8 +84,8 @@ impl Fetcher {
     }
 
     /// Fetches a checkpoint that covers each shard up to `needed`, and at least one of them beyond `saved`. Asks one
-    /// peer after another. If none has such a checkpoint, merges one that covers some of the lacking shards with the own
-    /// one. The caller repeats the call for the other shards.
+    /// peer after another. If none has such a checkpoint, merges one that covers some of the lacking shards with the
+    /// own one. The caller repeats the call for the other shards.
     pub(super) fn fetch(
         &mut self,
         needed: Coverage<'_>,
