@@ -98,16 +98,20 @@ fn stopping_node_steps_down_if_its_followers_cannot_write() {
         bench.send(ALICE, &[Request::Submit(submit(1, b"on no follower's disk"))]);
         bench.turn().unwrap();
         bench.lane.drain();
-        for _ in 0..100 {
-            bench.advance_clock(TEN_MS);
-            bench.turn().unwrap();
-            for (to, message) in bench.sent() {
-                let Message::Append { term, round, .. } = message else { continue };
-                let ack = Ack::received(term, written, round).with_fitness(fitness);
-                bench.deliver(to, &Message::AppendAccepted(ack), &[]);
+        // The leader waits six election timeouts for its followers, and one more for a successor.
+        for (timeouts, expected) in [(6, Role::Leader), (2, expected)] {
+            let until = bench.clock.now().plus(timeouts * bench.lane.context.options.election_timeout);
+            while bench.clock.now() < until {
+                bench.advance_clock(TEN_MS);
+                bench.turn().unwrap();
+                for (to, message) in bench.sent() {
+                    let Message::Append { term, round, .. } = message else { continue };
+                    let ack = Ack::received(term, written, round).with_fitness(fitness);
+                    bench.deliver(to, &Message::AppendAccepted(ack), &[]);
+                }
             }
+            assert_eq!(role(&bench), expected, "{fitness:?}");
         }
-        assert_eq!(role(&bench), expected, "{fitness:?}");
         assert_eq!(bench.received(ALICE), [], "the submit may still commit");
     }
 }
