@@ -6,50 +6,74 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Checkpoint, CheckpointStore, MANIFEST, Manifest, REPLICA, sync_file};
+use super::{Checkpoint, CheckpointStore, FETCHED, MANIFEST, Manifest, REPLICA, sync_file};
 use crate::io::durable_file;
 use crate::types::ShardId;
 
+/// The result of [`CheckpointStore::adopt`].
+#[derive(Debug)]
+pub(crate) enum Adoption {
+    /// The newest checkpoint covers all that the fetched one did.
+    Newest(Checkpoint),
+    /// The fetched checkpoint had this damage, and was deleted.
+    Damaged(String),
+}
+
 impl CheckpointStore {
-    /// Makes a fetched checkpoint, whose files are durable, the newest one. Deletes it instead if it is damaged. The
-    /// result also covers all that the previous newest one covers, unless that one is damaged.
-    pub(crate) fn adopt(&self, path: &Path) -> io::Result<Checkpoint> {
+    /// The directory for a checkpoint that is being fetched.
+    pub(crate) fn fetched_path(&self) -> PathBuf {
+        self.directory.join(FETCHED)
+    }
+
+    /// Deletes the rest of an interrupted transfer, if the newest checkpoint covers as much.
+    pub(crate) fn remove_fetched(&self, newest: &Checkpoint) -> io::Result<()> {
+        match Checkpoint::open(self.fetched_path()) {
+            Ok(fetched) if !fetched.manifest.covers_more_than(&newest.manifest) => fs::remove_dir_all(&fetched.path),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a fetched checkpoint, whose files are durable, the newest one. The result also covers all that the
+    /// previous newest one covers, unless that one is damaged.
+    pub(crate) fn adopt(&self, path: &Path) -> io::Result<Adoption> {
         let mut fetched = Checkpoint::open(path.to_owned())?;
-        if let Err(error) = fetched.verify() {
+        if let Some(what) = fetched.find_damage(|_| true)? {
             fs::remove_dir_all(path)?;
-            return Err(error);
+            return Ok(Adoption::Damaged(what));
         }
         // An engine that saves often would otherwise overtake every merge.
         let names = self.lock()?;
-        let merged = self.newest().and_then(|own| {
-            let own = own.filter(|own| own.manifest.covers_more_than(&fetched.manifest));
-            own.map(|own| self.merge(&own, &fetched)).transpose()
-        });
-        match merged {
-            Ok(Some(merged)) => {
-                names.sync_all()?;
-                fs::remove_dir_all(path)?;
-                return Ok(merged);
-            }
-            Ok(None) => {}
-            // A file of the own checkpoint is damaged or missing.
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {}
-            Err(error) => return Err(error),
+        let own = match self.newest() {
+            // Its manifest is damaged or missing.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
+            own => own?,
+        };
+        if let Some(own) = own.filter(|own| own.manifest.covers_more_than(&fetched.manifest))
+            && let Some(merged) = self.merge(&own, &fetched)?
+        {
+            names.sync_all()?;
+            fs::remove_dir_all(path)?;
+            return Ok(Adoption::Newest(merged));
         }
         fetched.path = self.path_of(self.next_number()?);
         fs::rename(path, &fetched.path)?;
         names.sync_all()?;
-        Ok(fetched)
+        Ok(Adoption::Newest(fetched))
     }
 
-    /// Finishes a checkpoint that covers all that either covers. The caller holds the lock of the store.
-    fn merge(&self, own: &Checkpoint, fetched: &Checkpoint) -> io::Result<Checkpoint> {
-        // The engine's files keep their checksums, so a reader still finds damage in them.
-        own.verify_files(|name| name == REPLICA)?;
+    /// Finishes a checkpoint that covers all that either covers. Returns `None` if that would need a damaged file of
+    /// the own one. The caller holds the lock of the store.
+    fn merge(&self, own: &Checkpoint, fetched: &Checkpoint) -> io::Result<Option<Checkpoint>> {
+        if own.find_damage(|name| name == REPLICA)?.is_some() {
+            return Ok(None);
+        }
         let mut both = [(own, own.read_replica(usize::MAX)?), (fetched, fetched.read_replica(usize::MAX)?)];
         if both[1].1.is_behind(&both[0].1) {
+            if own.find_damage(|name| name != REPLICA)?.is_some() {
+                return Ok(None);
+            }
             both.reverse();
         }
         let [(earlier, deferred), (later, mut replica)] = both;
@@ -71,7 +95,7 @@ impl CheckpointStore {
         let finished = self.path_of(writer.number);
         fs::rename(&writer.path, &finished)?;
         drop(writer.lock);
-        Checkpoint::open(finished)
+        Checkpoint::open(finished).map(Some)
     }
 }
 

@@ -27,8 +27,10 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 
 pub use self::manifest::{CheckpointFile, Manifest};
+pub(crate) use self::merge::Adoption;
 use crate::io::durable_file;
 use crate::io::flock::LockedFile;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
@@ -44,6 +46,9 @@ pub(crate) const MANIFEST: &str = "manifest";
 const KEPT: usize = 2;
 
 const UNFINISHED: &str = ".unfinished";
+
+/// Directory of a transfer that is not complete.
+const FETCHED: &str = "fetched.unfinished";
 
 /// Length of one read while checksums are computed.
 const READ_BYTES: usize = 1 << 20;
@@ -291,21 +296,29 @@ impl Checkpoint {
         self.manifest.covered_of(shard)
     }
 
-    /// Reads all files and compares their checksums. Fails if one is missing or damaged.
+    /// Reads all files and compares their checksums. Fails if one is missing or damaged, or cannot be read.
     pub fn verify(&self) -> io::Result<()> {
-        self.verify_files(|_| true)
+        self.find_damage(|_| true)?.map_or(Ok(()), |what| Err(damaged(&self.path, &what)))
     }
 
-    fn verify_files(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<()> {
+    /// Describes the first chosen file that is missing or damaged. An error says nothing about the files: the process
+    /// may lack descriptors, memory or rights.
+    fn find_damage(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<Option<String>> {
         for CheckpointFile { name, len_bytes, crc } in self.manifest.files.iter().filter(|file| is_chosen(&file.name)) {
             let found = File::open(self.path.join(name)).and_then(checksum);
             match found {
                 Ok(found) if found == (*len_bytes, *crc) => {}
-                Ok(_) => return Err(damaged(&self.path, &format!("{name} does not match its checksum"))),
-                Err(error) => return Err(damaged(&self.path, &format!("{name}: {error}"))),
+                Ok(_) => return Ok(Some(format!("{name} does not match its checksum"))),
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO)) => {
+                    return Ok(Some(format!("{name}: {error}")));
+                }
+                Err(error) => {
+                    let path = self.path.join(name);
+                    return Err(io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())));
+                }
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -151,7 +151,7 @@ fn merged_checkpoint_holds_each_record_of_both_once() {
         let (store, peer) = (TestStore::new("merged"), TestStore::new("merged-peer"));
         store.save_replica(own);
         let fetched = peer.save_replica(other);
-        let merged = store.0.adopt(&fetched).unwrap();
+        let Adoption::Newest(merged) = store.0.adopt(&fetched).unwrap() else { panic!("no file is damaged") };
         assert!(!fetched.exists());
         merged.verify().unwrap();
         assert_eq!(store.0.newest().unwrap().unwrap().manifest().covered, [Index(20), Index(21)]);
@@ -163,16 +163,50 @@ fn merged_checkpoint_holds_each_record_of_both_once() {
 }
 
 #[test]
-fn merge_hides_no_damage() {
-    let adopt = |side: usize, file: &str| {
+fn merged_checkpoint_has_no_damaged_file() {
+    // The replica that has read `AHEAD` has replayed more, so a merge uses its tables.
+    const AHEAD: [u8; 2] = [10, 21];
+    const BEHIND: [u8; 2] = [20, 5];
+    let adopt = |read: [[u8; 2]; 2], side: usize, file: &str| {
         let (store, peer) = (TestStore::new("unmerged"), TestStore::new("unmerged-peer"));
-        let both = [store.save_replica([10, 21]), peer.save_replica([20, 5])];
+        let both = [store.save_replica(read[0]), peer.save_replica(read[1])];
         fs::write(both[side].join(file), "decayed").unwrap();
-        store.0.adopt(&both[1]).and_then(|adopted| adopted.verify().map(|()| adopted.manifest().covered.clone()))
+        match store.0.adopt(&both[1]).unwrap() {
+            Adoption::Newest(adopted) => {
+                adopted.verify().unwrap();
+                Ok(adopted.manifest().covered.iter().map(|index| index.0 as u8).collect::<Vec<_>>())
+            }
+            Adoption::Damaged(what) => Err(what),
+        }
     };
-    for side in 0..2 {
-        let error = adopt(side, "tables").unwrap_err().to_string();
-        assert!(error.contains("tables does not match its checksum"), "{error}");
+    assert_eq!(adopt([AHEAD, BEHIND], 1, "tables").unwrap_err(), "tables does not match its checksum");
+    for file in ["tables", REPLICA, MANIFEST] {
+        assert_eq!(adopt([AHEAD, BEHIND], 0, file).unwrap(), BEHIND, "the fetched one replaces a damaged {file}");
     }
-    assert_eq!(adopt(0, REPLICA).unwrap(), [Index(20), Index(5)], "the fetched checkpoint replaces the damaged one");
+    assert_eq!(adopt([BEHIND, AHEAD], 0, "tables").unwrap(), [20, 21], "the own tables are not needed");
+}
+
+/// A regression test: any error counted as damage, and a checkpoint that covers less replaced the own one.
+#[test]
+fn own_checkpoint_stays_if_a_merge_fails_for_another_reason() {
+    let (store, peer) = (TestStore::new("stays"), TestStore::new("stays-peer"));
+    let own = store.save_replica([10, 21]);
+    store.0.adopt(peer.save(20).path()).expect_err("the fetched checkpoint has no replica");
+    // A link to itself cannot be opened, as if the process had no descriptors left.
+    fs::remove_file(own.join(REPLICA)).unwrap();
+    std::os::unix::fs::symlink(REPLICA, own.join(REPLICA)).unwrap();
+    let error = store.0.adopt(&peer.save_replica([20, 5])).unwrap_err().to_string();
+    assert!(error.starts_with("cannot read "), "{error}");
+    assert_eq!(store.0.newest().unwrap().unwrap().path(), own);
+}
+
+#[test]
+fn interrupted_transfer_is_deleted_when_the_newest_checkpoint_covers_as_much() {
+    let (store, peer) = (TestStore::new("rest"), TestStore::new("rest-peer"));
+    let older = store.save(4);
+    fs::rename(peer.save(5).path(), store.0.fetched_path()).unwrap();
+    store.0.remove_fetched(&older).unwrap();
+    assert!(store.0.fetched_path().exists());
+    store.0.remove_fetched(&store.save(5)).unwrap();
+    assert!(!store.0.fetched_path().exists());
 }

@@ -1,7 +1,7 @@
 //! Fetches a checkpoint from a peer. An interrupted transfer continues where it ended, also from another peer that has
 //! the same checkpoint.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::address::Address;
-use crate::checkpoint::{Checkpoint, CheckpointStore, MANIFEST, Manifest};
+use crate::checkpoint::{Adoption, Checkpoint, CheckpointStore, MANIFEST, Manifest};
 use crate::io::durable_file;
 use crate::limits::SHARDS_MAX;
 use crate::node::credentials::SharedSecurity;
@@ -26,9 +26,6 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a manifest: a line of up to 28 bytes for each shard, and the list of files.
 const MANIFEST_BYTES_MAX: u64 = 32 * SHARDS_MAX as u64 + (16 << 20);
 
-/// Directory of a transfer that is not complete.
-const FETCHED: &str = "fetched.unfinished";
-
 /// The last index of each shard that the newest checkpoint here covers, and the one that a fetched one must cover.
 type Coverage<'a> = (&'a [Index], &'a [Index]);
 
@@ -40,6 +37,8 @@ pub(super) struct Fetcher {
     peers: Vec<(NodeId, Address)>,
     store: CheckpointStore,
     security: Option<SharedSecurity>,
+    /// The manifest of each peer's last checkpoint that arrived damaged, and the error. It is not fetched again.
+    damaged: BTreeMap<NodeId, (Manifest, String)>,
 }
 
 /// The result of asking one peer.
@@ -80,7 +79,7 @@ impl Fetcher {
         store: CheckpointStore,
         security: Option<SharedSecurity>,
     ) -> Fetcher {
-        Fetcher { identity, peers, store, security }
+        Fetcher { identity, peers, store, security, damaged: BTreeMap::new() }
     }
 
     /// Fetches a checkpoint that covers each shard up to `needed`, and at least one of them beyond `saved`. Asks one
@@ -104,7 +103,7 @@ impl Fetcher {
                 Ok(Attempt::Partial) => attempts.push_back((at, true)),
                 Ok(Attempt::Stopped) => return Err(FetchError::Stopped),
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    let _ = fs::remove_dir_all(self.store.directory().join(FETCHED));
+                    let _ = fs::remove_dir_all(self.store.fetched_path());
                     return Err(FetchError::Local(error));
                 }
                 Err(error) => problems.push(format!("node {peer}: {error}")),
@@ -130,7 +129,7 @@ impl Fetcher {
     }
 
     fn fetch_from(
-        &self,
+        &mut self,
         peer: NodeId,
         address: &Address,
         needed: Coverage<'_>,
@@ -145,8 +144,11 @@ impl Fetcher {
         if !covers_all && !accepts_partial {
             return Ok(Attempt::Partial);
         }
-        let directory = self.store.directory().join(FETCHED);
-        prepare(&directory, &text)?;
+        if let Some((_, error)) = self.damaged.get(&peer).filter(|(damaged, _)| *damaged == manifest) {
+            return Err(invalid(error));
+        }
+        let directory = self.store.fetched_path();
+        let is_resumed = prepare(&directory, &text)?;
         for (number, file) in (1..).zip(&manifest.files) {
             let path = directory.join(&file.name);
             if !source.fetch_file(number, file.len_bytes, &path, pause)? {
@@ -154,7 +156,16 @@ impl Fetcher {
             }
         }
         File::open(&directory)?.sync_all()?;
-        self.store.adopt(&directory).map(Attempt::Fetched)
+        match self.store.adopt(&directory)? {
+            Adoption::Newest(checkpoint) => Ok(Attempt::Fetched(checkpoint)),
+            // The earlier part may be from another peer, or a power cut may have torn it.
+            Adoption::Damaged(what) if is_resumed => Err(invalid(format_args!("a resumed transfer failed: {what}"))),
+            Adoption::Damaged(what) => {
+                let error = format!("its newest checkpoint is damaged: {what}; delete that checkpoint there");
+                self.damaged.insert(peer, (manifest, error.clone()));
+                Err(invalid(error))
+            }
+        }
     }
 }
 
@@ -178,17 +189,17 @@ fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>
     Ok(true)
 }
 
-/// Creates the directory of a transfer, unless it holds a part of the same checkpoint.
-fn prepare(directory: &Path, manifest: &str) -> io::Result<()> {
+/// Creates the directory of a transfer, unless it holds a part of the same checkpoint. Returns whether it does.
+fn prepare(directory: &Path, manifest: &str) -> io::Result<bool> {
     let path = directory.join(MANIFEST);
     if fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
-        return Ok(());
+        return Ok(true);
     }
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => fs::create_dir(directory)?,
     }
-    durable_file::replace(&path, manifest.as_bytes())
+    durable_file::replace(&path, manifest.as_bytes()).map(|()| false)
 }
 
 fn connect(address: &Address) -> io::Result<TcpStream> {
@@ -280,9 +291,8 @@ mod tests {
     use super::*;
     use crate::node::Config;
     use crate::node::authority::Authority;
+    use crate::node::checkpoints::tests::identity;
     use crate::node::config::{RoleConfig, SecurityConfig};
-    use crate::types::{ClusterId, Incarnation, LaneId, StoreId};
-    use crate::wire::settings::ClusterSettings;
 
     /// Certificates of one authority, and node 1 with its own. Only `node1.books` and `node2.books` are nodes.
     struct Certificates(PathBuf);
@@ -308,17 +318,8 @@ mod tests {
         }
 
         fn connect(&self, peer: &TcpListener) -> io::Result<FrameSocket> {
-            let identity = Identity {
-                cluster: ClusterId(7),
-                node: NodeId(1),
-                store: StoreId(1),
-                incarnation: Incarnation::UNKNOWN,
-                lane: LaneId(0),
-                lanes: 1,
-                settings: ClusterSettings::default(),
-            };
             let store = CheckpointStore::new(self.0.clone());
-            let fetcher = Fetcher::new(identity, Vec::new(), store, Some(self.of("node1")));
+            let fetcher = Fetcher::new(identity(1), Vec::new(), store, Some(self.of("node1")));
             fetcher.connect(NodeId(2), &peer.local_addr().unwrap().into())
         }
     }

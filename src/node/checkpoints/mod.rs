@@ -11,6 +11,8 @@
 
 mod fetch;
 mod serve;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::path::PathBuf;
@@ -160,6 +162,11 @@ impl Keeper {
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         self.table.set_saved((0..self.config.shards).map(ShardId).map(|shard| (shard, covered(shard))));
         self.reported = newest;
+        if self.fetcher.is_some()
+            && let Some(Err(error)) = checkpoint.map(|checkpoint| self.store.remove_fetched(&checkpoint))
+        {
+            self.report_problem(&format!("cannot delete an interrupted transfer: {error}"));
+        }
     }
 
     /// Fetches a checkpoint from a peer if this node needs one.

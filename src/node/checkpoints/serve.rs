@@ -47,7 +47,7 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
 }
 
 /// Answers requests until the peer closes the connection.
-fn send_checkpoint(store: &CheckpointStore, socket: &mut FrameSocket) -> io::Result<()> {
+pub(super) fn send_checkpoint(store: &CheckpointStore, socket: &mut FrameSocket) -> io::Result<()> {
     socket.socket.set_nonblocking(false)?;
     socket.socket.set_read_timeout(Some(PEER_TIMEOUT))?;
     socket.socket.set_write_timeout(Some(PEER_TIMEOUT))?;

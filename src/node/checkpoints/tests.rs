@@ -1,0 +1,195 @@
+//! Transfers of a checkpoint that are interrupted at either end.
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+
+use super::fetch::{FetchError, Fetcher};
+use super::serve::send_checkpoint;
+use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::security::FrameSocket;
+use crate::types::random::Random;
+use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId};
+use crate::wire::checkpoint::PIECE_BYTES_MAX;
+use crate::wire::hello::Greeting;
+use crate::wire::identity::Identity;
+use crate::wire::settings::ClusterSettings;
+
+const CLUSTER: ClusterId = ClusterId(7);
+
+/// Pieces of the engine's file. The last one is short.
+const PIECES: usize = 25;
+
+pub(super) fn identity(node: u32) -> Identity {
+    Identity {
+        cluster: CLUSTER,
+        node: NodeId(node),
+        store: StoreId(node.into()),
+        incarnation: Incarnation::UNKNOWN,
+        lane: LaneId(0),
+        lanes: 1,
+        settings: ClusterSettings::new([1, 2, 3].map(NodeId), 1, true),
+    }
+}
+
+fn tables() -> Vec<u8> {
+    let mut random = Random::new(1);
+    (0..PIECES * PIECE_BYTES_MAX / 8 - 100).flat_map(|_| random.draw().to_le_bytes()).collect()
+}
+
+/// The checkpoints of a node, in a fresh directory.
+struct Disk(CheckpointStore);
+
+impl Disk {
+    fn new(test: &str, node: u32) -> Disk {
+        let directory = std::env::temp_dir().join(format!("plimsoll-transfer-{test}-{node}-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir(&directory).unwrap();
+        Disk(CheckpointStore::new(directory))
+    }
+
+    /// Starts the fetcher of node 1 on this disk.
+    fn fetcher(&self, peers: &[&Peer]) -> Fetcher {
+        let peers = peers.iter().map(|peer| (peer.node, peer.address.into())).collect();
+        Fetcher::new(identity(1), peers, self.0.clone(), None)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(self.0.directory());
+    }
+}
+
+/// A node that serves one checkpoint.
+struct Peer {
+    node: NodeId,
+    address: SocketAddr,
+    disk: Disk,
+    connection: Arc<Mutex<Option<TcpStream>>>,
+    server: Option<JoinHandle<()>>,
+}
+
+impl Peer {
+    fn start(test: &str, node: u32) -> Peer {
+        let (disk, listener) = (Disk::new(test, node), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (address, connection) = (listener.local_addr().unwrap(), Arc::<Mutex<_>>::default());
+        let (store, current) = (disk.0.clone(), Arc::clone(&connection));
+        let server = std::thread::spawn(move || {
+            for socket in listener.incoming().map(Result::unwrap) {
+                *current.lock().unwrap() = Some(socket.try_clone().unwrap());
+                let mut socket = FrameSocket::new(socket, None);
+                if socket.receive(&mut Vec::new()).is_err() {
+                    return;
+                }
+                socket.send(&Greeting::Welcome(identity(node).welcome()).encode(), &[]).unwrap();
+                let _ = send_checkpoint(&store, &mut socket);
+            }
+        });
+        let peer = Peer { node: NodeId(node), address, disk, connection, server: Some(server) };
+        peer.save(9);
+        peer
+    }
+
+    /// Returns the path of the engine's file.
+    fn save(&self, covered: u64) -> PathBuf {
+        let writer = self.disk.0.begin(CLUSTER, vec![Index(covered)]).unwrap();
+        fs::write(writer.path().join("tables"), tables()).unwrap();
+        writer.save().unwrap().path().join("tables")
+    }
+
+    fn cut_connection(&self) {
+        let _ = self.connection.lock().unwrap().take().map(|socket| socket.shutdown(Shutdown::Both));
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.cut_connection();
+        // A connection without a greeting ends the server.
+        drop(TcpStream::connect(self.address));
+        self.server.take().map(JoinHandle::join);
+    }
+}
+
+/// Fetches once, and counts the pieces. `after_piece` gets their number, and returns false to stop the node.
+fn fetch(
+    fetcher: &mut Fetcher,
+    pieces: &mut usize,
+    mut after_piece: impl FnMut(usize) -> bool,
+) -> Result<(Checkpoint, NodeId), FetchError> {
+    fetcher.fetch((&[Index(0)], &[Index(5)]), &mut |_| {
+        *pieces += 1;
+        after_piece(*pieces)
+    })
+}
+
+fn assert_whole(checkpoint: &Checkpoint) {
+    assert!(fs::read(checkpoint.path().join("tables")).unwrap() == tables(), "the engine's file differs");
+}
+
+#[test]
+fn transfer_that_is_cut_at_every_tenth_piece_fetches_each_piece_once() {
+    let (peer, disk) = (Peer::start("cut", 2), Disk::new("cut", 1));
+    let (mut fetcher, mut pieces) = (disk.fetcher(&[&peer]), 0);
+    let cut = |piece: usize| {
+        if piece.is_multiple_of(10) {
+            peer.cut_connection();
+        }
+        true
+    };
+    for expected in [10, 20] {
+        fetch(&mut fetcher, &mut pieces, cut).unwrap_err();
+        assert_eq!(pieces, expected);
+        assert!(disk.0.newest().unwrap().is_none(), "a part of a checkpoint does not count");
+    }
+    assert_whole(&fetch(&mut fetcher, &mut pieces, cut).unwrap().0);
+    assert_eq!(pieces, PIECES);
+}
+
+#[test]
+fn transfer_continues_from_another_peer_when_its_source_ends() {
+    let (first, second, disk) = (Peer::start("source", 2), Peer::start("source", 3), Disk::new("source", 1));
+    let (mut fetcher, mut pieces) = (disk.fetcher(&[&first, &second]), 0);
+    let mut first = Some(first);
+    let kill = |piece| {
+        drop(first.take_if(|_| piece == 7));
+        true
+    };
+    let (checkpoint, source) = fetch(&mut fetcher, &mut pieces, kill).unwrap();
+    assert_whole(&checkpoint);
+    assert_eq!((source, pieces), (NodeId(3), PIECES));
+}
+
+#[test]
+fn restarted_node_continues_its_transfer() {
+    let (peer, disk) = (Peer::start("restart", 2), Disk::new("restart", 1));
+    let mut pieces = 0;
+    // The second process ends after the last piece, before the checkpoint has its final name.
+    for last in [12, PIECES] {
+        let stopped = fetch(&mut disk.fetcher(&[&peer]), &mut pieces, |piece| piece < last);
+        assert!(matches!(stopped, Err(FetchError::Stopped)), "{stopped:?}");
+    }
+    assert_whole(&fetch(&mut disk.fetcher(&[&peer]), &mut pieces, |_| true).unwrap().0);
+    assert_eq!(pieces, PIECES);
+}
+
+/// A regression test: the node fetched the whole checkpoint once a second, and advised to delete its own directory.
+#[test]
+fn damaged_checkpoint_is_fetched_once_and_its_peer_is_named() {
+    let (peer, disk) = (Peer::start("damaged", 2), Disk::new("damaged", 1));
+    let mut decayed = tables();
+    decayed[1000] ^= 1;
+    fs::write(peer.save(10), decayed).unwrap();
+    let (mut fetcher, mut pieces) = (disk.fetcher(&[&peer]), 0);
+    for _ in 0..2 {
+        let error = fetch(&mut fetcher, &mut pieces, |_| true).unwrap_err().to_string();
+        assert!(error.contains("node 2: its newest checkpoint is damaged: tables does not match"), "{error}");
+        assert_eq!(pieces, PIECES);
+    }
+    peer.save(11);
+    assert_whole(&fetch(&mut fetcher, &mut pieces, |_| true).unwrap().0);
+}
