@@ -269,6 +269,12 @@ pub trait ClientTransport {
         usize::MAX
     }
 
+    /// Returns whether the client shares memory with this node, and so cannot read from another one.
+    fn is_attached(&self, client: ClientId) -> bool {
+        let _ = client;
+        false
+    }
+
     /// Disconnects a client that broke the protocol, and logs the reason.
     fn close(&mut self, client: ClientId, why: &str);
 

@@ -103,6 +103,11 @@ pub trait Observer {
         let _ = error;
     }
 
+    /// A read of the log has found damage.
+    fn log_damaged(&mut self, error: &DiskError) {
+        let _ = error;
+    }
+
     /// Reports how much of the log is used, at most once per heartbeat interval. `rejected` counts the submits that
     /// found no node with room.
     fn log_usage(&mut self, usage: LogUsage, rejected: u64) {

@@ -206,6 +206,11 @@ fn serve_read<P: Platform>(
         }
         return is_answered;
     }
+    // An attached client has no other node to read from. Its read ends this node, so that another one leads.
+    if cx.log.is_unreadable(shard, from) && !cx.clients.id(client).is_some_and(|id| transport.is_attached(id)) {
+        cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
+        return true;
+    }
     // A client that does not take its replies gets no more of them.
     let room = cx.clients.id(client).map_or(0, |client| transport.send_capacity(client));
     if room == 0 {

@@ -243,6 +243,7 @@ impl<P: Platform> Lane<P> {
                     }
                 }
                 LogEvent::Fetched => cx.active.insert_all(),
+                LogEvent::Damaged(error) => cx.observer.log_damaged(&error),
                 LogEvent::NoSpace(error) => cx.observer.disk_space_changed(Some(&error)),
                 LogEvent::SpaceFreed => cx.observer.disk_space_changed(None),
                 LogEvent::Failed(error) => return Err(StopReason::Disk(error)),

@@ -198,6 +198,8 @@ pub enum LogEvent {
     Fetched,
     /// This shard's log now begins after this entry, which was released.
     Dropped(ShardId, EntryId),
+    /// A read has found damage. The log continues until a caller of [`Log::span`] needs one of these entries.
+    Damaged(DiskError),
     /// The disk has no space for the next segment. The log continues until the existing segments are full.
     NoSpace(DiskError),
     /// The disk has space for the next segment again.
@@ -395,13 +397,16 @@ impl<D: Disk> Log<D> {
         if matches!(self.health, Health::Reported) {
             return 0;
         }
+        if let Some(error) = self.read_cache.take_needed_damage() {
+            self.fail(error);
+        }
         let mut fetched = self.read_cache.begin_turn();
         let had_space = self.head.no_space.is_none();
         let mut events = core::mem::take(&mut self.events);
         let found = self.disk.poll(&mut |event| events.push(event));
         for event in events.drain(..) {
             if matches!(self.health, Health::Good) {
-                fetched |= self.handle_event(event);
+                fetched |= self.handle_event(event, sink);
             }
         }
         self.events = events;
@@ -429,8 +434,8 @@ impl<D: Disk> Log<D> {
         found
     }
 
-    /// Processes one event. Returns whether entries were read back.
-    fn handle_event(&mut self, event: DiskEvent) -> bool {
+    /// Processes one event. Returns whether a read has ended.
+    fn handle_event(&mut self, event: DiskEvent, sink: &mut impl FnMut(LogEvent)) -> bool {
         match event {
             DiskEvent::Written(proof) if proof.sequence() == INDEX_WRITE => self.indexes.written(),
             DiskEvent::Written(proof) => self.in_flight.complete(proof),
@@ -438,10 +443,12 @@ impl<D: Disk> Log<D> {
             DiskEvent::Failed(error) => self.fail(error),
             DiskEvent::Read { token, mut chunk } => {
                 let bytes = chunk.freeze(self.read_cache.len_bytes(token));
-                match self.read_cache.complete(token, bytes, &self.head.identity, &self.shards.logs) {
-                    Ok(()) => return true,
-                    Err(error) => self.fail(error),
+                let read = self.read_cache.complete(token, bytes, &self.head.identity, &self.shards.logs);
+                if let Err((segment, error)) = read {
+                    self.overwrite_damaged(segment);
+                    sink(LogEvent::Damaged(error));
                 }
+                return true;
             }
             DiskEvent::SegmentDelayed { segment, error } => self.head.segment_delayed(segment, error),
         }

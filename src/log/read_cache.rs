@@ -3,6 +3,7 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use super::disk_extent::{DiskExtent, ReadRegion};
 use super::memory_extent::{LogPosition, MemoryExtent};
@@ -49,6 +50,16 @@ impl CachedRead {
     }
 }
 
+/// Disk extents of one shard that a read has failed on: from the first one of its region to the damaged one.
+#[derive(Debug)]
+struct DamagedRead {
+    shard: usize,
+    places: RangeInclusive<LogPosition>,
+    error: DiskError,
+    /// Whether a caller waits for one of their entries.
+    is_needed: bool,
+}
+
 /// Reads in flight and their results, within a limit of chunks.
 #[derive(Debug)]
 pub(super) struct ReadCache {
@@ -61,6 +72,8 @@ pub(super) struct ReadCache {
     has_rejected: bool,
     /// Shard that was rejected first, and the turn of its last attempt. It goes before the others.
     waiting: Option<(usize, u64)>,
+    /// The last read that found damage.
+    damaged: Option<DamagedRead>,
 }
 
 impl ReadCache {
@@ -74,6 +87,7 @@ impl ReadCache {
             turn: 1,
             has_rejected: false,
             waiting: None,
+            damaged: None,
         }
     }
 
@@ -127,6 +141,23 @@ impl ReadCache {
             let after = fetched.extents.partition_point(|extent| extent.term <= next.term.0);
             next.index = Index(fetched.extents[after - 1].end());
         }
+    }
+
+    /// Returns whether the last read that found damage has failed on this entry.
+    pub(super) fn is_damaged(&self, shard: usize, log: &ShardLog, index: Index) -> bool {
+        self.damaged.as_ref().filter(|damaged| damaged.shard == shard).is_some_and(|damaged| {
+            log.on_disk_from(index).first().is_some_and(|extent| damaged.places.contains(&extent.place))
+        })
+    }
+
+    /// Notes that a caller waits for an entry that [`ReadCache::is_damaged`] has reported.
+    pub(super) fn need_damaged(&mut self) {
+        self.damaged.iter_mut().for_each(|damaged| damaged.is_needed = true);
+    }
+
+    /// Returns the damage after [`ReadCache::need_damaged`].
+    pub(super) fn take_needed_damage(&mut self) -> Option<DiskError> {
+        self.damaged.take_if(|damaged| damaged.is_needed).map(|damaged| damaged.error)
     }
 
     /// Starts to read the disk extents from the one with `index` on, unless it is being read or there is no room.
@@ -223,24 +254,31 @@ impl ReadCache {
         self.cached.clear();
     }
 
-    /// Finds the entries of a finished read in `bytes`. Returns an error if one is missing or damaged.
+    /// Finds the entries of a finished read in `bytes`. Returns the segment and an error if one is missing or
+    /// damaged.
     pub(super) fn complete(
         &mut self,
         token: u64,
         bytes: Slice,
         identity: &LogIdentity,
         logs: &[ShardLog],
-    ) -> Result<(), DiskError> {
+    ) -> Result<(), (SegmentId, DiskError)> {
         let position = self.in_flight.iter().position(|fetching| fetching.token == token);
         let InFlightRead { shard, begin, disk_extents, .. } =
             self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
         let of = logs[shard].shard;
         let found = ReadRegion { begin, bytes: &bytes }.find(identity, of, &disk_extents);
-        let extents = found.map_err(|decay| DiskError {
-            operation: format!("read {} bytes of the log", bytes.len()),
-            location: format!("segment {} at byte {}", decay.place.segment, decay.place.offset),
-            cause: format!("shard {of} is damaged from entry {} on: {decay}", decay.entry.index),
-            no_space: false,
+        let extents = found.map_err(|decay| {
+            let error = DiskError {
+                operation: format!("read {} bytes of the log", bytes.len()),
+                location: format!("segment {} at byte {}", decay.place.segment, decay.place.offset),
+                cause: format!("shard {of} is damaged from entry {} on: {decay}", decay.entry.index),
+                no_space: false,
+            };
+            let last = disk_extents.iter().rfind(|extent| extent.first <= decay.entry.index.0);
+            let places = disk_extents[0].place..=last.expect("the entry is in one of them").place;
+            self.damaged = Some(DamagedRead { shard, places, error: error.clone(), is_needed: false });
+            (SegmentId(begin.segment.into()), error)
         })?;
         self.cached.push_back(CachedRead { shard, begin, bytes, extents, turn: self.turn });
         Ok(())

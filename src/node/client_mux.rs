@@ -44,6 +44,10 @@ impl ClientTransport for ClientMux {
         if RingClientTransport::is_ring_client(to) { self.rings.send_capacity(to) } else { self.tcp.send_capacity(to) }
     }
 
+    fn is_attached(&self, client: ClientId) -> bool {
+        RingClientTransport::is_ring_client(client)
+    }
+
     fn close(&mut self, client: ClientId, why: &str) {
         if RingClientTransport::is_ring_client(client) {
             self.rings.close(client, why)

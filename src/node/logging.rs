@@ -193,6 +193,11 @@ impl Observer for EventLogger {
         }
     }
 
+    fn log_damaged(&mut self, error: &DiskError) {
+        let advice = "Clients read these entries from other nodes. Check the disk";
+        log(Level::Warning, format_args!("lane {}: {error}. {advice}", self.lane));
+    }
+
     fn log_usage(&mut self, usage: LogUsage, rejected: u64) {
         if let Some(warning) = self.log_usage.observe(Instant::now(), usage, rejected) {
             log(Level::Warning, format_args!("lane {}: {warning}", self.lane));

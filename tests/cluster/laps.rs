@@ -1,12 +1,15 @@
 //! Logs that overwrite their oldest entries.
 
 use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
 
+use plimsoll::client::Reader;
 use plimsoll::io::SegmentId;
 use plimsoll::io::disk::segment_path;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
-use plimsoll::types::{NodeId, ShardId};
+use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::ledger::Ledger;
 use crate::{cluster, small, turn, wait_for};
@@ -94,6 +97,57 @@ fn released_entries_make_room() {
     ledger.check(&cluster, &ids);
 }
 
+/// Changes a byte of a record in the node's first segment. Returns the segment's path.
+fn damage_first_segment(cluster: &Cluster, node: NodeId) -> PathBuf {
+    let path = segment_path(&cluster.lane_directories(node)[0], SegmentId(0));
+    let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
+    let mut batches = vec![0; 4 << 20];
+    file.read_exact_at(&mut batches, 0).unwrap();
+    // Padding between batches is zero, and nothing checks it.
+    let is_payload = |at: &usize| batches[*at..*at + 8].iter().all(|byte| *byte != 0);
+    let at = (1 << 20..).find(is_payload).unwrap();
+    file.write_all_at(&[!batches[at]], at as u64).unwrap();
+    path
+}
+
+/// A regression test: the reader ended the node.
+#[test]
+fn reader_of_a_damaged_entry_gets_it_from_another_node() {
+    let _turn = turn();
+    let mut cluster = cluster("decay-read", &ClusterOptions { capacity_mib: 256, ..options() });
+    cluster.start_all().unwrap();
+    let leader = cluster.await_leaders().unwrap()[0];
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| RECORD_BYTES);
+    ledger.load(16, |ledger| ledger.acknowledged.len() >= RECORDS_PER_LAP * 2);
+    ledger.await_outcomes();
+    let ids = cluster.ids();
+    ledger.check(&cluster, &ids);
+    let follower = ids.into_iter().find(|id| *id != leader).unwrap();
+    cluster.kill(follower).unwrap();
+    damage_first_segment(&cluster, follower);
+    cluster.start(follower).unwrap();
+
+    let mut alone = None;
+    wait_for("the start of the follower", || {
+        alone = Reader::open(cluster.client_options(), follower, ShardId(0), Index(1)).ok();
+        alone.is_some()
+    });
+    let mut alone = alone.unwrap();
+    wait_for("the damaged entry", || {
+        let read = alone.next_record(Duration::ZERO);
+        read.is_err_and(|error| error.to_string().contains("is damaged; read from another node"))
+    });
+    wait_for("the report of the damage", || cluster.log(follower).contains("shard 0 is damaged from entry"));
+    let mut any = Reader::open_any(cluster.client_options(), ShardId(0), alone.position()).unwrap();
+    any.confirm(Duration::from_secs(60)).unwrap();
+    assert_eq!(any.next_record(Duration::ZERO).unwrap().unwrap().id.index, alone.position());
+
+    // The node still counts for a majority.
+    cluster.kill(leader).unwrap();
+    ledger.commit_last();
+    cluster.check_running().unwrap();
+}
+
 /// Opening reads only the index of a full segment, so the node starts.
 #[test]
 fn damaged_segment_is_reported_and_overwritten_when_it_is_not_needed() {
@@ -107,12 +161,7 @@ fn damaged_segment_is_reported_and_overwritten_when_it_is_not_needed() {
     ledger.await_outcomes();
     let node = NodeId(1);
     cluster.kill(node).unwrap();
-    let directory = cluster.lane_directories(node).remove(0);
-    let path = segment_path(&directory, SegmentId(0));
-    let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, 1 << 20).unwrap();
-    file.write_all_at(&[!byte[0]], 1 << 20).unwrap();
+    let path = damage_first_segment(&cluster, node);
 
     cluster.start(node).unwrap();
     cluster.await_leaders().unwrap();

@@ -106,6 +106,7 @@ enum PollEvent {
     Vote(u32, Vote),
     Dropped(u32, EntryId),
     Fetched,
+    Damaged,
     NoSpace,
     SpaceAgain,
     Failed(alloc::string::String),
@@ -121,6 +122,7 @@ fn poll(log: &mut Log<MemDisk>) -> Vec<PollEvent> {
             LogEvent::Vote(shard, vote) => PollEvent::Vote(shard.0, *vote.get()),
             LogEvent::Dropped(shard, before) => PollEvent::Dropped(shard.0, before),
             LogEvent::Fetched => PollEvent::Fetched,
+            LogEvent::Damaged(_) => PollEvent::Damaged,
             LogEvent::NoSpace(error) => {
                 assert!(error.no_space, "{error}");
                 PollEvent::NoSpace

@@ -341,12 +341,20 @@ fn the_largest_entries_and_a_lagging_reader_in_the_smallest_pool() {
 }
 
 #[test]
-fn corruption_found_by_a_read_fails_the_log() {
+fn corruption_fails_the_log_when_its_entry_is_needed() {
     let pool = BufferPool::new(4);
     let image = image_of(3, &pool);
     let (mut log, _) = open(image, &pool).unwrap();
     let segment = log.disk_mut().image.0.get_mut(&0).unwrap();
     segment[64 + 64 + 3] ^= 1;
+    assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
+    assert_eq!(poll(&mut log), [PollEvent::Damaged, PollEvent::Fetched]);
+    assert!(log.is_damaged() && log.is_unreadable(ShardId(1), Index(1)));
+    append(&mut log, 1, 1, b"after the damage");
+    log.submit();
+    assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(1, 4))]);
+    assert!(!log.is_unreadable(ShardId(1), Index(4)));
+
     assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
     let reported = poll(&mut log);
     let [PollEvent::Failed(cause)] = &reported[..] else { panic!("{reported:?}") };

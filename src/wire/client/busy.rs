@@ -19,6 +19,8 @@ pub enum BusyReason {
     Room = 5,
     /// The target of a transfer is down or stopping, or its disk hangs.
     Target = 6,
+    /// The node's copy of the requested entries is damaged.
+    Damaged = 7,
 }
 
 impl BusyReason {
@@ -30,6 +32,7 @@ impl BusyReason {
             BusyReason::Earlier,
             BusyReason::Room,
             BusyReason::Target,
+            BusyReason::Damaged,
         ];
         known.into_iter().find(|reason| *reason as u32 == code).unwrap_or(BusyReason::Other)
     }
@@ -44,6 +47,7 @@ impl fmt::Display for BusyReason {
             BusyReason::LargeRecords => "the node has no memory left for incomplete large records; retry later",
             BusyReason::Earlier => "the shard must first complete an earlier request; retry later",
             BusyReason::Room => "the log has no room for this change; release old entries, then retry",
+            BusyReason::Damaged => "the node's copy of these entries is damaged; read from another node",
             BusyReason::Target => {
                 "the target of the transfer is down or stopping, or its disk hangs; choose another node"
             }
