@@ -152,13 +152,13 @@ impl Overview {
             }
         }
         for node in &self.nodes {
-            let used = node.log_used_permille();
-            if used >= LOG_USED_NOTICE {
+            if let Some(status) = node.oldest_shard().filter(|status| status.log_used_permille >= LOG_USED_NOTICE) {
                 problems.push(format!(
-                    "node {} uses {} % of its log; leaders reject submits from 87 % on. Raise log.capacity_mib and restart \
-                     the nodes one after the other",
+                    "node {} uses {} % of its log; leaders reject submits from 87 % on. Let it drop old entries of shard \
+                     {}: by a checkpoint of the engine, or with `plimsoll release`. Or raise log.capacity_mib",
                     node.node,
-                    used / 10
+                    status.log_used_permille / 10,
+                    status.shard
                 ));
             }
             if node.certificate_expires {
@@ -220,8 +220,13 @@ impl NodeOverview {
 
     /// The used part of the node's fullest log, in thousandths.
     pub fn log_used_permille(&self) -> u16 {
+        self.oldest_shard().map_or(0, |status| status.log_used_permille)
+    }
+
+    /// Returns the shard that pins the largest part of its log.
+    fn oldest_shard(&self) -> Option<&ShardStatus> {
         let statuses = self.shards.iter().filter_map(|(_, status)| status.as_ref().ok());
-        statuses.map(|status| status.log_used_permille).max().unwrap_or(0)
+        statuses.max_by_key(|status| status.log_used_permille)
     }
 
     /// Returns the latencies of one stage since `earlier`, over all lanes.

@@ -94,6 +94,10 @@ pub struct ShardMetrics {
     pub status: ShardStatus,
     /// The commit index that submits and reads have seen.
     pub applied: Index,
+    /// The index of the log's first entry.
+    pub first: Index,
+    /// See [`crate::log::Log::pinned_bytes`].
+    pub pinned_bytes: u64,
     /// Submits without an outcome.
     pub pending_submits: usize,
     /// See [`crate::raft::Raft::contradictions`].
@@ -106,6 +110,8 @@ impl<P: Platform> Lane<P> {
         self.shards.iter().map(|shard| ShardMetrics {
             status: shard.status(&self.context),
             applied: shard.applied,
+            first: self.context.log.first(shard.id),
+            pinned_bytes: self.context.log.pinned_bytes(shard.id),
             pending_submits: shard.pending_submits(),
             contradictions: shard.raft.contradictions(),
         })

@@ -398,7 +398,7 @@ impl Shard {
             commit: self.raft.commit(),
             durable: self.durable,
             elections: self.elections,
-            log_used_permille: cx.log.usage().permille(),
+            log_used_permille: cx.log.pinned_permille(self.id),
         }
     }
 

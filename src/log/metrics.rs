@@ -2,6 +2,7 @@
 
 use super::Log;
 use crate::io::Disk;
+use crate::types::ShardId;
 
 /// Used and allowed length of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -12,13 +13,8 @@ pub struct LogUsage {
     pub capacity_bytes: u64,
     /// Used length at which leaders reject submits.
     pub limit_bytes: u64,
-}
-
-impl LogUsage {
-    /// Returns the used part in thousandths.
-    pub fn permille(&self) -> u16 {
-        (self.used_bytes / (self.capacity_bytes / 1000).max(1)).min(1000) as u16
-    }
+    /// A shard that needs the oldest of these segments. `None` if that one is still being written.
+    pub pinned_by: Option<ShardId>,
 }
 
 /// State of a log, and its writes since it was opened.
@@ -49,7 +45,19 @@ impl<D: Disk> Log<D> {
     pub fn usage(&self) -> LogUsage {
         let capacity_bytes = self.head.total_bytes();
         let limit_bytes = capacity_bytes - self.head.followers_bytes(capacity_bytes);
-        LogUsage { used_bytes: self.head.used_bytes(), capacity_bytes, limit_bytes }
+        LogUsage { used_bytes: self.head.used_bytes(), capacity_bytes, limit_bytes, pinned_by: self.pinned_by() }
+    }
+
+    /// Returns the distance in bytes from the oldest segment that this shard needs to the next write. The maximum over
+    /// all shards is [`LogUsage::used_bytes`].
+    pub fn pinned_bytes(&self, shard: ShardId) -> u64 {
+        let oldest = self.shards.logs[self.shards.position_of(shard)].oldest_needed_segment();
+        self.head.bytes_from(oldest.unwrap_or(self.head.next.segment))
+    }
+
+    /// Returns [`Log::pinned_bytes`] in thousandths of the capacity.
+    pub fn pinned_permille(&self, shard: ShardId) -> u16 {
+        (self.pinned_bytes(shard) / (self.head.total_bytes() / 1000).max(1)).min(1000) as u16
     }
 
     /// Returns whether a segment is damaged.

@@ -186,6 +186,11 @@ impl<D: Disk> Log<D> {
         }
     }
 
+    /// Returns a shard with a needed entry in the oldest segment that is needed, unless that is the current one.
+    pub(super) fn pinned_by(&self) -> Option<ShardId> {
+        self.reclaim.pinned_by.map(|(position, _)| self.shards.logs[position].shard)
+    }
+
     /// Returns the shard whose uncommitted entry is in the oldest segment that is needed, if there is one.
     pub(super) fn uncommitted_pin(&self) -> Option<&ShardLog> {
         let (position, last) = self.reclaim.pinned_by?;

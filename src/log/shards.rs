@@ -136,10 +136,7 @@ impl ShardLog {
         assert!(last >= self.before.index, "shard {}: truncating after {last}, before {}", self.shard, self.before);
         self.last_data = self.last_data.min(last);
         self.members.truncate_after(last);
-        let next = last.next();
-        let on_disk = self.on_disk_from(next).first().map(|extent| extent.place);
-        let dropped = on_disk.or_else(|| self.in_memory_from(next).next().map(|extent| extent.place));
-        let dropped = dropped.map(|place| place.segment);
+        let dropped = self.segment_of(last.next());
         if last == self.before.index {
             self.restart_after(self.before);
             return dropped;
@@ -267,6 +264,17 @@ impl ShardLog {
         self.disk_extents.drain(..count);
         self.members.drop_through(before.index);
         self.before = before;
+    }
+
+    /// Returns the segment of the first entry that may not be dropped, if there is one.
+    pub(super) fn oldest_needed_segment(&self) -> Option<u32> {
+        let droppable = self.droppable.max(self.before.index);
+        if droppable < self.last.index { self.segment_of(droppable.next()) } else { None }
+    }
+
+    fn segment_of(&self, index: Index) -> Option<u32> {
+        let on_disk = self.on_disk_from(index).first().map(|extent| extent.place);
+        on_disk.or_else(|| self.in_memory_from(index).next().map(|extent| extent.place)).map(|place| place.segment)
     }
 
     /// Returns the last entry in this segment or an earlier one, if there is any.

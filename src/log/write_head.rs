@@ -229,7 +229,13 @@ impl WriteHead {
 
     /// Returns the distance in bytes from the oldest segment that is needed to the next batch.
     pub(super) fn used_bytes(&self) -> u64 {
-        u64::from(self.next.segment - self.needed) * self.segment_bytes + u64::from(self.next.offset)
+        self.bytes_from(self.needed)
+    }
+
+    /// Returns the distance in bytes from the beginning of a segment to the next batch. The open batch may lie in a
+    /// later segment.
+    pub(super) fn bytes_from(&self, segment: u32) -> u64 {
+        u64::from(self.next.segment.saturating_sub(segment)) * self.segment_bytes + u64::from(self.next.offset)
     }
 
     /// Returns how many bytes are left after the last batch in a log that ends before segment `end`.

@@ -107,7 +107,11 @@ impl MetricRegistry {
         let warning = |number: usize, lane: &MonitoredLane| {
             let (used, capacity) = (lane.metrics.value(Family::LogEnd)?, lane.metrics.value(Family::LogCapacity)?);
             let percent = 100 * used / capacity.max(1);
-            (percent >= 75).then(|| format!("warning: lane {number}: {percent} % of its log is used\n"))
+            let shards = lane.metrics.samples().filter(|sample| sample.family == Family::ShardPinned);
+            let oldest = shards.max_by_key(|sample| sample.value);
+            let shard = oldest.as_ref().and_then(|sample| sample.label("shard"));
+            let cause = shard.map_or(String::new(), |shard| format!(", for entries of shard {shard}"));
+            (percent >= 75).then(|| format!("warning: lane {number}: {percent} % of its log is used{cause}\n"))
         };
         self.lanes.iter().enumerate().filter_map(|(number, lane)| warning(number, lane)).collect()
     }
@@ -290,11 +294,14 @@ mod tests {
 
     #[test]
     fn nearly_full_log_is_a_warning() {
-        for (used, warnings) in [(74, ""), (75, "warning: lane 0: 75 % of its log is used\n")] {
+        for (used, warnings) in [(74, ""), (75, "warning: lane 0: 75 % of its log is used, for entries of shard 4\n")] {
             let metrics = Arc::new(LaneMetrics::default());
             let _writer = LaneMetricsWriter::new(Arc::clone(&metrics), LaneId(0), |sink| {
                 sink.put(Family::LogEnd, &[], used);
                 sink.put(Family::LogCapacity, &[], 100);
+                for (shard, pinned) in [(0, 10), (4, used), (8, 0)] {
+                    sink.put(Family::ShardPinned, &[("shard", &shard)], pinned);
+                }
             });
             assert_eq!(MetricRegistry::new(vec![metrics], || (), |_| (), String::new).warnings(), warnings);
         }

@@ -16,6 +16,13 @@ pub(super) struct Sample<'a> {
     pub(super) value: u64,
 }
 
+impl Sample<'_> {
+    /// Returns the value of a label. It must contain no comma and no quote.
+    pub(super) fn label(&self, name: &str) -> Option<&str> {
+        self.labels.split(',').find_map(|label| label.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
+    }
+}
+
 impl MetricSink for Vec<Sample<'_>> {
     fn put(&mut self, family: Family, labels: &[(&'static str, &dyn Display)], value: u64) {
         let mut text = String::new();

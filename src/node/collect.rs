@@ -104,7 +104,7 @@ pub(super) fn node(
 }
 
 /// Returns the metrics of a shard. Those with `true` also have a meaning as sums over many shards.
-fn shard(metrics: &ShardMetrics) -> [(Family, bool, u64); 11] {
+fn shard(metrics: &ShardMetrics) -> [(Family, bool, u64); 13] {
     let status = &metrics.status;
     let role = match status.role {
         Role::Follower => 0,
@@ -121,9 +121,11 @@ fn shard(metrics: &ShardMetrics) -> [(Family, bool, u64); 11] {
         (Family::RaftCommit, true, status.commit.0),
         (Family::RaftApplied, true, metrics.applied.0),
         (Family::RaftDurable, true, status.durable.0),
+        (Family::RaftFirst, true, metrics.first.0),
         (Family::RaftLast, true, status.last.index.0),
         (Family::RaftContradictions, true, metrics.contradictions),
         (Family::SubmitsWaiting, true, metrics.pending_submits as u64),
+        (Family::ShardPinned, false, metrics.pinned_bytes),
     ]
 }
 

@@ -34,7 +34,7 @@ impl LogUsageMonitor {
     /// Returns a warning if one is due: at each threshold once, and from the second one on in every period in which the
     /// log grew or rejected submits. `rejected` is the number of submits that the lane has rejected because of it.
     pub(super) fn observe(&mut self, now: Instant, usage: LogUsage, rejected: u64) -> Option<String> {
-        let LogUsage { used_bytes, capacity_bytes, limit_bytes } = usage;
+        let LogUsage { used_bytes, capacity_bytes, limit_bytes, pinned_by } = usage;
         if self.samples[1].is_none_or(|(since, _)| now.duration_since(since) >= PERIOD) {
             self.samples = [self.samples[1], Some((now, used_bytes))];
         }
@@ -57,8 +57,9 @@ impl LogUsageMonitor {
             let when = time_left.map_or(String::new(), |left| format!(", at the present rate in {}", describe(left)));
             format!("leaders reject submits from {} MiB on{when}", limit_bytes / MIB)
         };
+        let shard = pinned_by.map_or(String::new(), |shard| format!(" of shard {shard}"));
         Some(format!(
-            "the log uses {} of {} MiB; {effect}. Let it drop old entries: by a checkpoint of the engine, or with \
+            "the log uses {} of {} MiB; {effect}. Let it drop old entries{shard}: by a checkpoint of the engine, or with \
              `plimsoll release`. Or raise log.capacity_mib and restart the nodes one after the other",
             used_bytes / MIB,
             capacity_bytes / MIB
@@ -86,10 +87,16 @@ fn describe(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::ShardId;
 
     /// A log of 800 MiB: warnings are due from 400, 600 and 700 MiB on.
     fn usage(used_mib: u64) -> LogUsage {
-        LogUsage { used_bytes: used_mib * MIB, capacity_bytes: 800 * MIB, limit_bytes: 700 * MIB }
+        LogUsage {
+            used_bytes: used_mib * MIB,
+            capacity_bytes: 800 * MIB,
+            limit_bytes: 700 * MIB,
+            pinned_by: Some(ShardId(3)),
+        }
     }
 
     #[test]
@@ -138,8 +145,8 @@ mod tests {
         let warning = LogUsageMonitor::default().observe(Instant::now(), usage(650), 0);
         assert_eq!(
             warning.expect("it is nearly full"),
-            "the log uses 650 of 800 MiB; leaders reject submits from 700 MiB on. Let it drop old entries: by a \
-             checkpoint of the engine, or with `plimsoll release`. Or raise log.capacity_mib and restart the nodes one after \
+            "the log uses 650 of 800 MiB; leaders reject submits from 700 MiB on. Let it drop old entries of shard 3: \
+             by a checkpoint of the engine, or with `plimsoll release`. Or raise log.capacity_mib and restart the nodes one after \
              the other"
         );
     }

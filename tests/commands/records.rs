@@ -4,9 +4,10 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use plimsoll::local::ClusterOptions;
 use rustix::process::{Pid, Signal};
 
-use crate::{cluster, output_texts, plimsoll, run, run_expecting, run_failing, run_with_input, small, turn};
+use crate::{NODE_1, cluster, output_texts, plimsoll, run, run_expecting, run_failing, run_with_input, small, turn};
 
 #[test]
 fn append_and_read_support_every_format() {
@@ -107,4 +108,31 @@ fn follow_prints_later_records_until_stopped() {
     rustix::process::kill_process(pid, Signal::TERM).unwrap();
     assert_eq!(lines.next(), None, "more records were printed");
     assert_eq!(follow.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() {
+    let _turn = turn();
+    let (cluster, config) =
+        cluster("release", &ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: 72, ..small(1) });
+    let append = |shard: &str, mib: usize| {
+        let arguments = ["append", "--config", &config, "--shard", shard, "--record-bytes", "65536"];
+        let output = run_with_input(&vec![b'x'; mib << 20], &arguments);
+        assert_eq!(output.status.code(), Some(0), "{:?}", output_texts(&output));
+    };
+    // Shard 0 has more records, but shard 1 has the oldest.
+    append("1", 16);
+    append("0", 40);
+    let advice = "Let it drop old entries of shard 1: ";
+    let status = run_expecting(0, &["status", "--config", &config]);
+    assert!(status.contains(advice), "{status}");
+
+    run_expecting(0, &["release", "--config", &config, "--shard", "1", "--through", "257"]);
+    run_expecting(0, &["release", "--config", &config, "--shard", "0", "--through", "641"]);
+    append("0", 32);
+    let late = run_failing(&["read", "--config", &config, "--shard", "1", "--from", "2"]);
+    let first = late.trim_end().rsplit_once("Continue with --from ").unwrap().1;
+    assert!(late.contains(&format!("its log begins with {first};")), "{late}");
+    run_expecting(0, &["read", "--config", &config, "--shard", "1", "--from", first]);
+    assert!(cluster.log(NODE_1).contains(advice), "{}", cluster.log_tail(NODE_1));
 }

@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use plimsoll::client::{CommittedRecord, Reader};
+use plimsoll::client::{ClientError, CommittedRecord, Reader};
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::common::ClusterArgs;
@@ -91,7 +91,9 @@ fn copy(
     let wait = if arguments.follow { Duration::from_millis(100) } else { Duration::ZERO };
     let mut confirmed = Instant::now();
     while !interrupt.is_set() {
-        let failed = |error| CommandError(format!("{error}. Continue with --from {next}"));
+        let failed = |error: ClientError| {
+            CommandError(format!("{error}. Continue with --from {}", error.first_index().unwrap_or(*next)))
+        };
         let found = match reader.next_record(wait) {
             Err(error)
                 if let (Some(first), None) = (error.first_index(), arguments.from)

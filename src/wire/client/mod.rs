@@ -24,7 +24,7 @@
 //!          1 code         u8   1: 1 committed, 2 not leader, 3 busy, 4 log full, 5 unknown, 6 invalid, 7 stopping,
 //!                              8 accepted, 9 behind, 10 unregistered, 11 epoch closed, 12 compacted, 13 forbidden;
 //!                              3, 6: 0 follower, 1 pre-candidate, 2 candidate, 3 leader; 8: 1 settled; else 0
-//!          2 log_used     u16  3: thousandths of the lane's log
+//!          2 log_used     u16  3: thousandths of the lane's log that the shard pins
 //!          4 extent       u32  2: bytes of records in the body, a multiple of 8; 3: elections; behind: the epoch;
 //!                              busy: the reason, 0 unknown; epoch closed, 6: the open epoch; 7: the closed one;
 //!                              9, 10: bytes of the list in the body

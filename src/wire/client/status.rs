@@ -22,7 +22,7 @@ pub struct ShardStatus {
     pub durable: Index,
     /// Number of elected leaders that the node has seen since it started, itself included.
     pub elections: u32,
-    /// The used part of the log that this shard shares with its lane, in thousandths.
+    /// The part of its lane's log that cannot be overwritten for this shard's sake, in thousandths.
     pub log_used_permille: u16,
 }
 
