@@ -27,13 +27,17 @@ impl StateMachine for Counter {
 }
 
 #[test]
-fn counter_adds_numbers() {
-    let mut counter = Counter::default();
-    let mut sum = 0_i64;
-    for (at, number) in [5, -7, i64::MAX, 1, i64::MIN].into_iter().enumerate() {
-        sum = sum.wrapping_add(number);
-        assert_eq!(counter.apply(Index(at as u64), &number.to_le_bytes()), sum);
-        assert_eq!(Counter::restore(&counter.save()), Some(counter));
+fn counter_holds_the_sum_of_random_numbers() {
+    let (mut counter, mut sum, mut overflows) = (Counter::default(), 0_i128, 0);
+    let mut random = plimsoll::types::random::Random::new(7);
+    for index in (1..=1000).map(Index) {
+        let command: Vec<u8> = (0..random.below(12)).map(|_| random.draw() as u8).collect();
+        if let Ok(number) = command[..].try_into() {
+            sum += i128::from(i64::from_le_bytes(number));
+            overflows += u32::from(i64::try_from(sum).is_err());
+        }
+        assert_eq!(counter.apply(index, &command), sum as i64);
+        counter = Counter::restore(&counter.save()).expect("a saved counter is valid");
     }
-    assert_eq!(counter.apply(Index(9), b"not a number"), sum);
+    assert!(overflows > 0, "the sum never left the range of the counter");
 }

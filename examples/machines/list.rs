@@ -34,14 +34,16 @@ impl StateMachine for List {
 }
 
 #[test]
-fn list_keeps_every_item_in_order() {
-    let items = [&b"one"[..], b"", b"three", b"three"];
-    let mut list = List::default();
-    for (item, place) in items.iter().zip(1..) {
-        assert_eq!(list.apply(Index(7 * place as u64), item), place);
+fn list_keeps_random_items_in_order() {
+    let (mut list, mut items) = (List::default(), Vec::new());
+    let mut random = plimsoll::types::random::Random::new(7);
+    for index in (1..=1000).map(Index) {
+        let item: Vec<u8> = (0..random.below(12)).map(|_| random.draw() as u8).collect();
+        assert_eq!(list.apply(index, &item), items.len() + 1);
+        items.push(item);
+        let saved = list.save();
+        assert_eq!(List::restore(&saved[..saved.len() - 1]), None);
+        list = List::restore(&saved).expect("a saved list is valid");
+        assert_eq!(list.0, items);
     }
-    assert_eq!(list.0, items);
-    let saved = list.save();
-    assert_eq!(List::restore(&saved), Some(list));
-    assert_eq!(List::restore(&saved[..saved.len() - 1]), None);
 }

@@ -25,10 +25,13 @@ impl StateMachine for Register {
 }
 
 #[test]
-fn register_holds_the_last_value() {
-    let mut register = Register::default();
-    for (at, pair) in [&b""[..], b"one", b"two", b"", b"three"].windows(2).enumerate() {
-        assert_eq!(register.apply(Index(at as u64), pair[1]), pair[0]);
-        assert_eq!(Register::restore(&register.save()), Some(register.clone()));
+fn register_holds_the_last_of_random_values() {
+    let (mut register, mut last) = (Register::default(), Vec::new());
+    let mut random = plimsoll::types::random::Random::new(7);
+    for index in (1..=1000).map(Index) {
+        let value: Vec<u8> = (0..random.below(12)).map(|_| random.draw() as u8).collect();
+        assert_eq!(register.apply(index, &value), last);
+        last = value;
+        register = Register::restore(&register.save()).expect("a saved register is valid");
     }
 }
