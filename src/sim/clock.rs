@@ -4,6 +4,9 @@ use super::environment::SharedEnvironment;
 use crate::io::Clock;
 use crate::types::Time;
 
+/// The longest wait, 13 days. No run takes that long, and its product with a drift fits 64 bits.
+const AHEAD_NS_MAX: u64 = 1 << 50;
+
 #[derive(Clone, Debug)]
 pub(super) struct ClockState {
     pub(super) drift_ppm: i64,
@@ -19,8 +22,7 @@ impl ClockState {
 
     pub(super) fn local_ns(&self, world_ns: u64) -> u64 {
         let passed = (world_ns - self.since_ns) as i64;
-        let drift = i128::from(passed) * i128::from(self.drift_ppm) / 1_000_000;
-        (self.base_ns as i128 + i128::from(passed) + drift) as u64
+        self.base_ns.wrapping_add_signed(passed + passed * self.drift_ppm / 1_000_000)
     }
 
     /// The simulated time at which the clock shows `local`, or slightly later.
@@ -28,10 +30,10 @@ impl ClockState {
         if local == Time::NEVER {
             return u64::MAX;
         }
-        let ahead = local.0.saturating_sub(self.base_ns);
-        let drift = i128::from(ahead) * i128::from(self.drift_ppm) / 1_000_000;
+        let ahead = local.0.saturating_sub(self.base_ns).min(AHEAD_NS_MAX) as i64;
+        let drift = ahead * self.drift_ppm / 1_000_000;
         // A first-order estimate, rounded up: an early wake-up would have to be repeated.
-        self.since_ns.saturating_add((i128::from(ahead) - drift + i128::from(ahead) / 2_000_000 + 2) as u64)
+        self.since_ns + (ahead - drift + ahead / 2_000_000 + 2) as u64
     }
 
     /// Moves the clock forward by `jump_ns` from `world_ns` on.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::net::{NetEvent, node_id, node_index};
 use super::plan::DatagramPlan;
+use super::trace::TraceEvent;
 use crate::io::datagram::{
     Carrier, CarrierEvent, DatagramCounters, DatagramLink, DatagramOptions, DatagramSession, DialledPeer, KeyExchange,
     LinkNotice, SealedCarrier,
@@ -249,14 +250,9 @@ impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
     }
 
     pub(super) fn send(&mut self, to: NodeId, parts: &[&[u8]]) -> Result<(), Full<()>> {
-        let to_node = node_index(to);
-        let frame = parts.concat();
-        // The frame can arrive before this call returns, so it is recorded first.
-        let taken = self.link.send(to, parts);
-        if taken.is_ok() {
-            self.env.borrow_mut().frame_sent(self.node, to_node, &frame, self.link.is_up(to));
-        }
-        taken
+        self.link.send(to, parts)?;
+        self.env.borrow_mut().frame_sent(self.node, node_index(to), &parts.concat(), self.link.is_up(to));
+        Ok(())
     }
 
     pub(super) fn flush(&mut self) {
@@ -290,8 +286,12 @@ pub(super) struct ExpectedFrames(BTreeMap<FrameKey, u32>);
 impl Environment {
     fn frame_sent(&mut self, from: usize, to: usize, frame: &[u8], is_up: bool) {
         self.count_frame(from);
-        self.record_frame(from, to, frame, !is_up);
-        if is_up && self.plan.net.corrupt_ppm == 0 {
+        if is_up || !self.nodes[from].excluded {
+            self.record_frame(from, to, frame);
+        }
+        if !is_up {
+            self.record_event(from, TraceEvent::Lost { to: node_id(to) });
+        } else if self.plan.net.corrupt_ppm == 0 {
             let key = (from, to, self.nodes[to].generation, crc32c(frame), frame.len());
             *self.deliveries.0.entry(key).or_default() += 1;
         }

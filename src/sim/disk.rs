@@ -1,7 +1,8 @@
 //! Simulated disks. Writes finish in any order, a crash keeps some sectors in flight, and a few disks corrupt data.
 //!
-//! The content is sparse: zeros at the end of a segment take no memory.
+//! The content is sparse: zeros at the end of a segment are not stored.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::environment::{Environment, SharedEnvironment, SimEvent};
@@ -20,6 +21,11 @@ const LATER_WRITES_MIN: usize = 2 * WRITES_IN_FLIGHT_MAX + 2;
 
 /// Pause before a segment without room is tried again. Short, so that a healed disk serves in time.
 const SPACE_RETRY_NS: u64 = 100_000_000;
+
+thread_local! {
+    /// Memory of the segments of earlier runs. The kernel takes longer to map new memory than a run takes to fill it.
+    static SPARE_SEGMENTS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
 
 #[derive(Debug)]
 enum DiskOp {
@@ -78,8 +84,24 @@ impl DiskState {
 
     /// Copies all readable data.
     pub(super) fn copy(&self) -> DiskState {
-        let (segments, unsynced) = (self.segments.clone(), self.unsynced.clone());
-        DiskState { segments, unsynced, ..DiskState::empty(self.block_bytes, self.segment_bytes) }
+        let mut copy = DiskState::empty(self.block_bytes, self.segment_bytes);
+        self.segments.iter().for_each(|(&segment, bytes)| copy.write_at(segment, 0, bytes));
+        copy.unsynced.clone_from(&self.unsynced);
+        copy
+    }
+
+    pub(super) fn segment_count(&self) -> u64 {
+        self.segments.len() as u64
+    }
+
+    /// Returns the content of a segment, which is created if it is missing.
+    fn segment_mut(&mut self, segment: u64) -> &mut Vec<u8> {
+        self.segments.entry(segment).or_insert_with(|| {
+            let mut bytes = SPARE_SEGMENTS.with_borrow_mut(Vec::pop).unwrap_or_default();
+            bytes.clear();
+            bytes.reserve(self.segment_bytes as usize);
+            bytes
+        })
     }
 
     fn read_into(&self, segment: u64, offset: u64, into: &mut [u8]) {
@@ -91,7 +113,7 @@ impl DiskState {
     }
 
     fn write_at(&mut self, segment: u64, offset: usize, bytes: &[u8]) {
-        let held = self.segments.entry(segment).or_default();
+        let held = self.segment_mut(segment);
         held.resize(held.len().max(offset), 0);
         let (replaced, added) = bytes.split_at(bytes.len().min(held.len() - offset));
         held[offset..offset + replaced.len()].copy_from_slice(replaced);
@@ -99,8 +121,10 @@ impl DiskState {
     }
 
     fn create(&mut self, segment: SegmentId, old: Option<SegmentId>) {
-        let bytes = old.and_then(|old| self.segments.remove(&old.0)).unwrap_or_default();
-        self.segments.entry(segment.0).or_insert(bytes);
+        if let Some(bytes) = old.and_then(|old| self.segments.remove(&old.0)) {
+            self.segments.entry(segment.0).or_insert(bytes);
+        }
+        self.segment_mut(segment.0);
         self.recent_writes.retain(|&(written, ..)| Some(SegmentId(written)) != old);
     }
 
@@ -165,6 +189,14 @@ impl DiskState {
     /// While a log is opened, segments are created at once.
     pub(super) fn set_opening(&mut self, opening: bool) {
         self.opening = opening;
+    }
+}
+
+impl Drop for DiskState {
+    fn drop(&mut self) {
+        // Fails only while the thread ends.
+        let _ = SPARE_SEGMENTS
+            .try_with(|spare| spare.borrow_mut().extend(core::mem::take(&mut self.segments).into_values()));
     }
 }
 
@@ -320,9 +352,9 @@ impl Disk for SimDisk {
     }
 
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
-        let mut done = core::mem::take(&mut self.env.borrow_mut().nodes[self.node].disk.completed);
+        let done = core::mem::take(&mut self.env.borrow_mut().nodes[self.node].disk.completed);
         let count = done.len();
-        done.drain(..).for_each(&mut *sink);
+        done.into_iter().for_each(sink);
         count
     }
 }

@@ -99,11 +99,11 @@ impl SimNetwork {
     }
 
     /// The frame without the messages that the link drops, or `None` if nothing remains.
-    fn filter_transfers(&self, from: usize, to: usize, bytes: &[u8]) -> Option<Vec<u8>> {
+    fn filter_transfers(&self, from: usize, to: usize, bytes: Vec<u8>) -> Option<Vec<u8>> {
         if !self.links[from * self.nodes + to].drops_transfers {
-            return Some(bytes.to_vec());
+            return Some(bytes);
         }
-        let Ok(messages) = wire::peer::decode(bytes) else { return Some(bytes.to_vec()) };
+        let Ok(messages) = wire::peer::decode(&bytes) else { return Some(bytes) };
         let (mut head, mut body) = (FrameBuilder::new(FrameKind::Peer), Vec::new());
         for (shard, message, records) in messages {
             if !matches!(message, Message::TimeoutNow { .. }) {
@@ -145,11 +145,11 @@ impl Environment {
             return Ok(());
         }
         self.count_frame(from);
-        self.hash_frame(from, to, &bytes);
-        self.oracle.on_frame(from, to, &bytes);
-        let heard = self.net.filter_transfers(from, to, &bytes);
-        let lost = heard.is_none_or(|heard| self.send_lossy(from, to, heard));
-        self.trace_frame(from, to, &bytes, lost);
+        self.record_frame(from, to, &bytes);
+        let heard = self.net.filter_transfers(from, to, bytes);
+        if heard.is_none_or(|heard| self.send_lossy(from, to, heard)) {
+            self.record_event(from, TraceEvent::Lost { to: node_id(to) });
+        }
         Ok(())
     }
 
@@ -172,14 +172,12 @@ impl Environment {
         accepts(from, to) && accepts(to, from)
     }
 
-    /// Records a frame that is sent over datagrams. It can still be lost.
-    pub(super) fn record_frame(&mut self, from: usize, to: usize, bytes: &[u8], lost: bool) {
-        if lost && self.nodes[from].excluded {
-            return;
-        }
+    /// Checks and traces a frame that is sent. It can still be lost.
+    pub(super) fn record_frame(&mut self, from: usize, to: usize, bytes: &[u8]) {
         self.hash_frame(from, to, bytes);
-        self.oracle.on_frame(from, to, bytes);
-        self.trace_frame(from, to, bytes, lost);
+        self.oracle.on_frame(from, to, bytes, |shard, message| {
+            self.trace.add(self.now_ns, from, TraceEvent::Sent { to: node_id(to), shard, message });
+        });
     }
 
     /// Sends a frame or a datagram, and returns whether it is lost at once. It can be corrupted or duplicated.
@@ -231,13 +229,6 @@ impl Environment {
     fn hash_frame(&mut self, from: usize, to: usize, bytes: &[u8]) {
         let crc = u32::from_le_bytes(*bytes[28..].first_chunk().expect("a frame has a header"));
         self.record_hash(u64::from(crc) << 16 ^ (bytes.len() as u64) << 8 ^ (from << 4 | to) as u64);
-    }
-
-    fn trace_frame(&mut self, from: usize, to: usize, bytes: &[u8], lost: bool) {
-        let Ok(messages) = wire::peer::decode(bytes) else { return };
-        for (shard, message, _) in messages {
-            self.record_event(from, TraceEvent::Sent { to: node_id(to), shard, message, lost });
-        }
     }
 
     /// Closes the connections of `node` to all reachable peers.

@@ -204,7 +204,8 @@ impl Oracle {
         self.violation.get_or_insert(what);
     }
 
-    pub(super) fn on_frame(&mut self, from: usize, to: usize, frame: &[u8]) {
+    /// Checks the messages of a frame as it is sent, and passes each to `trace`.
+    pub(super) fn on_frame(&mut self, from: usize, to: usize, frame: &[u8], mut trace: impl FnMut(ShardId, Message)) {
         let messages = match wire::peer::decode(frame) {
             Ok(messages) => messages,
             Err(_) if wire::incarnation::decode(frame).is_ok() => return,
@@ -213,6 +214,7 @@ impl Oracle {
             }
         };
         for (shard, message, _) in messages {
+            trace(shard, message);
             let term = message.term();
             match message {
                 Message::PreVote { .. } | Message::PreVoteReply { .. } => continue,
@@ -409,7 +411,7 @@ impl Oracle {
         if content.kind != RecordKind::Data as u8 || content.flags & FLAG_MORE != 0 {
             return;
         }
-        let name = format!("shard {shard}: entry {id}, submit {} of client {}", content.serial, content.session);
+        let name = format_args!("shard {shard}: entry {id}, submit {} of client {}", content.serial, content.session);
         let submits = self.submits.get_mut(content.session as usize - 1);
         let Some(submit) = submits.and_then(|submits| submits.get_mut(content.serial as usize)) else {
             return self.fail(format!("{name}: was never submitted"));
@@ -437,12 +439,13 @@ impl Oracle {
     /// Checks the outcome of a submit as its client receives it.
     pub(super) fn on_submit_outcome(&mut self, now_ns: u64, client: usize, serial: u64, reported: ReportedOutcome) {
         let submit = &mut self.submits[client][serial as usize];
-        let name = format!("shard {}: submit {serial} of client {}", submit.shard, client + 1);
+        let (shard, number) = (submit.shard, client + 1);
+        let name = format_args!("shard {shard}: submit {serial} of client {number}");
         if let Some(before) = submit.reported.replace(reported) {
             return self.fail(format!("{name}: is reported as {reported:?} after {before:?}"));
         }
         submit.return_ns = Some(now_ns);
-        let (shard, committed) = (submit.shard, submit.committed);
+        let committed = submit.committed;
         match reported {
             ReportedOutcome::Committed(id) => {
                 self.counts.acknowledged += 1;

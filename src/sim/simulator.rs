@@ -256,6 +256,10 @@ impl Simulator {
         if let Some(table) = &self.watermark_tables[node] {
             self.engine.observe(env, node, Some(table.watermark()));
         }
+        let segments = env.nodes[node].disk.segment_count();
+        if let Some(capacity) = self.plan.disk.segments_max.filter(|&capacity| segments > capacity) {
+            env.oracle.fail(format!("node {} has {segments} segments, but a capacity of {capacity}", node + 1));
+        }
         if lane.pending_requests() > PENDING_REQUESTS_MAX {
             env.oracle.fail(format!("node {} has {} pending requests", node + 1, lane.pending_requests()));
         }

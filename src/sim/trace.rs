@@ -10,7 +10,8 @@ const EVENTS_PER_NODE: usize = 48;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TraceEvent {
-    Sent { to: NodeId, shard: ShardId, message: Message, lost: bool },
+    Sent { to: NodeId, shard: ShardId, message: Message },
+    Lost { to: NodeId },
     RoleChanged { shard: ShardId, change: RoleChange },
     Committed { shard: ShardId, index: Index },
     Written { sequence: WriteSequence },
@@ -49,10 +50,8 @@ impl Trace {
 
 fn format_line(now_ns: u64, node: usize, note: &TraceEvent) -> String {
     let what = match note {
-        TraceEvent::Sent { to, shard, message, lost } => {
-            let lost = if *lost { " (lost)" } else { "" };
-            format!("shard {shard} to {to}: {message:?}{lost}")
-        }
+        TraceEvent::Sent { to, shard, message } => format!("shard {shard} to {to}: {message:?}"),
+        TraceEvent::Lost { to } => format!("the frame to {to} is lost"),
         TraceEvent::RoleChanged { shard, change } => {
             format!("shard {shard} is {:?} in term {}, leader {:?}", change.role, change.term, change.leader)
         }

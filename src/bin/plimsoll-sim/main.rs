@@ -1,11 +1,12 @@
 //! Runs the simulator. See `plimsoll::sim`.
 
 mod fuzz;
+mod series;
 mod watchdog;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,6 +15,9 @@ use plimsoll::sim::explore::{self, Exploration};
 use plimsoll::sim::{Bounds, Plan, Run, RunCounts, RunOptions, run, shrink};
 use plimsoll::types::random::mix;
 use watchdog::Watchdog;
+
+/// Number of seeds between two lines about the progress of a series.
+const PROGRESS_SEEDS: u64 = 5000;
 
 /// Runs simulated clusters with injected faults
 #[derive(Parser)]
@@ -137,9 +141,17 @@ impl Totals {
             ("dead threads of engines", counts.deaths, seconds / 50),
             ("epochs cut after a thread's death", counts.cuts, seconds / 200),
         ];
+        // Three seeds of ten have short logs, and few of those have an engine that must save checkpoints.
+        let of_short_logs = [
+            ("logs that dropped entries", counts.drops, seconds / 10),
+            ("logs that began again at their leader's base", counts.restarts, seconds / 500),
+            ("saved checkpoints", counts.checkpoints, seconds / 10),
+            ("fetched checkpoints", counts.fetched, seconds / 10_000),
+        ];
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
         let of_engines = of_engines.into_iter().filter(|_| self.seeds >= 100);
-        let poor = rates.chain(of_engines).find(|(_, found, least)| found < least)?;
+        let of_short_logs = of_short_logs.into_iter().filter(|_| self.seeds >= 1000);
+        let poor = rates.chain(of_engines).chain(of_short_logs).find(|(_, found, least)| found < least)?;
         Some(format!("too little activity: {} {} in {seconds} simulated seconds", poor.1, poor.0))
     }
 
@@ -181,7 +193,8 @@ impl Totals {
                  {faults} faults, {crashes} crashes, {disk_stops} failed disks, {rollbacks} rollbacks, {changes} changes of members, {replacements} replaced disks, {reads_back} disk \
                  reads; {datagrams} datagrams, {repaired} retransmitted fragments, {sessions} reconnected sessions; \
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
-                 {cuts} epochs cut for them; hash {hash}",
+                 {cuts} epochs cut for them; logs dropped entries {drops} times and began again {restarts} times, \
+                 {checkpoints} checkpoints, {fetched} fetched; hash {hash}",
                 self.seeds,
                 self.violations,
                 took.as_secs_f64(),
@@ -247,28 +260,23 @@ fn replay(seed: u64, arguments: &Arguments) -> bool {
 
 fn sweep(arguments: &Arguments) -> bool {
     let begin = Instant::now();
-    let telling = RunOptions { verbose: false, history: arguments.history.is_some() };
+    let options = RunOptions { verbose: false, history: arguments.history.is_some() };
     let mut totals = Totals::default();
     let mut histories = Vec::new();
-    let watchdog = Watchdog::new();
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
-    for seed in seeds {
-        if arguments.swarm.is_some_and(|seconds| begin.elapsed() >= Duration::from_secs(seconds)) {
-            break;
-        }
-        watchdog.start_seed(seed);
-        let mut run = run(seed, &arguments.bounds, telling);
+    let run_seed = |seed| run(seed, &arguments.bounds, options);
+    series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
         print_violation(&run);
-        run.trace.clear();
-        if telling.history {
-            histories.push(run.clone());
+        if totals.seeds.is_multiple_of(PROGRESS_SEEDS) && !arguments.json {
+            println!("up to seed {}: {} violations", run.seed, totals.violations);
         }
-        if run.violation.is_some() && !arguments.keep_going {
-            break;
-        }
-    }
+        let is_late = arguments.swarm.is_some_and(|seconds| begin.elapsed() >= Duration::from_secs(seconds));
+        let is_last = is_late || run.violation.is_some() && !arguments.keep_going;
+        histories.extend(options.history.then_some(run));
+        if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     totals.print(arguments.json, begin.elapsed());
     let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0);
     if let Some(too_little) = &too_little {
