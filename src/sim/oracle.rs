@@ -329,6 +329,9 @@ impl Oracle {
             let (from, to) = (before.durable, status.durable);
             self.fail(format!("shard {shard}: node {name}'s durable watermark falls from {from} to {to}"));
         }
+        if (durable, durable_term) != (before.durable.index, before.durable.term) {
+            self.check_kept(node, shard, &before, &term_at);
+        }
         if members < before.members {
             self.fail(format!("shard {shard}: node {name} forgets the members of entry {}", before.members));
         }
@@ -344,6 +347,27 @@ impl Oracle {
             self.check_leader_completeness(node, (shard, status.term), before_first, &term_at);
         }
         (before.commit, status.commit)
+    }
+
+    /// Checks that a node still has its last durable entry, if that is committed, whether the node knows it or not.
+    /// Only a leader of a term before the commit may replace it.
+    fn check_kept(
+        &mut self,
+        node: usize,
+        shard: ShardId,
+        before: &ObservedShard,
+        term_at: &impl Fn(Index) -> Option<Term>,
+    ) {
+        let id = before.durable;
+        if id.index <= self.observed[node][shard.0 as usize].before_first {
+            return;
+        }
+        let committed = self.shards[shard.0 as usize].get(id.index.0 as usize - 1);
+        if committed.is_some_and(|entry| entry.term == id.term && entry.in_term <= before.term)
+            && term_at(id.index) != Some(id.term)
+        {
+            self.fail(format!("shard {shard}: node {} loses the committed entry {id}", node + 1));
+        }
     }
 
     /// Checks leader completeness: a new leader has all entries that were committed in earlier terms. A leader that
