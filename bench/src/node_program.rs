@@ -12,6 +12,13 @@ pub(crate) fn build() -> Result<(), String> {
         if own.parent().is_some_and(|parent| parent.ends_with("release")) {
             build.arg("--release");
         }
+        // The build script of `ring` watches the variables that describe a package. With those of this one, cargo would
+        // rebuild the whole library, and again in the next build without them.
+        for (name, _) in std::env::vars_os() {
+            if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+                build.env_remove(name);
+            }
+        }
         let status = build.current_dir(env!("CARGO_MANIFEST_DIR")).status();
         if !status.is_ok_and(|status| status.success()) {
             return Err("cargo could not build plimsoll; build it with: cargo build --release".to_owned());
