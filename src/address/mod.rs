@@ -147,6 +147,19 @@ impl ToSocketAddrs for Address {
     }
 }
 
+/// Replaces a node's address in a list, or appends it.
+#[cfg(feature = "node")]
+pub(crate) fn set_address(
+    list: &mut Vec<(crate::types::NodeId, Address)>,
+    node: crate::types::NodeId,
+    address: Address,
+) {
+    match list.iter_mut().find(|(known, _)| *known == node) {
+        Some(entry) => entry.1 = address,
+        None => list.push((node, address)),
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

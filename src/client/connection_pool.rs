@@ -25,8 +25,6 @@ use crate::wire::hello::{Hello, Versions, Welcome};
 const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
 /// Maximum number of reads from one connection per turn, so that a busy one does not delay the others.
 const READS_PER_TURN: usize = 16;
-/// Number of the client's own requests, whose answers are not matched. Submits count from 1.
-const UNMATCHED_REQUEST: u64 = 0;
 /// Number of the client's own request for the founding. It matches no request of the caller either.
 const FOUNDING_REQUEST: u64 = 1;
 
@@ -399,7 +397,7 @@ impl Client {
         }
         if knows_addresses {
             // Shard i belongs to lane i.
-            let (request, shard) = (UNMATCHED_REQUEST, ShardId(lane.0.into()));
+            let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(lane.0.into()));
             connection.push(&wire::Request::Addresses { request, shard }, &[]);
             // A node that states its shape knows this request, and answers once its cluster has been founded.
             if extensions.shape != 0 && extensions.origin.founding.is_none() {
@@ -429,7 +427,7 @@ impl Client {
                 None => {
                     connection.probed_at = Some(now);
                     // The answer is not used. Shard i belongs to lane i.
-                    let (request, shard) = (UNMATCHED_REQUEST, ShardId(connection.lane.0.into()));
+                    let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(connection.lane.0.into()));
                     connection.push(&wire::Request::Status { request, shard }, &[]);
                     self.write(at, now);
                 }

@@ -105,6 +105,10 @@ impl CatchUps {
         CatchUps { peers, lagging: NodeSet::default(), queue: Vec::new() }
     }
 
+    pub(super) fn add_peer(&mut self, id: NodeId, shards: usize) {
+        self.peers.push(PeerCatchUp::new(id, shards));
+    }
+
     fn slot_of(&self, peer: NodeId) -> Option<usize> {
         self.peers.iter().position(|it| it.id == peer)
     }

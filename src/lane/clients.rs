@@ -51,6 +51,8 @@ pub(super) struct ClientSlot {
     /// The client has been sent a go-away. No reply follows it, and requests are discarded.
     sent_go_away: bool,
     access: Access,
+    /// The client gets every new list of the members' addresses.
+    pub(super) follows_addresses: bool,
 }
 
 /// Whether a client that holds `own` of the `all` used places may take another one. It may hold as many places as are
@@ -75,6 +77,7 @@ impl Clients {
                 pending_requests: 0,
                 sent_go_away: false,
                 access: Access::All,
+                follows_addresses: false,
             });
             (self.slots.len() - 1) as u32
         });
@@ -86,6 +89,7 @@ impl Clients {
         entry.accepted_requests = 0;
         entry.deferred_at = None;
         entry.access = Access::All;
+        entry.follows_addresses = false;
         (entry.pending_submits, entry.pending_requests, entry.sent_go_away) = (0, 0, false);
         let before = self.by_id.insert(id, slot);
         assert!(before.is_none(), "a transport gives each client a unique id");
@@ -112,6 +116,14 @@ impl Clients {
             self.slots[slot as usize].sent_go_away = true;
         }
         is_idle
+    }
+
+    /// Returns the clients that get every new list of the members' addresses.
+    pub(super) fn address_followers(&self) -> Vec<ClientRef> {
+        let slots = (0..).zip(&self.slots);
+        let followers = slots.filter(|(_, entry)| entry.open && entry.follows_addresses && !entry.sent_go_away);
+        let followers = followers.map(|(slot, entry)| ClientRef { slot, generation: entry.generation });
+        if self.sent_go_away { Vec::new() } else { followers.collect() }
     }
 
     pub(super) fn has_sent_go_away(&self, client: ClientRef) -> bool {

@@ -78,6 +78,13 @@ impl Heartbeats {
         Heartbeats { peers, supporting: NodeSet::default(), next_at, frame: FrameBuilder::new(FrameKind::Heartbeat) }
     }
 
+    pub(super) fn add_peer(&mut self, id: NodeId, shards: usize, now: Time) {
+        self.peers.push(PeerHeartbeats::new(id, shards));
+        if shards > 1 && self.next_at == Time::NEVER {
+            self.next_at = now;
+        }
+    }
+
     /// Extends all deadlines for peers by a time during which this lane did not run.
     pub(super) fn extend_deadlines(&mut self, by: Duration) {
         for peer in &mut self.peers {

@@ -64,6 +64,10 @@ impl Latencies {
         Latencies { probes, ..Latencies::default() }
     }
 
+    pub(super) fn add_peer(&mut self, id: NodeId) {
+        self.probes.push(Probe { stage: RecordStage::Follower(id), watched: None, latencies: Histogram::default() });
+    }
+
     pub(super) fn record_turn(&mut self, late: Duration) {
         self.turns.record(late);
     }

@@ -25,6 +25,7 @@
 //!
 //! A lane reaches its environment only through [`Platform`], so the simulator runs the same code.
 
+mod addresses;
 mod balance;
 mod catch_up;
 mod clients;

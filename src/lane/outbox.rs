@@ -34,11 +34,20 @@ struct PeerMessage {
     records_bytes: usize,
 }
 
+impl PeerOutbox {
+    fn new(id: NodeId) -> PeerOutbox {
+        PeerOutbox { id, head: FrameBuilder::new(FrameKind::Peer), messages: Vec::with_capacity(256) }
+    }
+}
+
 impl Outbox {
     pub(super) fn new(options: &LaneOptions) -> Outbox {
-        let peer = |&id| PeerOutbox { id, head: FrameBuilder::new(FrameKind::Peer), messages: Vec::with_capacity(256) };
-        let peers = options.peers.iter().map(peer).collect();
+        let peers = options.peers.iter().copied().map(PeerOutbox::new).collect();
         Outbox { peers, has_messages: false, pieces: Vec::with_capacity(1024), spans: Vec::with_capacity(16) }
+    }
+
+    pub(super) fn add_peer(&mut self, id: NodeId) {
+        self.peers.push(PeerOutbox::new(id));
     }
 
     /// Queues a message for the next frame. `spans` has the lengths of all appends with entries.

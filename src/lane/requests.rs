@@ -215,7 +215,7 @@ fn on_request<P: Platform>(
             cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
         }
         Request::Base { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Base)),
-        Request::Addresses { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Addresses)),
+        Request::Addresses { request, .. } => shard.report_addresses(cx, client, request),
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
         Request::Status { request, .. } => {

@@ -232,6 +232,11 @@ impl RepairWindow {
 }
 
 impl<D: Disk> Log<D> {
+    /// Repairs entries with the help of peers from now on.
+    pub(crate) fn expect_peers(&mut self) {
+        self.repairs.has_peers = true;
+    }
+
     /// Repairs the batch at these offsets of a segment if it is damaged.
     pub(crate) fn repair(&mut self, segment: u32, batch: Range<u32>) {
         if self.repairs.jobs.len() < JOBS_MAX {

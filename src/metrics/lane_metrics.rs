@@ -36,6 +36,25 @@ pub struct LaneMetrics {
 struct MetricCells {
     names: Vec<(Family, String)>,
     lines: Box<[CacheLine]>,
+    /// The cells that replace these, once the lane has other metrics. Readers may still use these.
+    next: OnceLock<Box<MetricCells>>,
+}
+
+impl MetricCells {
+    fn new(lane: LaneId, walk: impl FnOnce(&mut dyn MetricSink)) -> MetricCells {
+        let mut samples: Vec<Sample<'_>> = Vec::new();
+        walk(&mut samples);
+        let lines: Box<[CacheLine]> =
+            (0..samples.len().div_ceil(CELLS_PER_LINE)).map(|_| CachePadded::default()).collect();
+        for (cell, sample) in lines.iter().flat_map(|line| line.iter()).zip(&samples) {
+            cell.store(sample.value, Ordering::Relaxed);
+        }
+        let name = |Sample { family, labels, .. }: Sample<'_>| {
+            let comma = if labels.is_empty() { "" } else { "," };
+            (family, format!("lane=\"{lane}\"{comma}{labels}"))
+        };
+        MetricCells { names: samples.into_iter().map(name).collect(), lines, next: OnceLock::new() }
+    }
 }
 
 impl LaneMetrics {
@@ -53,9 +72,13 @@ impl LaneMetrics {
         self.stopped.load(Ordering::Acquire)
     }
 
+    fn cells(&self) -> Option<&MetricCells> {
+        std::iter::successors(self.cells.get(), |cells| cells.next.get().map(Box::as_ref)).last()
+    }
+
     /// The values of the last update. During an update some may be newer.
     pub(super) fn samples(&self) -> impl Iterator<Item = Sample<'_>> {
-        self.cells.get().into_iter().flat_map(|cells| {
+        self.cells().into_iter().flat_map(|cells| {
             let values = cells.lines.iter().flat_map(|line| line.iter());
             cells.names.iter().zip(values).map(|((family, labels), value)| Sample {
                 family: *family,
@@ -92,20 +115,14 @@ impl LaneMetricsWriter {
     /// Registers the lane's metrics by a first run of `walk`. Every later walk must put the same metrics in the same
     /// order. The label `lane` is added to each. Panics if `metrics` has a writer already.
     pub fn new(metrics: Arc<LaneMetrics>, lane: LaneId, walk: impl FnOnce(&mut dyn MetricSink)) -> LaneMetricsWriter {
-        let mut samples: Vec<Sample<'_>> = Vec::new();
-        walk(&mut samples);
-        let lines: Box<[CacheLine]> =
-            (0..samples.len().div_ceil(CELLS_PER_LINE)).map(|_| CachePadded::default()).collect();
-        for (cell, sample) in lines.iter().flat_map(|line| line.iter()).zip(&samples) {
-            cell.store(sample.value, Ordering::Relaxed);
-        }
-        let name = |Sample { family, labels, .. }: Sample<'_>| {
-            let comma = if labels.is_empty() { "" } else { "," };
-            (family, format!("lane=\"{lane}\"{comma}{labels}"))
-        };
-        let names = samples.into_iter().map(name).collect();
-        metrics.cells.set(MetricCells { names, lines }).expect("the lane's metrics have a writer already");
+        metrics.cells.set(MetricCells::new(lane, walk)).expect("the lane's metrics have a writer already");
         LaneMetricsWriter { metrics, published: 0 }
+    }
+
+    /// Registers the lane's metrics anew, because it has further peers. Later walks must put the same metrics.
+    pub(crate) fn register_again(&mut self, lane: LaneId, walk: impl FnOnce(&mut dyn MetricSink)) {
+        let cells = self.metrics.cells().expect("the writer has created the cells");
+        cells.next.set(Box::new(MetricCells::new(lane, walk))).expect("only the writer adds cells");
     }
 
     /// Whether an update is requested. Costs one load and one comparison, so it fits into every turn.
@@ -131,7 +148,7 @@ impl LaneMetricsWriter {
     /// Panics if `walk` puts more or fewer values than the first walk.
     pub fn publish(&mut self, walk: impl FnOnce(&mut dyn MetricSink)) {
         let requested = self.metrics.requested.load(Ordering::Acquire);
-        let cells = self.metrics.cells.get().expect("the writer has created the cells");
+        let cells = self.metrics.cells().expect("the writer has created the cells");
         let mut sink = ValueSink { cells, at: 0 };
         walk(&mut sink);
         assert_eq!(sink.at, cells.names.len(), "every walk puts the same metrics");

@@ -21,6 +21,7 @@ use super::links::{self, Links, PeerSockets};
 use super::logging::{EventLogger, Level, log, log_info};
 use super::members::AlignerHandle;
 use super::memory::MemoryBudget;
+use super::roster::{Roster, RosterView, changed_members};
 use super::scrubber::Scrubber;
 use super::{NodeError, StartError, collect, descriptors, identity};
 use crate::io::PeerTransport;
@@ -54,6 +55,7 @@ const SPIN_SHARED_CORE: Duration = Duration::from_micros(50);
 
 pub(super) struct LaneBuilder {
     pub(super) config: Arc<Config>,
+    pub(super) roster: Arc<Roster>,
     pub(super) lane: LaneId,
     pub(super) log_location: disk::DiskLocation,
     pub(super) segments_max: u64,
@@ -247,16 +249,34 @@ impl LaneBuilder {
         let mut lane: Lane<Production> =
             Lane::new(self.lane_options(), log, link, clients, clock, reactor, self.logger(&registry));
         self.configure(&mut lane);
-        let mut metrics_writer = self.metrics_writer(&lane);
+        let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
         let scrubber = Scrubber::start(reader, log_options, &self.config.log);
+        Ok(self.serve(&mut lane, &registry, &scrubber, metrics_writer))
+    }
+
+    /// Runs the lane, and the node's chores between its turns.
+    fn serve(
+        &self,
+        lane: &mut Lane<Production>,
+        registry: &LanePeerRegistry,
+        scrubber: &Scrubber,
+        mut metrics_writer: Option<LaneMetricsWriter>,
+    ) -> Result<(), NodeError> {
+        let mut roster = RosterView::new(Arc::clone(&self.roster), Arc::clone(&self.config));
         let stopped = lane.run(|lane| {
             #[cfg(test)]
             super::tests::panic_if_doomed(&self.config.data_dir, self.lane);
+            if let Some(before) = roster.update() {
+                self.apply_addresses(lane, &before, &roster.config);
+                if let Some(metrics_writer) = &mut metrics_writer {
+                    metrics_writer.register_again(self.lane, |sink| collect::lane(lane, self.config.shards, sink));
+                }
+            }
             if let Some(metrics_writer) = &mut metrics_writer
                 && metrics_writer.is_requested()
             {
-                metrics_writer.set_verdict(collect::verdict(lane, &self.config, registry.records.founding.rival()));
+                metrics_writer.set_verdict(collect::verdict(lane, &roster.config, registry.records.founding.rival()));
                 metrics_writer.set_log_repairs(lane.repairs_written());
                 metrics_writer.publish(|sink| collect::lane(lane, self.config.shards, sink));
             }
@@ -265,7 +285,19 @@ impl LaneBuilder {
             registry.announce_incarnation(lane.link_mut());
             self.stopping.load(Ordering::Acquire)
         });
-        Ok(self.log_end(stopped, lane.is_log_proven()))
+        self.log_end(stopped, lane.is_log_proven())
+    }
+
+    /// Gives the lane and its links the members' addresses that `config` has beyond `before`.
+    #[cold]
+    fn apply_addresses(&self, lane: &mut Lane<Production>, before: &Config, config: &Config) {
+        for member in changed_members(before, config) {
+            match links::set_peer(lane.link_mut(), config, self.lane, member) {
+                Ok(()) => lane.add_peer(member.node_id()),
+                Err(error) => log(Level::Warning, format_args!("lane {}: {error}", self.lane)),
+            }
+        }
+        lane.set_addresses(client_addresses(config));
     }
 
     /// Applies the settings that are no [`lane::LaneOptions`].
@@ -293,7 +325,7 @@ impl LaneBuilder {
             announced: Cell::default(),
             recipients: Cell::default(),
             rejected: Rc::default(),
-            lifelines: Lifelines::start(&self.config, self.identity, self.security.clone()),
+            lifelines: Lifelines::start(&self.roster, self.identity, self.security.clone()),
         })
     }
 
@@ -385,9 +417,7 @@ impl LaneBuilder {
             members: self.members,
             store_tag: self.identity.store.tag(),
             peers: self.config.members.iter().map(Member::node_id).filter(|id| *id != self.config.node_id()).collect(),
-            addresses: encode_addresses(
-                self.config.members.iter().map(|member| (member.node_id(), member.client.to_string())),
-            ),
+            addresses: client_addresses(&self.config),
             lane: self.lane,
             balance_leaders: self.config.raft.balance_leaders,
             election_timeout: self.config.raft.election_timeout(),
@@ -409,6 +439,11 @@ impl LaneBuilder {
     fn start_error(&self, action: &'static str, error: io::Error) -> StartError {
         StartError::Lane { lane: self.lane, action, error }
     }
+}
+
+/// Returns the list of the members' addresses that a lane reports to its clients.
+fn client_addresses(config: &Config) -> String {
+    encode_addresses(config.members.iter().map(|member| (member.node_id(), member.client.to_string())))
 }
 
 /// Returns the options of a lane's log.

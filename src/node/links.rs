@@ -9,9 +9,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::config::{Config, LinkKind};
+use super::config::{Config, LinkKind, Member};
 use super::logging::log_info;
-use crate::address::Address;
+use crate::address::{Address, set_address};
 use crate::io::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
 #[cfg(feature = "dpdk")]
 use crate::io::link::dpdk::DpdkCarrier;
@@ -192,9 +192,7 @@ impl LinkBuilder<'_> {
         for note in carrier.notes() {
             log_info(format_args!("lane {}: udp: {note}", self.lane));
         }
-        // The carrier looks up the name before the first dial, and sends nothing until then.
-        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
-        let peers = self.peers().map(|(id, address)| (id, address.socket_addr().unwrap_or(nowhere)));
+        let peers = self.peers().map(|(id, address)| (id, udp_address(&address)));
         let peers: Vec<_> = peers.collect();
         let carrier = self.seal(carrier, keys, &peers);
         Ok(AnyLink::Udp(Box::new(DatagramLink::new(self.datagram_options(peers), carrier))))
@@ -231,6 +229,54 @@ impl LinkBuilder<'_> {
             registry: Rc::clone(&self.registry),
             ..datagram::DatagramOptions::new(self.identity, peers, seed)
         }
+    }
+}
+
+/// Returns a peer's first address for UDP. The carrier looks up a name before the first dial, and sends nothing until
+/// then.
+fn udp_address(address: &Address) -> SocketAddr {
+    address.socket_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)))
+}
+
+/// Adds a member to the links of a running lane, or changes its address for the next dial.
+pub(super) fn set_peer(links: &mut Links, config: &Config, lane: LaneId, member: &Member) -> io::Result<()> {
+    let id = member.node_id();
+    if !links.links().iter().any(FailoverMember::carries_frames) {
+        let what = format!("no link to node {id}: none of the configured links was available at the start");
+        return Err(io::Error::other(what + "; see the messages of the start, and restart this node"));
+    }
+    let address = member.peer_of(lane);
+    let dials = config.node_id() < id;
+    for link in links.add_peer(id) {
+        match link {
+            AnyLink::Tcp { link, .. } => link.borrow_mut().set_peer(id, address.clone()),
+            AnyLink::Udp(link) => {
+                link.carrier_mut().inner_mut().set_peer(id, &address);
+                set_datagram_peer(link, (id, &address), udp_address(&address), dials);
+            }
+            #[cfg(feature = "dpdk")]
+            AnyLink::Dpdk(link) => {
+                if let Some(at) = config.dpdk.address_of(id, lane) {
+                    set_datagram_peer(link, (id, &address), at, dials);
+                }
+            }
+            #[cfg(feature = "rdma")]
+            AnyLink::Rdma { .. } => log_info(format_args!("lane {lane}: rdma reaches node {id} after a restart")),
+        }
+    }
+    Ok(())
+}
+
+/// Gives a link a peer's address for handshakes, and its address `at` for datagrams.
+fn set_datagram_peer<C: Carrier>(
+    link: &mut DatagramLink<SealedCarrier<C, DatagramPort>>,
+    (id, address): (NodeId, &Address),
+    at: C::Address,
+    dials: bool,
+) {
+    link.set_peer(id, at);
+    if dials && let Some(keys) = link.carrier_mut().dial_peer(id, at) {
+        set_address(&mut keys.peers, id, address.clone());
     }
 }
 

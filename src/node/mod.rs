@@ -50,6 +50,7 @@ mod members;
 mod memory;
 mod overview;
 mod restore;
+mod roster;
 mod running;
 mod scrubber;
 mod supervisor;
@@ -84,6 +85,8 @@ use self::links::PeerSockets;
 pub use self::logging::{Level, LogSink, log_fatal, log_info, set_log_sink};
 use self::memory::MemoryBudget;
 use self::overview::OverviewFeed;
+pub use self::roster::MemberLoader;
+use self::roster::Roster;
 use self::running::{IpProtocol, RunningNode};
 use self::supervisor::Supervisor;
 use crate::address::Address;
@@ -118,6 +121,7 @@ pub struct Node {
     attach_point: AttachPoint,
     metrics_server: Option<metrics::Server>,
     security: Option<SharedSecurity>,
+    roster: Arc<Roster>,
 }
 
 /// Stops a node, from any thread. Cheap to clone.
@@ -209,7 +213,8 @@ impl Node {
         let lane_metrics: Vec<Arc<LaneMetrics>> =
             admin.iter().flat_map(|_| 0..config.lanes).map(|_| Arc::default()).collect();
         // From here on, an error drops the supervisor, which stops the running lanes.
-        let mut supervisor = Supervisor::new(events, data_dir, handshakes, security.clone());
+        let roster = Arc::new(Roster::new(Arc::clone(&config)));
+        let mut supervisor = Supervisor::new(events, data_dir, handshakes, security.clone(), Arc::clone(&roster));
         let (connection_sender, connections) = checkpoints::connections();
         let budget = MemoryBudget::detect(config.lanes);
         budget.report();
@@ -219,7 +224,7 @@ impl Node {
         supervisor.await_ready()?;
         if let Some(table) = &watermarks {
             let identity = supervisor.data_dir.identity(&config, LaneId(0));
-            let threads = CheckpointThreads::start(&config, identity, Arc::clone(table), connections, security.clone());
+            let threads = CheckpointThreads::start(&roster, identity, Arc::clone(table), connections, security.clone());
             let failed = |error| StartError::data_dir(&config.checkpoints(), "cannot keep checkpoints there", error);
             supervisor.checkpoints = Some(threads.map_err(failed)?);
         }
@@ -240,7 +245,8 @@ impl Node {
         let failed = |error| StartError::Lane { lane: LaneId(0), action: "start its supervisor", error };
         let supervisor = supervisor.spawn().map_err(failed)?;
         let (supervisor, metrics_server) = (Some(supervisor), None);
-        let mut node = Node { config, stopper, supervisor, store, watermarks, attach_point, metrics_server, security };
+        let mut node =
+            Node { config, stopper, supervisor, store, watermarks, attach_point, metrics_server, security, roster };
         let serve = |listener| node.serve_metrics(&node.config, listener, lane_metrics, gateway_metrics);
         node.metrics_server = admin.map(serve).transpose()?;
         Ok(node)
@@ -253,8 +259,8 @@ impl Node {
         lanes: Vec<Arc<LaneMetrics>>,
         gateway: Option<Arc<GatewayMetrics>>,
     ) -> Result<metrics::Server, StartError> {
-        let (attach_queues, watermarks) = (Arc::clone(&self.stopper.attach_queues), self.watermarks.clone());
-        let wake = move || attach_queues.iter().for_each(|queue| queue.waker().wake());
+        let (stopper, watermarks) = (self.stopper(), self.watermarks.clone());
+        let wake = move || stopper.wake_lanes();
         let (node_config, validity) = (Arc::clone(config), self.security.clone());
         let node_metrics = move |sink: &mut dyn metrics::MetricSink| {
             let validity = validity.as_ref().map(|security| security.get().time_left());
@@ -279,6 +285,11 @@ impl Node {
     /// Returns a handle that loads certificates and roles again while the node runs.
     pub fn security_reloader(&self) -> SecurityReloader {
         SecurityReloader(self.security.clone())
+    }
+
+    /// Returns a handle that loads the addresses of further members while the node runs.
+    pub fn member_loader(&self) -> MemberLoader {
+        MemberLoader { roster: Arc::clone(&self.roster), stopper: self.stopper() }
     }
 
     /// Returns a handle that stops this node.
@@ -331,6 +342,10 @@ impl Stopper {
     /// their logs, within [`DRAIN_BOUND`](crate::lane::DRAIN_BOUND). [`Node::wait`] returns afterwards.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
+        self.wake_lanes();
+    }
+
+    fn wake_lanes(&self) {
         self.attach_queues.iter().for_each(|queue| queue.waker().wake());
     }
 }

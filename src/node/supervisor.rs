@@ -19,6 +19,7 @@ use super::handshakes::Handshakes;
 use super::identity::DataDir;
 use super::lane::{LaneBuilder, LaneEvent, LaneSockets};
 use super::logging::{Level, log};
+use super::roster::Roster;
 use super::{NodeError, StartError, Stopper};
 use crate::io::link::flush_log;
 use crate::io::ring::transport::AttachQueue;
@@ -48,6 +49,7 @@ pub(super) struct Supervisor {
     /// Does the handshakes of the lanes. Ends after them.
     pub(super) _handshakes: Option<Handshakes>,
     security: Option<SharedSecurity>,
+    roster: Arc<Roster>,
     pub(super) data_dir: DataDir,
 }
 
@@ -57,6 +59,7 @@ impl Supervisor {
         data_dir: DataDir,
         handshakes: Option<Handshakes>,
         security: Option<SharedSecurity>,
+        roster: Arc<Roster>,
     ) -> Supervisor {
         Supervisor {
             stopper: Stopper::default(),
@@ -67,6 +70,7 @@ impl Supervisor {
             gateway: None,
             _handshakes: handshakes,
             security,
+            roster,
             data_dir,
         }
     }
@@ -88,6 +92,7 @@ impl Supervisor {
             let (log_location, segments_max) = devices.locate_log(config, lane);
             let builder = LaneBuilder {
                 config: Arc::clone(config),
+                roster: Arc::clone(&self.roster),
                 lane,
                 log_location,
                 segments_max,

@@ -9,12 +9,13 @@ use std::time::Duration;
 use plimsoll::client::Client;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::node::config::MemberRole;
+use plimsoll::node::config::{LinkKind, MemberRole};
 use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, ShardId};
 use plimsoll::wire::hello::Versions;
 use rustix::process::Signal;
 
 use crate::ledger::Ledger;
+use crate::metrics;
 use crate::{assert_done, binary, cluster, run_documented, small, stable};
 
 const WAIT: Duration = Duration::from_secs(30);
@@ -28,6 +29,65 @@ fn voters(cluster: &Cluster, shard: ShardId) -> NodeSet {
     let (_, found) = client.members(shard, WAIT).unwrap();
     assert!(found.is_settled, "{found:?}");
     found.voters
+}
+
+fn set_voters(config: &Path, ids: &[&str]) {
+    assert_done(
+        &Command::new(binary()).args(["members", "set"]).args(ids).arg("--config").arg(config).output().unwrap(),
+    );
+}
+
+/// Sends SIGHUP, and waits for this answer in the node's log.
+fn reload(cluster: &mut Cluster, id: NodeId, answer: &str) {
+    cluster.signal(id, Signal::HUP).unwrap();
+    crate::wait_for(answer, || cluster.log(id).contains(answer));
+}
+
+/// Node 2 runs alone, and is never restarted. It learns one node that dials it and one that it dials, the latter first
+/// at a wrong address. The client is opened with the address of node 2.
+fn grow_from_one(name: &str, options: &ClusterOptions) {
+    let mut cluster = cluster(name, &ClusterOptions { shards: 2, ..options.clone() });
+    let (ids, first) = (cluster.ids(), NodeId(2));
+    let whole = cluster.config(first).clone();
+    cluster.reconfigure(first, |config| config.members.retain(|member| member.id == 2)).unwrap();
+    cluster.start(first).unwrap();
+    let mut client = None;
+    crate::wait_for("node 2 serves", || {
+        client = Client::connect(cluster.config(first).client_options()).ok();
+        client.is_some()
+    });
+    let mut client = client.unwrap();
+    assert_eq!(client.members(ShardId(0), WAIT).unwrap().0, first);
+
+    let mistype = |config: &mut Config| {
+        config.clone_from(&whole);
+        config.members[2].peer = format!("127.0.0.9:{}", whole.members[2].peer.port()).parse().unwrap();
+    };
+    cluster.reconfigure(first, mistype).unwrap();
+    reload(&mut cluster, first, "loaded the addresses of node 1 and node 3");
+    cluster.reconfigure(first, |config| config.clone_from(&whole)).unwrap();
+    reload(&mut cluster, first, "loaded the addresses of node 3");
+    for id in [ids[0], ids[2]] {
+        cluster.reconfigure(id, |config| config.join = true).unwrap();
+        cluster.start(id).unwrap();
+    }
+    set_voters(cluster.config_path(first), &["1", "2", "3"]);
+    if options.admin {
+        let page = metrics::get(&cluster, first, "/metrics").2;
+        assert!(page.contains("peer=\"1\"") && page.contains("peer=\"3\""), "{page}");
+    }
+    set_voters(cluster.config_path(first), &["1", "3"]);
+    assert_ne!(client.members(ShardId(0), WAIT).unwrap().0, first, "the running client follows to a new node");
+}
+
+#[test]
+fn one_node_grows_without_a_restart() {
+    grow_from_one("grow-tcp", &ClusterOptions { links: vec![LinkKind::Tcp], admin: true, sealed: false, ..stable() });
+}
+
+#[test]
+fn one_node_grows_without_a_restart_over_encrypted_udp() {
+    grow_from_one("grow-udp", &ClusterOptions { links: vec![LinkKind::Udp], sealed: true, ..stable() });
 }
 
 #[test]
@@ -86,13 +146,9 @@ fn the_cluster_grew() {
     }
     let mut ledger = Ledger::open(&cluster, 0);
     ledger.load(4, |ledger| ledger.acknowledged.len() >= 100);
-    // The new nodes' addresses: one node after the other reads them.
     for &id in first {
-        cluster.kill(id).unwrap();
         cluster.reconfigure(id, |config| config.clone_from(&whole[id.0 as usize - 1])).unwrap();
-        cluster.start(id).unwrap();
-        let acknowledged = ledger.acknowledged.len();
-        ledger.load(4, |ledger| ledger.acknowledged.len() >= acknowledged + 20);
+        reload(&mut cluster, id, "loaded the addresses of node 4 and node 5");
     }
     for &id in new {
         cluster.reconfigure(id, |config| config.join = true).unwrap();

@@ -154,8 +154,7 @@ impl Change {
         let is_known = |id: &&u32| self.client.known_members().iter().any(|(known, _)| known.0 == **id);
         if let Some(id) = ids.iter().find(|id| !is_known(id)) {
             return Err(CommandError(format!(
-                "node {id} is not in the configuration: add a [[member]] for it on every node, and restart them one after the \
-                 other"
+                "node {id} is not in the configuration: add a [[member]] for it on every node, and send the nodes SIGHUP"
             )));
         }
         if let Some((_, id)) = ids.iter().enumerate().find(|(at, id)| ids[..*at].contains(id)) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use plimsoll::node::config::Config;
-use plimsoll::node::{Node, SecurityReloader, log_fatal, log_info};
+use plimsoll::node::{MemberLoader, Node, SecurityReloader, log_fatal, log_info};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
@@ -89,10 +89,10 @@ fn run_until_stopped(arguments: &Arguments) -> Result<(), CommandError> {
             }
         })
         .map_err(CommandError::context("starting a thread for signals"))?;
-    let reload = node.security_reloader();
+    let (security, members) = (node.security_reloader(), node.member_loader());
     std::thread::Builder::new()
         .name("reload".to_owned())
-        .spawn(move || hangups.forever().for_each(|_| reload_security(&path, &reload)))
+        .spawn(move || hangups.forever().for_each(|_| reload(&path, &security, &members)))
         .map_err(CommandError::context("starting a thread for signals"))?;
     notify(&[NotifyState::Ready, NotifyState::Status("")]);
     node.wait().map_err(CommandError::context(format!("{name} has stopped")))
@@ -104,15 +104,31 @@ fn notify(states: &[NotifyState<'_>]) {
     let _ = sd_notify::notify(states);
 }
 
-/// Loads certificates and roles again after SIGHUP.
-fn reload_security(path: &Path, reloader: &SecurityReloader) {
+/// Loads certificates, roles and the members' addresses again after SIGHUP.
+fn reload(path: &Path, security: &SecurityReloader, members: &MemberLoader) {
     notify(&[NotifyState::Reloading]);
-    let reloaded = Config::load(path).map_err(|error| error.to_string());
-    match reloaded.and_then(|config| reloader.reload(&config).map_err(|error| error.to_string())) {
-        Ok(()) => log_info(format_args!("SIGHUP: certificates and roles are loaded")),
-        Err(error) => log_info(format_args!("SIGHUP: {error}; certificates and roles stay as they were")),
+    match Config::load(path) {
+        Ok(config) => {
+            match security.reload(&config) {
+                Ok(()) => log_info(format_args!("SIGHUP: certificates and roles are loaded")),
+                Err(error) => log_info(format_args!("SIGHUP: {error}; certificates and roles stay as they were")),
+            }
+            reload_members(&config, members);
+        }
+        Err(error) => log_info(format_args!("SIGHUP: {error}; addresses, certificates and roles stay as they were")),
     }
     notify(&[NotifyState::Ready]);
+}
+
+fn reload_members(config: &Config, members: &MemberLoader) {
+    match members.load(config) {
+        Ok(nodes) if nodes.is_empty() => log_info(format_args!("SIGHUP: no member has a new address")),
+        Ok(nodes) => {
+            let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+            log_info(format_args!("SIGHUP: loaded the addresses of node {}", nodes.join(" and node ")));
+        }
+        Err(error) => log_info(format_args!("SIGHUP: {error}; the members' addresses stay as they were")),
+    }
 }
 
 /// Starts the node. Waits while this machine lacks one of its addresses: after a boot the network may come up later

@@ -88,6 +88,8 @@ pub struct DatagramLink<C: Carrier> {
     quiet_until: Time,
     /// The earliest timer of the sessions when `quiet_until` was set.
     sessions_wake: Time,
+    retransmit_bytes: usize,
+    idle_timeout: Duration,
 }
 
 /// Everything except the carrier, which is borrowed while it passes on its events.
@@ -224,6 +226,7 @@ impl<C: Carrier> DatagramLink<C> {
     /// Changes [`DatagramOptions::idle_timeout`]. The interval between datagrams to peers stays the same.
     pub fn set_idle_timeout(&mut self, timeout: Duration) {
         self.quiet_until = Time(0);
+        self.idle_timeout = timeout;
         let peers = self.state.peers.iter_mut();
         peers.for_each(|peer| peer.idle_timeout = AdaptiveTimeout::new(timeout));
     }
@@ -247,7 +250,7 @@ impl<C: Carrier> DatagramLink<C> {
         );
         let window = window_of(window);
         let limiter = || RateLimiter::new(REPLY_BURST, REPLY_INTERVAL);
-        let mut state = DatagramState {
+        let state = DatagramState {
             identity,
             peers: Vec::with_capacity(peers.len()),
             replies: Vec::with_capacity(REPLIES_MAX),
@@ -267,34 +270,48 @@ impl<C: Carrier> DatagramLink<C> {
             now: Time(0),
             full_at: None,
         };
-        for (id, address) in peers {
-            let own = state.draw_id();
-            let dial = DialState { own, tries: 0, sent_at: Time(0), retry_at: Time(0), base: REDIAL_MIN };
-            state.peers.push(DatagramPeer {
-                id,
-                address,
-                dials: identity.node < id,
-                idle_timeout: AdaptiveTimeout::new(idle_timeout),
-                incarnation: Incarnation::UNKNOWN,
-                dial,
-                pending: Vec::with_capacity(super::peer::PENDING_MAX),
-                welcomed: 0,
-                session: None,
-                receive_window: ReceiveWindow::new(window),
-                retransmit: RetransmitBuffer::new(retransmit_bytes),
-                reassembly: Reassembly::new(),
-                reported_error: None,
-                was_up: false,
-            });
-        }
-        DatagramLink {
+        let mut link = DatagramLink {
             carrier,
             state,
             list: Vec::with_capacity(1024),
             defers_control: false,
             quiet_until: Time(0),
             sessions_wake: Time(0),
+            retransmit_bytes,
+            idle_timeout,
+        };
+        for (id, address) in peers {
+            link.set_peer(id, address);
         }
+        link
+    }
+
+    /// Adds a peer, or changes the address at which a peer is dialled next.
+    pub(crate) fn set_peer(&mut self, id: NodeId, address: C::Address) {
+        let state = &mut self.state;
+        self.quiet_until = Time(0);
+        if let Some(known) = state.peers.iter_mut().find(|peer| peer.id == id) {
+            known.address = address;
+            return;
+        }
+        let own = state.draw_id();
+        let dial = DialState { own, tries: 0, sent_at: Time(0), retry_at: Time(0), base: REDIAL_MIN };
+        state.peers.push(DatagramPeer {
+            id,
+            address,
+            dials: state.identity.node < id,
+            idle_timeout: AdaptiveTimeout::new(self.idle_timeout),
+            incarnation: Incarnation::UNKNOWN,
+            dial,
+            pending: Vec::with_capacity(super::peer::PENDING_MAX),
+            welcomed: 0,
+            session: None,
+            receive_window: ReceiveWindow::new(state.window),
+            retransmit: RetransmitBuffer::new(self.retransmit_bytes),
+            reassembly: Reassembly::new(),
+            reported_error: None,
+            was_up: false,
+        });
     }
 
     /// Checks the sessions for timeouts, and sends everything that is due. Returns the number of events.

@@ -100,6 +100,21 @@ impl<C: Carrier, K: KeyExchange> SealedCarrier<C, K> {
     pub fn inner(&self) -> &C {
         &self.carrier
     }
+
+    /// Returns the carrier below, for changes.
+    #[cfg(feature = "node")]
+    pub(crate) fn inner_mut(&mut self) -> &mut C {
+        &mut self.carrier
+    }
+
+    /// Sets the address of a peer that this node dials. Returns the key exchange, which needs an address, too.
+    #[cfg(feature = "node")]
+    pub(crate) fn dial_peer(&mut self, id: NodeId, address: C::Address) -> Option<&mut K> {
+        let sealing = self.sealing.as_mut()?;
+        sealing.peers.retain(|peer| peer.id != id);
+        sealing.peers.push(DialledPeer { id, address, next_dial: Time(0) });
+        Some(&mut sealing.exchange)
+    }
 }
 
 impl<A: Copy + Eq, K: KeyExchange> Sealing<A, K> {

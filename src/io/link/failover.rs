@@ -72,15 +72,7 @@ impl<C: FailoverMember> FailoverLink<C> {
     /// # Panics
     /// If there are peers but no link carries frames.
     pub fn new(links: Vec<C>, peers: impl IntoIterator<Item = NodeId>) -> FailoverLink<C> {
-        let fresh = LinkHealth {
-            up: false,
-            since: Time(0),
-            eligible_at: Time(0),
-            failback_delay: FAILBACK_DELAY,
-            failed: false,
-        };
-        let peer = |id| FailoverPeer { id, health: vec![fresh; links.len()], active: None };
-        let peers: Vec<FailoverPeer> = peers.into_iter().map(peer).collect();
+        let peers: Vec<FailoverPeer> = peers.into_iter().map(|id| FailoverPeer::new(id, links.len())).collect();
         let reaches = links.iter().any(FailoverMember::carries_frames);
         assert!(reaches || peers.is_empty(), "no link carries frames to the peers");
         FailoverLink {
@@ -90,6 +82,14 @@ impl<C: FailoverMember> FailoverLink<C> {
             changes: Reporter::default(),
             failback_at: Time::NEVER,
         }
+    }
+
+    /// Adds a peer, unless it is known. Returns the links, which the caller gives the peer's addresses.
+    pub(crate) fn add_peer(&mut self, id: NodeId) -> &mut [C] {
+        if self.peers.iter().all(|peer| peer.id != id) {
+            self.peers.push(FailoverPeer::new(id, self.links.len()));
+        }
+        &mut self.links
     }
 
     /// Returns the name of the link used for sending to `peer`, if one is up.
@@ -227,6 +227,17 @@ impl<C: FailoverMember> FailoverLink<C> {
 }
 
 impl FailoverPeer {
+    fn new(id: NodeId, links: usize) -> FailoverPeer {
+        let fresh = LinkHealth {
+            up: false,
+            since: Time(0),
+            eligible_at: Time(0),
+            failback_delay: FAILBACK_DELAY,
+            failed: false,
+        };
+        FailoverPeer { id, health: vec![fresh; links], active: None }
+    }
+
     fn is_up(&self) -> bool {
         self.health.iter().any(|way| way.up)
     }

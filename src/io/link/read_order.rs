@@ -33,6 +33,10 @@ impl ReadOrder {
         ReadOrder { active_until: vec![Time(0); peers], ..ReadOrder::default() }
     }
 
+    pub(super) fn add_peer(&mut self) {
+        self.active_until.push(Time(0));
+    }
+
     /// Counts a peer as active, for example because the reactor has reported its socket.
     pub(super) fn activate(&mut self, peer: usize, now: Time) {
         self.any_active_until = now.plus(ACTIVE_FOR);

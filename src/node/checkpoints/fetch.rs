@@ -8,12 +8,13 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::address::Address;
+use crate::address::{Address, set_address};
 use crate::checkpoint::{Adoption, Checkpoint, CheckpointStore, MANIFEST, Manifest};
 use crate::io::durable_file;
 use crate::limits::SHARDS_MAX;
 use crate::node::credentials::SharedSecurity;
 use crate::node::dial;
+use crate::node::roster::Roster;
 use crate::security::FrameSocket;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::checkpoint::{PieceRequest, decode_reply};
@@ -76,6 +77,13 @@ impl Fetcher {
         security: Option<SharedSecurity>,
     ) -> Fetcher {
         Fetcher { identity, peers, store, security, damaged: BTreeMap::new() }
+    }
+
+    /// Takes the peers' present addresses. Known peers keep their order.
+    pub(super) fn update_peers(&mut self, roster: &Roster) {
+        for (peer, address) in roster.client_addresses(self.identity.lane) {
+            set_address(&mut self.peers, peer, address);
+        }
     }
 
     /// Fetches a checkpoint that covers each shard up to `needed`, and at least one of them beyond `saved`. Asks one

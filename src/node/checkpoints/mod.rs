@@ -28,7 +28,7 @@ use self::scrub::DamageReport;
 use super::config::Config;
 use super::credentials::SharedSecurity;
 use super::logging::{Level, log, log_info};
-use crate::address::Address;
+use super::roster::Roster;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::io::link::tcp::SecuredConnection;
 use crate::metrics::avoid_cores;
@@ -61,6 +61,7 @@ pub(super) type ConnectionSender = SyncSender<SecuredConnection>;
 
 struct Keeper {
     config: Arc<Config>,
+    roster: Arc<Roster>,
     store: CheckpointStore,
     table: Arc<WatermarkTable>,
     /// `None` during a transfer.
@@ -77,24 +78,23 @@ struct Keeper {
 impl CheckpointThreads {
     /// Starts the threads. `connections` is the receiving end of the lanes' [`ConnectionSender`].
     pub(super) fn start(
-        config: &Arc<Config>,
+        roster: &Arc<Roster>,
         identity: Identity,
         table: Arc<WatermarkTable>,
         connections: Receiver<SecuredConnection>,
         security: Option<SharedSecurity>,
     ) -> io::Result<CheckpointThreads> {
+        let config = &roster.config();
         let store = CheckpointStore::new(config.checkpoints());
         std::fs::create_dir_all(store.directory())?;
         let (stop, stopped) = channel();
         let (stop_scrubber, scrubber_stopped) = channel();
         let (found, damage_reports) = channel();
         let mut threads = CheckpointThreads { stops: vec![stop, stop_scrubber], threads: Vec::new() };
-        let members = config.members.iter().filter(|member| member.id != config.node);
-        let peers: Vec<(NodeId, Address)> =
-            members.map(|member| (member.node_id(), member.client_of(identity.lane))).collect();
         let keeper = Keeper {
             config: Arc::clone(config),
-            fetcher: Some(Fetcher::new(identity, peers, store.clone(), security)),
+            roster: Arc::clone(roster),
+            fetcher: Some(Fetcher::new(identity, Vec::new(), store.clone(), security)),
             store: store.clone(),
             table,
             reported: None,
@@ -211,6 +211,7 @@ impl Keeper {
         let begun = Instant::now();
         self.next_fetch = begun + FETCH_INTERVAL;
         let Some(mut fetcher) = self.fetcher.take() else { return };
+        fetcher.update_peers(&self.roster);
         // A long transfer must not delay the report of a checkpoint that the engine saves meanwhile.
         let fetched = fetcher.fetch((&saved, &needed), &mut |time| {
             self.look();

@@ -11,16 +11,17 @@ mod holder;
 
 use std::io;
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
 use self::holder::SocketHolder;
-use super::config::Config;
 use super::credentials::SharedSecurity;
 use super::dial;
 use super::logging::log_info;
+use super::roster::Roster;
 use crate::address::Address;
 use crate::io::affinity::use_all_cores;
 use crate::types::NodeId;
@@ -54,6 +55,8 @@ enum DiallerEvent {
 struct Dialler {
     identity: Identity,
     security: Option<SharedSecurity>,
+    roster: Arc<Roster>,
+    /// The peers that a link has connected with.
     peers: Vec<LifelinePeer>,
     last_token: u64,
 }
@@ -72,16 +75,11 @@ struct LifelinePeer {
 }
 
 impl Lifelines {
-    /// Starts the threads, unless the node has no peers. A lane works without lifelines, so failures are only logged.
-    pub(super) fn start(config: &Config, identity: Identity, security: Option<SharedSecurity>) -> Lifelines {
-        let others = config.members.iter().filter(|member| member.node_id() != identity.node);
-        let peers: Vec<_> = others.map(|it| LifelinePeer::new(it.node_id(), it.client_of(identity.lane))).collect();
-        if peers.is_empty() {
-            return Lifelines::default();
-        }
+    /// Starts the threads. A lane works without lifelines, so failures are only logged.
+    pub(super) fn start(roster: &Arc<Roster>, identity: Identity, security: Option<SharedSecurity>) -> Lifelines {
         let (sender, events) = channel();
         let for_holders = sender.clone();
-        let mut dialler = Dialler { identity, security, peers, last_token: 0 };
+        let mut dialler = Dialler { identity, security, roster: Arc::clone(roster), peers: Vec::new(), last_token: 0 };
         let started = std::thread::Builder::new().name("lifelines".to_owned()).spawn(move || {
             use_all_cores();
             if let Err(error) = dialler.run(&events, &for_holders) {
@@ -129,13 +127,14 @@ fn start_holder(events: &Sender<DiallerEvent>) -> io::Result<SocketHolder> {
 
 impl Dialler {
     fn run(&mut self, events: &Receiver<DiallerEvent>, sender: &Sender<DiallerEvent>) -> io::Result<()> {
-        let holders = [start_holder(sender)?, start_holder(sender)?];
+        // A node without peers needs no holders.
+        let mut holders = None;
         loop {
             let next = self.peers.iter().enumerate().filter_map(|(at, peer)| Some((peer.dial_at?, at))).min();
             let wait = next.map_or(Duration::MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
             match (events.recv_timeout(wait), next) {
                 (Ok(DiallerEvent::Connected { peer, run, takes_lifelines }), _) => {
-                    if let Some(peer) = self.peers.iter_mut().find(|known| known.id == peer) {
+                    if let Some(peer) = self.locate(peer) {
                         peer.on_connected(run, takes_lifelines);
                     }
                 }
@@ -145,12 +144,27 @@ impl Dialler {
                     }
                 }
                 (Err(RecvTimeoutError::Timeout), Some((_, at))) => {
-                    let result = self.dial_missing(at, &holders);
+                    let holders = match &holders {
+                        Some(holders) => holders,
+                        None => holders.insert([start_holder(sender)?, start_holder(sender)?]),
+                    };
+                    let result = self.dial_missing(at, holders);
                     self.peers[at].on_dialled(&self.identity, result);
                 }
                 (Ok(DiallerEvent::Stop) | Err(_), _) => return Ok(()),
             }
         }
+    }
+
+    /// Returns the state of a peer's lifelines, with the peer's present address.
+    fn locate(&mut self, id: NodeId) -> Option<&mut LifelinePeer> {
+        let (_, address) =
+            self.roster.client_addresses(self.identity.lane).into_iter().find(|(node, _)| *node == id)?;
+        match self.peers.iter_mut().find(|known| known.id == id) {
+            Some(known) => known.address = address,
+            None => self.peers.push(LifelinePeer::new(id, address)),
+        }
+        self.peers.iter_mut().find(|known| known.id == id)
     }
 
     fn dial_missing(&mut self, at: usize, holders: &[SocketHolder; 2]) -> io::Result<()> {

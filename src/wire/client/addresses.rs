@@ -9,6 +9,9 @@ use crate::limits::NODE_ID_MAX;
 use crate::types::{NodeId, crc32c};
 use crate::wire::DecodeError;
 
+/// Number of a client's own requests, whose answers it does not match. Submits count from 1.
+pub(crate) const UNMATCHED_REQUEST: u64 = 0;
+
 /// Longest address: a DNS name of 253 bytes with a final dot, a colon, and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + ".:65535".len();
 

@@ -65,6 +65,7 @@ mod submit;
 
 use bytemuck::{Pod, Zeroable};
 
+pub(crate) use self::addresses::UNMATCHED_REQUEST;
 use self::addresses::check_addresses;
 pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
@@ -130,7 +131,7 @@ pub enum Request<'a> {
     /// both sets, or if a voter must be replaced instead.
     SetMembers { request: u64, shard: ShardId, voters: NodeSet, learners: NodeSet },
     /// Requests the client addresses of all members that this node's configuration names. `shard` is any shard of the
-    /// lane.
+    /// lane. A `request` of 0 is answered again whenever the addresses change.
     Addresses { request: u64, shard: ShardId },
     /// Requests the latencies of the shard's lane since its start.
     Latencies { request: u64, shard: ShardId },

@@ -1,6 +1,7 @@
 //! The greetings of a [`TcpLink`], and its verdict on those of its peers.
 
-use super::peers::TcpLink;
+use super::peers::{TcpLink, TcpPeer};
+use crate::address::Address;
 use crate::types::NodeId;
 use crate::wire::hello::{Hello, HelloError, Welcome};
 
@@ -33,5 +34,16 @@ impl TcpLink {
 
     pub(super) fn check_welcome(&self, place: usize, welcome: &Welcome) -> Result<(), HelloError> {
         self.identity.review_welcome(self.peers[place].id, welcome, &*self.registry)
+    }
+
+    /// Admits a further peer, or changes the address at which a peer is dialled next.
+    pub(crate) fn set_peer(&mut self, id: NodeId, address: Address) {
+        self.unfinished = true;
+        if let Some(known) = self.peers.iter_mut().find(|peer| peer.id == id) {
+            (known.address, known.reported_unreachable) = (address, false);
+        } else {
+            self.peers.push(TcpPeer::new(self.identity.node, id, address));
+            self.read_order.add_peer();
+        }
     }
 }

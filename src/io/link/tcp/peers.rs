@@ -159,20 +159,7 @@ impl TcpLink {
         assert!(identity.node != NodeId(0), "node id 0 is invalid");
         assert!(peers.iter().all(|(id, _)| *id != identity.node), "a node cannot be its own peer");
         let acceptor = Acceptor::new(source, &reactor, FdOwner::Link)?;
-        let peers = peers.into_iter().map(|(id, address)| TcpPeer {
-            id,
-            address,
-            incarnation: Incarnation::UNKNOWN,
-            up: None,
-            dials: identity.node < id,
-            dialing: None,
-            redial_at: Time(0),
-            redial_base: REDIAL_MIN,
-            next_dialect: Dialect::Current,
-            reported_unreachable: false,
-            reported_error: None,
-            connections: 0,
-        });
+        let peers = peers.into_iter().map(|(id, address)| TcpPeer::new(identity.node, id, address));
         Ok(TcpLink {
             read_order: ReadOrder::new(peers.len()),
             peers: peers.collect(),
@@ -564,6 +551,23 @@ impl Drop for TcpLink {
 }
 
 impl TcpPeer {
+    pub(super) fn new(own: NodeId, id: NodeId, address: Address) -> TcpPeer {
+        TcpPeer {
+            id,
+            address,
+            incarnation: Incarnation::UNKNOWN,
+            up: None,
+            dials: own < id,
+            dialing: None,
+            redial_at: Time(0),
+            redial_base: REDIAL_MIN,
+            next_dialect: Dialect::Current,
+            reported_unreachable: false,
+            reported_error: None,
+            connections: 0,
+        }
+    }
+
     fn waits_to_dial(&self) -> bool {
         self.dials && self.up.is_none() && self.dialing.is_none()
     }

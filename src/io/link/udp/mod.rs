@@ -137,6 +137,18 @@ impl UdpCarrier {
         Ok(carrier)
     }
 
+    /// Accepts a further peer, or another address of a peer. A new address uses the shared socket.
+    pub(crate) fn set_peer(&mut self, id: NodeId, address: &Address) {
+        self.named.retain(|(known, _)| *known != id);
+        if address.dns_name().is_some() {
+            self.named.push((id, address.clone()));
+        }
+        if address.socket_addr().and_then(|address| self.base.connected_to(address)).is_none() {
+            self.base.all_connected = false;
+            self.driver.expect_shared_peers();
+        }
+    }
+
     /// Returns messages about limits of this machine. Each names what is missing and how to fix it.
     pub fn notes(&self) -> &[String] {
         &self.base.notes

@@ -78,6 +78,11 @@ impl SyscallDriver {
         }
     }
 
+    /// Reads the shared socket in the batches of a peer's socket.
+    pub(super) fn expect_shared_peers(&mut self) {
+        self.shared = BatchSizer::PEER;
+    }
+
     fn has_more(&self) -> bool {
         self.has_skipped || self.shared.has_more || self.connected.iter().any(|sizer| sizer.has_more)
     }
