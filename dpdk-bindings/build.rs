@@ -1,4 +1,5 @@
-//! Finds libdpdk with pkg-config, and compiles and links the shim. Does nothing without the feature `link`.
+//! Finds libdpdk with pkg-config, and compiles and links the shim. With the feature `optional`, the shim becomes a
+//! shared library that the crate embeds. Does nothing without the feature `link`.
 
 fn main() {
     println!("cargo::rerun-if-changed=shim.c");
@@ -17,19 +18,22 @@ fn main() {
 
 #[cfg(feature = "link")]
 mod link {
+    use std::path::Path;
     use std::process::Command;
 
-    /// Libraries that the shim calls. The drivers are plugins, which libdpdk loads at its start.
-    const LIBRARIES: [&str; 6] = ["rte_ethdev", "rte_net", "rte_mbuf", "rte_mempool", "rte_ring", "rte_eal"];
+    /// Libraries that the shim may call. Versions before 23.11 have the log in the EAL. The drivers are plugins, which
+    /// libdpdk loads at its start.
+    const LIBRARIES: [&str; 7] = ["rte_ethdev", "rte_net", "rte_mbuf", "rte_mempool", "rte_ring", "rte_eal", "rte_log"];
 
     pub(super) fn build() -> Result<(), String> {
         let version = pkg_config("--modversion")?;
-        let year = version.trim().split('.').next().and_then(|year| year.parse::<u32>().ok());
+        let version = version.trim();
+        let year = version.split('.').next().and_then(|year| year.parse::<u32>().ok());
         if year.is_none_or(|year| year < 21) {
-            return Err(format!("libdpdk {} is too old: 21.11 or later is needed", version.trim()));
+            return Err(format!("libdpdk {version} is too old: 21.11 or later is needed"));
         }
         let mut shim = cc::Build::new();
-        shim.file("shim.c").flag("-std=gnu11").flag("-Wall").flag("-Wextra");
+        shim.flag("-std=gnu11").flag("-Wall").flag("-Wextra");
         // As system headers, so that the compiler does not warn about them.
         let flags = pkg_config("--cflags")?;
         let mut flags = flags.split_whitespace();
@@ -42,15 +46,41 @@ mod link {
                 shim.flag(flag);
             }
         }
+        let flags = pkg_config("--libs")?;
+        let values_of = |option| flags.split_whitespace().filter_map(move |flag| flag.strip_prefix(option));
+        let folders: Vec<&str> = values_of("-L").collect();
+        let libraries: Vec<&str> = values_of("-l").filter(|name| LIBRARIES.contains(name)).collect();
+        if cfg!(feature = "optional") {
+            println!("cargo::rustc-env=DPDK_VERSION={version}");
+            return build_shared(shim, &folders, &libraries);
+        }
+        shim.file("shim.c");
         shim.try_compile("plimsoll_dpdk_shim").map_err(|error| format!("shim.c does not compile: {error}"))?;
-        let libraries = pkg_config("--libs")?;
-        for folder in libraries.split_whitespace().filter_map(|flag| flag.strip_prefix("-L")) {
+        for folder in folders {
             println!("cargo::rustc-link-search=native={folder}");
         }
-        for library in LIBRARIES {
+        for library in libraries {
             println!("cargo::rustc-link-lib={library}");
         }
         Ok(())
+    }
+
+    /// Builds `shim.so` in cargo's output directory.
+    fn build_shared(mut shim: cc::Build, folders: &[&str], libraries: &[&str]) -> Result<(), String> {
+        // A lane reads a thread-local number of libdpdk for each buffer. Descriptors make that cheap in a loaded library.
+        shim.pic(true).debug(false).flag_if_supported("-mtls-dialect=gnu2");
+        let compiler = shim.try_get_compiler().map_err(|error| format!("no C compiler: {error}"))?;
+        let out = std::env::var_os("OUT_DIR").ok_or("cargo has not set OUT_DIR")?;
+        let mut command = compiler.to_command();
+        // With `-z defs`, a function that no library has fails the build, and not the start of a node.
+        command.args(["-shared", "-Wl,-z,defs", "shim.c", "-o"]).arg(Path::new(&out).join("shim.so"));
+        command.args(folders.iter().map(|folder| format!("-L{folder}")));
+        command.args(libraries.iter().map(|library| format!("-l{library}")));
+        let built = command.output().map_err(|error| format!("cannot run {}: {error}", compiler.path().display()))?;
+        for line in String::from_utf8_lossy(&built.stderr).lines() {
+            println!("cargo::warning={line}");
+        }
+        if built.status.success() { Ok(()) } else { Err(format!("shim.c does not compile: {}", built.status)) }
     }
 
     fn pkg_config(question: &str) -> Result<String, String> {

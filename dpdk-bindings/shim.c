@@ -3,12 +3,16 @@
 
 #define _GNU_SOURCE
 #include <errno.h>
+#include <net/if.h>
+#include <netpacket/packet.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/types.h>
 #include <unistd.h>
 
 #include <rte_alarm.h>
+#include <rte_eal.h>
 #include <rte_errno.h>
 #include <rte_ethdev.h>
 #include <rte_flow.h>
@@ -35,6 +39,13 @@ struct plimsoll_port_counters {
     uint64_t errors_in;
     uint64_t no_memory;
     uint64_t errors_out;
+};
+
+struct plimsoll_flow_rule {
+    uint8_t address[4];
+    uint16_t vlan;
+    uint16_t udp_port;
+    uint16_t queue;
 };
 
 typedef void (*plimsoll_sink)(int level, const char *line, size_t len_bytes);
@@ -101,6 +112,37 @@ int plimsoll_dpdk_port_info(uint16_t port, struct plimsoll_port_info *out)
     return 0;
 }
 
+uint32_t plimsoll_dpdk_port_interface(uint16_t port, char name[IF_NAMESIZE])
+{
+    struct rte_eth_dev_info info;
+    if (rte_eth_dev_info_get(port, &info) != 0 || info.if_index == 0 || if_indextoname(info.if_index, name) == NULL)
+        return 0;
+    return info.if_index;
+}
+
+int plimsoll_dpdk_port_isolate(uint16_t port)
+{
+    struct rte_flow_error error;
+    return rte_flow_isolate(port, 1, &error);
+}
+
+/* A socket for one protocol gets copies: the kernel still handles each packet. Frames arrive without their VLAN tag. */
+int plimsoll_dpdk_arp_socket(const char *interface)
+{
+    struct sockaddr_ll at = {.sll_family = AF_PACKET, .sll_protocol = rte_cpu_to_be_16(RTE_ETHER_TYPE_ARP)};
+    at.sll_ifindex = (int)if_nametoindex(interface);
+    if (at.sll_ifindex == 0)
+        return -errno;
+    int descriptor = socket(AF_PACKET, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (descriptor < 0)
+        return -errno;
+    if (bind(descriptor, (struct sockaddr *)&at, sizeof at) == 0)
+        return descriptor;
+    int ret = -errno;
+    close(descriptor);
+    return ret;
+}
+
 int plimsoll_dpdk_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, int tx_checksums, int rx_checksums)
 {
     struct rte_eth_conf conf;
@@ -113,16 +155,32 @@ int plimsoll_dpdk_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, i
     return rte_eth_dev_configure(port, queues, queues, &conf);
 }
 
-int plimsoll_dpdk_queue_setup(uint16_t port, uint16_t queue, uint16_t *rx_ring, uint16_t *tx_ring,
-                              struct rte_mempool *pool)
+/* Virtual functions and virtio filter VLANs whether or not the offload is on. A port without a filter passes all. */
+int plimsoll_dpdk_port_join_vlan(uint16_t port, uint16_t vlan)
 {
-    int socket = rte_eth_dev_socket_id(port);
+    struct rte_eth_dev_info info;
+    int ret = rte_eth_dev_info_get(port, &info);
+    if (ret != 0 || (info.rx_offload_capa & RTE_ETH_RX_OFFLOAD_VLAN_FILTER) == 0)
+        return ret;
+    ret = rte_eth_dev_set_vlan_offload(port, RTE_ETH_VLAN_FILTER_OFFLOAD);
+    return ret != 0 ? ret : rte_eth_dev_vlan_filter(port, vlan, 1);
+}
+
+int plimsoll_dpdk_queue_setup_on(uint16_t port, uint16_t queue, uint16_t *rx_ring, uint16_t *tx_ring,
+                                 struct rte_mempool *pool, int socket)
+{
     int ret = rte_eth_dev_adjust_nb_rx_tx_desc(port, rx_ring, tx_ring);
     if (ret == 0)
         ret = rte_eth_rx_queue_setup(port, queue, *rx_ring, socket, NULL, pool);
     if (ret == 0)
         ret = rte_eth_tx_queue_setup(port, queue, *tx_ring, socket, NULL);
     return ret;
+}
+
+int plimsoll_dpdk_queue_setup(uint16_t port, uint16_t queue, uint16_t *rx_ring, uint16_t *tx_ring,
+                              struct rte_mempool *pool)
+{
+    return plimsoll_dpdk_queue_setup_on(port, queue, rx_ring, tx_ring, pool, rte_eth_dev_socket_id(port));
 }
 
 struct stop {
@@ -175,19 +233,27 @@ int plimsoll_dpdk_port_counters(uint16_t port, struct plimsoll_port_counters *ou
     return 0;
 }
 
-/* `udp_port` is in host byte order. */
-int plimsoll_dpdk_steer(uint16_t port, uint16_t udp_port, uint16_t queue, char *why, size_t why_bytes)
+int plimsoll_dpdk_rule_add(uint16_t port, const struct plimsoll_flow_rule *rule, char *why, size_t why_bytes)
 {
     struct rte_flow_attr attributes = {.ingress = 1};
-    struct rte_flow_item_udp udp = {.hdr.dst_port = rte_cpu_to_be_16(udp_port)};
-    struct rte_flow_item_udp mask = {.hdr.dst_port = RTE_BE16(0xffff)};
-    struct rte_flow_item pattern[] = {
-        {.type = RTE_FLOW_ITEM_TYPE_ETH},
-        {.type = RTE_FLOW_ITEM_TYPE_IPV4},
-        {.type = RTE_FLOW_ITEM_TYPE_UDP, .spec = &udp, .mask = &mask},
-        {.type = RTE_FLOW_ITEM_TYPE_END},
-    };
-    struct rte_flow_action_queue to = {.index = queue};
+    struct rte_flow_item_vlan vlan = {.hdr.vlan_tci = rte_cpu_to_be_16(rule->vlan)};
+    struct rte_flow_item_vlan vlan_mask = {.hdr.vlan_tci = RTE_BE16(0x0fff)};
+    struct rte_flow_item_ipv4 ip = {.hdr.dst_addr = 0};
+    struct rte_flow_item_ipv4 ip_mask = {.hdr.dst_addr = RTE_BE32(0xffffffff)};
+    struct rte_flow_item_udp udp = {.hdr.dst_port = rte_cpu_to_be_16(rule->udp_port)};
+    struct rte_flow_item_udp udp_mask = {.hdr.dst_port = RTE_BE16(0xffff)};
+    memcpy(&ip.hdr.dst_addr, rule->address, sizeof rule->address);
+    struct rte_flow_item pattern[5] = {{.type = RTE_FLOW_ITEM_TYPE_ETH}};
+    struct rte_flow_item *next = &pattern[1];
+    if (rule->vlan != 0)
+        *next++ = (struct rte_flow_item){.type = RTE_FLOW_ITEM_TYPE_VLAN, .spec = &vlan, .mask = &vlan_mask};
+    if (ip.hdr.dst_addr != 0)
+        *next++ = (struct rte_flow_item){.type = RTE_FLOW_ITEM_TYPE_IPV4, .spec = &ip, .mask = &ip_mask};
+    else
+        *next++ = (struct rte_flow_item){.type = RTE_FLOW_ITEM_TYPE_IPV4};
+    *next++ = (struct rte_flow_item){.type = RTE_FLOW_ITEM_TYPE_UDP, .spec = &udp, .mask = &udp_mask};
+    *next = (struct rte_flow_item){.type = RTE_FLOW_ITEM_TYPE_END};
+    struct rte_flow_action_queue to = {.index = rule->queue};
     struct rte_flow_action actions[] = {
         {.type = RTE_FLOW_ACTION_TYPE_QUEUE, .conf = &to},
         {.type = RTE_FLOW_ACTION_TYPE_END},
@@ -199,6 +265,18 @@ int plimsoll_dpdk_steer(uint16_t port, uint16_t udp_port, uint16_t queue, char *
     if (ret != 0 && why_bytes > 0)
         snprintf(why, why_bytes, "%s", error.message == NULL ? rte_strerror(-ret) : error.message);
     return ret;
+}
+
+int plimsoll_dpdk_steer(uint16_t port, uint16_t udp_port, uint16_t queue, char *why, size_t why_bytes)
+{
+    struct plimsoll_flow_rule rule = {.udp_port = udp_port, .queue = queue};
+    return plimsoll_dpdk_rule_add(port, &rule, why, why_bytes);
+}
+
+int plimsoll_dpdk_rules_remove(uint16_t port)
+{
+    struct rte_flow_error error;
+    return rte_flow_flush(port, &error);
 }
 
 uint16_t plimsoll_dpdk_rx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **into, uint16_t count)
@@ -215,6 +293,11 @@ struct rte_mempool *plimsoll_dpdk_pool_create(const char *name, uint32_t count, 
                                               int socket)
 {
     return rte_pktmbuf_pool_create(name, count, cached, 0, RTE_PKTMBUF_HEADROOM + frame_bytes, socket);
+}
+
+int plimsoll_dpdk_pool_socket(const struct rte_mempool *pool)
+{
+    return rte_eal_has_hugepages() ? pool->mz->socket_id : -1;
 }
 
 struct rte_mbuf *plimsoll_dpdk_mbuf_alloc(struct rte_mempool *pool)
@@ -247,6 +330,11 @@ uint16_t plimsoll_dpdk_mbuf_port(const struct rte_mbuf *mbuf)
 void plimsoll_dpdk_mbuf_set_port(struct rte_mbuf *mbuf, uint16_t port)
 {
     mbuf->port = port;
+}
+
+uint16_t plimsoll_dpdk_mbuf_stripped_vlan(const struct rte_mbuf *mbuf)
+{
+    return mbuf->ol_flags & RTE_MBUF_F_RX_VLAN_STRIPPED ? mbuf->vlan_tci & 0x0fff : 0;
 }
 
 /* If neither bit of a checksum is set, the port has not checked it. */

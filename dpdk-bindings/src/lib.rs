@@ -1,10 +1,19 @@
 //! Declarations of the libdpdk functions that Plimsoll calls, and of the wrappers in `shim.c` for inline ones.
 //!
+//! With the feature `optional`, a program starts without libdpdk. [`load()`] then loads it. So does the first call of
+//! another function, which panics if the library is missing.
+//!
 //! Functions return 0 or a count on success and a negative error number on failure, unless stated otherwise.
 #![allow(unsafe_code, reason = "declarations of functions in C")]
-#![no_std]
+#![cfg_attr(not(feature = "optional"), no_std)]
+
+#[cfg_attr(not(feature = "optional"), path = "linked.rs")]
+mod load;
 
 use core::ffi::{c_char, c_int, c_void};
+
+use self::load::functions;
+pub use self::load::load;
 
 /// A frame buffer.
 #[repr(C)]
@@ -62,13 +71,27 @@ pub struct PortCounters {
     pub errors_out: u64,
 }
 
+/// A flow rule, which steers IPv4 datagrams into a queue.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FlowRule {
+    /// Destination address. Zeros match any.
+    pub address: [u8; 4],
+    /// Id in the VLAN tag. With 0, the rule names no tag.
+    pub vlan: u16,
+    /// Destination port.
+    pub udp_port: u16,
+    /// The queue that receives the datagrams.
+    pub queue: u16,
+}
+
 /// Receives each line of libdpdk's log, on the thread that writes it. Level 4 is an error, 8 is a debug line.
 pub type LogSink = extern "C" fn(level: c_int, line: *const c_char, len_bytes: usize);
 
 /// The function that an alarm runs.
 pub type AlarmCallback = extern "C" fn(argument: *mut c_void);
 
-unsafe extern "C" {
+functions! {
     /// Starts libdpdk, once per process. Takes arguments like `main`, with the program's name first.
     pub fn rte_eal_init(argc: c_int, argv: *mut *mut c_char) -> c_int;
     /// Returns the description of an error number, in thread-local storage.
@@ -96,6 +119,8 @@ unsafe extern "C" {
     pub fn rte_eth_dev_start(port: u16) -> c_int;
     /// Stops a port. No thread may be in one of its bursts.
     pub fn rte_eth_dev_stop(port: u16) -> c_int;
+    /// Sets the MTU of a configured port. A port that shares its interface with the kernel also sets the kernel's.
+    pub fn rte_eth_dev_set_mtu(port: u16, mtu: u16) -> c_int;
     /// Frees a pool. All of its buffers must have been returned.
     pub fn rte_mempool_free(pool: *mut Mempool);
     /// Returns the number of free buffers in a pool.
@@ -112,6 +137,15 @@ unsafe extern "C" {
 
     /// Writes the properties of a port to `out`.
     pub fn plimsoll_dpdk_port_info(port: u16, out: *mut PortInfo) -> c_int;
+    /// Writes the name of the port's kernel interface to a buffer of 16 bytes. Returns its index, or 0 if it has none.
+    pub fn plimsoll_dpdk_port_interface(port: u16, name: *mut c_char) -> u32;
+    /// Restricts a port to the frames that its flow rules name. The kernel keeps all others. Call it before
+    /// [`plimsoll_dpdk_port_configure`].
+    pub fn plimsoll_dpdk_port_isolate(port: u16) -> c_int;
+    /// Opens a non-blocking socket that receives a copy of each ARP frame of a kernel interface. Returns its descriptor.
+    pub fn plimsoll_dpdk_arp_socket(interface: *const c_char) -> c_int;
+    /// Lets the frames of a VLAN pass the filter of a started port.
+    pub fn plimsoll_dpdk_port_join_vlan(port: u16, vlan: u16) -> c_int;
     /// Configures a stopped port.
     pub fn plimsoll_dpdk_port_configure(
         port: u16,
@@ -128,6 +162,15 @@ unsafe extern "C" {
         tx_ring: *mut u16,
         pool: *mut Mempool,
     ) -> c_int;
+    /// Configures one queue per direction as [`plimsoll_dpdk_queue_setup`] does, on a NUMA node. Negative: any.
+    pub fn plimsoll_dpdk_queue_setup_on(
+        port: u16,
+        queue: u16,
+        rx_ring: *mut u16,
+        tx_ring: *mut u16,
+        pool: *mut Mempool,
+        socket: c_int,
+    ) -> c_int;
     /// Stops a port on libdpdk's interrupt thread, and waits for it.
     pub fn plimsoll_dpdk_port_stop_in_turn(port: u16) -> c_int;
     /// Returns 1 if the link is up and 0 if it is down.
@@ -136,6 +179,10 @@ unsafe extern "C" {
     pub fn plimsoll_dpdk_port_counters(port: u16, out: *mut PortCounters) -> c_int;
     /// Steers datagrams for a UDP port into a queue of a started port. On failure writes the reason to `why`.
     pub fn plimsoll_dpdk_steer(port: u16, udp_port: u16, queue: u16, why: *mut c_char, why_bytes: usize) -> c_int;
+    /// Adds a flow rule to a started port. On failure writes the reason to `why`.
+    pub fn plimsoll_dpdk_rule_add(port: u16, rule: *const FlowRule, why: *mut c_char, why_bytes: usize) -> c_int;
+    /// Removes all flow rules of a port.
+    pub fn plimsoll_dpdk_rules_remove(port: u16) -> c_int;
     /// Receives up to `count` frames, which then belong to the caller. Returns their number.
     pub fn plimsoll_dpdk_rx_burst(port: u16, queue: u16, into: *mut *mut Mbuf, count: u16) -> u16;
     /// Sends up to `count` frames. Returns the number accepted, which then belong to the port.
@@ -149,6 +196,8 @@ unsafe extern "C" {
         frame_bytes: u16,
         socket: c_int,
     ) -> *mut Mempool;
+    /// Returns the NUMA node of a pool's memory. Negative without huge pages, whose place libdpdk does not choose.
+    pub fn plimsoll_dpdk_pool_socket(pool: *const Mempool) -> c_int;
     /// Allocates an empty buffer. Returns null if the pool is empty.
     pub fn plimsoll_dpdk_mbuf_alloc(pool: *mut Mempool) -> *mut Mbuf;
     /// Returns a buffer to its pool.
@@ -161,6 +210,8 @@ unsafe extern "C" {
     pub fn plimsoll_dpdk_mbuf_port(mbuf: *const Mbuf) -> u16;
     /// Sets the port that received the frame.
     pub fn plimsoll_dpdk_mbuf_set_port(mbuf: *mut Mbuf, port: u16);
+    /// Returns the VLAN id of a tag that the port has removed from the frame, or 0.
+    pub fn plimsoll_dpdk_mbuf_stripped_vlan(mbuf: *const Mbuf) -> u16;
     /// Returns the port's checksum results as bits: 1 IPv4 good, 2 IPv4 bad, 4 UDP good, 8 UDP bad.
     pub fn plimsoll_dpdk_mbuf_checksums(mbuf: *const Mbuf) -> c_int;
     /// Leaves both checksums to the port.
