@@ -202,11 +202,11 @@ fn serve_read<P: Platform>(
             return send_whole(&cx.clients, client, &reply, &source.health_report(cx).encode(), transport);
         }
     }
-    if from < first && from <= last_dropped(&cx.log, shard) {
+    if from < first && from <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
         cx.clients.answer(client, request, Outcome::Compacted { first });
         return true;
     }
-    // The client reads on from there. Only empty entries of leaders are missing.
+    // The client reads on from there. No record is missing.
     let is_skipping = from < first;
     if is_skipping || from > commit {
         let is_answered = is_skipping || !wait;

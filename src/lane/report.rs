@@ -55,6 +55,7 @@ impl Shard {
             members: members.all(),
             connected,
             rejected: cx.observer.rejected_peers().intersection(members.all()).difference(connected),
+            released: cx.log.released(self.id).0,
             ..HealthReport::default()
         };
         for node in members.all().iter() {
@@ -83,6 +84,8 @@ impl Shard {
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
+        report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
+        report.note(Symptom::IsStream, cx.is_stream(self.id));
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());
         report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
         report.note(Symptom::CommitStalled, samples.waiting > STALLED_INTERVALS && raft.commit() == samples.newer);

@@ -149,6 +149,8 @@ impl<P: Platform> Context<P> {
     pub(super) fn room_for_record(&self, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
         if self.is_reserved(submit.shard) && submit.serial == SNAPSHOT_SERIAL {
             self.log.room_for_snapshot(submit.payload.len())
+        } else if submit.session == record::STATE_SESSION {
+            self.log.room_for_state(submit.payload.len(), submit.serial)
         } else {
             self.room_for_submit(submit.payload.len())
         }

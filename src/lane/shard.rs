@@ -27,7 +27,7 @@ use super::streams::ShardStream;
 use super::watchers::Watchers;
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
-use crate::log::record::{self, FLAG_CONTINUES, RecordKind};
+use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecoveredShard};
 use crate::raft::{AppendPlan, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
@@ -139,6 +139,8 @@ impl Shard {
         }
         let accepted = match self.submit_rejection(cx, client, submit.term) {
             Some(rejection) => Err(rejection),
+            // Checkpoints shorten the streams of an engine, whatever they hold.
+            None if submit.session == STATE_SESSION && cx.is_stream(self.id) => Err(Outcome::Invalid),
             None => match cx.room_for_record(submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx)),
@@ -506,7 +508,7 @@ pub(super) fn entry_of(submit: &SubmitRequest<'_>) -> NewEntry {
         shard: submit.shard,
         id: EntryId::default(),
         kind: RecordKind::Data,
-        flags: 0,
+        flags: if submit.session == STATE_SESSION { FLAG_MORE } else { 0 },
         timestamp: submit.timestamp,
         epoch: submit.epoch,
         session: submit.session,

@@ -89,7 +89,8 @@ struct ExtentRow {
     len_bytes: u32,
     batch_bytes: u32,
     next_batch: u32,
-    reserved: u32,
+    /// 1 if an entry of this extent or a later one is a part of a stored state that is not released.
+    has_state: u32,
 }
 
 /// Returns the offset in a segment at which its index begins. Batches end before it.
@@ -240,7 +241,7 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
             base_term: log.before.term.0,
             base_index: log.before.index.0,
             released: log.released.min(kept).0,
-            last_data: log.last_data.min(kept).0,
+            last_data: log.last_data_through(kept).0,
             base_bytes: base_payload.len() as u32,
             committed: log.committed.min(kept).0.saturating_sub(log.before.index.0).try_into().unwrap_or(u32::MAX),
         }))?;
@@ -253,7 +254,7 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
                 len_bytes: extent.len_bytes,
                 batch_bytes: extent.batch_bytes,
                 next_batch: extent.next_batch.map_or(0, NonZeroU32::get),
-                reserved: 0,
+                has_state: u32::from(log.holds_state() && extent.first <= log.last_state.0),
             }))?;
         }
         put(bytemuck::cast_slice(members))?;
@@ -358,10 +359,15 @@ impl SegmentIndex {
                 log.base_segment = self.header.segment;
             }
             for extent in extents {
-                let extent = extent.decode(self.header.segment);
+                let (has_state, extent) = (extent.has_state > 0, extent.decode(self.header.segment));
                 let first = EntryId { term: Term(extent.term), index: Index(extent.first) };
                 shards.replay_entry(position, first, extent.place)?;
-                shards.logs[position].push_extent(extent);
+                let log = &mut shards.logs[position];
+                log.push_extent(extent);
+                log.non_records.push(first.index.max(Index(row.last_data).next()), log.last.index);
+                if has_state {
+                    log.last_state = log.last.index;
+                }
             }
             let log = &mut shards.logs[position];
             for named in members {

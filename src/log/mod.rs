@@ -59,6 +59,7 @@ mod members;
 mod memory_extent;
 mod mend;
 mod metrics;
+mod non_records;
 mod proof;
 mod read;
 mod read_cache;

@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use super::LogOptions;
 use super::batch::HEADER_BYTES;
 use super::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
+use super::non_records::RUN_BYTES;
 use super::record::{self, RecordError};
 use super::shards::ShardLog;
 use super::write_head::Priority;
@@ -27,8 +28,8 @@ use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 /// Maximum number of shards whose votes and bases are appended in one turn.
 const COPIES_PER_TURN: usize = 64;
 
-/// Bytes of a vote, and of a base with members and without a state.
-const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES;
+/// Bytes of a vote, and of a base with members and without the state of a stream.
+const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + RUN_BYTES;
 
 /// Maximum number of shards that are checked for needed entries in one turn.
 const CHECKS_PER_TURN: usize = 1024;
@@ -40,7 +41,7 @@ pub enum Reclaim {
     /// The entries that the cluster has released, or that a checkpoint on this node's disk covers.
     #[default]
     Saved,
-    /// All committed entries.
+    /// All committed entries, except a state machine's stored state and the commands after it.
     Oldest,
 }
 
@@ -68,6 +69,17 @@ impl<D: Disk> Log<D> {
     /// Returns the last index of the shard that the cluster has released, as far as this node knows.
     pub fn released(&self, shard: ShardId) -> Index {
         self.shards.logs[self.shards.position_of(shard)].released
+    }
+
+    /// Returns the last dropped entry of the shard that may have been a record.
+    pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.non_records.last_record(log.before.index)
+    }
+
+    /// Returns whether the shard holds a part of a state machine's stored state that is not released.
+    pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].holds_state()
     }
 
     /// Reports that the cluster has released the shard's entries up to `through`, which must be committed.

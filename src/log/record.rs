@@ -91,6 +91,11 @@ pub const FLAG_MORE: u8 = 1;
 /// abandoned between two parts, no matter which leader appended this entry.
 pub const FLAG_CONTINUES: u8 = 2;
 
+/// The session of the parts of a state machine's stored state. Each part is a data entry with [`FLAG_MORE`] that no
+/// entry continues, so readers of every release pass over it. Its `serial` is the number of bytes that the state still
+/// needs, from this part on.
+pub(crate) const STATE_SESSION: u64 = u64::from_le_bytes(*b"\0PLSTATE");
+
 /// Flag: the payload of this base begins with members.
 const FLAG_MEMBERS: u8 = 4;
 
@@ -328,6 +333,11 @@ impl RecordHeader {
     /// Returns whether the record is an entry of its shard. Votes and bases are not: they concern only this node.
     pub fn is_entry(&self) -> bool {
         self.kind != RecordKind::Vote as u8 && self.kind != RecordKind::Base as u8
+    }
+
+    /// Returns whether the entry is a part of a stored state: see [`STATE_SESSION`].
+    pub(crate) fn is_state_part(&self) -> bool {
+        self.session == STATE_SESSION && self.flags == FLAG_MORE && self.kind == RecordKind::Data as u8
     }
 
     /// Encodes a vote as a record's header.

@@ -301,7 +301,7 @@ fn replay_records<'a>(
                 shards.replay_entry(position, id, place)?;
                 let log = &mut shards.logs[position];
                 log.append_on_disk(id, &batch, place, span_bytes as u32);
-                log.note_kind(id.index, record.kind());
+                log.note_entry(&record);
                 match record.kind() {
                     Some(RecordKind::Release) => log.released = log.released.max(Index(record.serial)),
                     Some(RecordKind::Members) => log.members.push(id.index, payload),

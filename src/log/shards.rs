@@ -9,8 +9,9 @@ use super::OpenError;
 use super::disk_extent::{BatchRange, DiskExtent};
 use super::members::{BaseContent, MembersHistory};
 use super::memory_extent::{LogPosition, MemoryExtent};
+use super::non_records::NonRecords;
 use super::reclaim::Reclaim;
-use super::record::{self, RecordKind};
+use super::record::{self, RecordHeader, RecordKind};
 use crate::limits::SHARDS_MAX;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
 
@@ -35,6 +36,9 @@ pub(super) struct ShardLog {
     pub(super) released: Index,
     /// The last entry with data, or a later one. Empty entries of leaders and releases need no release.
     pub(super) last_data: Index,
+    /// The last part of a state machine's stored state, or a later entry.
+    pub(super) last_state: Index,
+    pub(super) non_records: NonRecords,
     /// The last index that a checkpoint of this node covers.
     pub(super) saved: Index,
     /// The last index that this node may drop.
@@ -68,6 +72,8 @@ impl ShardLog {
             noted_commit: Index::ZERO,
             released: Index::ZERO,
             last_data: Index::ZERO,
+            last_state: Index::ZERO,
+            non_records: NonRecords::default(),
             saved: Index::ZERO,
             droppable: Index::ZERO,
             needs_release: false,
@@ -135,6 +141,8 @@ impl ShardLog {
         }
         assert!(last >= self.before.index, "shard {}: truncating after {last}, before {}", self.shard, self.before);
         self.last_data = self.last_data.min(last);
+        self.last_state = self.last_state.min(last);
+        self.non_records.truncate_after(last);
         self.members.truncate_after(last);
         let dropped = self.segment_of(last.next());
         if last == self.before.index {
@@ -156,8 +164,12 @@ impl ShardLog {
         dropped
     }
 
-    /// Sets the newest base, which is after `before`. Returns its payload: the members there, and `state`.
+    /// Sets the newest base, which is after `before`. Returns its payload: the members there, and `state`. An empty
+    /// state is replaced by the last dropped entries that are no records.
     pub(super) fn set_base(&mut self, cluster: ClusterId, before: EntryId, state: &[u8]) -> Vec<u8> {
+        self.non_records.adopt(state);
+        let run = self.non_records.encode(before.index).filter(|_| state.is_empty());
+        let state = run.as_ref().map_or(state, |run| run.as_slice());
         let members = self.members.at(before.index);
         let mut payload = members.as_ref().map_or(Vec::new(), |members| bytemuck::bytes_of(members).to_vec());
         payload.extend_from_slice(state);
@@ -235,6 +247,7 @@ impl ShardLog {
 
     /// Marks committed entries as no longer needed, as far as `reclaim` allows.
     pub(super) fn set_committed(&mut self, commit: Index, reclaim: Reclaim) {
+        let reclaim = if self.holds_state() { Reclaim::Saved } else { reclaim };
         let reclaim = if self.needs_release { Reclaim::Saved } else { reclaim };
         self.committed = self.committed.max(commit);
         let is_all_released = self.last_data <= self.droppable.max(self.before.index);
@@ -242,11 +255,30 @@ impl ShardLog {
         self.droppable = self.droppable.max(droppable);
     }
 
+    /// Returns whether the log holds a part of a state machine's stored state that is not released. Only a release
+    /// then lets the log drop further entries.
+    pub(super) fn holds_state(&self) -> bool {
+        self.last_state > self.released.max(self.before.index)
+    }
+
     /// Notes an appended entry.
-    pub(super) fn note_kind(&mut self, index: Index, kind: Option<RecordKind>) {
-        if !matches!(kind, Some(RecordKind::Noop | RecordKind::Release | RecordKind::Members)) {
-            self.last_data = index;
+    pub(super) fn note_entry(&mut self, header: &RecordHeader) {
+        let index = Index(header.index);
+        if matches!(header.kind(), Some(RecordKind::Noop | RecordKind::Release | RecordKind::Members)) {
+            return self.non_records.push(index, index);
         }
+        self.last_data = index;
+        if header.is_state_part() {
+            self.last_state = index;
+            self.non_records.push(index, index);
+        }
+    }
+
+    /// Returns the last entry with data up to `through`, or a later one up to there.
+    pub(super) fn last_data_through(&self, through: Index) -> Index {
+        // The parts of a state are data, although they are no records.
+        let last = self.non_records.last_record(through).max(self.last_state.min(through));
+        last.min(self.last_data)
     }
 
     /// Drops all entries. The log then begins after `before`.
@@ -256,6 +288,11 @@ impl ShardLog {
         (self.before, self.last) = (before, before);
         self.members.truncate_after(before.index);
         self.last_data = self.last_data.min(before.index);
+        self.last_state = Index::ZERO;
+        let mut dropped = NonRecords::default();
+        dropped.adopt(self.base_state());
+        dropped.truncate_after(before.index);
+        self.non_records = dropped;
     }
 
     /// Drops the entries up to `before`, all of which are only on the disk.
@@ -263,6 +300,7 @@ impl ShardLog {
         let count = self.disk_extents.partition_point(|extent| extent.end() <= before.index.next().0);
         self.disk_extents.drain(..count);
         self.members.drop_through(before.index);
+        self.non_records.drop_through(before.index);
         self.before = before;
     }
 

@@ -99,6 +99,16 @@ impl<D: Disk> Log<D> {
         self.find_placement(record::span_bytes(payload_bytes), Priority::Normal).map(drop)
     }
 
+    /// Returns whether a leader can append a part of a stored state now, which allows a release. A state is rejected
+    /// at its first part unless all `remaining_bytes` fit. It may use half of the part that leaders leave to followers.
+    pub(crate) fn room_for_state(&self, payload_bytes: usize, remaining_bytes: u64) -> Result<(), NoRoom> {
+        let open_bytes = self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes);
+        if self.head.is_nearly_full(remaining_bytes.max(payload_bytes as u64).saturating_add(open_bytes as u64)) {
+            return Err(NoRoom::Full);
+        }
+        self.room_for_snapshot(payload_bytes)
+    }
+
     /// Returns whether a leader can append an entry that names members now. It may use the part that leaders leave to
     /// followers.
     pub fn room_for_members(&self) -> Result<(), NoRoom> {
@@ -189,7 +199,7 @@ impl<D: Disk> Log<D> {
         record::encode_header(header, self.batch_bytes_mut(place, span_bytes));
         let shard = self.shards.position_of(entry.shard);
         self.shards.append(shard, entry.id, place, span_bytes as u32);
-        self.shards.logs[shard].note_kind(entry.id.index, Some(entry.kind));
+        self.shards.logs[shard].note_entry(&header);
         match entry.kind {
             RecordKind::Release => self.append_release(shard, Index(entry.serial)),
             RecordKind::Members => self.append_members(shard, entry.id.index, place),
@@ -237,7 +247,7 @@ impl<D: Disk> Log<D> {
             assert!(at + span_bytes <= records.len(), "the records are whole");
             let place = begin.plus(at);
             self.shards.append(position, header.id(), place, span_bytes as u32);
-            self.shards.logs[position].note_kind(Index(header.index), header.kind());
+            self.shards.logs[position].note_entry(&header);
             match header.kind() {
                 Some(RecordKind::Release) => self.append_release(position, Index(header.serial)),
                 Some(RecordKind::Members) => self.append_members(position, Index(header.index), place),

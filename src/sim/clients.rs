@@ -537,7 +537,8 @@ impl SimClients {
             at = at.next();
         }
         if records.is_empty() {
-            // The log has dropped the last entries before its first one, which nobody needs.
+            // The log has dropped the last entries before its first one, which must be no records.
+            env.oracle.check_skipped(node, shard, at, next);
             at = at.max(next);
         }
         if next != at {

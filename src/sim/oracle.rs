@@ -469,6 +469,15 @@ impl Oracle {
         }
     }
 
+    /// Checks that a reader misses no record if it continues at `next` instead of `from`.
+    pub(super) fn check_skipped(&mut self, node: usize, shard: ShardId, from: Index, next: Index) {
+        let entries = self.shards[shard.0 as usize].iter().take(next.0.saturating_sub(1) as usize);
+        let mut skipped = entries.skip(from.0.saturating_sub(1) as usize).filter_map(|entry| entry.content);
+        if skipped.any(|content| content.kind == RecordKind::Data as u8) {
+            self.fail(format!("shard {shard}: node {} lets a reader skip records from {from} to {next}", node + 1));
+        }
+    }
+
     pub(super) fn on_release(&mut self, shard: ShardId, through: Index) {
         let released = &mut self.released[shard.0 as usize];
         *released = through.max(*released);

@@ -9,6 +9,7 @@ mod indexes;
 mod laps;
 mod missing;
 mod model;
+mod non_records;
 mod proof;
 mod reclaim;
 mod repair;

@@ -35,6 +35,10 @@ pub(crate) enum Symptom {
     Changing = 6,
     /// The node has entries that wait for their commit, and the commit index has not moved for seconds.
     CommitStalled = 7,
+    /// The shard holds a state machine's stored state that is not released.
+    HoldsState = 16,
+    /// The shard is a stream of an engine, and accepts neither releases nor stored states.
+    IsStream = 17,
 }
 
 /// Observations of one node about a shard. They contain no judgement.
@@ -63,6 +67,8 @@ pub(crate) struct HealthReport {
     pub(crate) unfit: NodeSet,
     /// As leader: followers that report that they are stopping, or that their disk has stalled.
     pub(crate) stalled: NodeSet,
+    /// The last index that the cluster has released, as far as this node knows.
+    pub(crate) released: u64,
 }
 
 impl HealthReport {
