@@ -12,7 +12,7 @@
 //! them. So no `&mut` ever covers more than the bytes that are about to be written.
 #![allow(unsafe_code, reason = "one writer and many readers of disjoint parts of one allocation")]
 
-use alloc::alloc::{alloc_zeroed, dealloc, handle_alloc_error};
+use alloc::alloc::{alloc, dealloc, handle_alloc_error};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,7 +27,14 @@ use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 /// Bit in a chunk's count of holders that is set while the pool exists.
 const OWNED: u32 = 1 << 31;
 
-const LAYOUT: Layout = match Layout::from_size_align(CHUNK_BYTES, BLOCK_BYTES_MAX) {
+/// Whether chunks ask the system for huge pages, with which processor, card and disk translate fewer addresses.
+const WANTS_HUGE_PAGES: bool = cfg!(all(feature = "client", not(miri)));
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+const ALIGN_BYTES: usize = if WANTS_HUGE_PAGES { HUGE_PAGE_BYTES } else { BLOCK_BYTES_MAX };
+
+const LAYOUT: Layout = match Layout::from_size_align(CHUNK_BYTES, ALIGN_BYTES) {
     Ok(layout) => layout,
     Err(_) => panic!("a chunk is a whole number of blocks, and a block a power of two"),
 };
@@ -220,9 +227,16 @@ struct ChunkMemory {
 impl ChunkMemory {
     fn allocate(index: usize) -> NonNull<ChunkMemory> {
         // SAFETY: LAYOUT is not of size zero.
-        let Some(base) = NonNull::new(unsafe { alloc_zeroed(LAYOUT) }) else { handle_alloc_error(LAYOUT) };
-        // SAFETY: the allocation is CHUNK_BYTES long, and nobody else has its address. Writing the zeros again makes
-        // the system provide the pages now, and not in the middle of a turn.
+        let Some(base) = NonNull::new(unsafe { alloc(LAYOUT) }) else { handle_alloc_error(LAYOUT) };
+        #[cfg(feature = "client")]
+        if WANTS_HUGE_PAGES {
+            let advice = rustix::mm::Advice::LinuxHugepage;
+            // SAFETY: the range is this allocation, and the advice changes no contents. A system without transparent
+            // huge pages rejects it, and provides small pages.
+            let _ = unsafe { rustix::mm::madvise(base.as_ptr().cast(), CHUNK_BYTES, advice) };
+        }
+        // SAFETY: the allocation is CHUNK_BYTES long, and nobody else has its address. Writing the zeros also makes the
+        // system provide the pages now, and not in the middle of a turn.
         unsafe { base.as_ptr().write_bytes(0, CHUNK_BYTES) };
         let region = Box::new(ChunkMemory { base, index, holders: AtomicU32::new(OWNED) });
         NonNull::from(Box::leak(region))
@@ -304,6 +318,26 @@ impl Drop for ChunkRef {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(all(feature = "client", not(miri)))]
+    fn chunks_ask_for_huge_pages() {
+        let setting = std::fs::metadata("/sys/kernel/mm/transparent_hugepage");
+        if crate::support::require("a kernel with transparent huge pages", setting).is_none() {
+            return;
+        }
+        let pool = BufferPool::new(1);
+        let address = pool.acquire().unwrap().spare_ptr().addr();
+        assert!(address.is_multiple_of(HUGE_PAGE_BYTES));
+        let holds_chunk = |line: &str| {
+            let (begin, end) = line.split(' ').next()?.split_once('-')?;
+            Some((usize::from_str_radix(begin, 16).ok()?..usize::from_str_radix(end, 16).ok()?).contains(&address))
+        };
+        let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let mut mapping = maps.lines().skip_while(|line| holds_chunk(line) != Some(true));
+        let flags = mapping.find(|line| line.starts_with("VmFlags:")).unwrap();
+        assert!(flags.contains(" hg"), "{flags}");
+    }
 
     #[test]
     fn held_bytes_outlive_their_chunk() {
