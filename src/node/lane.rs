@@ -24,13 +24,13 @@ use super::memory::MemoryBudget;
 use super::roster::{Roster, RosterView, changed_members};
 use super::scrubber::Scrubber;
 use super::{NodeError, StartError, collect, descriptors, identity};
-use crate::io::PeerTransport;
 use crate::io::clock::LaneClock;
 use crate::io::disk;
 use crate::io::link::tcp::{self, ConnectionSource, TcpClientTransport};
 use crate::io::pool::BufferPool;
 use crate::io::reactor::Reactor;
 use crate::io::ring::transport::{AttachQueue, RingClientTransport};
+use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
 use crate::limits::CLIENTS_MAX;
 use crate::log::{Log, LogOptions, OpenError, RecoveredShard};
@@ -211,15 +211,17 @@ impl LaneBuilder {
             .map_err(|why| self.start_error("choose a disk backend", io::Error::other(why)))?;
         let reactor =
             Reactor::new(choice.reactor_kind()).map_err(|error| self.start_error("set up its reactor", error))?;
+        self.move_workers(&reactor);
         self.poll_devices(&reactor);
         let (clock, clock_choice) = LaneClock::choose();
         let pool = BufferPool::new(self.config.memory.buffers());
         let options =
             disk::DiskOptions { location: self.log_location.clone(), segment_bytes: self.config.log.segment_bytes() };
         let log_failed = |error| StartError::Log { lane: self.lane, error };
-        let disk = disk::FileDisk::open(choice.backend, &options, &reactor, &pool)
-            .map_err(|error| log_failed(OpenError::Disk(error)))?;
-        log_info(format_args!("lane {}: {choice}; {clock_choice}", self.lane));
+        let disk =
+            disk::FileDisk::open_with_block(choice.backend, &options, self.config.log.block_bytes, &reactor, &pool)
+                .map_err(|error| log_failed(OpenError::Disk(error)))?;
+        log_info(format_args!("lane {}: {choice}; blocks of {} bytes; {clock_choice}", self.lane, disk.block_bytes()));
         for note in disk.notes() {
             log_info(format_args!("lane {}: {note}", self.lane));
         }
@@ -383,6 +385,17 @@ impl LaneBuilder {
         let Some(core) = self.config.core_of(self.lane) else { return };
         if !core_affinity::set_for_current(core_affinity::CoreId { id: core }) {
             log_info(format_args!("lane {}: cannot be pinned to core {core}", self.lane));
+        }
+    }
+
+    fn move_workers(&self, reactor: &Reactor) {
+        if !self.config.cpu.cores.is_empty()
+            && let Err(error) = reactor.move_workers()
+        {
+            log_info(format_args!(
+                "lane {}: io_uring's workers may run on its core ({error}); use Linux 5.14 or later",
+                self.lane
+            ));
         }
     }
 

@@ -92,6 +92,7 @@ use self::supervisor::Supervisor;
 use crate::address::Address;
 pub use crate::compat::names::node::top::*;
 use crate::io::DiskError;
+use crate::io::affinity::{CoreReservation, OffLaneCores, avoid_lane_cores};
 use crate::io::link;
 use crate::io::link::tcp::ConnectionSource;
 pub use crate::io::ring::attach::{AttachError, AttachPoint};
@@ -187,9 +188,14 @@ impl Node {
 
     fn start_on(config: Config, may_format: bool) -> Result<Node, StartError> {
         config.check().map_err(StartError::Config)?;
-        let config = Arc::new(config);
-        let cores = config.cpu.cores.clone();
-        link::start_log_writer(move || metrics::avoid_cores(&cores));
+        let cores = CoreReservation::new(&config.cpu.cores);
+        // Every thread that the start creates inherits this.
+        let _off_lane_cores = OffLaneCores::new();
+        link::start_log_writer(|| {});
+        Node::start_threads(Arc::new(config), may_format, cores)
+    }
+
+    fn start_threads(config: Arc<Config>, may_format: bool, cores: CoreReservation) -> Result<Node, StartError> {
         for warning in &config.warnings {
             link::log(link::Level::Warning, format_args!("configuration: {warning}"));
         }
@@ -215,6 +221,7 @@ impl Node {
         // From here on, an error drops the supervisor, which stops the running lanes.
         let roster = Arc::new(Roster::new(Arc::clone(&config)));
         let mut supervisor = Supervisor::new(events, data_dir, handshakes, security.clone(), Arc::clone(&roster));
+        supervisor.cores = cores;
         let (connection_sender, connections) = checkpoints::connections();
         let budget = MemoryBudget::detect(config.lanes);
         budget.report();
@@ -290,6 +297,12 @@ impl Node {
     /// Returns a handle that loads the addresses of further members while the node runs.
     pub fn member_loader(&self) -> MemberLoader {
         MemberLoader { roster: Arc::clone(&self.roster), stopper: self.stopper() }
+    }
+
+    /// Moves the calling thread off the cores of `cpu.cores`. Threads that it starts afterwards stay off them, too. The
+    /// node does the same for its own threads.
+    pub fn leave_lane_cores(&self) {
+        avoid_lane_cores();
     }
 
     /// Returns a handle that stops this node.

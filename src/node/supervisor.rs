@@ -21,6 +21,7 @@ use super::lane::{LaneBuilder, LaneEvent, LaneSockets};
 use super::logging::{Level, log};
 use super::roster::Roster;
 use super::{NodeError, StartError, Stopper};
+use crate::io::affinity::CoreReservation;
 use crate::io::link::flush_log;
 use crate::io::ring::transport::AttachQueue;
 use crate::kafka::Gateway;
@@ -51,6 +52,8 @@ pub(super) struct Supervisor {
     security: Option<SharedSecurity>,
     roster: Arc<Roster>,
     pub(super) data_dir: DataDir,
+    /// Keeps other threads off the lanes' cores.
+    pub(super) cores: CoreReservation,
 }
 
 impl Supervisor {
@@ -72,6 +75,7 @@ impl Supervisor {
             security,
             roster,
             data_dir,
+            cores: CoreReservation::default(),
         }
     }
 

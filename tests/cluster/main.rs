@@ -6,6 +6,7 @@
 mod acks;
 mod asynchronous;
 mod backups;
+mod cores;
 mod devices;
 mod directories;
 mod elections;

@@ -85,8 +85,9 @@ fn doctor_measures_a_device_without_changing_it() {
     cluster.reconfigure(NODE_1, change).unwrap();
     let blank = read();
     let printed = run_expecting(0, &["doctor", "--config", &config]);
-    assert!(printed.contains(&format!("4 KiB on {}: p50 ", device.path().display())), "{printed}");
+    assert!(printed.contains(&format!("B on {}: p50 ", device.path().display())), "{printed}");
     assert!(printed.contains("write cache") && printed.contains("the log is on a device"), "{printed}");
+    assert!(printed.contains("disk polling") && printed.contains("hand-off"), "{printed}");
     assert!(read() == blank, "doctor changed the device");
     // A device in use by the running node is not an error.
     cluster.start(NODE_1).unwrap();
@@ -97,7 +98,7 @@ fn doctor_measures_a_device_without_changing_it() {
     let formatted = read();
     // The kernel releases a killed node's device after a moment.
     let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !run_expecting(0, &["doctor", "--config", &config]).contains("4 KiB on ") {
+    while !run_expecting(0, &["doctor", "--config", &config]).contains(": p50 ") {
         assert!(std::time::Instant::now() < until, "the device is still in use");
     }
     assert!(read() == formatted, "doctor changed the device");

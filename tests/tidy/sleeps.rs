@@ -29,6 +29,8 @@ const BESIDE_LANES: &[&str] = &[
     // Before a log is opened.
     "src/io/disk/await_writers.rs::await_writers_within",
     "src/io/disk/device/mod.rs::retry_while_busy",
+    // In `plimsoll doctor`.
+    "src/io/disk/lane_write.rs::count_hand_offs",
     // On threads of their own.
     "src/io/disk/segment_worker.rs::wait",
     "src/io/link/dpdk/host/mod.rs::monitor_links",

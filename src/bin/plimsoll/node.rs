@@ -79,6 +79,7 @@ fn run_until_stopped(arguments: &Arguments) -> Result<(), CommandError> {
     let name = format!("node {} of cluster {}", config.node, config.cluster);
     let mut hangups = Signals::new([SIGHUP]).map_err(CommandError::context("listening for signals"))?;
     let Some(node) = start(&config, arguments.format, &mut signals)? else { return Ok(()) };
+    node.leave_lane_cores();
     let stopper = node.stopper();
     std::thread::Builder::new()
         .name("signals".to_owned())

@@ -411,7 +411,10 @@ impl SharedTakeover {
 }
 
 fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>, String> {
-    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(|| {
+        crate::io::affinity::avoid_lane_cores();
+        run()
+    });
     spawned.map_err(|error| format!("cannot start the thread {name}: {error}"))
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
 
-use super::await_writers;
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
 use super::segment_worker::{Pace, PauseFn};
+use super::{await_writers, geometry};
 use crate::io::flock::LockedFile;
 use crate::io::{DiskError, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -88,6 +88,12 @@ impl SegmentDirectory {
         }
         opened.probe(segments.first().copied(), notes)?;
         Ok(opened)
+    }
+
+    pub(super) fn choose_block(&mut self, wanted: Option<usize>) -> Result<(), DiskError> {
+        self.block_bytes = geometry::choose_block(&self.directory, self.block_bytes, wanted)
+            .map_err(|cause| disk_failure("use directory", self.path.display(), cause))?;
+        Ok(())
     }
 
     pub(super) fn path_of(&self, segment: SegmentId) -> PathBuf {
@@ -243,13 +249,7 @@ impl SegmentDirectory {
             opened = open(self);
         }
         let file = opened.map_err(failed)?;
-        let asked = rustix::fs::statx(&file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
-        if let Ok(answer) = asked
-            && answer.stx_mask & StatxFlags::DIOALIGN.bits() != 0
-            && answer.stx_dio_offset_align != 0
-        {
-            self.block_bytes = block_for(answer.stx_dio_offset_align, answer.stx_dio_mem_align);
-        }
+        self.block_bytes = required_block(&file);
         if segment.is_none() {
             std::fs::remove_file(&fresh).map_err(failed)?;
         }
@@ -277,6 +277,16 @@ fn is_in_memory(file: &File) -> io::Result<bool> {
     /// `TMPFS_MAGIC` of linux/magic.h.
     const TMPFS: i128 = 0x0102_1994;
     Ok(i128::from(rustix::fs::fstatfs(file)?.f_type) == TMPFS)
+}
+
+/// Returns the smallest direct write to a file. Assumes the largest block if the system does not tell it.
+pub(super) fn required_block(file: &File) -> usize {
+    match rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) {
+        Ok(answer) if answer.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && answer.stx_dio_offset_align != 0 => {
+            block_for(answer.stx_dio_offset_align, answer.stx_dio_mem_align)
+        }
+        _ => BLOCK_BYTES_MAX,
+    }
 }
 
 /// Returns the unit of writes for a filesystem with these alignments.

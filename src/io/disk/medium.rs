@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::device::LaneRegion;
 use super::direct_io::{SegmentFile, disk_error};
 use super::files::SegmentDirectory;
+use super::geometry::DeviceGeometry;
 use super::segment_worker::{Pace, PauseFn};
 use super::{DiskLocation, DiskOptions};
 use crate::io::{DiskError, SegmentId};
@@ -33,6 +34,22 @@ impl Medium {
                 assert_eq!(region.segment_bytes(), options.segment_bytes, "checked when the device was opened");
                 Ok(Medium::Device(region))
             }
+        }
+    }
+
+    /// Raises the block from the smallest possible write to the `wanted` size, or to the size that suits the storage.
+    pub(super) fn choose_block(&mut self, wanted: Option<usize>) -> Result<(), DiskError> {
+        match self {
+            Medium::Files(directory) => directory.choose_block(wanted),
+            Medium::Device(region) => region.choose_block(wanted),
+        }
+    }
+
+    /// Returns the properties of a raw device, or `None` for files.
+    pub(super) fn geometry(&self) -> Option<DeviceGeometry> {
+        match self {
+            Medium::Files(_) => None,
+            Medium::Device(region) => region.geometry(),
         }
     }
 

@@ -18,6 +18,8 @@ mod common;
 pub mod device;
 mod direct_io;
 mod files;
+pub(crate) mod geometry;
+pub(crate) mod lane_write;
 mod medium;
 #[doc(hidden)]
 pub mod null;
@@ -39,6 +41,7 @@ use self::device::BlockDevice;
 use self::direct_io::disk_error;
 pub(crate) use self::files::parse_segment_name;
 pub use self::files::segment_path;
+use self::geometry::DeviceGeometry;
 pub use self::medium::OPEN_SEGMENTS_MAX;
 use self::medium::{Medium, OpenSegment};
 use self::segment_worker::SegmentOrder;
@@ -171,13 +174,23 @@ impl FileDisk {
         reactor: &Reactor,
         pool: &BufferPool,
     ) -> Result<FileDisk, DiskError> {
+        FileDisk::open_with_block(backend, options, None, reactor, pool)
+    }
+
+    /// Like [`FileDisk::open`]. `block_bytes` replaces the unit of writes that suits the storage.
+    pub(crate) fn open_with_block(
+        backend: DiskBackend,
+        options: &DiskOptions,
+        block_bytes: Option<usize>,
+        reactor: &Reactor,
+        pool: &BufferPool,
+    ) -> Result<FileDisk, DiskError> {
         let mut notes = Vec::new();
-        let common = DiskCommon::new(Medium::open(options, &mut notes)?, reactor.waker())?;
+        let mut medium = Medium::open(options, &mut notes)?;
+        medium.choose_block(block_bytes)?;
+        let common = DiskCommon::new(medium, reactor.waker())?;
         let place = common.medium.location_of(SegmentId(0));
-        let driver = match backend {
-            DiskBackend::Uring => Driver::Uring(UringDriver::new(&place, reactor, pool, &mut notes)?),
-            DiskBackend::Blocking => Driver::Blocking(BlockingDriver::new(&place, reactor)?),
-        };
+        let driver = Driver::new(backend, &place, reactor, pool, common.medium.geometry(), &mut notes)?;
         Ok(FileDisk { driver, common, writes_in_flight: 0, reads_in_flight: 0, waiting: Vec::new(), notes })
     }
 
@@ -354,6 +367,21 @@ impl Disk for FileDisk {
 }
 
 impl Driver {
+    /// `device` is `None` for files.
+    fn new(
+        backend: DiskBackend,
+        place: &str,
+        reactor: &Reactor,
+        pool: &BufferPool,
+        device: Option<DeviceGeometry>,
+        notes: &mut Vec<String>,
+    ) -> Result<Driver, DiskError> {
+        match backend {
+            DiskBackend::Uring => UringDriver::new(place, reactor, pool, device, notes).map(Driver::Uring),
+            DiskBackend::Blocking => BlockingDriver::new(place, reactor).map(Driver::Blocking),
+        }
+    }
+
     fn register_segment(&mut self, open: &OpenSegment) {
         match self {
             Driver::Uring(driver) => driver.register_segment(open),

@@ -11,7 +11,7 @@ use super::direct_io::AlignedBuffer;
 const WRITE_BYTES: usize = 4096;
 
 /// Writes cycle through a part of this length, which is written once before.
-const PART_BYTES: usize = 1 << 20;
+pub(super) const PART_BYTES: usize = 1 << 20;
 
 /// Maximum number of writes to measure.
 const SAMPLES_MAX: usize = 5000;
@@ -32,6 +32,18 @@ pub struct WriteLatency {
 /// Measures writes to an unnamed temporary file in `directory`. Fails on filesystems without such files (`O_TMPFILE`).
 pub fn measure_writes_in(directory: &Path, lasting: Duration) -> io::Result<WriteLatency> {
     let until = Instant::now() + lasting;
+    let (file, is_direct) = create_unnamed(directory)?;
+    let mut zeros = AlignedBuffer::zeroed(WRITE_BYTES);
+    let mut part = (0..PART_BYTES as u64).step_by(WRITE_BYTES).cycle();
+    let taken = sample_writes(until, || {
+        let at = part.next().unwrap_or(0);
+        file.write_all_at(zeros.bytes(), at)
+    })?;
+    Ok(summary(taken, is_direct))
+}
+
+/// Creates an unnamed file of [`PART_BYTES`] for durable writes. Also returns whether they bypass the page cache.
+pub(super) fn create_unnamed(directory: &Path) -> io::Result<(File, bool)> {
     let open = |flags| {
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600).custom_flags(libc::O_TMPFILE | libc::O_DSYNC | flags);
@@ -44,12 +56,7 @@ pub fn measure_writes_in(directory: &Path, lasting: Duration) -> io::Result<Writ
     let mut zeros = AlignedBuffer::zeroed(PART_BYTES);
     file.write_all_at(zeros.bytes(), 0)?;
     file.sync_all()?;
-    let mut part = (0..PART_BYTES as u64).step_by(WRITE_BYTES).cycle();
-    let taken = sample_writes(until, || {
-        let at = part.next().unwrap_or(0);
-        file.write_all_at(&zeros.bytes()[..WRITE_BYTES], at)
-    })?;
-    Ok(summary(taken, is_direct))
+    Ok((file, is_direct))
 }
 
 /// Measures writes that repeat the data at `at`.
@@ -60,7 +67,7 @@ pub(super) fn measure_rewrites(file: &File, at: u64, lasting: Duration) -> io::R
     Ok(summary(sample_writes(until, || file.write_all_at(block.bytes(), at))?, true))
 }
 
-fn sample_writes(until: Instant, mut write: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Duration>> {
+pub(super) fn sample_writes(until: Instant, mut write: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Duration>> {
     let mut taken = Vec::new();
     // Measures at least one write, however long it takes.
     while taken.is_empty() || (taken.len() < SAMPLES_MAX && Instant::now() < until) {
@@ -71,7 +78,7 @@ fn sample_writes(until: Instant, mut write: impl FnMut() -> io::Result<()>) -> i
     Ok(taken)
 }
 
-fn summary(mut taken: Vec<Duration>, is_direct: bool) -> WriteLatency {
+pub(super) fn summary(mut taken: Vec<Duration>, is_direct: bool) -> WriteLatency {
     taken.sort_unstable();
     let count = taken.len();
     let at = |hundredths: usize| taken[(count * hundredths / 100).min(count - 1)];

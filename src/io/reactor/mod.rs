@@ -25,7 +25,7 @@ use self::run_delay::RunDelay;
 use self::uring::{CompletionMode, Uring};
 pub use self::waker::Waker;
 
-use crate::io::Parker;
+use crate::io::{Parker, affinity};
 use crate::types::Time;
 
 /// The component that handles the readiness events of a descriptor.
@@ -180,6 +180,14 @@ impl Reactor {
         }
     }
 
+    /// Keeps io_uring's worker threads off the lanes' cores. They would otherwise start on the core of their lane.
+    ///
+    /// # Errors
+    /// Before Linux 5.14.
+    pub(crate) fn move_workers(&self) -> io::Result<()> {
+        self.ring().map_or(Ok(()), |ring| ring.set_worker_cores(&affinity::helper_cores()))
+    }
+
     /// Returns the io_uring, for a disk that shares it.
     pub(crate) fn ring(&self) -> Option<RefMut<'_, Uring>> {
         match &self.inner.backend {
@@ -209,7 +217,8 @@ impl Parker for Reactor {
         }
     }
 
-    /// Returns at once if there are unread events or a [`Waker`] was used since the last block. May return early.
+    /// Returns at once if there are unread events or a [`Waker`] was used since the last block, or while a polled
+    /// write is in flight. May return early.
     fn park(&mut self, timeout: Duration) {
         each!(self, backend => backend.park(timeout))
     }

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, check_range, invalid};
+use super::{Config, ConfigError, LinkKind, check_range, invalid};
 use crate::config::units::Unit;
+use crate::io::affinity::available_cores;
 
 /// The cores of the lanes, and their behaviour when idle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +45,32 @@ impl TryFrom<toml::Value> for Spin {
     }
 }
 
+impl Config {
+    /// Whether lanes poll the network card through their sockets. Beside RDMA or DPDK, TCP does not: the lane would do
+    /// the kernel's work for all other traffic of that card.
+    pub(in crate::node) fn polls_card(&self) -> bool {
+        self.cpu.busy_poll
+            && self.members.len() > 1
+            && matches!(self.links.first(), Some(LinkKind::Tcp | LinkKind::Udp))
+    }
+}
+
 impl CpuConfig {
+    /// Checks that lanes can pin themselves to the cores, which may be outside the inherited affinity.
+    pub(super) fn check_available(&self) -> Result<(), ConfigError> {
+        if self.cores.is_empty() {
+            return Ok(());
+        }
+        let available = Vec::from_iter(available_cores());
+        match self.cores.iter().find(|core| !available.contains(core)) {
+            Some(core) => {
+                let what = format!("core {core} is not available to this process; choose from {available:?}");
+                Err(invalid("cpu.cores", what))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn check(&self, lanes: u16) -> Result<(), ConfigError> {
         let CpuConfig { cores, shared, spin_us, busy_poll } = self;
         if let Spin::Micros(spin_us) = *spin_us {

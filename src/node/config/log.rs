@@ -26,6 +26,8 @@ pub struct LogConfig {
     pub segment_mib: u64,
     /// Size of all segments of a lane, in MiB. Default: 4096 in files, and the whole device on a device.
     pub capacity_mib: Option<u64>,
+    /// Unit of writes in bytes: 512, 1024, 2048 or 4096. Default: the smallest that suits the disk and its filesystem.
+    pub block_bytes: Option<usize>,
     /// Whether the node creates the whole log after its first start, in the background.
     pub preallocate: bool,
     /// Entries that a full log may drop: "saved" (those that clients have released) or "oldest" (all committed ones).
@@ -86,6 +88,9 @@ impl LogConfig {
         let segment_mib = self.segment_mib;
         check_range("log.segment_mib", segment_mib, SEGMENT_BYTES_MIN / MIB..=SEGMENT_BYTES_MAX / MIB)?;
         self.device.check(lanes)?;
+        if let Some(block_bytes) = self.block_bytes.filter(|bytes| ![512, 1024, 2048, 4096].contains(bytes)) {
+            return Err(invalid("log.block_bytes", format!("is {block_bytes}; give 512, 1024, 2048 or 4096")));
+        }
         if let Some(interval_s) = self.scrub_interval_s {
             check_range("log.scrub_interval_s", interval_s, 1..=365 * 24 * 60 * 60)?;
         }
@@ -139,6 +144,7 @@ impl Default for LogConfig {
             device: DevicePaths::default(),
             segment_mib: 64,
             capacity_mib: None,
+            block_bytes: None,
             preallocate: true,
             reclaim: Reclaim::Saved,
             scrub_interval_s: None,

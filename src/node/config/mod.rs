@@ -246,14 +246,7 @@ impl Config {
     /// this before it changes anything. Fails if a value is invalid here.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.check_values()?;
-        let present: Vec<usize> =
-            core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect();
-        if let Some(core) = self.cpu.cores.iter().find(|core| !present.contains(core)) {
-            return Err(invalid(
-                "cpu.cores",
-                format!("core {core} is not available to this process; choose from {present:?}"),
-            ));
-        }
+        self.cpu.check_available()?;
         self.engine.uids()?;
         self.kafka.check_users(&self.security)?;
         self.check_memory(rustix::system::sysinfo().totalram)

@@ -46,6 +46,7 @@ fn written_configuration_is_read_back() {
         device: DevicePaths::default(),
         segment_mib: 8,
         capacity_mib: Some(64),
+        block_bytes: Some(4096),
         preallocate: false,
         reclaim: crate::log::Reclaim::Oldest,
         scrub_interval_s: Some(60),
@@ -265,6 +266,7 @@ fn cores_exist_and_are_shared_only_if_allowed() {
     expect_error(|config| (two(config), config.cpu.cores = vec![0, 0]).1, "cpu.cores", "cpu.shared = true");
     expect_error(|config| (config.cpu.shared, config.cpu.busy_poll) = (true, true), "cpu.busy_poll", "starves");
     expect_error(|config| config.cpu.spin_us = Spin::Micros(1_000_001), "cpu.spin_us", "0 to 1000000");
+    expect_error(|config| config.log.block_bytes = Some(8192), "log.block_bytes", "2048 or 4096");
     let core = core_affinity::get_core_ids().unwrap()[0].id;
     let mut config = three();
     two(&mut config);

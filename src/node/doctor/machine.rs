@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+pub(super) use crate::io::affinity::parse_list;
+
 /// A machine, as described by its files. Tests use another root directory.
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
@@ -75,18 +77,6 @@ impl Machine {
         let mut parts = text.split(|character: char| !character.is_ascii_digit());
         Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
     }
-}
-
-/// Parses a list as the kernel writes it: `0-2,7` is 0, 1, 2 and 7.
-pub(super) fn parse_list(text: &str) -> BTreeSet<usize> {
-    let mut numbers = BTreeSet::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        if let (Ok(first), Ok(last)) = (first.parse::<usize>(), last.parse::<usize>()) {
-            numbers.extend(first..=last.min(first.saturating_add(65_536)));
-        }
-    }
-    numbers
 }
 
 /// Returns the choice in brackets: `mq-deadline` for `none [mq-deadline] bfq`. Without brackets, returns the whole

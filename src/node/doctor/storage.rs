@@ -1,5 +1,6 @@
 //! Checks of the disks with a node's logs: their kind, their settings, and the duration of a durable write.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,10 @@ use std::time::Duration;
 use super::Report;
 use super::machine::{Machine, parse_choice};
 use crate::io::disk::device::{ClaimedDevice, DeviceContents, is_in_use};
-use crate::io::disk::write_latency::{WriteLatency, measure_writes_in};
+use crate::io::disk::geometry::DeviceGeometry;
+use crate::io::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
+use crate::io::disk::write_latency::WriteLatency;
+use crate::io::disk::{BACKEND_VARIABLE, DiskBackend};
 use crate::node::config::Config;
 
 const LASTING: Duration = Duration::from_millis(800);
@@ -19,13 +23,14 @@ const SLOW: Duration = Duration::from_micros(200);
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
+    let options = lane_write_options(config);
     match config {
         Some(config) if !config.log.device.0.is_empty() => {
-            config.log.device.0.iter().for_each(|path| device(machine, path, report));
-            directory(machine, &config.data_dir, "data_dir", false, report);
+            config.log.device.0.iter().for_each(|path| device(machine, path, &options, report));
+            directory(machine, &config.data_dir, "data_dir", None, report);
         }
-        Some(config) => directory(machine, &config.data_dir, "data_dir", true, report),
-        None => directory(machine, &std::env::temp_dir(), "disk (no configuration was given)", true, report),
+        Some(config) => directory(machine, &config.data_dir, "data_dir", Some(&options), report),
+        None => directory(machine, &std::env::temp_dir(), "disk (no configuration was given)", Some(&options), report),
     }
     // With a configuration, the findings above are about the disk that it uses.
     if config.is_none() {
@@ -33,7 +38,16 @@ pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut R
     }
 }
 
-fn device(machine: &Machine, path: &Path, report: &mut Report) {
+pub(super) fn lane_write_options(config: Option<&Config>) -> LaneWriteOptions {
+    // The check of the kernel reports a backend that is not available.
+    let backend = DiskBackend::choose(std::env::var(BACKEND_VARIABLE).ok().as_deref())
+        .or_else(|_| DiskBackend::choose(None))
+        .expect("every system has a default backend");
+    let block_bytes = config.filter(|config| config.check_values().is_ok()).and_then(|config| config.log.block_bytes);
+    LaneWriteOptions { backend, block_bytes, lasting: LASTING }
+}
+
+fn device(machine: &Machine, path: &Path, options: &LaneWriteOptions, report: &mut Report) {
     let topic = "log.device";
     let shown = path.display();
     let number = match std::fs::metadata(path) {
@@ -42,7 +56,10 @@ fn device(machine: &Machine, path: &Path, report: &mut Report) {
         Err(error) => Err(format!("{shown}: {error}")),
     };
     match number {
-        Ok(number) => disk_queue(machine, &shown.to_string(), number, report),
+        Ok(number) => {
+            disk_queue(machine, &shown.to_string(), number, report);
+            polling(&shown.to_string(), DeviceGeometry::of(number).polling, report);
+        }
         Err(problem) => return report.missing(topic, problem, "set log.device to one that `lsblk -d` lists"),
     }
     if is_in_use(path) {
@@ -53,16 +70,23 @@ fn device(machine: &Machine, path: &Path, report: &mut Report) {
         Ok(claim) if matches!(claim.contents(), DeviceContents::Other(_)) => {
             report.ok("durable write", format!("{shown} holds other data, so a durable write was not measured"));
         }
-        Ok(claim) => match claim.measure_writes(LASTING) {
-            Ok(timing) => durable_write(&shown.to_string(), &timing, report),
+        Ok(claim) => match claim.measure_lane_write(options) {
+            Ok(write) => lane_write(&shown.to_string(), &write, report),
+            Err(error) if is_block_error(&error) => report.unmet.push(format!("{shown}: {error}")),
             Err(error) => report.missing("durable write", format!("{shown}: {error}"), "see dmesg"),
         },
         Err(error) => report.missing(topic, error.to_string(), "allow the node's user to use the device (group disk)"),
     }
 }
 
-/// Checks a directory, or the place where it would be created.
-pub(super) fn directory(machine: &Machine, path: &Path, topic: &'static str, is_measured: bool, report: &mut Report) {
+/// Checks a directory, or the place where it would be created. `measured` is `None` if the log is elsewhere.
+pub(super) fn directory(
+    machine: &Machine,
+    path: &Path,
+    topic: &'static str,
+    measured: Option<&LaneWriteOptions>,
+    report: &mut Report,
+) {
     // Relative paths start at the working directory, which is not among their own ancestors.
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     // A broken symbolic link is in the way too, so links are not followed.
@@ -88,15 +112,16 @@ pub(super) fn directory(machine: &Machine, path: &Path, topic: &'static str, is_
         let found = format!("{shown} is in memory, and is lost when the machine stops");
         return report.suboptimal(topic, found, "use a directory on a disk");
     }
-    if !is_measured {
+    let Some(options) = measured else {
         return report.ok(topic, format!("{shown} is writable; the log is on a device"));
-    }
+    };
     match std::fs::metadata(&existing) {
         Ok(found) => disk_queue(machine, &shown, found.dev(), report),
         Err(error) => return report.missing(topic, format!("{shown}: {error}"), "use another directory"),
     }
-    match measure_writes_in(&existing, LASTING) {
-        Ok(timing) => durable_write(&shown, &timing, report),
+    match measure_in(&existing, options) {
+        Ok(write) => lane_write(&shown, &write, report),
+        Err(error) if is_block_error(&error) => report.unmet.push(format!("{shown}: {error}")),
         Err(error) => {
             let advice = "put data_dir on ext4 or xfs, where it can be measured without creating a file";
             report.suboptimal("durable write", format!("{shown} was not measured: {error}"), advice);
@@ -104,12 +129,51 @@ pub(super) fn directory(machine: &Machine, path: &Path, topic: &'static str, is_
     }
 }
 
-pub(super) fn durable_write(shown: &str, timing: &WriteLatency, report: &mut Report) {
-    let WriteLatency { p50, p99, count, is_direct } = timing;
+/// Whether a measurement has failed because the storage does not allow `log.block_bytes`.
+fn is_block_error(error: &std::io::Error) -> bool {
+    error.kind() == ErrorKind::InvalidInput && error.raw_os_error().is_none()
+}
+
+pub(super) fn polling(shown: &str, polling: Result<(), &str>, report: &mut Report) {
+    let topic = "disk polling";
+    match polling {
+        Ok(()) => report.ok(topic, format!("{shown} has poll queues; lanes poll their writes")),
+        Err(why) => report.suboptimal(
+            topic,
+            format!("writes to {shown} wait for an interrupt: {why}"),
+            "use an NVMe device, and on the kernel's command line: nvme.poll_queues=N, with N at least the number of lanes",
+        ),
+    }
+}
+
+pub(super) fn lane_write(shown: &str, write: &LaneWrite, report: &mut Report) {
+    durable_write(shown, write, report);
+    let topic = "hand-off";
+    match write.hand_offs {
+        // A single one may be chance, such as a journal that was busy.
+        Some(count @ (0 | 1)) => {
+            report.ok(topic, format!("the lane starts its writes itself: {count} of {TRIAL_WRITES} went to a worker"));
+        }
+        Some(count) => report.suboptimal(
+            topic,
+            format!("{count} of {TRIAL_WRITES} writes on {shown} went to a worker thread of io_uring"),
+            "use a raw device (log.device), or ext4 without log.block_bytes",
+        ),
+        None => report.suboptimal(topic, "without io_uring, every write goes to another thread", "allow io_uring"),
+    }
+}
+
+fn durable_write(shown: &str, write: &LaneWrite, report: &mut Report) {
+    let WriteLatency { p50, p99, count, is_direct } = &write.latency;
+    let length = match write.block_bytes {
+        bytes @ ..1024 => format!("{bytes} B"),
+        bytes => format!("{} KiB", bytes >> 10),
+    };
     let found = format!(
-        "4 KiB on {shown}: p50 {:.0} us, p99 {:.0} us ({count} writes{})",
+        "{length} on {shown}: p50 {:.0} us, p99 {:.0} us ({count} writes{}{})",
         p50.as_secs_f64() * 1e6,
         p99.as_secs_f64() * 1e6,
+        if write.is_polled { ", polled" } else { "" },
         if *is_direct { "" } else { ", through the page cache" }
     );
     if !is_direct {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::machine::{parse_choice, parse_list};
 use super::*;
+use crate::io::disk::lane_write::LaneWrite;
 use crate::io::disk::write_latency::WriteLatency;
 use crate::io::reactor::probe::{Features, probe};
 use crate::node::config::{LinkKind, RdmaConfig};
@@ -170,7 +171,7 @@ fn memory_that_rdma_locks_counts() {
 fn relative_data_dir_starts_at_the_working_directory() {
     let here = std::env::current_dir().unwrap();
     let mut report = Report::default();
-    storage::directory(&Machine::this(), "no-such/data".as_ref(), "data_dir", false, &mut report);
+    storage::directory(&Machine::this(), "no-such/data".as_ref(), "data_dir", None, &mut report);
     let found = &one(&report, "data_dir").found;
     assert!(found.starts_with(&format!("{} is ", here.display())), "{found}");
     assert!(report.unmet.is_empty(), "{:?}", report.unmet);
@@ -183,7 +184,7 @@ fn data_dir_must_not_be_a_file() {
     for (data_dir, in_the_way) in [("data", "data"), ("data/within", "data"), ("link", "link")] {
         let (path, in_the_way) = (fake.0.join(data_dir), fake.0.join(in_the_way));
         let mut report = Report::default();
-        storage::directory(&fake.machine(), &path, "data_dir", true, &mut report);
+        storage::directory(&fake.machine(), &path, "data_dir", Some(&storage::lane_write_options(None)), &mut report);
         let expected = format!("{} is not a directory", in_the_way.display());
         expect(one(&report, "data_dir"), Rating::Missing, &expected, "set another data_dir");
         assert_eq!(report.unmet, [format!("data_dir {}: {expected}", path.display())]);
@@ -280,7 +281,8 @@ fn durable_write_is_rated_by_its_median() {
     let report_of = |p50, is_direct| {
         let p50 = Duration::from_micros(p50);
         let latency = WriteLatency { p50, p99: 2 * p50, count: 9, is_direct };
-        finding("durable write", |report| storage::durable_write("/x", &latency, report))
+        let write = LaneWrite { latency, block_bytes: 4096, is_polled: false, hand_offs: None };
+        finding("durable write", |report| storage::lane_write("/x", &write, report))
     };
     expect(&report_of(20, true), Rating::Ok, "4 KiB on /x: p50 20 us, p99 40 us (9 writes)", "");
     expect(&report_of(900, true), Rating::Suboptimal, "p50 900 us", "power-loss protection");

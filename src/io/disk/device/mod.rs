@@ -16,8 +16,8 @@
 //! the table. Discarding is no substitute, because discarded blocks may return anything. It is used only on the whole
 //! device, when that is formatted. A segment that is overwritten is not zeroed again.
 //!
-//! *Blocks.* Writes are multiples of the device's logical block. That block may change: the log's format allows it, and
-//! everything here is aligned to 4 KiB.
+//! *Blocks.* Writes are multiples of the device's logical block, or of a larger one that suits it. The block may
+//! change: the log's format allows it, and everything here is aligned to 4 KiB.
 
 mod discard;
 mod inspect;
@@ -39,10 +39,15 @@ use self::superblock::{EDGE_BYTES, META_BLOCK};
 pub use self::superblock::{LogOwner, Superblock};
 use self::table::SegmentTable;
 use super::await_writers::{LOCK_RETRY, LOCK_TIMEOUT};
-use super::direct_io::{AlignedBuffer, disk_error, disk_failure};
+use super::direct_io::{AlignedBuffer, SegmentFile, disk_error, disk_failure};
+use super::geometry::{self, DeviceGeometry};
+use super::lane_write::{self, LaneWrite, LaneWriteOptions, TrialArea};
 use super::write_latency::{WriteLatency, measure_rewrites};
 use crate::io::DiskError;
 use crate::limits::BLOCK_BYTES_MAX;
+
+/// Advice for a device that the unit may hide or forbid.
+const UNIT_HELP: &str = "Under systemd, a device needs the drop-in /usr/share/plimsoll/drop-ins/raw-device.conf";
 
 /// Block device that this process has claimed, with its contents. Nothing on it has been changed.
 #[derive(Debug)]
@@ -106,7 +111,12 @@ impl ClaimedDevice {
 
     fn open_with(path: &Path, writes: bool, flags: i32) -> Result<ClaimedDevice, DiskError> {
         let failed = |error| disk_error("open device", path.display(), error);
-        let found = std::fs::metadata(path).map_err(failed)?;
+        let found = std::fs::metadata(path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                device_error(path, &format!("{error}; check log.device with `lsblk`. {UNIT_HELP}"))
+            }
+            _ => failed(error),
+        })?;
         if !found.file_type().is_block_device() {
             return Err(device_error(
                 path,
@@ -121,7 +131,11 @@ impl ClaimedDevice {
                     "it is in use: mounted, swapped to, part of a volume or a RAID, or used by another node; \
                      `lsblk` and `fuser` show by what",
                 ),
-                Some(libc::EACCES | libc::EPERM) => device_error(
+                Some(libc::EPERM) => device_error(
+                    path,
+                    &format!("{error}; the policy of this service or container forbids it. {UNIT_HELP}"),
+                ),
+                Some(libc::EACCES) => device_error(
                     path,
                     &format!("{error}; let the node's user write to it (group `disk`, or a udev rule)"),
                 ),
@@ -187,11 +201,28 @@ impl ClaimedDevice {
     /// # Panics
     /// If the device holds anything else, or was claimed for reading only.
     pub fn measure_writes(&self, lasting: Duration) -> io::Result<WriteLatency> {
+        measure_rewrites(&self.file, self.last_block_at(), lasting)
+    }
+
+    /// Like [`ClaimedDevice::measure_writes`], but writes as a lane does.
+    pub(crate) fn measure_lane_write(&self, options: &LaneWriteOptions) -> io::Result<LaneWrite> {
+        let area = TrialArea {
+            file: SegmentFile::at_offset(&self.file, self.last_block_at()),
+            len_bytes: META_BLOCK as usize,
+            required_bytes: self.block_bytes,
+            device: geometry::device_of(&self.file).map(DeviceGeometry::of),
+            is_direct: true,
+        };
+        lane_write::measure(area, options)
+    }
+
+    /// Returns the offset of the block that a measurement rewrites.
+    fn last_block_at(&self) -> u64 {
         assert!(
             !matches!(self.contents, DeviceContents::Other(_)) && self.zeroing.is_some(),
             "only an empty device or a log is written"
         );
-        measure_rewrites(&self.file, Superblock::second_at(self.device_bytes), lasting)
+        Superblock::second_at(self.device_bytes)
     }
 
     /// Returns the number of segments that each lane would get. Returns an error if the device is too small.
@@ -333,9 +364,5 @@ fn device_error(path: &Path, cause: &str) -> DiskError {
 
 /// Returns a number from the device's queue settings. A partition has those of its device.
 fn queue_attribute(device: &File, name: &str) -> Option<u64> {
-    let number = device.metadata().ok()?.rdev();
-    let of = format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-    let read = |path: String| std::fs::read_to_string(path).ok();
-    let text = read(format!("{of}/queue/{name}")).or_else(|| read(format!("{of}/../queue/{name}")))?;
-    text.trim().parse().ok()
+    geometry::attribute(geometry::device_of(device)?, &format!("queue/{name}"))?.parse().ok()
 }

@@ -17,6 +17,7 @@ use super::table::{Repair, SegmentTable};
 use super::{BlockDevice, device_error, table_block_at};
 use crate::io::disk::direct_io::{AlignedBuffer, SegmentFile, disk_error, disk_failure, in_pieces, permanent};
 use crate::io::disk::files::ZERO_PIECE_BYTES;
+use crate::io::disk::geometry::{self, DeviceGeometry};
 use crate::io::{DiskError, SegmentId};
 use crate::types::LaneId;
 
@@ -29,6 +30,8 @@ pub struct LaneRegion {
     device: Arc<BlockDevice>,
     /// Lane number relative to the device's first lane.
     lane: u16,
+    /// The unit of writes: the device's logical block, or more.
+    block_bytes: usize,
     /// Locked only to look up or replace entries, never during I/O.
     table: Mutex<SegmentTable>,
     /// Simulates a region without a free slot.
@@ -58,6 +61,7 @@ impl LaneRegion {
             ));
         }
         Ok(LaneRegion {
+            block_bytes: device.block_bytes,
             device,
             lane,
             table: Mutex::new(table),
@@ -98,7 +102,17 @@ impl LaneRegion {
     }
 
     pub(in crate::io::disk) fn block_bytes(&self) -> usize {
-        self.device.block_bytes
+        self.block_bytes
+    }
+
+    pub(in crate::io::disk) fn choose_block(&mut self, wanted: Option<usize>) -> Result<(), DiskError> {
+        self.block_bytes = geometry::choose_block(&self.device.file, self.device.block_bytes, wanted)
+            .map_err(|cause| device_error(&self.device.path, &cause))?;
+        Ok(())
+    }
+
+    pub(in crate::io::disk) fn geometry(&self) -> Option<DeviceGeometry> {
+        geometry::device_of(&self.device.file).map(DeviceGeometry::of)
     }
 
     #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod device;
 mod files;
+mod geometry;
 #[path = "../../../../tests/loop_device/mod.rs"]
 mod loop_device;
 
@@ -295,7 +296,7 @@ fn what_was_written_is_read_back_also_after_it_is_opened_again() {
         let (fresh, mut bench) = case.start();
         let block = bench.disk.block_bytes();
         assert!(block.is_power_of_two() && (512..=BLOCK).contains(&block));
-        assert!(case.device.is_none_or(|expected| expected as usize == block));
+        assert!(case.device.is_none_or(|logical| logical as usize <= block));
         bench.prepare(0);
         let mut chunk = bench.pool.acquire().unwrap();
         let (first, second) = (pattern(1, BLOCK), pattern(2, 299 * BLOCK));

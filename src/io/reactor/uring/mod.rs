@@ -1,9 +1,10 @@
 //! Readiness and disk operations over one io_uring.
 #![allow(unsafe_code)] // The ring takes raw descriptors and raw memory. Each block says who owns them.
 
+mod polled;
 mod setup;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -12,12 +13,12 @@ use std::time::{Duration, Instant};
 use io_uring::types::{Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
+use self::polled::PolledRing;
 pub(super) use self::setup::CompletionMode;
 use self::setup::{explain, set_up};
 use super::registrations::{Readiness, RegistrationTable, Token};
 use super::waker::Waker;
 use super::{FdOwner, PARK_MAX};
-use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 
 /// Pause before a poll that the kernel rejected for lack of memory is armed again, which avoids spinning.
 const REARM_PAUSE: Duration = Duration::from_millis(100);
@@ -48,6 +49,8 @@ pub(crate) struct DiskCompletion {
 /// One io_uring for readiness and disk operations.
 pub(crate) struct Uring {
     ring: IoUring,
+    /// The ring for a disk's writes, if the disk is polled.
+    polled: Option<PolledRing>,
     pub(super) table: RegistrationTable,
     waker: Waker,
     /// Whether a waker event has arrived since this was last cleared.
@@ -75,18 +78,20 @@ impl fmt::Debug for Uring {
 impl Uring {
     pub(super) fn new(waker: Waker, modes: &[CompletionMode]) -> io::Result<Uring> {
         let ring = set_up(modes).map_err(|error| explain(&error))?;
-        if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
+        // Multishot polls have no feature flag. They came with the same version as the tags of resources.
+        if !ring.params().is_feature_resource_tagging() {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "io_uring of this kernel cannot wait with a timeout; use Linux 5.11 or later",
+                "io_uring of this kernel has no multishot poll; use Linux 5.13 or later",
             ));
         }
         let mut uring = Uring {
             ring,
+            polled: None,
             table: RegistrationTable::default(),
             waker,
             woken: false,
-            completions: VecDeque::with_capacity(WRITES_IN_FLIGHT_MAX + READS_IN_FLIGHT_MAX),
+            completions: VecDeque::new(),
             rearm: Vec::new(),
             later: Vec::new(),
             later_at: Instant::now(),
@@ -102,6 +107,17 @@ impl Uring {
 
     pub(super) fn poll_devices(&self, busy_poll_us: u32) -> io::Result<()> {
         super::napi::poll_by_ring(self.ring_fd(), busy_poll_us)
+    }
+
+    /// Confines the kernel's worker threads for all rings of this thread to these cores.
+    pub(super) fn set_worker_cores(&self, cores: &BTreeSet<usize>) -> io::Result<()> {
+        // SAFETY: all zeros is the empty set.
+        let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+        for &core in cores.range(..libc::CPU_SETSIZE as usize) {
+            // SAFETY: the core is within the set.
+            unsafe { libc::CPU_SET(core, &mut set) };
+        }
+        self.ring.submitter().register_iowq_aff(&set)
     }
 
     fn ring_fd(&self) -> BorrowedFd<'_> {
@@ -177,9 +193,22 @@ impl Uring {
         }
         self.run_task_work();
         self.collect();
+        if let Some(polled) = &mut self.polled {
+            polled.poll(&mut self.completions);
+        }
+    }
+
+    /// Whether a write is in flight whose completion wakes nobody.
+    fn must_poll(&self) -> bool {
+        self.polled.as_ref().is_some_and(PolledRing::is_busy)
     }
 
     pub(super) fn park(&mut self, timeout: Duration) {
+        if self.must_poll() {
+            rustix::thread::sched_yield();
+            self.submit();
+            return self.poll();
+        }
         self.rearm_refused();
         self.woken = false;
         self.collect();
@@ -211,6 +240,9 @@ impl Uring {
 
     /// Submits the queued entries. The next poll submits those that the kernel rejects for now.
     pub(crate) fn submit(&mut self) {
+        if let Some(polled) = &mut self.polled {
+            polled.submit();
+        }
         loop {
             if self.ring.submission().is_empty() {
                 self.urgent = false;
@@ -334,16 +366,30 @@ impl Uring {
 
 /// Operations for a disk.
 impl Uring {
-    /// Claims the ring's tables of buffers and files. Returns `false` if they are already claimed.
-    pub(crate) fn claim(&mut self) -> bool {
+    /// Claims the ring's tables of buffers and files, for a disk with up to `entries_max` entries in flight. Returns
+    /// `false` if they are already claimed.
+    pub(crate) fn claim(&mut self, entries_max: usize) -> bool {
+        self.completions.reserve(entries_max);
         !std::mem::replace(&mut self.claimed, true)
     }
 
-    /// Releases the tables of [`Uring::claim`] and empties them.
+    /// Adds a polled ring, until [`Uring::release`]. Buffers and files are then registered with that ring only.
+    pub(crate) fn add_polled_ring(&mut self) -> io::Result<()> {
+        self.polled = Some(PolledRing::new()?);
+        Ok(())
+    }
+
+    /// Returns the ring that has the tables of buffers and files.
+    fn table_ring(&mut self) -> &mut IoUring {
+        self.polled.as_mut().map_or(&mut self.ring, |polled| &mut polled.ring)
+    }
+
+    /// Releases the tables of [`Uring::claim`] and empties them. No disk operation may be in flight.
     pub(crate) fn release(&mut self) {
         // An error means that there is no such table.
-        let _ = self.ring.submitter().unregister_buffers();
-        let _ = self.ring.submitter().unregister_files();
+        let _ = self.table_ring().submitter().unregister_buffers();
+        let _ = self.table_ring().submitter().unregister_files();
+        self.polled = None;
         self.claimed = false;
     }
 
@@ -353,7 +399,7 @@ impl Uring {
     /// The regions stay allocated until [`Uring::release`].
     pub(crate) unsafe fn register_buffers(&mut self, regions: &[libc::iovec]) -> io::Result<()> {
         // SAFETY: guaranteed by the caller.
-        unsafe { self.ring.submitter().register_buffers(regions) }
+        unsafe { self.table_ring().submitter().register_buffers(regions) }
     }
 
     /// Registers some memory and files temporarily, to test whether the system allows it.
@@ -375,27 +421,31 @@ impl Uring {
     }
 
     pub(crate) fn register_files(&mut self, files: u32) -> io::Result<()> {
-        self.ring.submitter().register_files_sparse(files)
+        self.table_ring().submitter().register_files_sparse(files)
     }
 
     /// Sets the file at `place` of the file table. Operations queued earlier keep the previous file.
     pub(crate) fn set_file(&mut self, place: u32, file: BorrowedFd<'_>) -> io::Result<()> {
         self.submit();
-        if !self.ring.submission().is_empty() {
+        if !self.table_ring().submission().is_empty() {
             return Err(io::Error::from_raw_os_error(libc::EBUSY));
         }
-        self.ring.submitter().register_files_update(place, &[file.as_raw_fd()]).map(drop)
+        self.table_ring().submitter().register_files_update(place, &[file.as_raw_fd()]).map(drop)
     }
 
-    /// Queues a disk operation. [`Uring::next_completion`] returns its number once.
+    /// Queues a disk operation, on the polled ring if `is_polled`. [`Uring::next_completion`] returns its number once.
     ///
     /// # Safety
     /// The memory that the entry refers to stays valid, without conflicting use, and its descriptor stays open until
     /// then.
-    pub(crate) unsafe fn start(&mut self, entry: squeue::Entry, operation: u32) {
+    pub(crate) unsafe fn start(&mut self, entry: squeue::Entry, operation: u32, is_polled: bool) {
         let entry = entry.user_data(KIND_DISK | u64::from(operation));
-        // SAFETY: guaranteed by the caller.
-        unsafe { self.push(&entry) }
+        match &mut self.polled {
+            // SAFETY: guaranteed by the caller.
+            Some(polled) if is_polled => unsafe { polled.push(&entry) },
+            // SAFETY: guaranteed by the caller.
+            _ => unsafe { self.push(&entry) },
+        }
     }
 
     /// Returns the next finished disk operation from the last poll.
@@ -406,7 +456,7 @@ impl Uring {
     /// Submits, and blocks until an event or the timeout.
     pub(crate) fn wait(&mut self, timeout: Duration) {
         self.poll();
-        if self.completions.is_empty() {
+        if self.completions.is_empty() && !self.must_poll() {
             self.submit_and_wait(timeout.min(PARK_MAX));
             self.collect();
         }

@@ -8,7 +8,7 @@ use io_uring::IoUring;
 pub(super) const SUBMISSIONS: u32 = 256;
 
 /// Completions that fit before the kernel must store them separately: one per client, and some spare.
-const COMPLETIONS: u32 = 4096;
+pub(super) const COMPLETIONS: u32 = 4096;
 
 /// The way in which a ring posts completions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
