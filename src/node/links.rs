@@ -135,7 +135,14 @@ impl LinkBuilder<'_> {
             peers: self.peers().collect(),
             registry: Rc::clone(&self.registry),
         };
-        Ok(Rc::new(RefCell::new(TcpLink::new(options, self.reactor.clone())?)))
+        let mut link = TcpLink::new(options, self.reactor.clone())?;
+        if self.config.polls_card()
+            && self.config.links.contains(&LinkKind::Tcp)
+            && let Err(note) = link.poll_card()
+        {
+            log_info(format_args!("lane {}: tcp: {note}", self.lane));
+        }
+        Ok(Rc::new(RefCell::new(link)))
     }
 
     #[cfg(not(feature = "rdma"))]

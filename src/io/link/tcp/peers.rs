@@ -35,10 +35,6 @@ use crate::wire::rdma_handshake::RdmaHandshake;
 const FRAMES_PER_POLL: usize = 64;
 const BYTES_PER_POLL: usize = 1 << 20;
 
-/// Up to this number of peers, polls read without a readiness event. Waiting for the event would cost a commit one
-/// more system call. With more peers, the reads that find nothing would cost more.
-const EAGER_PEERS_MAX: usize = 4;
-
 /// Minimum pause before the first redial. The actual pause is up to twice as long, and doubles up to [`REDIAL_MAX`].
 const REDIAL_MIN: Duration = Duration::from_millis(20);
 
@@ -100,6 +96,8 @@ pub struct TcpLink {
     /// Work is left that no readiness event will report.
     pub(super) unfinished: bool,
     pub(super) read_order: ReadOrder,
+    /// Whether reads poll the network card.
+    pub(super) polls_card: bool,
     counters: TcpCounters,
     pub(super) reporter: Reporter,
 }
@@ -169,6 +167,7 @@ impl TcpLink {
             resolver: Resolver::default(),
             random: Random::new(seed(identity)),
             unfinished: true,
+            polls_card: false,
             counters: TcpCounters::default(),
             reporter: Reporter::default(),
             identity,
@@ -375,9 +374,7 @@ impl TcpLink {
         let Some(connection) = self.slots[slot].as_mut() else { return };
         connection.state = Stage::Up(place);
         connection.stream.establish();
-        if self.peers.len() <= EAGER_PEERS_MAX {
-            connection.make_eager(&self.reactor, slot);
-        }
+        connection.choose_polling(&self.reactor, slot, self.peers.len(), self.polls_card);
         let peer = &mut self.peers[place];
         self.registry.connected(peer.id, store, extensions);
         if peer.connections > 0 && peer.incarnation != extensions.incarnation {

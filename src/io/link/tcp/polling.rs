@@ -1,13 +1,31 @@
 //! Chooses the connections that a poll of a [`TcpLink`] works on.
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+
 use super::LISTENER_KEY;
 use super::connection::{PeerConnection, Stage};
 use super::peers::TcpLink;
 use crate::io::PeerEvent;
-use crate::io::reactor::FdOwner;
+use crate::io::link::udp::socket::busy_poll;
+use crate::io::reactor::{FdOwner, Reactor};
 use crate::types::Time;
 
+/// Up to this number of peers, polls read without a readiness event. Waiting for the event would cost a commit one
+/// more system call. With more peers, the reads that find nothing would cost more.
+const EAGER_PEERS_MAX: usize = 4;
+
 impl PeerConnection {
+    /// Decides how the connection is read, once it is established.
+    pub(super) fn choose_polling(&mut self, reactor: &Reactor, slot: usize, peers: usize, polls_card: bool) {
+        if polls_card {
+            // `TcpLink::poll_card` has reported what the system rejects.
+            let _ = busy_poll(self.stream.socket());
+        }
+        if polls_card || peers <= EAGER_PEERS_MAX {
+            self.make_eager(reactor, slot);
+        }
+    }
+
     /// Whether the connection needs nothing but reads, for which no readiness event comes.
     fn needs_only_reads(&self) -> bool {
         self.eager && self.error.is_none() && self.stream.outgoing_bytes() == 0
@@ -15,6 +33,14 @@ impl PeerConnection {
 }
 
 impl TcpLink {
+    /// Lets every poll read all later connections, and every read poll the network card. For a lane that never blocks.
+    /// Returns a note for the operator if the system allows only a part of that.
+    pub(crate) fn poll_card(&mut self) -> Result<(), String> {
+        self.polls_card = true;
+        let trial = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+        trial.map_or(Ok(()), |socket| busy_poll(&socket))
+    }
+
     /// Passes the reactor's events to the listener and the connections.
     pub(super) fn collect_readiness(&mut self, now: Time) {
         while let Some(ready) = self.reactor.next_ready(FdOwner::Link) {

@@ -94,8 +94,7 @@ impl UdpBase {
             ));
         }
         let is_v6 = socket.local_addr()?.is_ipv6();
-        let headers_bytes = if is_v6 { 48 } else { 28 };
-        let datagram_bytes_max = (mtu_bytes - headers_bytes).min(DATAGRAM_BYTES_MAX);
+        let datagram_bytes_max = longest_datagram(mtu_bytes, is_v6);
         let mut notes = Vec::new();
         let connected = connect_all(&socket, connected_peers, &mut notes);
         let all = || connected.iter().map(|connected| &connected.socket).chain([&socket]);
@@ -103,16 +102,13 @@ impl UdpBase {
             socket.set_nonblocking(true)?;
             socket::set_path_options(socket, is_v6)?;
         }
-        if busy_poll && let Err((option, error)) = all().try_for_each(socket::busy_poll) {
-            notes.push(format!(
-                "udp: busy polling of the device is not fully available ({option}: {error}): it needs \
-                 CAP_NET_ADMIN and Linux 5.11"
-            ));
+        if busy_poll {
+            notes.extend(all().try_for_each(socket::busy_poll).err());
         }
         let segments = joins && socket::can_segment(&socket);
         let joins_received = joins && all().all(|socket| socket::join_received(socket, true).is_ok());
         if joins && !(segments && joins_received) {
-            notes.push("udp: this kernel cannot join datagrams (UDP_SEGMENT, UDP_GRO: Linux 5.0)".into());
+            notes.push("this kernel cannot join datagrams (UDP_SEGMENT, UDP_GRO: Linux 5.0)".into());
         }
         // Peers without their own socket share this one.
         let (datagram_bytes_max, window) = set_buffers(
@@ -124,7 +120,7 @@ impl UdpBase {
             && let Err(error) =
                 all().try_for_each(|socket| socket::attach_length_filter(socket, begins_with, datagram_bytes_max))
         {
-            notes.push(format!("udp: the kernel cannot truncate oversized datagrams (SO_ATTACH_FILTER: {error})"));
+            notes.push(format!("the kernel cannot truncate oversized datagrams (SO_ATTACH_FILTER: {error})"));
         }
         Ok(UdpBase {
             socket,
@@ -332,7 +328,7 @@ fn connect_all(shared: &UdpSocket, known: Vec<SocketAddr>, notes: &mut Vec<Strin
         match ConnectedSocket::new(shared, &made, peer) {
             Ok(connected) => made.push(connected),
             Err(error) => {
-                notes.push(format!("udp: no separate socket for {peer}, which makes each datagram cost more: {error}"))
+                notes.push(format!("no separate socket for {peer}, which makes each datagram cost more: {error}"))
             }
         }
     }
@@ -345,6 +341,21 @@ fn charged_bytes(datagram_bytes: usize) -> usize {
     (datagram_bytes + 640).next_multiple_of(2048) + 256
 }
 
+fn longest_datagram(mtu_bytes: usize, is_v6: bool) -> usize {
+    let headers_bytes = if is_v6 { 48 } else { 28 };
+    mtu_bytes.saturating_sub(headers_bytes).clamp(1, DATAGRAM_BYTES_MAX)
+}
+
+/// Returns the number of datagrams that one peer should be able to have in flight.
+fn wanted_window(longest_bytes: usize) -> usize {
+    (WINDOW_BYTES / longest_bytes).clamp(*WINDOW_DATAGRAMS.start(), *WINDOW_DATAGRAMS.end())
+}
+
+/// The kernel grants twice its limit.
+fn limit_for(longest_bytes: usize, sharers: usize) -> usize {
+    wanted_window(longest_bytes) * charged_bytes(longest_bytes) * sharers / 2
+}
+
 /// Sizes the buffers of sockets, given with the number of peers that share each. Returns the datagram length and the
 /// window per peer. If memory is scarce, datagrams are shorter, so that [`WINDOW_MIN`] of them fit.
 fn set_buffers<'a>(
@@ -352,7 +363,7 @@ fn set_buffers<'a>(
     longest_bytes: usize,
     notes: &mut Vec<String>,
 ) -> io::Result<(usize, usize)> {
-    let wanted = (WINDOW_BYTES / longest_bytes).clamp(*WINDOW_DATAGRAMS.start(), *WINDOW_DATAGRAMS.end());
+    let wanted = wanted_window(longest_bytes);
     let (mut given_bytes, mut sharers_max) = (usize::MAX, 0);
     for (socket, sharers) in sockets {
         let wanted_bytes = wanted * charged_bytes(longest_bytes) * sharers;
@@ -364,10 +375,10 @@ fn set_buffers<'a>(
     let (datagram_bytes, window) = fit(given_bytes, longest_bytes, wanted);
     if (datagram_bytes, window) != (longest_bytes, wanted) {
         notes.push(format!(
-            "udp: the receive buffer is too small: it holds {window} datagrams of {datagram_bytes} bytes per peer \
+            "the receive buffer is too small: it holds {window} datagrams of {datagram_bytes} bytes per peer \
              instead of {wanted} of {longest_bytes} bytes. Set sysctl net.core.rmem_max \
              to {}, or give the process CAP_NET_ADMIN",
-            wanted * charged_bytes(longest_bytes) * sharers_max / 2
+            limit_for(longest_bytes, sharers_max)
         ));
     }
     Ok((datagram_bytes, window))

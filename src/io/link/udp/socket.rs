@@ -153,7 +153,7 @@ pub(in crate::io::link) fn set_option(
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn get(socket: &UdpSocket, level: c_int, option: c_int) -> io::Result<c_int> {
+fn get(socket: &impl AsRawFd, level: c_int, option: c_int) -> io::Result<c_int> {
     let (mut value, mut len): (c_int, _) = (0, size_of::<c_int>() as libc::socklen_t);
     // SAFETY: value and length live while the call writes them, and the length says how much room there is.
     let outcome =
@@ -220,21 +220,27 @@ pub(super) fn attach_length_filter(socket: &UdpSocket, begins_with: [u8; 4], lon
 /// Packets that the kernel takes from the device's queue at once.
 const BUSY_POLL_BUDGET: c_int = 64;
 
-/// Lets reads poll the device's queue without waiting for an interrupt. Returns the first rejected option.
-pub(super) fn busy_poll(socket: &UdpSocket) -> Result<(), (&'static str, io::Error)> {
+/// Lets reads poll the device's queue without waiting for an interrupt. Returns a note for the operator about the
+/// first rejected option.
+pub(in crate::io::link) fn busy_poll(socket: &impl AsRawFd) -> Result<(), String> {
     for (name, option, value) in [
         ("SO_BUSY_POLL", SO_BUSY_POLL, BUSY_POLL_US),
         ("SO_PREFER_BUSY_POLL", SO_PREFER_BUSY_POLL, 1),
         ("SO_BUSY_POLL_BUDGET", SO_BUSY_POLL_BUDGET, BUSY_POLL_BUDGET),
     ] {
-        set_option(socket, libc::SOL_SOCKET, option, value).map_err(|error| (name, error))?;
+        set_option(socket, libc::SOL_SOCKET, option, value).map_err(|error| {
+            format!(
+                "busy polling of the card is not fully available ({name}: {error}): it needs Linux 5.11 and \
+                 CAP_NET_ADMIN, which the drop-in /usr/share/plimsoll/drop-ins/busy-poll.conf grants"
+            )
+        })?;
     }
     Ok(())
 }
 
 /// Returns the current values of those options of [`busy_poll`] that can be read.
 #[cfg(test)]
-pub(super) fn busy_poll_options(socket: &UdpSocket) -> [Option<c_int>; 2] {
+pub(in crate::io::link) fn busy_poll_options(socket: &impl AsRawFd) -> [Option<c_int>; 2] {
     [SO_BUSY_POLL, SO_PREFER_BUSY_POLL].map(|option| get(socket, libc::SOL_SOCKET, option).ok())
 }
 

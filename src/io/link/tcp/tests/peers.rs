@@ -38,6 +38,26 @@ fn connected(reactor: &dyn Fn() -> Reactor) -> (Node, Node) {
 }
 
 #[test]
+fn link_that_polls_the_card_reads_all_peers_in_every_turn() {
+    on_every_reactor(|reactor| {
+        let (first, second) = (listener(), listener());
+        let (at_first, at_second) = (first.local_addr().unwrap(), second.local_addr().unwrap());
+        // Too many peers for reads without an event. Those with lower ids never dial.
+        let peers = |other| [1, 2, 3, 4].map(|id| (id, at_first)).into_iter().chain([other]).collect::<Vec<_>>();
+        let mut polling = Node::new(reactor(), identity(5), first, &peers((6, at_second)));
+        let mut plain = Node::new(reactor(), identity(6), second, &peers((5, at_first)));
+        let is_allowed = crate::support::require("CAP_NET_ADMIN", polling.link.poll_card()).is_some();
+        pump(&mut [&mut polling, &mut plain], |nodes| nodes.iter().all(|node| node.ups == 1));
+        for (node, polls) in [(&polling, true), (&plain, false)] {
+            let connection = node.link.slots.iter().flatten().find(|connection| connection.is_up()).unwrap();
+            assert_eq!(connection.eager, polls);
+            let [_, is_preferred] = crate::io::link::udp::socket::busy_poll_options(connection.stream.socket());
+            assert_eq!(is_preferred == Some(1), polls && is_allowed);
+        }
+    });
+}
+
+#[test]
 fn frames_of_every_size_arrive_whole_and_in_order_both_ways() {
     on_every_reactor(|reactor| {
         let (mut one, mut two) = connected(reactor);
