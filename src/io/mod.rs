@@ -153,6 +153,17 @@ pub trait Disk: SegmentSource {
     /// no longer exists and whose data stays. Without space for it, the disk keeps trying.
     fn create_segment(&mut self, segment: SegmentId, old: Option<SegmentId>);
 
+    /// Returns whether the disk implements [`Disk::discard_segment`].
+    fn can_discard(&self) -> bool {
+        false
+    }
+
+    /// Gives up the first or the last segment, in the background and before any later creation. If a zeroed segment is
+    /// waiting for space, the disk makes that segment from this one. Otherwise it frees the space, and reports nothing.
+    fn discard_segment(&mut self, segment: SegmentId) {
+        unreachable!("this disk cannot discard segment {}", segment.0);
+    }
+
     /// Reports finished operations to `sink` and returns their number. Never blocks.
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize;
 }

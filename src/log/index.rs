@@ -188,7 +188,11 @@ impl<D: Disk> Log<D> {
         let segment = span.first.segment;
         let is_in_memory = self.recent.oldest_segment().is_some_and(|oldest| oldest <= segment);
         let is_waiting = self.indexes.in_flight.is_some() || self.head.durable < self.indexes.newest_state;
-        if is_in_memory || is_waiting || !self.retry_queue.is_empty() || self.pool.available() < 2 {
+        // Records come first: they have their next chunk. The smallest pool has no other chunk than the one for reads.
+        if is_in_memory || is_waiting || !self.retry_queue.is_empty() || self.spare_chunk.is_none() {
+            return;
+        }
+        if self.pool.available() == 0 && (!self.read_cache.evict() || self.pool.available() == 0) {
             return;
         }
         let span = self.indexes.full.pop_front().expect("it was just found");

@@ -48,6 +48,11 @@ impl<D: Disk> Log<D> {
         LogUsage { used_bytes: self.head.used_bytes(), capacity_bytes, limit_bytes, pinned_by: self.pinned_by() }
     }
 
+    /// Returns whether the search for the oldest needed segment has ended. [`Log::usage`] is too high until then.
+    pub(crate) fn is_usage_known(&self) -> bool {
+        self.pinned_by().is_some() || self.head.needed >= self.head.next.segment
+    }
+
     /// Returns the distance in bytes from the oldest segment that this shard needs to the next write. The maximum over
     /// all shards is [`LogUsage::used_bytes`].
     pub fn pinned_bytes(&self, shard: ShardId) -> u64 {

@@ -67,6 +67,7 @@ mod recent_batches;
 mod reclaim;
 mod recovery;
 mod repair;
+mod room;
 mod scan;
 mod shards;
 mod unreadable;

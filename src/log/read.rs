@@ -172,6 +172,33 @@ impl<D: Disk> Log<D> {
         self.recent.get(extent.place, len_bytes).expect("an extent is in memory until its batch is evicted")
     }
 
+    /// Reads the shard's last record that is not released, or its first part. Blocks, so call it only before the first
+    /// append. Returns `None` if there is no such record, or if it is unreadable.
+    #[cfg(feature = "node")]
+    pub(crate) fn read_last_record(&mut self, shard: ShardId) -> Option<Vec<u8>> {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let first = log.released.max(log.before.index).next();
+        let extents = if first <= log.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
+        let block = self.head.block as u32;
+        for extent in extents.iter().rev().skip_while(|extent| extent.first > log.last_data.0) {
+            let mut begin = extent.place;
+            begin.offset -= begin.offset % block;
+            let mut bytes = alloc::vec![0; (extent.end_offset() - begin.offset).next_multiple_of(block) as usize];
+            self.disk
+                .read_blocking(crate::io::SegmentId(begin.segment.into()), begin.offset.into(), &mut bytes)
+                .ok()?;
+            let region = super::disk_extent::ReadRegion { begin, bytes: &bytes };
+            let (found, damage) = region.find(&self.head.identity, (shard, first), core::slice::from_ref(extent));
+            let pieces = found.iter().map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]);
+            let last = pieces.flat_map(record::records).flatten().filter(|entry| entry.header.begins_record()).last();
+            if last.is_some() || !damage.is_empty() {
+                let last = last.filter(|last| damage.is_empty() && last.header.index >= first.0)?;
+                return Some(last.payload.to_vec());
+            }
+        }
+        None
+    }
+
     /// Returns the header of one entry if it is in memory. Fetches nothing. For the simulator and tests.
     pub fn peek(&self, shard: ShardId, index: Index) -> Option<record::RecordHeader> {
         let position = self.shards.position_of(shard);

@@ -5,7 +5,8 @@
 //! 1. Append again what only the oldest segment says: each shard's last vote, and its *base*, which is the last entry
 //!    that it loses. The base carries what the lane must know of the lost entries.
 //! 2. From the batch of the last base on, each header names the next segment as the log's first.
-//! 3. Once that batch is durable and no read uses the oldest segment, the disk makes it the newest one.
+//! 3. Once that batch is durable and no read uses the oldest segment, the disk makes it the newest one. A log with more
+//!    segments than its capacity deletes it instead.
 //!
 //! The new segment still holds old batches. Their headers name the old segment, so recovery does not take them for new
 //! ones. Segment numbers never return.
@@ -107,7 +108,7 @@ impl<D: Disk> Log<D> {
     /// Returns whether the shard needs an entry after which about a quarter of the log was written.
     pub fn pins_old_segment(&self, shard: ShardId) -> bool {
         let log = &self.shards.logs[self.shards.position_of(shard)];
-        let old = self.head.next.segment.checked_sub(self.head.segments_max.div_ceil(4) as u32);
+        let old = self.head.next.segment.checked_sub(self.head.segments_allowed().div_ceil(4) as u32);
         old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.droppable < last.index)
     }
 
@@ -179,9 +180,9 @@ impl<D: Disk> Log<D> {
             return;
         }
         self.update_needed();
+        self.head.discard_unused(&mut self.disk);
         let head = &self.head;
-        let is_due = head.needs_segment() && head.has_all_segments() || head.is_damaged() && !head.is_creating;
-        if !is_due || u64::from(head.needed) <= head.first {
+        if !head.is_oldest_due() || u64::from(head.needed) <= head.first {
             return;
         }
         let oldest = head.first as u32;

@@ -340,6 +340,12 @@ impl RecordHeader {
         self.session == STATE_SESSION && self.flags == FLAG_MORE && self.kind == RecordKind::Data as u8
     }
 
+    /// Returns whether the entry is a client's record, or its first part.
+    #[cfg(feature = "node")]
+    pub(super) fn begins_record(&self) -> bool {
+        self.kind == RecordKind::Data as u8 && self.flags & FLAG_CONTINUES == 0
+    }
+
     /// Encodes a vote as a record's header.
     pub fn vote(shard: ShardId, vote: Vote) -> RecordHeader {
         RecordHeader {

@@ -72,6 +72,13 @@ pub(super) struct WriteHead {
     pub(super) is_creating: bool,
     /// Set while the disk has no space for that segment. The disk keeps trying.
     pub(super) no_space: Option<DiskError>,
+    /// Number of segments that the filesystem holds, while the log overwrites its oldest segment for lack of space.
+    segments_fitting: Option<u64>,
+    /// Whether the segment that is being created waits for space, and can be made from the oldest segment instead.
+    is_delayed: bool,
+    /// Whether the segment that is being created is made from the oldest segment.
+    is_overwriting: bool,
+    can_discard: bool,
     /// Position of the next batch, if it fits there.
     pub(super) next: LogPosition,
     pub(super) sequence: u64,
@@ -119,6 +126,10 @@ impl WriteHead {
             log_id,
             is_creating: false,
             no_space: None,
+            segments_fitting: None,
+            is_delayed: false,
+            is_overwriting: false,
+            can_discard: disk.can_discard(),
             next: LogPosition { offset: next.offset.next_multiple_of(disk.block_bytes() as u32), ..next },
             sequence: recovered.sequence,
             segment_sequence: 0,
@@ -137,19 +148,52 @@ impl WriteHead {
 
     /// Requests another segment if the log needs one. Requests one at a time, in order.
     pub(super) fn create_segments(&mut self, disk: &mut impl Disk) {
-        let is_wanted = (self.preallocate || self.needs_segment()) && !self.has_all_segments();
+        let is_due = self.preallocate || self.needs_segment() || self.no_space.is_some();
+        let is_wanted = is_due && !self.has_all_segments();
         if !self.is_creating && (is_wanted || !self.has_segment()) {
             self.is_creating = true;
             disk.create_segment(SegmentId(self.end), None);
         }
     }
 
-    /// Makes the oldest segment the newest one.
+    /// Returns whether the oldest segment should go as soon as none of its entries is needed.
+    pub(super) fn is_oldest_due(&self) -> bool {
+        if self.is_creating {
+            return self.is_delayed && self.end <= u64::from(self.next.segment) + 1;
+        }
+        self.needs_segment() && self.has_all_segments() || self.is_damaged() || self.has_surplus()
+    }
+
+    /// Makes the oldest segment the newest one, or deletes it if the log has too many.
     pub(super) fn overwrite_oldest(&mut self, disk: &mut impl Disk) {
-        assert!(!self.is_creating && self.first < u64::from(self.begins_with), "the log begins with a later segment");
-        self.is_creating = true;
-        disk.create_segment(SegmentId(self.end), Some(SegmentId(self.first)));
+        assert!(
+            self.is_oldest_due() && self.first < u64::from(self.begins_with),
+            "the log begins with a later segment"
+        );
+        let oldest = SegmentId(self.first);
+        if self.is_creating {
+            (self.is_delayed, self.is_overwriting) = (false, true);
+            disk.discard_segment(oldest);
+        } else if self.has_surplus() && !self.needs_segment() {
+            disk.discard_segment(oldest);
+        } else {
+            (self.is_creating, self.is_overwriting) = (true, true);
+            disk.create_segment(SegmentId(self.end), Some(oldest));
+        }
         self.first += 1;
+    }
+
+    /// Deletes segments that were created in advance, as long as the log has too many.
+    pub(super) fn discard_unused(&mut self, disk: &mut impl Disk) {
+        while self.has_surplus() && !self.is_creating && self.end > u64::from(self.next.segment) + 2 {
+            self.end -= 1;
+            disk.discard_segment(SegmentId(self.end));
+        }
+    }
+
+    /// Returns whether the log has segments to delete, because its capacity was lowered.
+    fn has_surplus(&self) -> bool {
+        self.segments() > self.segments_max && self.can_discard
     }
 
     /// Returns whether no segment is ready after the current one, and none is being created.
@@ -174,8 +218,11 @@ impl WriteHead {
 
     pub(super) fn segment_created(&mut self, segment: SegmentId, disk: &mut impl Disk) {
         assert!(self.is_creating && segment.0 == self.end, "a disk creates the segment that was requested");
-        self.is_creating = false;
-        self.no_space = None;
+        // An overwritten segment does not show that there is space again.
+        if !self.is_overwriting || self.segments_fitting.is_none() {
+            (self.no_space, self.segments_fitting) = (None, None);
+        }
+        (self.is_creating, self.is_delayed, self.is_overwriting) = (false, false, false);
         self.end += 1;
         self.create_segments(disk);
     }
@@ -184,6 +231,19 @@ impl WriteHead {
     pub(super) fn segment_delayed(&mut self, segment: SegmentId, error: DiskError) {
         assert!(self.is_creating && segment.0 == self.end, "a disk reports on the segment that was requested");
         self.no_space = Some(error);
+        if self.can_discard && !self.is_overwriting {
+            (self.is_delayed, self.segments_fitting) = (true, Some(self.segments()));
+        }
+    }
+
+    /// Returns whether the disk has no space for the next segment, and cannot make it from the oldest segment either.
+    fn is_out_of_segments(&self) -> bool {
+        self.no_space.is_some() && self.segments_fitting.is_none()
+    }
+
+    /// Returns the number of segments that the options and the filesystem allow.
+    pub(super) fn segments_allowed(&self) -> u64 {
+        self.segments_fitting.unwrap_or(self.segments_max)
     }
 
     /// Returns the block of a batch. Its length on disk is a multiple of that.
@@ -222,7 +282,7 @@ impl WriteHead {
     }
 
     pub(super) fn total_bytes(&self) -> u64 {
-        self.segments_max.saturating_mul(self.segment_bytes)
+        self.segments_allowed().saturating_mul(self.segment_bytes)
     }
 
     /// Returns the number of existing segments.
@@ -249,16 +309,22 @@ impl WriteHead {
 
     /// Returns the segment that the log cannot have before it drops more entries.
     pub(super) fn end_max(&self) -> u64 {
-        u64::from(self.needed).saturating_add(self.segments_max)
+        u64::from(self.needed).saturating_add(self.segments_allowed())
     }
 
     /// Returns whether this many more bytes would use the part of the log that leaders leave to followers. That
     /// includes the room for votes. Without space for another segment, the existing ones are the whole log.
     pub(super) fn is_full_for_leaders(&self, laid_bytes: u64) -> bool {
-        let is_full =
-            |end, log_bytes: u64| self.left_bytes(end).saturating_sub(laid_bytes) < self.followers_bytes(log_bytes);
+        self.leaves_followers_less(laid_bytes, 4)
+    }
+
+    /// Returns whether this many more bytes would leave less than some quarters of the followers' part.
+    pub(super) fn leaves_followers_less(&self, laid_bytes: u64, quarters: u64) -> bool {
+        let is_full = |end, log_bytes: u64| {
+            self.left_bytes(end).saturating_sub(laid_bytes) < self.followers_bytes(log_bytes) / 4 * quarters
+        };
         is_full(self.end_max(), self.total_bytes())
-            || self.no_space.is_some() && is_full(self.end, self.segments().saturating_mul(self.segment_bytes))
+            || self.is_out_of_segments() && is_full(self.end, self.segments().saturating_mul(self.segment_bytes))
     }
 
     /// Returns whether this many more bytes would use the second half of the part that leaders leave to followers.
@@ -279,6 +345,7 @@ impl WriteHead {
     pub(super) fn may_be_full_for_leaders(&self, laid_bytes: u64) -> bool {
         let kept = self.segments().saturating_mul(self.segment_bytes) / LEADER_RESERVE + self.reserve_bytes();
         self.is_creating
+            && self.no_space.is_none()
             && self.left_bytes(self.end).saturating_sub(laid_bytes)
                 < kept.min(self.segment_bytes / 2 + self.reserve_bytes())
     }
@@ -291,6 +358,6 @@ impl WriteHead {
     /// Returns the reason why there is no room after `segment`.
     pub(super) fn no_segment_after(&self, segment: u32) -> NoRoom {
         let is_last = u64::from(segment) + 1 >= self.end_max();
-        if is_last || self.no_space.is_some() { NoRoom::Full } else { NoRoom::Busy }
+        if is_last || self.is_out_of_segments() { NoRoom::Full } else { NoRoom::Busy }
     }
 }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::batch::{self, BLOCK_BYTES_MIN, HEADER_BYTES};
 use super::disk_extent::BatchRange;
 use super::in_flight::{BatchShard, forget_shard, truncate_shards};
-use super::members::{BaseContent, MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
+use super::members::{BaseContent, MEMBERS_BYTES};
 use super::memory_extent::LogPosition;
 use super::record::{self, RecordKind};
 use super::shards::ShardLog;
@@ -22,7 +22,7 @@ pub(super) struct OpenBatch {
     pub(super) place: LogPosition,
     pub(super) sequence: u64,
     /// Length of the header and the records so far.
-    len_bytes: usize,
+    pub(super) len_bytes: usize,
     digest: u32,
     /// Whether the batch has a new vote, for which an election waits.
     has_vote: bool,
@@ -52,83 +52,6 @@ pub(super) enum Placement {
 }
 
 impl<D: Disk> Log<D> {
-    /// Returns whether a leader can append an entry with this payload now. Room for votes stays free, and so does an
-    /// eighth of the log. Followers batch the same records differently, which may take more blocks, and must not be
-    /// full before their leader. Without space for another segment, that is an eighth of the existing ones.
-    pub fn room_for(&self, payload_bytes: usize) -> Result<(), NoRoom> {
-        let span_bytes = record::span_bytes(payload_bytes);
-        // The open batch counts, too: it may be as long as the whole part that is left to followers.
-        let open_bytes = self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes);
-        let laid_bytes = (open_bytes + span_bytes) as u64;
-        if self.head.is_full_for_leaders(laid_bytes) {
-            return Err(NoRoom::Full);
-        }
-        if self.head.may_be_full_for_leaders(laid_bytes) {
-            return Err(NoRoom::Busy);
-        }
-        self.find_placement(span_bytes, Priority::Normal).map(drop)
-    }
-
-    /// Returns whether records from a leader, already checked, can be appended now. A single no-op may use the room
-    /// reserved for votes: the leader of a full log cannot serve before its no-op commits.
-    pub fn room_for_replicated(&self, records: &[u8]) -> Result<(), NoRoom> {
-        let priority = Priority::of_replicated(records);
-        let is_nearly_full = priority == Priority::Normal && self.head.is_nearly_full(records.len() as u64);
-        if is_nearly_full && self.is_pinned_by_another(records) {
-            return Err(NoRoom::Full);
-        }
-        self.find_placement(records.len(), priority).map(drop)
-    }
-
-    /// Returns whether the log drops nothing until another shard than that of these records commits more. The last room
-    /// is for that shard. Other shards may have a majority without this node, and would fill it.
-    fn is_pinned_by_another(&self, records: &[u8]) -> bool {
-        let is_same =
-            |log: &ShardLog| record::decode_header(records).is_ok_and(|(header, _)| header.shard == log.shard.0);
-        self.uncommitted_pin().is_some_and(|log| !is_same(log))
-    }
-
-    /// Returns whether a leader can append a release now. It may use the part that leaders leave to followers.
-    pub fn room_for_release(&self) -> Result<(), NoRoom> {
-        self.find_placement(RECORD_HEADER_BYTES, Priority::Normal).map(drop)
-    }
-
-    /// Returns whether a leader can append a snapshot now, which allows a release. It may use the part that leaders
-    /// leave to followers.
-    pub fn room_for_snapshot(&self, payload_bytes: usize) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(payload_bytes), Priority::Normal).map(drop)
-    }
-
-    /// Returns whether a leader can append a part of a stored state now, which allows a release. A state is rejected
-    /// at its first part unless all `remaining_bytes` fit. It may use half of the part that leaders leave to followers.
-    pub(crate) fn room_for_state(&self, payload_bytes: usize, remaining_bytes: u64) -> Result<(), NoRoom> {
-        let open_bytes = self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes);
-        if self.head.is_nearly_full(remaining_bytes.max(payload_bytes as u64).saturating_add(open_bytes as u64)) {
-            return Err(NoRoom::Full);
-        }
-        self.room_for_snapshot(payload_bytes)
-    }
-
-    /// Returns whether a leader can append an entry that names members now. It may use the part that leaders leave to
-    /// followers.
-    pub fn room_for_members(&self) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(MEMBERS_BYTES), Priority::Normal).map(drop)
-    }
-
-    /// Returns whether a vote or a no-op can be appended now. They may use reserved room.
-    pub fn room_for_vote(&self) -> Result<(), NoRoom> {
-        self.find_placement(RECORD_HEADER_BYTES, Priority::High).map(drop)
-    }
-
-    /// Returns whether [`Log::restart_after`] can append a base with this payload now.
-    pub fn room_for_base(&self, state_bytes: usize) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(NAMED_MEMBERS_BYTES + state_bytes), Priority::High).map(drop)
-    }
-
-    pub(super) fn has_room_for_copies(&self, bytes: usize) -> bool {
-        self.find_placement(bytes, Priority::Copy).is_ok()
-    }
-
     /// Appends a new entry. The caller must have checked [`Log::room_for`], except for a no-op.
     ///
     /// # Panics

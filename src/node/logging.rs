@@ -220,8 +220,8 @@ impl Observer for EventLogger {
             Some(error) => log(
                 Level::Warning,
                 format_args!(
-                    "lane {lane}: no room for the next segment of the log: {error}. The node retries every second and \
-                     rejects submits when the existing segments are full"
+                    "lane {lane}: no room for the next segment of the log: {error}. The node retries every second. \
+                     Meanwhile the existing segments are the whole log"
                 ),
             ),
             None => log_info(format_args!("lane {lane}: there is room again for segments of the log")),

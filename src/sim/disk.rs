@@ -131,15 +131,17 @@ impl DiskState {
     }
 
     fn create(&mut self, segment: SegmentId, old: Option<SegmentId>) {
-        if let Some(bytes) = old.and_then(|old| self.segments.remove(&old.0)) {
+        if let Some(bytes) = old.and_then(|old| self.remove(old)) {
             self.segments.entry(segment.0).or_insert(bytes);
         }
         self.segment_mut(segment.0);
-        if let Some(old) = old {
-            self.rot.forget_segment(old.0);
-        }
-        self.recent_writes.retain(|&(written, ..)| Some(SegmentId(written)) != old);
-        self.last_entry.take_if(|(segment, _)| Some(SegmentId(*segment)) == old);
+    }
+
+    fn remove(&mut self, segment: SegmentId) -> Option<Vec<u8>> {
+        self.rot.forget_segment(segment.0);
+        self.recent_writes.retain(|&(written, ..)| written != segment.0);
+        self.last_entry.take_if(|(written, _)| *written == segment.0);
+        self.segments.remove(&segment.0)
     }
 
     /// Ends the process. Some sectors in flight remain readable, but are durable only after a flush.
@@ -397,6 +399,20 @@ impl Disk for SimDisk {
         } else {
             drop(env);
             self.start(DiskOp::Create(segment, old));
+        }
+    }
+
+    fn can_discard(&self) -> bool {
+        true
+    }
+
+    fn discard_segment(&mut self, segment: SegmentId) {
+        let mut env = self.env.borrow_mut();
+        let disk = &mut env.nodes[self.node].disk;
+        let waiting = disk.in_flight.extract_if(.., |(_, op)| matches!(op, DiskOp::Create(_, None))).next();
+        match waiting {
+            Some((_, DiskOp::Create(new, _))) => env.start_op(self.node, DiskOp::Create(new, Some(segment))),
+            _ => drop(disk.remove(segment)),
         }
     }
 

@@ -32,6 +32,7 @@ const BESIDE_LANES: &[&str] = &[
     // In `plimsoll doctor`.
     "src/io/disk/lane_write.rs::count_hand_offs",
     // On threads of their own.
+    "src/io/disk/segment_worker.rs::await_retry",
     "src/io/disk/segment_worker.rs::wait",
     "src/io/link/dpdk/host/mod.rs::monitor_links",
     // When the process ends.

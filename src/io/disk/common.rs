@@ -93,6 +93,13 @@ impl DiskCommon {
         }
     }
 
+    pub(super) fn discard_segment(&mut self, segment: SegmentId) {
+        if !self.is_failed {
+            self.open.close(segment);
+            self.creator.discard(segment);
+        }
+    }
+
     /// Reports results of creating segments. Returns the next segment that was created.
     pub(super) fn next_created(&mut self) -> Option<Arc<OpenSegment>> {
         loop {

@@ -201,6 +201,17 @@ impl SegmentDirectory {
         self.sync()
     }
 
+    /// Deletes a segment durably, and frees its space.
+    pub(super) fn remove(&self, segment: SegmentId) -> Result<(), DiskError> {
+        let path = self.path_of(segment);
+        let file = self.options(0).open(&path);
+        std::fs::remove_file(&path).map_err(|error| disk_error("remove segment", path.display(), error))?;
+        self.sync()?;
+        // Best effort: io_uring keeps the file open, and its space in use, until another segment takes its slot.
+        let _ = file.and_then(|file| file.set_len(0));
+        Ok(())
+    }
+
     /// Returns whether the filesystem reports enough space for another segment.
     pub(super) fn may_have_room(&self) -> bool {
         rustix::fs::fstatvfs(&*self.directory)

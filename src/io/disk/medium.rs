@@ -121,6 +121,14 @@ impl Medium {
         self.open_segment(segment)
     }
 
+    /// Deletes a segment durably.
+    pub(super) fn remove(&self, segment: SegmentId) -> Result<(), DiskError> {
+        match self {
+            Medium::Files(directory) => directory.remove(segment),
+            Medium::Device(_) => unreachable!("a device discards no segments"),
+        }
+    }
+
     /// Returns whether there seems to be space for another segment.
     pub(super) fn may_have_room(&self) -> bool {
         match self {

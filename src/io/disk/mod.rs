@@ -348,6 +348,15 @@ impl Disk for FileDisk {
         self.common.create_segment(segment, old);
     }
 
+    fn can_discard(&self) -> bool {
+        // The slots of a device are of no use to anybody else.
+        matches!(*self.common.medium, Medium::Files(_))
+    }
+
+    fn discard_segment(&mut self, segment: SegmentId) {
+        self.common.discard_segment(segment);
+    }
+
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
         while self.writes_in_flight + self.reads_in_flight > 0
             && let Some(done) = self.driver.next_completed()

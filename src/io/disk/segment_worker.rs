@@ -3,9 +3,10 @@
 //! Both may find that the system lacks disk space, descriptors or memory. That may pass, so it is no failure of the
 //! disk. The threads retry, and the lane continues with the segments that it has.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -90,6 +91,43 @@ pub(super) struct SegmentOrder {
     pub(super) old: Option<SegmentId>,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum WorkerOrder {
+    Segment(SegmentOrder),
+    /// See [`crate::io::Disk::discard_segment`].
+    Discard(SegmentId),
+}
+
+/// The orders of a thread that it has not begun.
+struct PendingOrders {
+    receiver: Receiver<WorkerOrder>,
+    /// PendingOrders that have arrived during a shortage.
+    postponed: VecDeque<WorkerOrder>,
+}
+
+impl PendingOrders {
+    fn next(&mut self) -> Option<WorkerOrder> {
+        self.postponed.pop_front().or_else(|| self.receiver.recv().ok())
+    }
+
+    /// Waits until another attempt at `order` may succeed. A discarded segment becomes its source, if it creates a
+    /// zeroed segment. Returns false if the disk is being dropped.
+    fn await_retry(&mut self, job: Job, medium: &Medium, order: &mut SegmentOrder) -> bool {
+        loop {
+            match self.receiver.recv_timeout(SHORTAGE_RETRY) {
+                Ok(WorkerOrder::Discard(old)) if order.old.is_none() => {
+                    order.old = Some(old);
+                    return true;
+                }
+                Ok(other) => self.postponed.push_back(other),
+                Err(RecvTimeoutError::Timeout) if order.old.is_some() || job.is_worthwhile(medium) => return true,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return false,
+            }
+        }
+    }
+}
+
 impl Job {
     /// Makes one attempt. Returns `None` if the disk is being dropped.
     fn attempt(self, medium: &Medium, order: SegmentOrder, pacing: &Pacing) -> Result<Option<SegmentFile>, DiskError> {
@@ -111,7 +149,7 @@ impl Job {
 #[derive(Debug)]
 pub(super) struct SegmentWorker {
     /// `None` when the thread must end.
-    orders: Option<Sender<SegmentOrder>>,
+    orders: Option<Sender<WorkerOrder>>,
     outcomes: Receiver<JobResult>,
     in_flight: usize,
     pub(super) pacing: Arc<Pacing>,
@@ -123,7 +161,7 @@ type JobResult = (SegmentId, Result<SegmentFile, DiskError>);
 
 impl SegmentWorker {
     pub(super) fn new(job: Job, medium: Arc<Medium>, waker: Waker) -> Result<SegmentWorker, DiskError> {
-        let (orders, ordered) = channel::<SegmentOrder>();
+        let (orders, receiver) = channel();
         let (finished, outcomes) = channel();
         let pacing = Arc::new(Pacing::default());
         let thread_pacing = Arc::clone(&pacing);
@@ -134,14 +172,7 @@ impl SegmentWorker {
                 waker.wake();
                 is_heard
             };
-            for order in ordered {
-                let Some(outcome) = retry_shortages(job, &medium, order, &thread_pacing, &report) else {
-                    return;
-                };
-                if !report((order.segment, outcome)) {
-                    return;
-                }
-            }
+            run_orders(job, &medium, PendingOrders { receiver, postponed: VecDeque::new() }, &thread_pacing, &report);
         })?;
         Ok(SegmentWorker { orders: Some(orders), outcomes, in_flight: 0, pacing, thread: Some(thread) })
     }
@@ -149,9 +180,17 @@ impl SegmentWorker {
     pub(super) fn start(&mut self, order: SegmentOrder, is_early: bool) {
         self.pacing.is_urgent.store(false, Ordering::Relaxed);
         self.pacing.is_early.store(is_early, Ordering::Relaxed);
+        self.send(WorkerOrder::Segment(order));
+        self.in_flight += 1;
+    }
+
+    pub(super) fn discard(&self, segment: SegmentId) {
+        self.send(WorkerOrder::Discard(segment));
+    }
+
+    fn send(&self, order: WorkerOrder) {
         let orders = self.orders.as_ref().expect("the channel is open until the worker is dropped");
         orders.send(order).expect("the thread runs until the worker is dropped");
-        self.in_flight += 1;
     }
 
     pub(super) fn next_result(&mut self) -> Option<JobResult> {
@@ -164,11 +203,38 @@ impl SegmentWorker {
     }
 }
 
+/// Carries out orders until the disk is dropped.
+fn run_orders(
+    job: Job,
+    medium: &Medium,
+    mut orders: PendingOrders,
+    pacing: &Pacing,
+    report: &dyn Fn(JobResult) -> bool,
+) {
+    // After a failed removal, any other change could leave a gap between the segments.
+    let mut removed = Ok(());
+    while let Some(order) = orders.next() {
+        match order {
+            WorkerOrder::Discard(segment) => removed = removed.and_then(|()| medium.remove(segment)),
+            WorkerOrder::Segment(order) => {
+                let outcome = match &removed {
+                    Ok(()) => retry_shortages(job, medium, order, &mut orders, pacing, report),
+                    Err(error) => Some(Err(DiskError { no_space: false, ..error.clone() })),
+                };
+                if !outcome.is_some_and(|outcome| report((order.segment, outcome))) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
 /// Does the job. Reports the first shortage, and retries. Returns `None` if the disk is being dropped.
 fn retry_shortages(
     job: Job,
     medium: &Medium,
-    order: SegmentOrder,
+    mut order: SegmentOrder,
+    orders: &mut PendingOrders,
     pacing: &Pacing,
     report: &dyn Fn(JobResult) -> bool,
 ) -> Option<Result<SegmentFile, DiskError>> {
@@ -181,12 +247,9 @@ fn retry_shortages(
         if !std::mem::replace(&mut is_reported, true) && !report((order.segment, outcome)) {
             return None;
         }
-        while {
-            if !pacing.wait(SHORTAGE_RETRY) {
-                return None;
-            }
-            !job.is_worthwhile(medium)
-        } {}
+        if !orders.await_retry(job, medium, &mut order) {
+            return None;
+        }
     }
 }
 

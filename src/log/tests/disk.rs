@@ -167,6 +167,19 @@ impl Disk for MemDisk {
         self.preparing.push_back((segment, old));
     }
 
+    fn can_discard(&self) -> bool {
+        true
+    }
+
+    fn discard_segment(&mut self, segment: SegmentId) {
+        assert!(self.writes.iter().all(|write| write.segment != segment), "a segment in use is discarded");
+        assert!(self.reads.iter().all(|read| read.segment != segment), "a segment in use is discarded");
+        match self.preparing.front_mut() {
+            Some((_, old)) => assert!(old.replace(segment).is_none(), "a segment has one source"),
+            None => drop(self.image.0.remove(&segment.0).expect("the segment exists")),
+        }
+    }
+
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
         while self.eager && !self.writes.is_empty() {
             self.finish(0);
@@ -178,7 +191,7 @@ impl Disk for MemDisk {
         }
         if self.no_space
             && !self.has_reported_no_space
-            && let Some(&(segment, _)) = self.preparing.front()
+            && let Some(&(segment, None)) = self.preparing.front()
         {
             let error = DiskError {
                 operation: "create segment".into(),
@@ -188,10 +201,9 @@ impl Disk for MemDisk {
             };
             self.events.push_back(DiskEvent::SegmentDelayed { segment, error });
         }
-        self.has_reported_no_space = self.no_space && !self.preparing.is_empty();
+        self.has_reported_no_space = self.no_space && matches!(self.preparing.front(), Some((_, None)));
         while self.prepares
-            && !self.no_space
-            && let Some((segment, old)) = self.preparing.pop_front()
+            && let Some((segment, old)) = self.preparing.pop_front_if(|(_, old)| old.is_some() || !self.no_space)
         {
             let old_bytes = old.map(|old| self.image.0.remove(&old.0).expect("the old segment exists"));
             let bytes = old_bytes.unwrap_or_else(|| vec![0; self.segment_bytes as usize]);

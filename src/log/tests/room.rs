@@ -143,3 +143,76 @@ fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
     log.submit();
     assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(3, full.index.0 + 2))]);
 }
+
+/// Appends this many segments' worth of entries, and commits them.
+fn write_segments(log: &mut Log<MemDisk>, segments: u32) -> Vec<PollEvent> {
+    let mut reported = Vec::new();
+    for _ in 0..segments * 32 {
+        for _ in 0..4 {
+            log.submit();
+            reported.extend(poll(log));
+        }
+        assert_eq!(log.room_for(1900), Ok(()), "{:?}", log.usage());
+        let last = append(log, 1, 1, &[7; 1900]);
+        log.set_committed(ShardId(1), last.index);
+    }
+    reported
+}
+
+fn reopen(log: &Log<MemDisk>, segments_max: u64) -> Log<MemDisk> {
+    let options = LogOptions { segments_max, reclaim: Reclaim::Oldest, preallocate: true, ..options() };
+    Log::open(MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES), BufferPool::new(4), options).unwrap().0
+}
+
+#[test]
+fn log_on_a_full_filesystem_overwrites_its_oldest_segment() {
+    let mut log = reopen(&empty(&BufferPool::new(4)), 16);
+    while log.disk().image.0.len() < 5 {
+        poll(&mut log);
+    }
+    log.disk_mut().no_space = true;
+    let mut reported = write_segments(&mut log, 20);
+    reported.retain(|event| matches!(event, PollEvent::NoSpace | PollEvent::SpaceAgain));
+    assert_eq!(reported, [PollEvent::NoSpace]);
+    assert_eq!((log.disk().image.0.len(), log.usage().capacity_bytes), (5, 5 * SEGMENT_BYTES));
+    assert!(read_all(&mut reopen(&log, 16), 1, 1 << 20).len() > 3 * 30);
+
+    log.disk_mut().no_space = false;
+    assert!(write_segments(&mut log, 1).contains(&PollEvent::SpaceAgain));
+    assert_eq!((log.disk().image.0.len(), log.usage().capacity_bytes), (16, 16 * SEGMENT_BYTES));
+}
+
+#[test]
+fn lower_capacity_deletes_unused_segments_first_and_then_the_oldest() {
+    let mut log = reopen(&empty(&BufferPool::new(4)), 12);
+    write_segments(&mut log, 5);
+    let mut log = reopen(&log, 8);
+    poll(&mut log);
+    assert_eq!((log.disk().image.0.len(), log.first(ShardId(1))), (8, Index(1)));
+
+    let mut log = reopen(&log, 3);
+    let last = log.last(ShardId(1));
+    for is_committed in [false, true] {
+        for _ in 0..20 {
+            log.submit();
+            poll(&mut log);
+        }
+        assert_eq!(log.disk().image.0.len() == 3, is_committed, "needed entries stay");
+        log.set_committed(ShardId(1), last.index);
+    }
+    write_segments(&mut log, 5);
+    assert_eq!(reopen(&log, 3).disk().image.0.len(), 3);
+}
+
+#[test]
+fn smallest_pool_writes_indexes() {
+    let mut log = empty(&BufferPool::new(crate::log::POOL_CHUNKS_MIN));
+    // Each batch takes 4 KiB of memory, so the first ones leave it.
+    for _ in 0..3000 {
+        append(&mut log, 1, 1, b"short");
+        log.submit();
+        poll(&mut log);
+    }
+    let at = crate::log::index::index_offset(SEGMENT_BYTES) as usize + 4;
+    assert_eq!(log.disk().image.0[&0][at..at + 4], *b"PLI2");
+}

@@ -232,3 +232,25 @@ fn a_disk_without_descriptors_waits_until_there_are_some() {
     let said = String::from_utf8_lossy(&child.stdout);
     assert!(child.status.success() && said.contains("waited and went on"), "{child:?}");
 }
+
+#[test]
+fn discarded_segment_is_deleted_or_becomes_the_segment_that_waits_for_space() {
+    over_files(|case| {
+        let (fresh, mut bench) = case.start();
+        for segment in 0..3 {
+            bench.prepare(segment);
+        }
+        let bytes = pattern(3, BLOCK);
+        bench.write_and_wait(1, 1, &bytes);
+        let held_open = std::fs::File::open(fresh.path().join("segment-00000000.log")).unwrap();
+        bench.disk.discard_segment(SegmentId(0));
+        bench.disk.common.medium.set_full(true);
+        bench.disk.create_segment(SegmentId(3), None);
+        assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentDelayed { .. }]));
+        assert_eq!(held_open.metadata().unwrap().len(), 0, "the space is free although the file is open");
+        bench.disk.discard_segment(SegmentId(1));
+        assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentCreated(SegmentId(3))]));
+        assert_eq!(bench.disk.segments().unwrap(), [SegmentId(2), SegmentId(3)]);
+        assert_eq!(bench.read_blocking(3, BLOCK), bytes);
+    });
+}
