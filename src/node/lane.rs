@@ -227,7 +227,8 @@ impl LaneBuilder {
         }
         let (reader, log_options) = (disk.reader(), log_options(&self.config, self.lane, self.segments_max));
         let has_peers = self.config.members.len() > 1;
-        let log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers).map_err(log_failed)?;
+        let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers).map_err(log_failed)?;
+        super::reservation::check(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }

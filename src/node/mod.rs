@@ -49,6 +49,7 @@ mod logging;
 mod members;
 mod memory;
 mod overview;
+mod reservation;
 mod restore;
 mod roster;
 mod running;

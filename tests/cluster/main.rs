@@ -31,6 +31,7 @@ mod proxy;
 mod records;
 mod repair;
 mod security;
+mod space;
 mod start;
 mod stop;
 #[path = "../support/mod.rs"]
