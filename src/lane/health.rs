@@ -34,6 +34,9 @@ const OVERLOAD_TIMEOUTS: u32 = 20;
 /// Minimum time, in election timeouts, that a new leader keeps leadership although its disk or its core is slow.
 const NEW_LEADER_TIMEOUTS: u32 = 2;
 
+/// Heartbeat intervals after which a full leader knows, even in resting shards, whether its followers are full too.
+const FULL_HEARTBEATS: u32 = 3;
+
 /// Pause, in election timeouts, between a failed transfer and the attempt with the next node.
 const RETRY_TIMEOUTS: u32 = 8;
 
@@ -117,6 +120,10 @@ pub(super) struct HealthCheck {
     level_time: Duration,
     slow_time: Duration,
     late_time: Duration,
+    /// How long the log has been full.
+    full_time: Duration,
+    /// The time after which the log knows which of its recovered entries are needed.
+    recovered_at: Option<Time>,
     /// Slowness causes no transfer before this time.
     backoff_until: Time,
     backoff: Duration,
@@ -168,9 +175,12 @@ impl HealthCheck {
         self.slow_time = grown(self.slow_time, others == DisksAhead::Majority && log.is_saturated(), slow_max);
         self.late_time = grown(self.late_time, is_late, late_max);
 
+        let is_full = log.is_filled() || log.room_for(0) == Err(NoRoom::Full);
+        self.full_time = if is_full { self.full_time + passed } else { Duration::ZERO };
+
         self.impairment = if self.write_stall >= options.election_timeout || self.cannot_read(options) {
             Some(Impairment::DiskStalled)
-        } else if log.room_for(0) == Err(NoRoom::Full) {
+        } else if is_full {
             Some(Impairment::LogFull)
         } else if self.slow_time >= slow_max {
             Some(Impairment::DiskSlow)
@@ -224,9 +234,11 @@ impl HealthCheck {
         }
         let before = self.impairment;
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
-        cx.observer.log_usage(cx.log.usage(), cx.clients.rejected_submits.log_full);
-        if let Some(streams) = &cx.streams {
-            streams.report_log_usage(&cx.log);
+        if self.has_recovered(cx) && cx.log.is_usage_known() {
+            cx.observer.log_usage(cx.log.usage(), cx.clients.rejected_submits.log_full);
+            if let Some(streams) = &cx.streams {
+                streams.report_log_usage(&cx.log);
+            }
         }
         report_due_releases(shards, cx);
         if self.impairment != before {
@@ -234,7 +246,8 @@ impl HealthCheck {
         }
         let Some(why) = self.impairment else { return };
         let is_backing_off = why.is_slowness() && cx.now < self.backoff_until;
-        if is_backing_off || !self.is_worse_than_others(&cx.options) {
+        let is_early = why == Impairment::LogFull && self.full_time < FULL_HEARTBEATS * cx.options.heartbeat;
+        if is_backing_off || is_early || !self.is_worse_than_others(&cx.options) {
             return;
         }
         let mut has_transferred = false;
@@ -243,6 +256,25 @@ impl HealthCheck {
         }
         if why.is_slowness() && has_transferred {
             self.start_backoff(cx.now, &cx.options);
+        }
+    }
+
+    /// Whether the log has learned which of its recovered entries are needed. A wrapped log looks full until the first
+    /// turn has applied the commits. With an engine, the streams must be scanned and the checkpoint found, too.
+    fn has_recovered<P: Platform>(&mut self, cx: &Context<P>) -> bool {
+        if self.recovered_at.is_none() && cx.due_streams.is_empty() {
+            let wait = if cx.streams.is_some() { cx.options.election_timeout } else { Duration::ZERO };
+            self.recovered_at = Some(cx.now.plus(wait));
+        }
+        self.recovered_at.is_some_and(|at| cx.now > at)
+    }
+
+    /// Reports a log that a write has just filled, so that the acknowledgement of that write says so.
+    #[inline]
+    pub(super) fn on_write<D: Disk>(&mut self, shards: &mut [Shard], log: &Log<D>) {
+        if self.impairment.is_none() && log.is_filled() {
+            self.impairment = Some(Impairment::LogFull);
+            self.update_fitness(shards);
         }
     }
 
@@ -296,7 +328,8 @@ impl Shard {
         let TransferAttempts { made, next_at } = self.transfer_attempts;
         // A leader with a full log accepts nothing, so it loses nothing by transferring at once.
         let is_due = cx.now >= next_at || (why == Impairment::LogFull && made == 0);
-        if !is_free || !is_due || cx.drain.is_requested() {
+        let has_reserve = why == Impairment::LogFull && cx.is_catalog(self.id) && cx.log.room_in_reserve(0).is_ok();
+        if !is_free || !is_due || has_reserve || cx.drain.is_requested() {
             return false;
         }
         if why == Impairment::DiskStalled && made > 0 {
@@ -304,7 +337,12 @@ impl Shard {
             self.step(cx, Input::StepDown, &[]);
             return true;
         }
-        let successors = self.raft.fit_transfer_targets(cx.now, why.is_slowness());
+        let mut successors = self.raft.fit_transfer_targets(cx.now, why.is_slowness());
+        if why == Impairment::LogFull {
+            // The entries that a follower has not acknowledged yet may fill its log, too.
+            let last = self.raft.last().index;
+            successors.retain(|node| self.raft.progress().any(|progress| progress == (*node, last)));
+        }
         let Some(&to) = successors.get(made % successors.len().max(1)) else { return false };
         let pause = if why == Impairment::DiskStalled { 1 } else { RETRY_TIMEOUTS };
         let next_at = cx.now.plus(pause * cx.options.election_timeout);

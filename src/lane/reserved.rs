@@ -4,7 +4,7 @@
 //! - Only the gateway submits to them and releases their entries.
 //! - The log drops their entries only after a release, whatever it does with those of other shards.
 //! - The lane requests a new snapshot before an old one keeps the log from overwriting a segment. A log that is full
-//!   for other records still accepts that snapshot.
+//!   for other records still accepts that snapshot, and changes of the catalog.
 //! - A follower that catches up accepts their unreleased entries last. Those may have to stay for days. Behind them,
 //!   the old entries of other shards could not be overwritten, and would fill the log.
 
@@ -130,6 +130,11 @@ impl<P: Platform> Context<P> {
         self.reserved.contains(&shard.0)
     }
 
+    /// Whether the shard holds the gateway's catalog. Operators change that to free a full log.
+    pub(super) fn is_catalog(&self, shard: ShardId) -> bool {
+        self.is_reserved(shard) && shard.0 + 1 == self.reserved.end
+    }
+
     /// Whether the shard is a stream of an engine, or may become one.
     pub(super) fn is_stream(&self, shard: ShardId) -> bool {
         self.streams.is_some() && !self.is_reserved(shard)
@@ -149,6 +154,8 @@ impl<P: Platform> Context<P> {
     pub(super) fn room_for_record(&self, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
         if self.is_reserved(submit.shard) && submit.serial == SNAPSHOT_SERIAL {
             self.log.room_for_snapshot(submit.payload.len())
+        } else if self.is_catalog(submit.shard) {
+            self.log.room_in_reserve(submit.payload.len())
         } else if submit.session == record::STATE_SESSION {
             self.log.room_for_state(submit.payload.len(), submit.serial)
         } else {
@@ -161,7 +168,7 @@ impl Shard {
     /// Whether the gateway must release old entries of this shard.
     pub(super) fn is_release_due<P: Platform>(&self, cx: &Context<P>) -> bool {
         // A follower that catches up gets quiet shards first. Their entries are older in its log than in this one.
-        let may_fill_follower = || self.raft.has_impaired_follower(cx.now) && cx.log.room_for(0) != Err(NoRoom::Full);
+        let may_fill_follower = || self.raft.has_impaired_follower(cx.now) && !cx.log.is_filled();
         cx.is_reserved(self.id)
             && self.raft.role() == Role::Leader
             && (cx.log.pins_old_segment(self.id) || may_fill_follower())

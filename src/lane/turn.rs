@@ -296,6 +296,7 @@ impl<P: Platform> Lane<P> {
         let cx = &mut self.context;
         if core::mem::replace(&mut self.last_write, cx.log.last_write()) != self.last_write {
             cx.log.warm_next_batch();
+            self.health.on_write(&mut self.shards, &cx.log);
         }
         cx.active.take_members(&mut cx.served_readers);
         let now = cx.now;

@@ -197,7 +197,9 @@ fn leader_with_full_log_redirects_clients_to_node_with_room() {
                 bench.advance_clock(TEN_MS);
                 bench.turn().unwrap();
             }
-            bench.sent();
+            asked.extend(
+                bench.sent().into_iter().filter(|(_, it)| matches!(it, Message::TimeoutNow { .. })).map(|(to, _)| to),
+            );
             bench.send(ALICE, &[Request::Submit(submit(request, &payload))]);
             for _ in 0..10 {
                 bench.advance_clock(TEN_MS / 10);
@@ -213,6 +215,53 @@ fn leader_with_full_log_redirects_clients_to_node_with_room() {
             assert_eq!((rejection, asked), (Some(Outcome::LogFull), vec![]), "no node has room");
         }
     }
+}
+
+/// A regression test: each node had room for a short record, so it counted as a successor for a leader without room for
+/// a long one.
+#[test]
+fn follower_without_room_for_the_longest_entry_says_so_at_once() {
+    let mut bench = Bench::with_voters(3, 2);
+    let (term, payload) = (Term(1), vec![7; 300_000]);
+    let mut fitness = Fitness::Fit;
+    while bench.lane.context.log.room_for(ENTRY_PAYLOAD_BYTES_MAX) != Err(log::NoRoom::Full) {
+        assert_eq!(fitness, Fitness::Fit);
+        let last = bench.lane.status(ShardId(0)).unwrap().last;
+        bench.deliver(TWO, &append(term, last, 1, 0), &entries(term, last.index.0 + 1, &[&payload]));
+        (0..4).for_each(|_| bench.turn().unwrap());
+        let Some((_, Message::AppendAccepted(ack))) = bench.sent().pop() else { panic!("no acknowledgement") };
+        fitness = ack.fitness();
+    }
+    assert_eq!((bench.lane.context.log.room_for(0), fitness), (Ok(()), Fitness::Impaired));
+}
+
+#[test]
+fn full_leader_transfers_nothing_to_a_follower_that_lacks_its_last_entries() {
+    let mut bench = settled_leader(2);
+    let payload = vec![7; ENTRY_PAYLOAD_BYTES_MAX];
+    for request in 1..=12 {
+        bench.send(ALICE, &[Request::Submit(submit(request, &payload))]);
+    }
+    let replies = bench.run_and_receive(ALICE);
+    assert_eq!(replies.last(), Some(&(12, Outcome::NotLeader { leader: None })));
+    assert_eq!(bench.lane.shards[0].raft.transfer_target(), None);
+}
+
+#[test]
+fn full_log_accepts_changes_of_the_catalog_in_a_bounded_reserve() {
+    let mut bench = Bench::with_shards(1, 2, 2);
+    bench.lane.reserve_shards(1..2);
+    bench.run_turns(100, &[]);
+    let payload = vec![7; 100_000];
+    while bench.lane.context.log.room_for(payload.len()).is_ok() {
+        bench.send(ALICE, &[Request::Submit(submit(1, &payload))]);
+        bench.run_and_receive(ALICE);
+    }
+    let change = |payload| SubmitRequest { shard: ShardId(1), ..submit(2, payload) };
+    let cx = &bench.lane.context;
+    assert_eq!(cx.room_for_record(&submit(2, &payload)), Err(log::NoRoom::Full));
+    assert_eq!(cx.room_for_record(&change(&payload)), Ok(()));
+    assert_eq!(cx.log.room_in_reserve(2 << 20), Err(log::NoRoom::Full));
 }
 
 #[test]
