@@ -4,9 +4,12 @@
 //! frame  | to 6 | from 6 | type 2 | ...
 //! ARP    type 0x0806  | 1, 0x0800, 6, 4 | operation 2 | sender: MAC 6, address 4 | target: MAC 6, address 4 |
 //! UDP    type 0x0800  | IPv4 header 20  | UDP header 8 | payload |
+//! VLAN   | to 6 | from 6 | 0x8100 | priority 3 bits, 1 bit, id 12 bits | type 2 | ...
 //! ```
 //! All numbers are big-endian. Bytes after the packet are padding of a short frame. Frames that no Plimsoll sends are
-//! dropped with a reason: VLAN tags, fragments, IP options, a UDP datagram without a checksum.
+//! dropped with a reason: tags of other VLANs, fragments, IP options, a UDP datagram without a checksum.
+
+pub mod ping;
 
 use core::net::{Ipv4Addr, SocketAddrV4};
 
@@ -15,6 +18,12 @@ pub const UDP_HEADERS_BYTES: usize = ETHERNET_BYTES + IPV4_BYTES + UDP_BYTES;
 
 /// Length of an Ethernet header.
 pub const ETHERNET_BYTES: usize = 14;
+
+/// Length of a VLAN tag.
+pub const VLAN_TAG_BYTES: usize = 4;
+
+/// Highest id of a VLAN. The lowest is 1.
+pub const VLAN_ID_MAX: u16 = 4094;
 
 /// Length of an IPv4 header without options.
 pub const IPV4_BYTES: usize = 20;
@@ -30,7 +39,9 @@ pub const UDP_PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - IPV4_BYTES - UDP_BY
 
 const TYPE_IPV4: u16 = 0x0800;
 const TYPE_ARP: u16 = 0x0806;
-const TYPES_VLAN: [u16; 3] = [0x8100, 0x88a8, 0x9100];
+const TYPE_VLAN: u16 = 0x8100;
+const VLAN_ID_BITS: u16 = 0x0fff;
+const TYPES_VLAN: [u16; 3] = [TYPE_VLAN, 0x88a8, 0x9100];
 const PROTOCOL_UDP: u8 = 17;
 /// "Don't fragment".
 const FLAGS_DONT_FRAGMENT: u16 = 0x4000;
@@ -117,7 +128,7 @@ pub struct ChecksumOffload {
 pub enum DropReason {
     /// The frame ends before a header does, or before the length in a header.
     Truncated,
-    /// The frame has a VLAN tag.
+    /// The frame belongs to another VLAN than the port.
     Vlan,
     /// The frame carries neither ARP nor IPv4.
     Type,
@@ -181,20 +192,59 @@ impl ChecksumOffload {
     pub const UNKNOWN: ChecksumOffload = ChecksumOffload { ip: ChecksumStatus::Unknown, udp: ChecksumStatus::Unknown };
 }
 
-/// Decodes a frame. Checks every length before it is used.
+/// Decodes a frame without a VLAN tag. Checks every length before it is used.
 pub fn decode(frame: &[u8], checksums: ChecksumOffload) -> Result<DecodedFrame<'_>, DropReason> {
-    let (head, rest) = frame.split_first_chunk::<ETHERNET_BYTES>().ok_or(DropReason::Truncated)?;
-    let (to, from) = (Mac(bytes_at(head, 0)), Mac(bytes_at(head, 6)));
-    if from.is_group() {
-        return Err(DropReason::Address);
-    }
-    let packet = match u16_at(head, 12) {
+    decode_in_vlan(frame, None, checksums)
+}
+
+/// Decodes a frame that must have the tag of this VLAN, or with `None` no tag.
+pub fn decode_in_vlan(
+    frame: &[u8],
+    vlan: Option<u16>,
+    checksums: ChecksumOffload,
+) -> Result<DecodedFrame<'_>, DropReason> {
+    let EthernetHeader { to, from, kind, rest } = decode_header(frame, vlan)?;
+    let packet = match kind {
         TYPE_IPV4 => Packet::Udp(decode_ipv4(rest, checksums)?),
         TYPE_ARP => Packet::Arp(decode_arp(rest)?),
         tagged if TYPES_VLAN.contains(&tagged) => return Err(DropReason::Vlan),
         _ => return Err(DropReason::Type),
     };
     Ok(DecodedFrame { to, from, packet })
+}
+
+struct EthernetHeader<'a> {
+    to: Mac,
+    from: Mac,
+    /// Type of the packet.
+    kind: u16,
+    /// The packet and its padding.
+    rest: &'a [u8],
+}
+
+#[inline]
+fn decode_header(frame: &[u8], vlan: Option<u16>) -> Result<EthernetHeader<'_>, DropReason> {
+    let (head, rest) = frame.split_first_chunk::<ETHERNET_BYTES>().ok_or(DropReason::Truncated)?;
+    let (to, from, kind) = (Mac(bytes_at(head, 0)), Mac(bytes_at(head, 6)), u16_at(head, 12));
+    if from.is_group() {
+        return Err(DropReason::Address);
+    }
+    let Some(vlan) = vlan else { return Ok(EthernetHeader { to, from, kind, rest }) };
+    let (tag, rest) = rest.split_first_chunk::<VLAN_TAG_BYTES>().ok_or(DropReason::Truncated)?;
+    if kind != TYPE_VLAN || u16_at(tag, 0) & VLAN_ID_BITS != vlan {
+        return Err(DropReason::Vlan);
+    }
+    Ok(EthernetHeader { to, from, kind: u16_at(tag, 2), rest })
+}
+
+/// Tags a frame that begins [`VLAN_TAG_BYTES`] into `buffer`. The tagged frame fills the buffer. `priority` is 0 to 7.
+///
+/// # Panics
+/// If the buffer is shorter than a tag and an Ethernet header.
+pub fn insert_vlan_tag(buffer: &mut [u8], vlan: u16, priority: u8) {
+    buffer.copy_within(VLAN_TAG_BYTES..VLAN_TAG_BYTES + 12, 0);
+    buffer[12..14].copy_from_slice(&TYPE_VLAN.to_be_bytes());
+    buffer[14..16].copy_from_slice(&(u16::from(priority) << 13 | vlan).to_be_bytes());
 }
 
 fn decode_arp(bytes: &[u8]) -> Result<ArpPacket, DropReason> {
@@ -213,6 +263,17 @@ fn decode_arp(bytes: &[u8]) -> Result<ArpPacket, DropReason> {
 }
 
 fn decode_ipv4(bytes: &[u8], checksums: ChecksumOffload) -> Result<UdpDatagram<'_>, DropReason> {
+    let (header, packet) = split_ipv4(bytes, checksums.ip)?;
+    if header[9] != PROTOCOL_UDP {
+        return Err(DropReason::Protocol);
+    }
+    let (from, to) = (Ipv4Addr::from(bytes_at(header, 12)), Ipv4Addr::from(bytes_at(header, 16)));
+    decode_udp(packet, from, to, checksums.udp)
+}
+
+/// Checks an IPv4 header. Returns it, and the rest of its packet.
+#[inline]
+fn split_ipv4(bytes: &[u8], checksum: ChecksumStatus) -> Result<(&[u8; IPV4_BYTES], &[u8]), DropReason> {
     let header = bytes.first_chunk::<IPV4_BYTES>().ok_or(DropReason::Truncated)?;
     match header[0] {
         0x45 => {}
@@ -224,7 +285,7 @@ fn decode_ipv4(bytes: &[u8], checksums: ChecksumOffload) -> Result<UdpDatagram<'
         return Err(DropReason::Truncated);
     }
     let packet = bytes.get(IPV4_BYTES..total).ok_or(DropReason::Length)?;
-    let is_header_good = match checksums.ip {
+    let is_header_good = match checksum {
         ChecksumStatus::Unknown => fold(sum(header, 0)) == 0xffff,
         ChecksumStatus::Good => true,
         ChecksumStatus::Bad => false,
@@ -235,11 +296,7 @@ fn decode_ipv4(bytes: &[u8], checksums: ChecksumOffload) -> Result<UdpDatagram<'
     if u16_at(header, 6) & FRAGMENT_BITS != 0 {
         return Err(DropReason::Fragment);
     }
-    if header[9] != PROTOCOL_UDP {
-        return Err(DropReason::Protocol);
-    }
-    let (from, to) = (Ipv4Addr::from(bytes_at(header, 12)), Ipv4Addr::from(bytes_at(header, 16)));
-    decode_udp(packet, from, to, checksums.udp)
+    Ok((header, packet))
 }
 
 fn decode_udp(
@@ -327,6 +384,21 @@ pub fn write_offloaded_udp_headers(frame: &mut [u8], path: &UdpFlow) {
     let len = write_headers(frame, path);
     let pseudo = fold(pseudo_header(*path.from.ip(), *path.to.ip(), len));
     frame[40..42].copy_from_slice(&pseudo.to_be_bytes());
+}
+
+/// Sets the DSCP, 0 to 63, in the headers of a datagram whose DSCP is 0. Corrects the IPv4 checksum, unless the port
+/// computes it.
+///
+/// # Panics
+/// If the frame is shorter than the headers.
+pub fn set_dscp(frame: &mut [u8], dscp: u8, is_offloaded: bool) {
+    let header = &mut frame[ETHERNET_BYTES..][..IPV4_BYTES];
+    header[1] = dscp << 2;
+    if !is_offloaded {
+        let before = !u16::from_be_bytes([header[10], header[11]]);
+        let checksum = !fold(u64::from(before) + u64::from(header[1]));
+        header[10..12].copy_from_slice(&checksum.to_be_bytes());
+    }
 }
 
 /// Writes the headers with checksums of zero. Returns the length in the UDP header.

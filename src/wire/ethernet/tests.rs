@@ -222,6 +222,59 @@ fn arbitrary_bytes_are_rejected_or_lie_within_the_frame() {
 }
 
 #[test]
+fn tagged_frames_are_read_only_in_their_vlan() {
+    let plain = sealed(b"what was sent", &path());
+    let mut tagged = [&[0; VLAN_TAG_BYTES], plain.as_slice()].concat();
+    insert_vlan_tag(&mut tagged, 0x123, 3);
+    assert_eq!(tagged, [&plain[..12], &[0x81, 0, 0x61, 0x23], &plain[12..]].concat());
+    let read = |frame, vlan| decode_in_vlan(frame, vlan, ChecksumOffload::UNKNOWN);
+    assert_eq!(read(&tagged, Some(0x123)).unwrap(), read(&plain, None).unwrap());
+    assert_eq!(read(&tagged, Some(0x124)), Err(DropReason::Vlan));
+    assert_eq!(read(&tagged, None), Err(DropReason::Vlan));
+    assert_eq!(read(&plain, Some(0x500)), Err(DropReason::Vlan), "the IPv4 header is no tag");
+    for len in 0..tagged.len() {
+        assert_eq!(read(&tagged[..len], Some(0x123)), Err(DropReason::Truncated), "{len} bytes");
+    }
+}
+
+#[test]
+fn dscp_keeps_the_header_checksum_valid() {
+    for dscp in 0..64 {
+        let mut frame = sealed(&vec![7; 1000 * usize::from(dscp)], &path());
+        set_dscp(&mut frame, dscp, false);
+        assert_eq!((frame[15], slow_checksum(words(&frame[14..34]))), (dscp << 2, 0));
+        write_offloaded_udp_headers(&mut frame, &path());
+        set_dscp(&mut frame, dscp, true);
+        assert_eq!((frame[15], &frame[24..26]), (dscp << 2, [0, 0].as_slice()));
+    }
+}
+
+#[test]
+fn pings_are_answered_and_damaged_ones_are_not() {
+    let mut request = sealed(b"odd", &path());
+    request[23] = 1;
+    request[24..26].fill(0);
+    request[34..38].copy_from_slice(&[8, 0, 0, 0]);
+    let (header, message) = (slow_checksum(words(&request[14..34])), slow_checksum(words(&request[34..])));
+    request[24..26].copy_from_slice(&header.to_be_bytes());
+    request[36..38].copy_from_slice(&message.to_be_bytes());
+    let ping = ping::decode(&request, None).unwrap();
+    let mut reply = vec![0xa5; ping.reply_bytes()];
+    ping.write_reply(&mut reply);
+    assert_eq!((&reply[..6], &reply[6..12]), (HERE.0.as_slice(), THERE.0.as_slice()));
+    assert_eq!((&reply[26..30], &reply[30..34]), (&request[30..34], &request[26..30]));
+    assert_eq!((reply[23], reply[34], &reply[38..]), (1, 0, &request[38..]));
+    assert_eq!((slow_checksum(words(&reply[14..34])), slow_checksum(words(&reply[34..]))), (0, 0));
+    assert_eq!(ping::decode(&reply, None), None, "a reply gets no reply");
+    for at in ETHERNET_BYTES..request.len() {
+        assert_eq!(ping::decode(&request[..at], None), None, "{at} bytes");
+        let mut broken = request.clone();
+        broken[at] ^= 4;
+        assert_eq!(ping::decode(&broken, None), None, "byte {at}");
+    }
+}
+
+#[test]
 fn reasons_are_numbered_without_gaps() {
     for (number, why) in DropReason::ALL.into_iter().enumerate() {
         assert_eq!(why as usize, number);
