@@ -139,8 +139,7 @@ functions! {
     pub fn plimsoll_dpdk_port_info(port: u16, out: *mut PortInfo) -> c_int;
     /// Writes the name of the port's kernel interface to a buffer of 16 bytes. Returns its index, or 0 if it has none.
     pub fn plimsoll_dpdk_port_interface(port: u16, name: *mut c_char) -> u32;
-    /// Restricts a port to the frames that its flow rules name. The kernel keeps all others. Call it before
-    /// [`plimsoll_dpdk_port_configure`].
+    /// Restricts a port to the frames that its flow rules name. The kernel keeps all others. The port must be stopped.
     pub fn plimsoll_dpdk_port_isolate(port: u16) -> c_int;
     /// Opens a non-blocking socket that receives a copy of each ARP frame of a kernel interface. Returns its descriptor.
     pub fn plimsoll_dpdk_arp_socket(interface: *const c_char) -> c_int;

@@ -45,6 +45,11 @@ pub(crate) fn loaded() -> &'static Functions {
 
 fn open() -> Result<Functions, String> {
     let failed = |why: String| format!("cannot load the libraries of DPDK {VERSION}: {why}");
+    // The libraries are compiled for such processors, and their constructors run when they are loaded.
+    #[cfg(target_arch = "x86_64")]
+    if !std::arch::is_x86_feature_detected!("sse4.2") {
+        return Err(failed("this processor lacks SSE4.2".to_owned()));
+    }
     let path = write_to_memory(SHIM).map_err(|error| failed(format!("no file in memory: {error}")))?;
     // SAFETY: the path ends with a zero byte. The constructors of libdpdk only register its parts.
     let library = unsafe { dlopen(path.as_ptr(), RTLD_NOW) };

@@ -17,6 +17,8 @@ pub(crate) mod durable_file;
 pub(crate) mod flock;
 #[cfg(feature = "client")]
 pub mod link;
+#[cfg(feature = "node")]
+pub(crate) mod pci;
 pub mod pool;
 #[cfg(feature = "client")]
 pub mod reactor;

@@ -196,6 +196,10 @@ fn links(links: &Links, sink: &mut dyn MetricSink) {
             AnyLink::Dpdk(link) => {
                 collector.datagrams(link.counters());
                 collector.dpdk(&link.carrier().inner().counters());
+                for (port, reason, count) in link.carrier().inner().port_drops() {
+                    let labels: [(_, &dyn Display); 3] = [("link", &"dpdk"), ("reason", &reason), ("port", &port)];
+                    sink.put(Family::CarrierDropped, &labels, count);
+                }
             }
             #[cfg(feature = "rdma")]
             AnyLink::Rdma { link, .. } => {
@@ -291,7 +295,6 @@ impl LinkCollector<'_> {
         self.put_each(Family::CarrierDropped, "reason", dropped);
     }
 
-    /// Leaves out the losses of the ports themselves, which some devices report slowly.
     #[cfg(feature = "dpdk")]
     fn dpdk(&mut self, counters: &link::dpdk::DpdkCounters) {
         self.put_all([

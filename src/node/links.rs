@@ -211,8 +211,9 @@ impl LinkBuilder<'_> {
         if config.ports.is_empty() {
             return Err(io::Error::other("the configuration has no [[dpdk.port]]"));
         }
-        let carrier = DpdkCarrier::open(&config.link_options(self.config.lanes), self.lane.0)
-            .map_err(|error| io::Error::other(error.to_string()))?;
+        let carrier =
+            DpdkCarrier::open_in(&config.link_options(self.config.lanes), &config.link_networks(), self.lane.0)
+                .map_err(|error| io::Error::other(error.to_string()))?;
         for note in carrier.notes() {
             log_info(format_args!("lane {}: dpdk: {note}", self.lane));
         }

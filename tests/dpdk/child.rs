@@ -13,7 +13,7 @@ use std::time::Duration;
 use plimsoll::io::Clock;
 use plimsoll::io::clock::LaneClock;
 use plimsoll::io::datagram::{Carrier, CarrierEvent};
-use plimsoll::io::link::dpdk::{DpdkCarrier, DpdkCounters, DpdkDevice, DpdkOptions, DpdkPortOptions};
+use plimsoll::io::link::dpdk::{DpdkCarrier, DpdkCounters, DpdkDevice, DpdkNetwork, DpdkOptions, DpdkPortOptions};
 use plimsoll::types::Time;
 use plimsoll::wire::ethernet::DropReason;
 
@@ -106,7 +106,11 @@ fn lanes(args: &ChildArgs, run: &(dyn Fn(u16) + Sync)) {
 }
 
 pub(crate) fn open(args: &ChildArgs, lane: u16) -> Option<DpdkCarrier> {
-    match DpdkCarrier::open(&args.options(), lane) {
+    let options = args.options();
+    let mut network = DpdkNetwork::default();
+    network.vlan = args.all("vlan").next().map(|vlan| vlan.parse().unwrap());
+    network.dscp = args.all("dscp").next().map_or(0, |dscp| dscp.parse().unwrap());
+    match DpdkCarrier::open_in(&options, &vec![network; options.ports.len()], lane) {
         Ok(carrier) => {
             carrier.notes().iter().for_each(|note| print_event(format_args!("note {lane}: {note}")));
             print_event(format_args!("open {lane}"));

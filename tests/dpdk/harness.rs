@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::child::VARIABLE;
 
 /// Limit for events that normally take moments.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct TempDir(PathBuf);
 

@@ -5,6 +5,7 @@ mod child;
 mod harness;
 mod namespaces;
 mod over_link;
+mod routed;
 #[path = "../support/mod.rs"]
 mod support;
 

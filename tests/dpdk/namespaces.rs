@@ -6,12 +6,12 @@ use std::process::Command;
 use crate::harness::{Process, number};
 
 /// Network namespaces of one test, joined by a bridge in the first one. They are removed when this value is dropped.
-struct Network {
-    hub: String,
-    nodes: Vec<String>,
+pub(crate) struct Network {
+    pub(crate) hub: String,
+    pub(crate) nodes: Vec<String>,
 }
 
-fn ip(arguments: &str) -> Result<(), String> {
+pub(crate) fn ip(arguments: &str) -> Result<(), String> {
     let ran = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| format!("ip: {error}"))?;
     if ran.status.success() {
         return Ok(());
@@ -19,10 +19,25 @@ fn ip(arguments: &str) -> Result<(), String> {
     Err(format!("ip {arguments}: {}", String::from_utf8_lossy(&ran.stderr).trim()))
 }
 
+/// Returns a command that runs a program in a namespace.
+pub(crate) fn within(namespace: &str, program: &str) -> Command {
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", namespace, program]);
+    command
+}
+
+/// Returns VLAN, priority and DSCP of the next datagram of lane 0 on an interface of the hub.
+pub(crate) fn marks(network: &Network, interface: &str) -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dpdk/sniff.py");
+    let ran = within(&network.hub, "python3").args([script, interface]).output().unwrap();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    String::from_utf8_lossy(&ran.stdout).trim().to_owned()
+}
+
 impl Network {
     /// Skips if this process may not create network namespaces.
-    fn new(nodes: usize) -> Option<Network> {
-        let name = |what: &str| format!("plimsoll-{}-{what}", std::process::id());
+    pub(crate) fn new(test: &str, nodes: usize) -> Option<Network> {
+        let name = |what: &str| format!("plimsoll-{}-{test}-{what}", std::process::id());
         let network = Network { hub: name("hub"), nodes: (0..nodes).map(|node| name(&node.to_string())).collect() };
         crate::support::require("root and iproute2", ip(&format!("netns add {}", network.hub)))?;
         network.build().unwrap();
@@ -67,7 +82,7 @@ impl Drop for Network {
 /// The kernel distributes datagrams over both queues. A lane forwards those that belong to the other.
 #[test]
 fn three_nodes_and_a_foreign_host_share_an_ethernet() {
-    let Some(network) = Network::new(3) else { return };
+    let Some(network) = Network::new("plain", 3) else { return };
     let mut echoes = [1, 2].map(|node| network.start(node, &["be=echo"]));
     for echo in &mut echoes {
         echo.expect("open");
@@ -96,6 +111,31 @@ fn three_nodes_and_a_foreign_host_share_an_ethernet() {
     }
     echo.end();
     other.end();
+}
+
+#[test]
+fn nodes_of_a_vlan_reach_only_each_other() {
+    let Some(network) = Network::new("vlan", 3) else { return };
+    let mut member = network.start(1, &["be=echo", "vlan=7", "dscp=26"]);
+    let mut stranger = network.start(2, &["be=echo", "vlan=8"]);
+    for echo in [&mut member, &mut stranger] {
+        echo.expect("open");
+        echo.expect("open");
+    }
+    let mut client = network.start(0, &["be=client", "vlan=7", "dscp=26", "peer=10.9.7.2", "rounds=200", "bytes=1472"]);
+    for _ in 0..2 {
+        assert_eq!(number(&client.expect("done"), "answered"), 200);
+    }
+    client.end();
+    let client = network.start(0, &["be=client", "vlan=7", "dscp=26", "peer=10.9.7.2", "bytes=100"]);
+    assert_eq!(marks(&network, "v0"), "vlan=7 priority=3 dscp=26");
+    client.end();
+    member.end();
+    stranger.stop();
+    let counters = [stranger.expect("counters"), stranger.expect("counters")];
+    let sum = |name| counters.iter().map(|line| number(line, name)).sum::<u64>();
+    assert!(sum("Vlan") > 0 && sum("arp_in") == 0, "{counters:?}");
+    stranger.end();
 }
 
 /// A host with the kernel's own stack exchanges datagrams with a node, which drops frames that no Plimsoll node sends.

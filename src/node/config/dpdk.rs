@@ -10,16 +10,21 @@
 //! Unless `eal` says otherwise, DPDK gets no threads of its own, private files and no telemetry. Without huge pages it
 //! also gets `--no-huge`, with as much memory as the ports need.
 
+mod table;
+
 use core::fmt;
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
+use self::table::DpdkTable;
 use super::{Config, ConfigError, LinkKind, as_text, check_range, invalid};
 use crate::limits::{
     DPDK_MTU_BYTES_MAX, DPDK_MTU_BYTES_MIN, DPDK_PORTS_MAX, DPDK_QUEUE_FRAMES_MAX, DPDK_QUEUE_FRAMES_MIN,
 };
 use crate::types::{LaneId, NodeId};
+use crate::wire::ethernet::VLAN_ID_MAX;
 
 const EAL_ARGUMENTS_MAX: usize = 64;
 
@@ -28,17 +33,19 @@ const SERVER_ROLES: [&str; 2] = ["role=server", "role=master"];
 
 /// Configuration of the link over DPDK. Without ports, only a single node may name the link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(from = "DpdkTable", into = "DpdkTable")]
 pub struct DpdkConfig {
     /// Arguments for DPDK itself.
     pub eal: Vec<String>,
     /// UDP port of lane 0, on every node.
     pub udp_port: u16,
+    /// DSCP of the datagrams, 0 to 63.
+    pub dscp: u8,
     /// The ports.
-    #[serde(rename = "port")]
     pub ports: Vec<DpdkPortConfig>,
+    /// Gateway and VLAN of the ports that have one, by their index in `ports`.
+    pub networks: BTreeMap<usize, DpdkNetworkConfig>,
     /// Addresses of the other nodes.
-    #[serde(rename = "peer")]
     pub peers: Vec<DpdkPeerConfig>,
 }
 
@@ -56,9 +63,19 @@ pub struct DpdkPortConfig {
     /// Maximum length of an IP packet, in bytes.
     #[serde(default = "mtu")]
     pub mtu: u16,
-    /// Number of frames in each queue of the port.
+    /// Number of frames in each queue of the port. The link rounds it up to a power of two.
     #[serde(default = "queue_frames")]
     pub queue_frames: u16,
+}
+
+/// The keys of a port for the network behind it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DpdkNetworkConfig {
+    /// Router for peers outside the networks of all ports.
+    pub gateway: Option<Ipv4Addr>,
+    /// Id in the VLAN tag of every frame.
+    pub vlan: Option<u16>,
 }
 
 /// Address of another node.
@@ -67,7 +84,7 @@ pub struct DpdkPortConfig {
 pub struct DpdkPeerConfig {
     /// The node's id.
     pub id: u32,
-    /// The node's address, in the network of one of the ports.
+    /// The node's address, in the network of one of the ports or behind a gateway.
     pub address: Ipv4Addr,
 }
 
@@ -83,7 +100,14 @@ pub struct InterfaceAddress {
 
 impl Default for DpdkConfig {
     fn default() -> DpdkConfig {
-        DpdkConfig { eal: Vec::new(), udp_port: 7100, ports: Vec::new(), peers: Vec::new() }
+        DpdkConfig {
+            eal: Vec::new(),
+            udp_port: 7100,
+            dscp: 0,
+            ports: Vec::new(),
+            networks: BTreeMap::new(),
+            peers: Vec::new(),
+        }
     }
 }
 
@@ -112,6 +136,18 @@ impl DpdkConfig {
         DpdkOptions { eal: self.eal.clone(), ports, udp_port: self.udp_port, lanes, peers: self.peers.len() }
     }
 
+    /// Returns the network of each port, for the link.
+    #[cfg(feature = "dpdk")]
+    pub(crate) fn link_networks(&self) -> Vec<crate::io::link::dpdk::DpdkNetwork> {
+        let dscp = self.dscp;
+        let networks = (0..self.ports.len()).map(|at| self.network(at));
+        networks.map(|it| crate::io::link::dpdk::DpdkNetwork { gateway: it.gateway, vlan: it.vlan, dscp }).collect()
+    }
+
+    fn network(&self, port: usize) -> DpdkNetworkConfig {
+        self.networks.get(&port).copied().unwrap_or_default()
+    }
+
     pub(super) fn check(&self, config: &Config) -> Result<(), ConfigError> {
         // A single node needs no link.
         if self.ports.is_empty() && config.links.contains(&LinkKind::Dpdk) && config.members.len() > 1 {
@@ -127,8 +163,11 @@ impl DpdkConfig {
             return Err(invalid("dpdk.eal", "has an empty argument, or a zero byte in one; remove it"));
         }
         check_range("dpdk.udp_port", self.udp_port.into(), 1..=u64::from(u16::MAX - config.lanes))?;
+        check_range("dpdk.dscp", self.dscp.into(), 0..=63)?;
         self.check_memif_ids()?;
         self.check_ports()?;
+        self.check_networks()?;
+        self.check_udp_link(config)?;
         self.check_peers(config)
     }
 
@@ -189,6 +228,42 @@ impl DpdkConfig {
         Ok(())
     }
 
+    fn check_networks(&self) -> Result<(), ConfigError> {
+        let mut routed = None;
+        for (&at, network) in &self.networks {
+            let key = |field: &str| format!("dpdk.port {at} {field}");
+            let Some(port) = self.ports.get(at) else {
+                return Err(invalid(&key("network"), "belongs to no port; add the port, or remove the network"));
+            };
+            if let Some(vlan) = network.vlan {
+                check_range(&key("vlan"), vlan.into(), 1..=VLAN_ID_MAX.into())?;
+            }
+            let Some(gateway) = network.gateway else { continue };
+            if !port.address.is_host(gateway) || gateway == port.address.address {
+                let what = format!("{gateway} is no other host in {}; give the router's address there", port.address);
+                return Err(invalid(&key("gateway"), what));
+            }
+            if let Some(other) = routed.replace(at) {
+                return Err(invalid(&key("gateway"), format!("is the second, after that of port {other}; keep one")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a port with the kernel's address does not take the datagrams of the link over UDP.
+    fn check_udp_link(&self, config: &Config) -> Result<(), ConfigError> {
+        let own = config.members.iter().find(|member| member.id == config.node);
+        let own = own.and_then(|member| member.peer.socket_addr()).filter(|_| config.links.contains(&LinkKind::Udp));
+        let Some(own) = own.filter(|_| config.links.contains(&LinkKind::Dpdk)) else { return Ok(()) };
+        let is_memif = |port: &&DpdkPortConfig| port.name.as_ref().is_some_and(|name| name.starts_with("net_memif"));
+        let has_address = self.ports.iter().filter(|port| !is_memif(port)).any(|port| port.address.address == own.ip());
+        if has_address && own.port().abs_diff(self.udp_port) < config.lanes {
+            let what = format!("{} takes the datagrams of the link over udp at {own}; choose another", self.udp_port);
+            return Err(invalid("dpdk.udp_port", what));
+        }
+        Ok(())
+    }
+
     fn check_peers(&self, config: &Config) -> Result<(), ConfigError> {
         for (at, peer) in self.peers.iter().enumerate() {
             let key = format!("dpdk.peer {}", peer.id);
@@ -200,8 +275,14 @@ impl DpdkConfig {
             }
             let reaches =
                 |port: &DpdkPortConfig| port.address.is_host(peer.address) && port.address.address != peer.address;
-            if !self.ports.iter().any(reaches) {
-                let what = format!("{}: no dpdk.port has a network with this host; correct the address", peer.address);
+            let is_routed = self.networks.values().any(|network| network.gateway.is_some())
+                && !is_special(peer.address)
+                && !self.ports.iter().any(|port| port.address.contains(peer.address));
+            if !self.ports.iter().any(reaches) && !is_routed {
+                let what = format!(
+                    "{}: no dpdk.port has a network with this host; correct the address, or give a port a gateway",
+                    peer.address
+                );
                 return Err(invalid(&key, what));
             }
         }
@@ -217,10 +298,12 @@ impl InterfaceAddress {
     /// Whether this is the address of a host in the network.
     fn is_host(self, address: Ipv4Addr) -> bool {
         let host = address.to_bits() & !self.mask();
-        let inside = (address.to_bits() ^ self.address.to_bits()) & self.mask() == 0;
         let one = self.prefix_bits == 31 || (host != 0 && host != !self.mask());
-        let unusual = address.is_unspecified() || address.is_multicast() || address.is_loopback();
-        inside && one && !unusual
+        self.contains(address) && one && !is_special(address)
+    }
+
+    fn contains(self, address: Ipv4Addr) -> bool {
+        (address.to_bits() ^ self.address.to_bits()) & self.mask() == 0
     }
 
     fn overlaps(self, other: InterfaceAddress) -> bool {
@@ -244,6 +327,11 @@ impl fmt::Display for InterfaceAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.address, self.prefix_bits)
     }
+}
+
+/// Whether no host on a network can have this address.
+fn is_special(address: Ipv4Addr) -> bool {
+    address.is_unspecified() || address.is_multicast() || address.is_loopback() || address.is_broadcast()
 }
 
 fn mtu() -> u16 {
@@ -322,6 +410,38 @@ address = "10.9.1.2"
     }
 
     #[test]
+    fn a_gateway_reaches_peers_outside_the_networks() {
+        let far = GOOD.replace("\"10.9.1.2\"", "\"10.20.0.2\"");
+        assert!(Config::from_toml(&far).unwrap_err().to_string().contains("give a port a gateway"));
+        let routed = far.replace("mtu = 9000", "gateway = \"10.9.1.2\"\nvlan = 7");
+        let config = Config::from_toml(&routed).unwrap();
+        let network = DpdkNetworkConfig { gateway: Some(Ipv4Addr::new(10, 9, 1, 2)), vlan: Some(7) };
+        assert_eq!(config.dpdk.networks, [(1, network)].into());
+        assert_eq!(Config::from_toml(&config.to_toml().unwrap()).unwrap(), config);
+        for (from, to, part) in [
+            ("10.20.0.2", "10.9.0.255", "dpdk.peer 2 10.9.0.255"),
+            ("10.20.0.2", "224.0.0.1", "dpdk.peer 2 224.0.0.1"),
+            ("10.9.1.2", "10.9.0.2", "dpdk.port 1 gateway 10.9.0.2 is no other host in 10.9.1.1/30"),
+            ("10.9.1.2", "10.9.1.1", "dpdk.port 1 gateway 10.9.1.1"),
+            ("1/24\"", "1/24\"\ngateway = \"10.9.0.9\"", "dpdk.port 1 gateway is the second"),
+            ("vlan = 7", "vlan = 0", "dpdk.port 1 vlan is 0; allowed is 1 to 4094"),
+            ("vlan = 7", "vlan = 4095", "dpdk.port 1 vlan is 4095"),
+        ] {
+            let error = Config::from_toml(&routed.replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(error.contains(part), "{to}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_shared_address_needs_other_udp_ports_than_the_udp_link() {
+        let mut config = Config::from_toml(&GOOD.replace("127.0.0.1:7100", "10.9.1.1:7301")).unwrap();
+        config.links = vec![LinkKind::Dpdk, LinkKind::Udp];
+        assert_eq!(config.check_values().unwrap_err().key, "dpdk.udp_port");
+        config.dpdk.udp_port = 7299;
+        config.check_values().unwrap();
+    }
+
+    #[test]
     fn invalid_values_are_rejected() {
         for (from, to, part) in [
             ("10.9.0.1/24", "10.9.0.1", "10.9.0.1/24"),
@@ -334,6 +454,7 @@ address = "10.9.1.2"
             ("id = 3\n", "id = 3\nname = \"x\"\n", "dpdk.port 1 name or id"),
             ("\"net_memif0\"", "\"\"", "dpdk.port 0 name is empty"),
             ("udp_port = 7300", "udp_port = 65534", "dpdk.udp_port"),
+            ("udp_port = 7300", "dscp = 64", "dpdk.dscp is 64"),
             ("\"--no-pci\"", "\"\"", "dpdk.eal"),
             ("role=server", "role=client\", \"--vdev=net_memif1", "net_memif0 and net_memif1 with one id, 0"),
             ("role=server", "role=client,zero-copy=yes", "net_memif0 with zero-copy=yes"),

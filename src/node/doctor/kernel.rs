@@ -115,8 +115,8 @@ pub(super) fn huge_pages(machine: &Machine, is_wanted: bool, report: &mut Report
     } else if is_wanted {
         report.missing(
             topic,
-            "none is reserved: DPDK runs with --no-huge, which is slower",
-            "sysctl vm.nr_hugepages=256; mount -t hugetlbfs none /dev/hugepages",
+            "none is reserved: DPDK is slower, and cannot drive a card without an IOMMU",
+            crate::io::pci::RESERVE_HUGE_PAGES,
         );
     } else if transparent == "never" {
         report.suboptimal(

@@ -4,6 +4,7 @@
 //! A finding is rated *ok*, *could be better* (a node runs, but slower or less steadily) or *missing*. No rating is an
 //! error. Reasons why a node would not start with the configuration are listed separately, in [`Report::unmet`].
 
+mod dpdk;
 mod kernel;
 mod machine;
 mod network;

@@ -9,9 +9,6 @@ const SOCKET_BYTES: u64 = 4 << 20;
 
 const INFINIBAND: &str = "sys/class/infiniband";
 
-/// Drivers that give a port to DPDK.
-const USER_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
-
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
     let is_used = |link| config.is_none_or(|config| config.links.contains(&link));
     if is_used(LinkKind::Udp) {
@@ -19,7 +16,7 @@ pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut R
     }
     busy_poll(machine, report);
     let has_rdma = is_used(LinkKind::Rdma) && rdma(machine, built_with(LinkKind::Rdma), report);
-    let has_dpdk = is_used(LinkKind::Dpdk) && dpdk(machine, built_with(LinkKind::Dpdk), report);
+    let has_dpdk = is_used(LinkKind::Dpdk) && super::dpdk::examine(machine, config.map(|it| &it.dpdk), report);
     if let Some(config) = config {
         let is_wanted = config.links.contains(&LinkKind::Rdma);
         let has_rdma = is_wanted && check_rdma_config(machine, &config.rdma, report) && has_rdma;
@@ -212,39 +209,4 @@ fn describe_gids(machine: &Machine, port: &str) -> String {
         |(index, gid): (u32, String)| format!("{index} ({}) {gid}", kind(index).unwrap_or_else(|| "IB".to_owned()));
     let gids: Vec<String> = gids(machine, port).into_iter().map(describe).collect();
     if gids.is_empty() { "none".to_owned() } else { gids.join(", ") }
-}
-
-/// Reports what DPDK needs. Returns whether the link over DPDK is available. Virtual ports need no card.
-pub(super) fn dpdk(machine: &Machine, is_built: bool, report: &mut Report) -> bool {
-    let library = machine.library("librte_eal.so");
-    match (is_built, &library) {
-        (true, Some(path)) => report.ok("DPDK", path.clone()),
-        (true, None) => report.missing("DPDK", "no librte_eal", "apt-get install libdpdk-dev"),
-        (false, found) => report.missing(
-            "DPDK",
-            format!(
-                "this build lacks the link over DPDK; the library is {}",
-                found.as_deref().unwrap_or("missing too")
-            ),
-            "apt-get install libdpdk-dev; cargo build --release --features dpdk",
-        ),
-    }
-    let is_address = |name: &String| name.split(':').count() == 3 && name.contains('.');
-    let bound: Vec<String> = USER_DRIVERS
-        .iter()
-        .flat_map(|driver| {
-            let devices = machine.list(format!("sys/bus/pci/drivers/{driver}"));
-            devices.into_iter().filter(is_address).map(move |device| format!("{device} ({driver})"))
-        })
-        .collect();
-    if bound.is_empty() {
-        report.missing(
-            "DPDK ports",
-            "no PCI device is bound to vfio-pci or uio; virtual ports (memif, af_packet) need none",
-            "modprobe vfio-pci; dpdk-devbind.py --bind=vfio-pci ADDRESS",
-        );
-    } else {
-        report.ok("DPDK ports", bound.join(", "));
-    }
-    is_built && library.is_some()
 }

@@ -12,10 +12,10 @@ use crate::io::reactor::probe::{Features, probe};
 use crate::node::config::{LinkKind, RdmaConfig};
 
 /// Files that describe a machine. Dropping it removes them.
-struct FakeMachine(PathBuf);
+pub(super) struct FakeMachine(PathBuf);
 
 impl FakeMachine {
-    fn with(files: &[(&str, &str)]) -> FakeMachine {
+    pub(super) fn with(files: &[(&str, &str)]) -> FakeMachine {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let fake = FakeMachine(std::env::temp_dir().join(format!("plimsoll-doctor-{}-{number}", std::process::id())));
@@ -24,13 +24,13 @@ impl FakeMachine {
         fake
     }
 
-    fn put(&self, path: &str, text: &str) {
+    pub(super) fn put(&self, path: &str, text: &str) {
         let path = self.0.join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, format!("{text}\n")).unwrap();
     }
 
-    fn machine(&self) -> Machine {
+    pub(super) fn machine(&self) -> Machine {
         Machine::under(&self.0)
     }
 }
@@ -43,7 +43,7 @@ impl Drop for FakeMachine {
 
 /// Returns the only finding on this topic.
 #[track_caller]
-fn one<'a>(report: &'a Report, topic: &str) -> &'a Finding {
+pub(super) fn one<'a>(report: &'a Report, topic: &str) -> &'a Finding {
     let found: Vec<&Finding> = report.findings.iter().filter(|finding| finding.topic == topic).collect();
     assert_eq!(found.len(), 1, "{topic}: {:?}", report.findings);
     found[0]
@@ -51,14 +51,14 @@ fn one<'a>(report: &'a Report, topic: &str) -> &'a Finding {
 
 /// Runs a check and returns its only finding on this topic.
 #[track_caller]
-fn finding(topic: &str, check: impl FnOnce(&mut Report)) -> Finding {
+pub(super) fn finding(topic: &str, check: impl FnOnce(&mut Report)) -> Finding {
     let mut report = Report::default();
     check(&mut report);
     one(&report, topic).clone()
 }
 
 #[track_caller]
-fn expect(finding: &Finding, standing: Rating, found: &str, advice: &str) {
+pub(super) fn expect(finding: &Finding, standing: Rating, found: &str, advice: &str) {
     assert_eq!(finding.standing, standing, "{finding:?}");
     assert!(finding.found.contains(found), "{finding:?}");
     assert!(finding.advice.as_deref().unwrap_or_default().contains(advice), "{finding:?}");
@@ -189,26 +189,6 @@ fn data_dir_must_not_be_a_file() {
         expect(one(&report, "data_dir"), Rating::Missing, &expected, "set another data_dir");
         assert_eq!(report.unmet, [format!("data_dir {}: {expected}", path.display())]);
     }
-}
-
-#[test]
-fn dpdk_needs_build_library_and_ports() {
-    let fake = FakeMachine::with(&[
-        ("usr/lib/x86_64-linux-gnu/librte_eal.so.23.0", ""),
-        ("sys/bus/pci/drivers/vfio-pci/bind", ""),
-        ("sys/bus/pci/drivers/vfio-pci/0000:01:00.0/vendor", ""),
-        ("sys/bus/pci/drivers/uio_pci_generic/0000:02:00.1/vendor", ""),
-    ]);
-    let mut report = Report::default();
-    assert!(network::dpdk(&fake.machine(), true, &mut report));
-    expect(one(&report, "DPDK"), Rating::Ok, "librte_eal.so.23", "");
-    expect(one(&report, "DPDK ports"), Rating::Ok, "0000:01:00.0 (vfio-pci), 0000:02:00.1 (uio_pci_generic)", "");
-    let build = finding("DPDK", |report| assert!(!network::dpdk(&fake.machine(), false, report)));
-    expect(&build, Rating::Missing, "this build lacks the link over DPDK", "--features dpdk");
-    let mut report = Report::default();
-    assert!(!network::dpdk(&FakeMachine::with(&[]).machine(), true, &mut report));
-    expect(one(&report, "DPDK"), Rating::Missing, "no librte_eal", "libdpdk-dev");
-    expect(one(&report, "DPDK ports"), Rating::Missing, "vfio-pci", "dpdk-devbind.py");
 }
 
 #[test]
@@ -420,7 +400,7 @@ fn kernel_findings_have_advice() {
         finding("huge pages", |report| kernel::huge_pages(&fake.machine(), is_wanted, report))
     };
     expect(&pages("4", "never", true), Rating::Ok, "4 of 2048 KiB reserved, 3 free", "");
-    expect(&pages("0", "always [madvise] never", true), Rating::Missing, "--no-huge", "vm.nr_hugepages");
+    expect(&pages("0", "always [madvise] never", true), Rating::Missing, "without an IOMMU", "vm.nr_hugepages");
     expect(&pages("0", "always madvise [never]", false), Rating::Suboptimal, "disabled", "madvise");
     expect(&pages("0", "always [madvise] never", false), Rating::Ok, "transparent ones: madvise", "");
 }

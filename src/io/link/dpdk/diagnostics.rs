@@ -12,8 +12,9 @@ const WARNINGS_MAX: usize = 8;
 
 static WARNINGS: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
+/// Drops the line if another thread holds the lock, because a driver may log on a lane.
 pub(super) fn keep_warning(line: &str) {
-    let mut lines = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let Ok(mut lines) = WARNINGS.try_lock() else { return };
     if lines.len() == WARNINGS_MAX {
         lines.pop_front();
     }

@@ -1,7 +1,7 @@
 //! DPDK's environment abstraction layer (EAL): starts it once per process, and receives its log.
 //!
 //! DPDK pins the thread that starts it and expects that thread to stay alive. A separate thread therefore starts it,
-//! and then monitors the links ([`host::monitor_links`]).
+//! and then controls the ports ([`host::monitor_links`]).
 #![allow(unsafe_code, reason = "calls of a C library that has one state per process")]
 
 use std::ffi::{CStr, CString, OsStr, c_char, c_int};
@@ -12,8 +12,10 @@ use std::sync::mpsc::{Sender, channel};
 use std::{fs, ptr, slice, thread};
 
 use dpdk_bindings as sys;
+use rustix::fs::{Access, access};
 
-use super::{DpdkError, diagnostics, host, stale_dirs};
+use super::{DpdkError, control, diagnostics, host, stale_dirs};
+use crate::io::pci;
 
 /// Log levels of libdpdk. Warnings and more urgent lines are kept.
 const LEVEL_WARNING: c_int = 5;
@@ -23,6 +25,29 @@ const LEVEL_DEBUG: u32 = 8;
 const MEMIF_LOG: &CStr = c"pmd.net.memif";
 
 static STARTED: OnceLock<Result<Vec<String>, DpdkError>> = OnceLock::new();
+
+static HAS_HUGE_PAGES: OnceLock<bool> = OnceLock::new();
+
+/// The huge pages that a machine offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HugePages {
+    None,
+    /// Some are free, but this process can write to no hugetlbfs.
+    Anonymous,
+    /// Some are free, and this process can write to a hugetlbfs.
+    Mounted,
+}
+
+/// Loads DPDK's libraries unless they are linked, and returns their version. Does not start DPDK.
+pub(crate) fn load() -> Result<String, DpdkError> {
+    sys::load().map_err(|why| DpdkError(why.to_owned()))?;
+    Ok(diagnostics::version())
+}
+
+/// Whether DPDK runs on huge pages, or has tried to.
+pub(super) fn has_huge_pages() -> bool {
+    HAS_HUGE_PAGES.get() == Some(&true)
+}
 
 /// Starts DPDK with these arguments and the defaults of [`with_defaults`]. Later calls return at once.
 ///
@@ -51,16 +76,20 @@ pub(super) fn start(arguments: &[String], memory_mib: u64) -> Result<(), DpdkErr
 fn run(arguments: &[String], memory_mib: u64, started: &Sender<Result<(), DpdkError>>) {
     // The threads that DPDK starts inherit the cores of this one.
     crate::io::affinity::use_all_cores();
-    let result = initialise(with_defaults(arguments, memory_mib));
+    let arguments = with_defaults(arguments, memory_mib, huge_pages());
+    HAS_HUGE_PAGES.get_or_init(|| !arguments.iter().any(|argument| argument == "--no-huge"));
+    let jobs = control::open();
+    let result = initialise(arguments);
     let good = result.is_ok();
     // The receiver waits for exactly this message.
     let _ = started.send(result);
     if good {
-        host::monitor_links();
+        host::monitor_links(&jobs);
     }
 }
 
 fn initialise(arguments: Vec<String>) -> Result<(), DpdkError> {
+    load().map_err(|error| DpdkError(format!("{error}; install them with: apt-get install dpdk")))?;
     let list = format!("{arguments:?}");
     let all = ["plimsoll".to_owned()].into_iter().chain(arguments).map(CString::new);
     let all = all.collect::<Result<Vec<_>, _>>().map_err(|_| DpdkError(format!("zero byte in {list}")))?;
@@ -89,7 +118,7 @@ fn initialise(arguments: Vec<String>) -> Result<(), DpdkError> {
 }
 
 /// Adds defaults: all cores for DPDK's threads, separate runtime files, and huge pages only if some are free.
-fn with_defaults(arguments: &[String], memory_mib: u64) -> Vec<String> {
+fn with_defaults(arguments: &[String], memory_mib: u64, pages: HugePages) -> Vec<String> {
     let has_any = |names: &[&str]| {
         let is = |argument: &String, name: &str| {
             let long = name.starts_with("--");
@@ -106,14 +135,21 @@ fn with_defaults(arguments: &[String], memory_mib: u64) -> Vec<String> {
             all.push(format!("--lcores=0@({cores})"));
         }
     }
-    if !has_any(&["--file-prefix", "--in-memory", "--no-shconf"]) {
+    if !has_any(&["--no-huge", "--in-memory", "--huge-dir", "--huge-unlink"]) {
+        // Pages without a file's name return to the system when the process is killed. Memif does not work in memory.
+        let needs_names = has_any(&["--file-prefix", "--proc-type", "--single-file-segments"]);
+        let needs_files = needs_names || has_any(&["--vdev", "--legacy-mem"]);
+        match pages {
+            HugePages::Anonymous | HugePages::Mounted if !needs_files => all.push("--in-memory".to_owned()),
+            HugePages::Mounted if needs_names => {}
+            HugePages::Mounted => all.push("--huge-unlink".to_owned()),
+            HugePages::Anonymous | HugePages::None => all.push("--no-huge".to_owned()),
+        }
+    }
+    if !has_any(&["--file-prefix", "--no-shconf"]) && !all.iter().any(|argument| argument == "--in-memory") {
         all.push(format!("--file-prefix={}{}", stale_dirs::PREFIX, std::process::id()));
     }
     let has_memory = has_any(&["-m", "--socket-mem"]);
-    let has_huge = has_any(&["--no-huge", "--in-memory", "--huge-dir", "--huge-unlink"]);
-    if !has_huge && !huge_pages() {
-        all.push("--no-huge".to_owned());
-    }
     if !has_memory && all.iter().any(|argument| argument == "--no-huge") {
         all.extend(["-m".to_owned(), memory_mib.to_string()]);
     }
@@ -123,16 +159,18 @@ fn with_defaults(arguments: &[String], memory_mib: u64) -> Vec<String> {
     all
 }
 
-/// Whether the system has free huge pages and a mounted hugetlbfs.
-fn huge_pages() -> bool {
-    let mounted = fs::read_to_string("/proc/mounts")
-        .is_ok_and(|mounts| mounts.lines().any(|line| line.split(' ').nth(2) == Some("hugetlbfs")));
-    let Ok(sizes) = fs::read_dir("/sys/kernel/mm/hugepages") else { return false };
-    let free = |size: fs::DirEntry| {
-        let count = fs::read_to_string(size.path().join("free_hugepages")).ok()?;
-        count.trim().parse::<u64>().ok()
-    };
-    mounted && sizes.flatten().filter_map(free).any(|free| free > 0)
+fn huge_pages() -> HugePages {
+    if pci::huge_pages(Path::new("/"), "free_hugepages") == 0 {
+        return HugePages::None;
+    }
+    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
+    for line in mounts.lines() {
+        let fields: Vec<&str> = line.split(' ').collect();
+        if matches!(fields[..], [_, place, "hugetlbfs", ..] if access(place, Access::WRITE_OK).is_ok()) {
+            return HugePages::Mounted;
+        }
+    }
+    HugePages::Anonymous
 }
 
 pub(super) extern "C" fn log_sink(level: c_int, line: *const c_char, len_bytes: usize) {
@@ -153,14 +191,31 @@ mod tests {
     #[test]
     fn missing_arguments_are_added_and_given_ones_kept() {
         let owned = |list: &[&str]| list.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
-        let bare = with_defaults(&owned(&["--no-pci", "--no-huge"]), 80);
+        let bare = with_defaults(&owned(&["--no-pci", "--no-huge"]), 80, HugePages::Mounted);
         assert_eq!(bare[..2], owned(&["--no-pci", "--no-huge"]));
         assert!(bare.iter().any(|argument| argument.starts_with("--lcores=0@(")), "{bare:?}");
         assert!(bare.contains(&format!("--file-prefix=plimsoll-{}", std::process::id())));
         assert!(bare.ends_with(&owned(&["-m", "80", "--no-telemetry"])), "{bare:?}");
         let said = owned(&["--no-huge", "-m64", "-l", "1", "--file-prefix=own", "--no-telemetry"]);
-        assert_eq!(with_defaults(&said, 80), said);
+        assert_eq!(with_defaults(&said, 80, HugePages::None), said);
         let said = owned(&["--in-memory", "-c1", "--telemetry"]);
-        assert_eq!(with_defaults(&said, 80), said);
+        assert_eq!(with_defaults(&said, 80, HugePages::None), said);
+    }
+
+    #[test]
+    fn huge_pages_do_not_outlive_the_process() {
+        for (given, pages, expected) in [
+            ("-a0000:01:00.0", HugePages::Anonymous, Some("--in-memory")),
+            ("-a0000:01:00.0", HugePages::Mounted, Some("--in-memory")),
+            ("-a0000:01:00.0", HugePages::None, Some("--no-huge")),
+            ("--vdev=net_memif0", HugePages::Mounted, Some("--huge-unlink")),
+            ("--vdev=net_memif0", HugePages::Anonymous, Some("--no-huge")),
+            ("--file-prefix=own", HugePages::Mounted, None),
+        ] {
+            let all = with_defaults(&[given.to_owned()], 80, pages);
+            let modes = ["--in-memory", "--huge-unlink", "--no-huge"];
+            let added: Vec<&str> = all.iter().map(String::as_str).filter(|it| modes.contains(it)).collect();
+            assert_eq!(added, expected.as_slice(), "{given} with {pages:?}");
+        }
     }
 }

@@ -8,9 +8,9 @@ use std::slice;
 
 use dpdk_bindings as sys;
 
-use super::DpdkError;
 use super::diagnostics::last_errno;
-use crate::wire::ethernet::{ChecksumOffload, ChecksumStatus, ETHERNET_BYTES, IPV4_BYTES};
+use super::{DpdkError, DpdkNetwork};
+use crate::wire::ethernet::{ChecksumOffload, ChecksumStatus, IPV4_BYTES, VLAN_TAG_BYTES, insert_vlan_tag};
 
 /// Buffers for the frames of one lane. Never freed, because a port may still hold some.
 #[derive(Clone, Copy, Debug)]
@@ -50,12 +50,18 @@ impl FramePool {
             let megabytes = (u64::from(count) * (u64::from(frame_bytes) + 512)) >> 20;
             DpdkError::failed(
                 format_args!(
-                    "cannot allocate {count} frames of {frame_bytes} bytes (about {megabytes} MiB); give DPDK more \
-                     memory (`-m` in dpdk.eal) or lower dpdk.port.queue_frames"
+                    "cannot allocate {count} frames of {frame_bytes} bytes (about {megabytes} MiB); reserve more \
+                     huge pages (vm.nr_hugepages), raise `-m` in dpdk.eal, or lower dpdk.port.queue_frames"
                 ),
                 last_errno(),
             )
         })
+    }
+
+    /// Returns the NUMA node of the pool's memory. `None` without huge pages.
+    pub(super) fn numa_node(self) -> Option<u32> {
+        // SAFETY: the pool lives as long as the process.
+        unsafe { sys::plimsoll_dpdk_pool_socket(self.0.as_ptr()) }.try_into().ok()
     }
 
     pub(super) fn as_ptr(self) -> *mut sys::Mempool {
@@ -68,13 +74,32 @@ impl EthernetFrame {
     ///
     /// # Panics
     /// If `len_bytes` exceeds the frame size of the pool.
-    pub(super) fn new(pool: FramePool, len_bytes: usize) -> Option<EthernetFrame> {
+    fn new(pool: FramePool, len_bytes: usize) -> Option<EthernetFrame> {
         // SAFETY: the pool lives as long as the process, and the returned buffer has no other owner.
         let frame = EthernetFrame(NonNull::new(unsafe { sys::plimsoll_dpdk_mbuf_alloc(pool.0.as_ptr()) })?);
         let len = u16::try_from(len_bytes).expect("a frame length has 16 bits");
         // SAFETY: this frame is owned, new, and has one segment.
         let bytes = unsafe { sys::plimsoll_dpdk_mbuf_append(frame.0.as_ptr(), len) };
         assert!(!bytes.is_null(), "a frame of {len_bytes} bytes does not fit its pool");
+        Some(frame)
+    }
+
+    /// Allocates a frame, lets `write` fill `len_bytes`, and adds the tag of the network's VLAN. `None` if the pool is
+    /// empty.
+    #[inline]
+    pub(super) fn build(
+        pool: FramePool,
+        network: &DpdkNetwork,
+        len_bytes: usize,
+        write: impl FnOnce(&mut [u8]),
+    ) -> Option<EthernetFrame> {
+        let tag_bytes = if network.vlan.is_some() { VLAN_TAG_BYTES } else { 0 };
+        let mut frame = EthernetFrame::new(pool, tag_bytes + len_bytes)?;
+        let bytes = frame.bytes_mut().expect("a new frame has one segment");
+        write(&mut bytes[tag_bytes..]);
+        if let Some(vlan) = network.vlan {
+            insert_vlan_tag(bytes, vlan, network.dscp >> 3);
+        }
         Some(frame)
     }
 
@@ -87,15 +112,10 @@ impl EthernetFrame {
     }
 
     /// Returns the bytes of the frame for writing, or `None` if it has several segments.
-    pub(super) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+    fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         let (begin, len) = self.first_segment()?;
         // SAFETY: the bytes are initialised, as in `bytes`, and this is the only borrow.
         Some(unsafe { slice::from_raw_parts_mut(begin.cast_mut(), len) })
-    }
-
-    /// Writes the whole of a new frame.
-    pub(super) fn fill(&mut self, bytes: &[u8]) {
-        self.bytes_mut().expect("a new frame has one segment").copy_from_slice(bytes);
     }
 
     fn first_segment(&self) -> Option<(*const u8, usize)> {
@@ -117,6 +137,12 @@ impl EthernetFrame {
         ChecksumOffload { ip: verdict(1, 2), udp: verdict(4, 8) }
     }
 
+    /// Returns the VLAN id of a tag that the port has removed, or 0.
+    pub(super) fn stripped_vlan(&self) -> u16 {
+        // SAFETY: this frame is owned.
+        unsafe { sys::plimsoll_dpdk_mbuf_stripped_vlan(self.0.as_ptr()) }
+    }
+
     /// Returns the number of the port that received the frame.
     pub(super) fn port(&self) -> u16 {
         // SAFETY: this frame is owned.
@@ -128,10 +154,10 @@ impl EthernetFrame {
         unsafe { sys::plimsoll_dpdk_mbuf_set_port(self.0.as_ptr(), port) }
     }
 
-    /// Leaves the checksums of this frame to the port that sends it.
-    pub(super) fn offload_checksums(&mut self) {
+    /// Leaves the checksums of this frame to the port that sends it. The IPv4 header begins at `ip_offset`.
+    pub(super) fn offload_checksums(&mut self, ip_offset: usize) {
         // SAFETY: this frame is owned.
-        unsafe { sys::plimsoll_dpdk_mbuf_offload(self.0.as_ptr(), ETHERNET_BYTES as u16, IPV4_BYTES as u16) };
+        unsafe { sys::plimsoll_dpdk_mbuf_offload(self.0.as_ptr(), ip_offset as u16, IPV4_BYTES as u16) };
     }
 }
 

@@ -3,10 +3,11 @@
 //!
 //! ```text
 //! lane i ── LaneQueues ── queue i of every port ── one Stack: ARP, addresses, dispatch to lanes
-//!    │ link monitor (one thread per process): link state, reconnects of memif clients
+//!    │ one thread per process: sets ports up; monitors links and drops; reconnects memif clients
 //! ```
 //! **Ports.** Each port has an address and a network. A peer is reached over the port whose network contains its
-//! address. Memif is point to point, so a node has one memif port and one network per peer.
+//! address, or else through a port's gateway. Memif is point to point, so a node has one memif port and one network per
+//! peer.
 //!
 //! **Lanes.** Lane i listens on UDP port + i. A port that supports it steers those datagrams into queue i. Datagrams on
 //! another lane's queue are forwarded through a bounded ring. Over memif, queue i is connected to queue i.
@@ -20,6 +21,7 @@
 //! DPDK starts once per process, so all nodes in a process share its arguments. Its drivers are plugins: Debian's
 //! package libdpdk-dev has them for building, librte-net-* for running.
 
+mod control;
 mod diagnostics;
 mod eal;
 mod host;
@@ -34,16 +36,19 @@ use core::fmt;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+pub(crate) use self::eal::load;
 use self::host::{LaneQueues, PortState};
 use self::mbuf::EthernetFrame;
-pub use self::options::{DpdkDevice, DpdkOptions, DpdkPortOptions};
+pub use self::options::{DpdkDevice, DpdkNetwork, DpdkOptions, DpdkPortOptions};
 use self::stack::{FrameAction, Interface, Route, Stack};
 use super::Reporter;
 use crate::io::Full;
 use crate::io::datagram::{Carrier, CarrierEvent, WINDOW_MIN};
 use crate::limits::DPDK_BURST_FRAMES;
 use crate::types::Time;
-use crate::wire::ethernet::{self, DropReason, UDP_HEADERS_BYTES};
+use crate::wire::ethernet::{
+    self, ARP_FRAME_BYTES, DropReason, ETHERNET_BYTES, UDP_HEADERS_BYTES, UdpFlow, VLAN_TAG_BYTES,
+};
 
 /// Time between polls of an idle lane that parks.
 pub const IDLE_POLL: Duration = Duration::from_micros(50);
@@ -71,7 +76,7 @@ pub struct DpdkCounters {
     pub unresolved: u64,
     /// Datagrams dropped because the port's link was down.
     pub link_down: u64,
-    /// Datagrams dropped because no port's network contains the destination.
+    /// Datagrams dropped because no port's network contains the destination, and no port has a gateway.
     pub no_route: u64,
     /// Frames forwarded to the lane that they belong to.
     pub forwarded: u64,
@@ -79,7 +84,7 @@ pub struct DpdkCounters {
     pub forward_dropped: u64,
     /// Frames dropped because they were addressed to another station.
     pub other_station: u64,
-    /// Frames dropped because the source or destination was outside the port's network.
+    /// Frames dropped because the destination was not the port's address, or the port has no route to the source.
     pub other_address: u64,
     /// Datagrams dropped because no lane uses their UDP port.
     pub other_port: u64,
@@ -122,11 +127,18 @@ struct TxBuffer {
 }
 
 impl DpdkCarrier {
-    /// Opens the carrier of one lane. Call it on the lane's thread. The first call starts DPDK and the ports.
+    /// Opens the carrier of one lane, on untagged networks without a router. See [`DpdkCarrier::open_in`].
     pub fn open(options: &DpdkOptions, lane: u16) -> Result<DpdkCarrier, DpdkError> {
+        DpdkCarrier::open_in(options, &vec![DpdkNetwork::default(); options.ports.len()], lane)
+    }
+
+    /// Opens the carrier of one lane, with a network for each port. Call it on the lane's thread. The first call waits
+    /// until another thread has started DPDK and the ports.
+    pub fn open_in(options: &DpdkOptions, networks: &[DpdkNetwork], lane: u16) -> Result<DpdkCarrier, DpdkError> {
         options.check()?;
-        eal::start(&options.eal, options.memory_mib())?;
-        let queues = host::acquire_lane(options, lane)?;
+        options.check_networks(networks)?;
+        eal::start(&options.eal, options.memory_mib()).map_err(|error| host::explain_start(options, error))?;
+        let queues = host::acquire_lane(options, networks, lane)?;
         let interfaces: Vec<Interface> = queues.host.ports.iter().map(|port| port.interface).collect();
         let room = || TxBuffer { up: false, frames: Vec::with_capacity(DPDK_BURST_FRAMES) };
         let ports = interfaces.iter().map(|_| room()).collect();
@@ -149,18 +161,14 @@ impl DpdkCarrier {
 
     /// Describes DPDK and each port in one line, for the log.
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = vec![diagnostics::version()];
-        for port in &self.queues.host.ports {
-            let Interface { mac, address, prefix_bits } = port.interface;
-            let sums = if port.tx_checksums { "hardware" } else { "software" };
-            let steered = port.steered.load(std::sync::atomic::Ordering::Relaxed);
-            let queues = if steered { "" } else { ", lanes forward each other's datagrams" };
-            notes.push(format!(
-                "port {} ({}) at {address}/{prefix_bits}, {mac}, checksums in {sums}{queues}",
-                port.name, port.driver
-            ));
-        }
-        notes
+        self.queues.notes.clone()
+    }
+
+    /// Returns the frames that the ports themselves have lost, up to a second ago: port, reason and total. Only lane 0
+    /// returns them, because the lanes share the ports.
+    pub(crate) fn port_drops(&self) -> impl Iterator<Item = (&str, &'static str, u64)> {
+        let ports = self.queues.host.ports.iter().filter(|_| self.lane == 0);
+        ports.flat_map(|port| port.drops.totals().map(|(reason, total)| (port.name.as_str(), reason, total)))
     }
 
     /// Returns the totals since this carrier was created.
@@ -176,44 +184,30 @@ impl DpdkCarrier {
         }
         self.generation = generation;
         for at in 0..self.ports.len() {
-            let state = self.queues.host.ports[at].link.load();
-            let up = state == PortState::Up;
+            let up = self.queues.host.ports[at].link.load() == PortState::Up;
             if up == self.ports[at].up {
                 continue;
             }
             self.ports[at].up = up;
-            self.report_link(at, state);
             // Other hosts may be behind a port after it comes back.
             self.stack.forget_neighbours(at);
             self.ports[at].frames.clear();
             if up {
                 self.queue_arp(at, &self.stack.announcement(at));
-                let destinations = self.stack.destinations_on(at).collect::<Vec<_>>();
-                destinations.into_iter().for_each(|to| self.resolve(to));
+                self.resolve_destinations(at);
             } else {
                 self.stack.destinations_on(at).for_each(|to| sink(CarrierEvent::PathBroken(to)));
             }
         }
     }
 
-    fn report_link(&mut self, at: usize, state: PortState) {
-        if self.lane > 0 {
-            return; // once per node
-        }
-        let port = &self.queues.host.ports[at];
-        let (name, complaints) = (&port.name, diagnostics::take_warnings());
-        let why = if complaints.is_empty() { String::new() } else { format!(" ({complaints})") };
-        match state {
-            PortState::Up => self.reporter.log(self.now, format_args!("DPDK port {name}: link up")),
-            PortState::Down => self.reporter.log(self.now, format_args!("DPDK port {name}: link down{why}")),
-            PortState::Gone => self.reporter.log(self.now, format_args!("DPDK port {name} is gone{why}")),
-        }
-    }
-
-    /// Sends an ARP request for the destination unless its address is known.
-    fn resolve(&mut self, to: SocketAddrV4) {
-        if let Route::Resolve(port, question) = self.stack.route(to, self.now) {
-            self.queue_arp(port, &question);
+    /// Sends ARP requests for the destinations on a port.
+    fn resolve_destinations(&mut self, port: usize) {
+        for number in 0.. {
+            let Some(to) = self.stack.destinations_on(port).nth(number) else { return };
+            if let Route::Resolve(port, question) = self.stack.route(to, self.now) {
+                self.queue_arp(port, &question);
+            }
         }
     }
 
@@ -255,21 +249,37 @@ impl DpdkCarrier {
             self.stack.counters.scattered += 1;
             return;
         };
-        match self.stack.receive(port, bytes, frame.checksums(), self.now) {
+        let vlan = self.queues.host.ports[port].interface.network.vlan;
+        let is_stripped = vlan.is_some_and(|vlan| frame.stripped_vlan() == vlan);
+        let action = if is_stripped {
+            self.stack.receive_in_vlan(port, bytes, None, frame.checksums(), self.now)
+        } else {
+            self.stack.receive(port, bytes, frame.checksums(), self.now)
+        };
+        match action {
             FrameAction::Dropped => {}
+            FrameAction::Ping(ping) => {
+                if ping.reply_bytes() <= UDP_HEADERS_BYTES + self.datagram_bytes_max {
+                    self.queue_frame(port, ping.reply_bytes(), |reply| ping.write_reply(reply));
+                }
+            }
             FrameAction::Datagram { from, bytes } => sink(CarrierEvent::Datagram { from, bytes }),
             FrameAction::ForLane(lane) => match self.queues.forward(lane, frame) {
                 Ok(()) => self.stack.counters.forwarded += 1,
                 Err(_) => self.stack.counters.forward_dropped += 1,
             },
             FrameAction::Arp { answer, found, share } => {
-                if !is_forwarded {
-                    if let Some(answer) = answer {
-                        self.queue_arp(port, &answer);
-                    }
-                    if share {
-                        self.forward_arp(port, bytes);
-                    }
+                // On a shared port, all lanes get each ARP packet from the link monitor.
+                let is_shared = self.queues.host.ports[port].sharing.is_some();
+                if let Some(answer) = answer.filter(|_| !is_forwarded || (is_shared && self.lane == 0)) {
+                    self.queue_arp(port, &answer);
+                }
+                if share && !is_forwarded {
+                    let tag_bytes = if vlan.is_some() && !is_stripped { VLAN_TAG_BYTES } else { 0 };
+                    let mut untagged = [0; ARP_FRAME_BYTES];
+                    untagged[..12].copy_from_slice(&bytes[..12]);
+                    untagged[12..].copy_from_slice(&bytes[12 + tag_bytes..][..ARP_FRAME_BYTES - 12]);
+                    self.queues.share_arp(port, &untagged);
                 }
                 for to in found.into_iter().flat_map(|host| self.stack.destinations_at(host)) {
                     sink(CarrierEvent::Reachable(to));
@@ -278,27 +288,44 @@ impl DpdkCarrier {
         }
     }
 
-    /// Sends every other lane a copy of an ARP packet.
-    fn forward_arp(&mut self, port: usize, bytes: &[u8]) {
-        let id = self.queues.host.ports[port].id;
-        for lane in (0..self.queues.host.lanes()).filter(|&lane| lane != self.lane) {
-            let Some(mut copy) = EthernetFrame::new(self.queues.pool(), bytes.len()) else { return };
-            copy.fill(bytes);
-            copy.set_port(id);
-            // A lane with a full ring sends its own request.
-            let _ = self.queues.forward(lane, copy);
+    fn queue_arp(&mut self, port: usize, bytes: &[u8]) {
+        self.queue_frame(port, bytes.len(), |frame| frame.copy_from_slice(bytes));
+    }
+
+    /// Queues a frame that `write` fills. Drops it if there is no room, because ARP requests and pings are repeated.
+    fn queue_frame(&mut self, port: usize, len_bytes: usize, write: impl FnOnce(&mut [u8])) {
+        if self.has_room(port) {
+            let network = &self.queues.host.ports[port].interface.network;
+            let frame = EthernetFrame::build(self.queues.pool(port), network, len_bytes, write);
+            self.ports[port].frames.extend(frame);
         }
     }
 
-    /// Queues an ARP packet. Drops it if there is no room, because ARP requests are repeated.
-    fn queue_arp(&mut self, port: usize, bytes: &[u8]) {
-        if !self.has_room(port) {
-            return;
+    /// Builds the frame of a datagram with `len` bytes in `parts`. `None` if no buffer is free.
+    fn build_datagram(&self, port: usize, path: &UdpFlow, parts: &[&[u8]], len: usize) -> Option<EthernetFrame> {
+        let pool = self.queues.pool(port);
+        let port = &self.queues.host.ports[port];
+        let network = &port.interface.network;
+        let mut frame = EthernetFrame::build(pool, network, UDP_HEADERS_BYTES + len, |bytes| {
+            let mut rest = &mut bytes[UDP_HEADERS_BYTES..];
+            for part in parts {
+                let (place, behind) = rest.split_at_mut(part.len());
+                place.copy_from_slice(part);
+                rest = behind;
+            }
+            if port.tx_checksums {
+                ethernet::write_offloaded_udp_headers(bytes, path);
+            } else {
+                ethernet::write_udp_headers(bytes, path);
+            }
+            if network.dscp != 0 {
+                ethernet::set_dscp(bytes, network.dscp, port.tx_checksums);
+            }
+        })?;
+        if port.tx_checksums {
+            frame.offload_checksums(ETHERNET_BYTES + network.vlan.map_or(0, |_| VLAN_TAG_BYTES));
         }
-        if let Some(mut frame) = EthernetFrame::new(self.queues.pool(), bytes.len()) {
-            frame.fill(bytes);
-            self.ports[port].frames.push(frame);
-        }
+        Some(frame)
     }
 
     /// Makes room for one more frame to this port. Returns `false` if the port accepts none.
@@ -355,7 +382,7 @@ impl Carrier for DpdkCarrier {
                 self.handle_frames(&mut sink, false);
             }
         }
-        if self.queues.host.lanes() > 1 && self.queues.receive_forwarded(&mut self.incoming) > 0 {
+        if self.queues.host.has_forwarding && self.queues.receive_forwarded(&mut self.incoming) > 0 {
             self.handle_frames(&mut sink, true);
         }
         // Sends ARP replies even if nothing else is sent in this turn, and retries frames that the port did not accept.
@@ -383,24 +410,10 @@ impl Carrier for DpdkCarrier {
             self.stack.counters.full += 1;
             return Err(Full(()));
         }
-        let Some(mut frame) = EthernetFrame::new(self.queues.pool(), UDP_HEADERS_BYTES + len) else {
+        let Some(frame) = self.build_datagram(port, &path, parts, len) else {
             self.stack.counters.no_memory += 1;
             return Err(Full(()));
         };
-        let offload = self.queues.host.ports[port].tx_checksums;
-        let bytes = frame.bytes_mut().expect("a new frame has one segment");
-        let mut rest = &mut bytes[UDP_HEADERS_BYTES..];
-        for part in parts {
-            let (place, behind) = rest.split_at_mut(part.len());
-            place.copy_from_slice(part);
-            rest = behind;
-        }
-        if offload {
-            ethernet::write_offloaded_udp_headers(bytes, &path);
-            frame.offload_checksums();
-        } else {
-            ethernet::write_udp_headers(bytes, &path);
-        }
         self.ports[port].frames.push(frame);
         self.stack.counters.datagrams_out += 1;
         self.stack.counters.bytes_out += len as u64;

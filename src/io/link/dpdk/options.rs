@@ -4,11 +4,19 @@ use core::fmt;
 use std::net::Ipv4Addr;
 
 use super::host::{AF_PACKET, MEMIF};
+use super::stack::Interface;
 use super::{DpdkError, host};
 use crate::limits::{
     DPDK_BURST_FRAMES, DPDK_FORWARD_FRAMES_MAX, DPDK_MTU_BYTES_MAX, DPDK_MTU_BYTES_MIN, DPDK_PORTS_MAX,
     DPDK_QUEUE_FRAMES_MAX, DPDK_QUEUE_FRAMES_MIN, LANES_MAX,
 };
+use crate::wire::ethernet::{ETHERNET_BYTES, Mac, VLAN_ID_MAX, VLAN_TAG_BYTES};
+
+/// Bytes that drivers add to the MTU when they decide whether a frame fits a buffer: header, two tags and the CRC.
+const FRAME_OVERHEAD_BYTES: u16 = (ETHERNET_BYTES + 2 * VLAN_TAG_BYTES + 4) as u16;
+
+/// The driver of older Intel cards, whose buffers have a power of two of bytes.
+const E1000_EM: &str = "net_e1000_em";
 
 /// Options of a node's DPDK ports, equal for all of its lanes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +44,20 @@ pub struct DpdkPortOptions {
     pub prefix_bits: u8,
     /// Longest IP packet, in bytes.
     pub mtu: u16,
-    /// Frames that each queue holds.
+    /// Frames that each queue holds. Rounded up to a power of two, which some drivers require.
     pub queue_frames: u16,
+}
+
+/// Options for the network behind a port. The default is one untagged network without a router.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DpdkNetwork {
+    /// Router for peers outside the networks of all ports. At most one port has one.
+    pub gateway: Option<Ipv4Addr>,
+    /// Id in the VLAN tag of every frame.
+    pub vlan: Option<u16>,
+    /// DSCP of sent datagrams, 0 to 63. Its upper three bits are also the priority in the VLAN tag.
+    pub dscp: u8,
 }
 
 /// Identifies a port to DPDK.
@@ -93,9 +113,38 @@ impl DpdkOptions {
         Ok(())
     }
 
+    /// Checks the networks of the ports, one for each.
+    pub(super) fn check_networks(&self, networks: &[DpdkNetwork]) -> Result<(), DpdkError> {
+        let wrong = |what: String| Err(DpdkError(what));
+        if networks.len() != self.ports.len() {
+            return wrong(format!(
+                "{} networks for {} DPDK ports; give one for each",
+                networks.len(),
+                self.ports.len()
+            ));
+        }
+        if networks.iter().filter(|network| network.gateway.is_some()).count() > 1 {
+            return wrong("several DPDK ports have a gateway; keep one".to_owned());
+        }
+        for (port, &network) in self.ports.iter().zip(networks) {
+            let device = &port.device;
+            let interface = port.interface(Mac([0; 6]), network);
+            if let Some(gateway) = network.gateway.filter(|&gateway| !interface.is_neighbour(gateway)) {
+                return wrong(format!("port {device}: gateway {gateway} is no other host in the port's network"));
+            }
+            if let Some(vlan) = network.vlan.filter(|vlan| !(1..=VLAN_ID_MAX).contains(vlan)) {
+                return wrong(format!("port {device}: vlan is {vlan}; allowed are 1 to {VLAN_ID_MAX}"));
+            }
+            if network.dscp > 63 {
+                return wrong(format!("port {device}: dscp is {}; allowed are 0 to 63", network.dscp));
+            }
+        }
+        Ok(())
+    }
+
     /// Buffers that one lane needs: for full rings, waiting frames, and frames that other lanes hold.
     pub(super) fn frames_per_lane(&self) -> u32 {
-        let rings: u32 = self.ports.iter().map(|port| 2 * u32::from(port.queue_frames)).sum();
+        let rings: u32 = self.ports.iter().map(|port| 2 * u32::from(port.rounded_queue_frames())).sum();
         let waiting = (1 + self.ports.len() as u32) * DPDK_BURST_FRAMES as u32;
         // A pool may keep twice its cache size aside for the lane's thread.
         rings + waiting + DPDK_FORWARD_FRAMES_MAX + 4 * DPDK_BURST_FRAMES as u32
@@ -103,8 +152,9 @@ impl DpdkOptions {
 
     /// Memory for the frames and for DPDK itself, without huge pages, in MiB.
     pub(super) fn memory_mib(&self) -> u64 {
-        let longest = self.ports.iter().map(|port| port.mtu).max().unwrap_or(0);
-        let frame_bytes = u64::from(longest.max(2048)) + 512;
+        // The drivers are not known yet.
+        let longest = self.ports.iter().map(|port| port.buffer_bytes(E1000_EM)).max().unwrap_or(0);
+        let frame_bytes = u64::from(longest) + 512;
         let frames = u64::from(self.frames_per_lane()) * u64::from(self.lanes) * frame_bytes;
         64_u64.max(48 + (frames >> 20))
     }
@@ -121,6 +171,11 @@ impl DpdkOptions {
     /// Returns the kernel interface of an af_packet port.
     pub(super) fn kernel_interface(&self, name: &str) -> Option<String> {
         self.vdev_arguments(name)?.find_map(|part| part.strip_prefix("iface=")).map(str::to_owned)
+    }
+
+    /// Returns the kernel interface from which a tap port takes its frames.
+    pub(super) fn tap_remote(&self, name: &str) -> Option<String> {
+        self.vdev_arguments(name)?.find_map(|part| part.strip_prefix("remote=")).map(str::to_owned)
     }
 
     /// Returns the ring length of a virtual port: the one in its arguments, or the driver's default. The length
@@ -148,6 +203,24 @@ impl DpdkOptions {
     }
 }
 
+impl DpdkPortOptions {
+    pub(super) fn interface(&self, mac: Mac, network: DpdkNetwork) -> Interface {
+        Interface { mac, address: self.address, prefix_bits: self.prefix_bits, network }
+    }
+
+    pub(super) fn rounded_queue_frames(&self) -> u16 {
+        self.queue_frames.next_power_of_two()
+    }
+
+    /// Returns the length of a buffer that holds a whole frame after the driver has rounded it down. Most round to 128
+    /// bytes or 1 KiB. A power of two does not suit all: 16 KiB exceed the length field of vmxnet3.
+    pub(super) fn buffer_bytes(&self, driver: &str) -> u16 {
+        // Some drivers split frames into pieces of 2 KiB.
+        let bytes = (self.mtu + FRAME_OVERHEAD_BYTES).max(2048);
+        if driver == E1000_EM { bytes.next_power_of_two() } else { bytes.next_multiple_of(1024) }
+    }
+}
+
 impl fmt::Display for DpdkDevice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -160,6 +233,29 @@ impl fmt::Display for DpdkDevice {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn port(mtu: u16, queue_frames: u16) -> DpdkPortOptions {
+        let (device, address) = (DpdkDevice::Id(0), Ipv4Addr::new(10, 9, 0, 1));
+        DpdkPortOptions { device, address, prefix_bits: 24, mtu, queue_frames }
+    }
+
+    #[test]
+    fn buffers_hold_a_frame_after_the_driver_has_rounded_them() {
+        for mtu in DPDK_MTU_BYTES_MIN..=DPDK_MTU_BYTES_MAX {
+            let bytes = port(mtu, 512).buffer_bytes("net_ixgbe");
+            assert!(bytes / 1024 * 1024 >= mtu + 26 && bytes < 16_384, "{mtu}: {bytes}");
+            assert!(1 << port(mtu, 512).buffer_bytes(E1000_EM).ilog2() >= mtu + 26, "{mtu}");
+        }
+        assert_eq!(port(1500, 512).buffer_bytes(E1000_EM), 2048);
+    }
+
+    #[test]
+    fn pools_cover_queues_that_were_rounded_up() {
+        let with =
+            |frames| DpdkOptions { eal: vec![], ports: vec![port(1500, frames)], udp_port: 1, lanes: 1, peers: 1 };
+        assert_eq!(port(1500, 2049).rounded_queue_frames(), 4096);
+        assert_eq!(with(2049).frames_per_lane(), with(4096).frames_per_lane());
+    }
 
     #[test]
     fn virtual_ports_hold_what_their_own_arguments_say() {

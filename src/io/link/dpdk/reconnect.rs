@@ -40,7 +40,7 @@ impl ReconnectTimer {
 
 /// Returns the id of the memif client that this log line reports as disconnected.
 pub(super) fn disconnected_client_id(line: &str) -> Option<u32> {
-    let rest = line.strip_prefix("memif_disconnect(): Disconnected, id: ")?;
+    let (_, rest) = line.split_once("memif_disconnect(): Disconnected, id: ")?;
     let (id, role) = rest.split_once(", role: ")?;
     let connects = ["client", "slave"].iter().any(|name| role.starts_with(name));
     connects.then(|| id.parse().ok()).flatten()
@@ -78,6 +78,7 @@ mod tests {
     #[test]
     fn the_driver_says_who_hung_up() {
         assert_eq!(disconnected_client_id("memif_disconnect(): Disconnected, id: 18, role: client."), Some(18));
+        assert_eq!(disconnected_client_id("MEMIF: memif_disconnect(): Disconnected, id: 7, role: client."), Some(7));
         assert_eq!(disconnected_client_id("memif_disconnect(): Disconnected, id: 18, role: server."), None);
         assert_eq!(disconnected_client_id("memif_disconnect(): Disconnected, id: , role: client."), None);
         assert_eq!(disconnected_client_id("memif_msg_receive(): Received msg type: 8"), None);

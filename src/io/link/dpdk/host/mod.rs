@@ -11,17 +11,22 @@
 //! thread runs an alarm that was set at that line ([`schedule_gate_open`]). A timeout would be wrong, because that
 //! thread may lose its core for any length of time.
 //!
-//! **Links.** One thread publishes link changes to the lanes, and reconnects memif clients, which the driver does not.
+//! **Control.** One thread, the link monitor, creates, starts and stops all ports ([`control`]). It publishes link
+//! changes and drops to the lanes, and reconnects memif clients, which the driver does not.
 #![allow(unsafe_code, reason = "ports of a C library: lane ownership and gates decide which thread may call what")]
 
+mod drops;
+mod lookup;
 mod port;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
-use std::ffi::{CStr, CString, c_char, c_void};
+use std::ffi::{CString, c_void};
 use std::marker::PhantomData;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -30,15 +35,26 @@ use crossbeam_utils::CachePadded;
 use crossbeam_utils::atomic::AtomicCell;
 use dpdk_bindings as sys;
 
+use self::drops::PortDrops;
+pub(super) use self::lookup::explain_start;
+use self::lookup::port_id;
+use self::sharing::SharedInterface;
+use super::control::{self, ControlJob};
 use super::mbuf::{self, EthernetFrame, FramePool, FrameRing};
 use super::reconnect::{self, ReconnectTimer};
 use super::stack::Interface;
-use super::{DpdkDevice, DpdkError, DpdkOptions, diagnostics};
-use crate::limits::{DPDK_BURST_FRAMES, DPDK_FORWARD_FRAMES_MAX};
-use crate::wire::ethernet::ETHERNET_BYTES;
+use super::{DpdkError, DpdkNetwork, DpdkOptions, diagnostics};
+use crate::io::link::{Level, Reporter, log};
+use crate::limits::DPDK_FORWARD_FRAMES_MAX;
+use crate::types::Time;
+use crate::wire::ethernet::{self, ARP_FRAME_BYTES, ChecksumOffload, DecodedFrame, Packet};
 
 /// Time between checks of the links.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Time between readings of the ports' drops, and between log lines about them.
+const DROPS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const DROPS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const MEMIF: &str = "net_memif";
 pub(super) const AF_PACKET: &str = "net_af_packet";
@@ -50,9 +66,6 @@ const INTERFACES: &str = "/sys/class/net";
 const CLOSED_BY_STOP: u32 = 1;
 const CLOSED_BY_TEARDOWN: u32 = 2;
 
-/// Held while a [`DpdkHost`] is looked up or created.
-static SETUP_LOCK: Mutex<()> = Mutex::new(());
-
 /// All hosts of this process. Never hold this lock during a call of libdpdk: the log callback needs it.
 static HOSTS: Mutex<Vec<Arc<DpdkHost>>> = Mutex::new(Vec::new());
 
@@ -62,8 +75,8 @@ pub(super) struct DpdkHost {
     pub(super) ports: Vec<EthPort>,
     lanes: Vec<LaneSlot>,
     generation: CachePadded<AtomicU32>,
-    /// Number of lanes in use. Locked while ports are started, stopped or checked.
-    lanes_in_use: Mutex<usize>,
+    /// Whether frames can arrive through the lanes' rings.
+    pub(super) has_forwarding: bool,
 }
 
 #[derive(Debug)]
@@ -77,6 +90,15 @@ pub(super) struct EthPort {
     queue_frames: AtomicU16,
     /// Whether every lane's datagrams arrive on its own queue.
     pub(super) steered: AtomicBool,
+    /// The driver's reason for rejecting a flow rule.
+    rule_refusal: OnceLock<String>,
+    /// Shortcomings of the setup, for the log.
+    remarks: Vec<String>,
+    /// NUMA node of the card. Negative: any.
+    socket: i32,
+    /// The kernel's side of the port, if they share an interface.
+    pub(super) sharing: Option<SharedInterface>,
+    pub(super) drops: PortDrops,
     /// Kernel interface of an af_packet port, whose driver does not report the link state.
     kernel_interface: Option<String>,
     /// The driver's id of a memif client port. The driver does not reconnect it.
@@ -90,7 +112,8 @@ pub(super) struct EthPort {
 struct LaneSlot {
     in_use: AtomicBool,
     in_burst: CachePadded<AtomicBool>,
-    pool: FramePool,
+    /// The pool for each port. Ports on the same NUMA node share one.
+    pools: Vec<FramePool>,
     forwarded: FrameRing,
 }
 
@@ -98,6 +121,8 @@ struct LaneSlot {
 #[derive(Debug)]
 pub(super) struct LaneQueues {
     pub(super) host: Arc<DpdkHost>,
+    /// Lines that describe DPDK and each port.
+    pub(super) notes: Vec<String>,
     lane: usize,
     thread: PhantomData<*const ()>,
 }
@@ -110,29 +135,21 @@ pub(super) enum PortState {
     Gone,
 }
 
-/// Acquires a lane's queues. The first call creates and starts the ports.
-pub(super) fn acquire_lane(options: &DpdkOptions, lane: u16) -> Result<LaneQueues, DpdkError> {
-    let host = find_or_create(options)?;
-    let at = usize::from(lane);
-    let mut lanes_in_use = lock(&host.lanes_in_use);
-    let lane_slot = host
-        .lanes
-        .get(at)
-        .ok_or_else(|| DpdkError(format!("lane {lane} is out of range: there are {} lanes", options.lanes)))?;
-    if lane_slot.in_use.swap(true, Ordering::AcqRel) {
-        return Err(DpdkError(format!("lane {lane} of these ports is already in use in this process")));
-    }
-    if *lanes_in_use == 0
-        && let Err(error) = host.start()
-    {
-        host.stop();
-        lane_slot.in_use.store(false, Ordering::Release);
-        return Err(error);
-    }
-    *lanes_in_use += 1;
-    drop(lanes_in_use);
+/// Acquires a lane's queues. The first call waits until the link monitor has created and started the ports.
+pub(super) fn acquire_lane(
+    options: &DpdkOptions,
+    networks: &[DpdkNetwork],
+    lane: u16,
+) -> Result<LaneQueues, DpdkError> {
+    let (options, networks) = (options.clone(), networks.to_vec());
+    let (host, notes) = control::run(move || {
+        let host = find_or_create(&options, &networks)?;
+        host.add_lane(lane)?;
+        let notes = host.notes();
+        Ok((host, notes))
+    })??;
     register_thread();
-    Ok(LaneQueues { host, lane: at, thread: PhantomData })
+    Ok(LaneQueues { host, notes, lane: lane.into(), thread: PhantomData })
 }
 
 /// Registers this thread with libdpdk until it ends. It gets a cache in every pool, which makes it a little faster.
@@ -155,10 +172,10 @@ fn register_thread() {
     }
 }
 
-fn find_or_create(options: &DpdkOptions) -> Result<Arc<DpdkHost>, DpdkError> {
-    let _making = lock(&SETUP_LOCK);
+fn find_or_create(options: &DpdkOptions, networks: &[DpdkNetwork]) -> Result<Arc<DpdkHost>, DpdkError> {
     let hosts = hosts();
-    if let Some(host) = hosts.iter().find(|host| host.options == *options) {
+    let has_networks = |host: &DpdkHost| host.ports.iter().map(|port| &port.interface.network).eq(networks);
+    if let Some(host) = hosts.iter().find(|host| host.options == *options && has_networks(host)) {
         return Ok(host.clone());
     }
     let ids = options.ports.iter().map(|port| port_id(&port.device)).collect::<Result<Vec<_>, _>>()?;
@@ -168,93 +185,94 @@ fn find_or_create(options: &DpdkOptions) -> Result<Arc<DpdkHost>, DpdkError> {
             return Err(DpdkError(format!("port {} is already in use in this process", port.device)));
         }
     }
-    let host = Arc::new(DpdkHost::create(options, &ids, hosts.len())?);
+    // The warnings of DPDK's start explain no later error.
+    diagnostics::take_warnings();
+    let host = Arc::new(DpdkHost::create(options, networks, &ids, hosts.len())?);
     lock(&HOSTS).push(host.clone());
     Ok(host)
 }
 
-fn port_id(device: &DpdkDevice) -> Result<u16, DpdkError> {
-    let name = match device {
-        DpdkDevice::Id(id) => {
-            // SAFETY: accepts any number.
-            return match unsafe { sys::rte_eth_dev_is_valid_port(*id) } {
-                1 => Ok(*id),
-                _ => Err(DpdkError(format!("DPDK has no port {id}; {}", known_ports()))),
-            };
-        }
-        DpdkDevice::Name(name) => name,
-    };
-    let text = CString::new(name.as_str()).map_err(|_| DpdkError(format!("invalid port name {name:?}")))?;
-    let mut id = 0;
-    // SAFETY: the name ends with a zero byte, and the output points to a local.
-    match unsafe { sys::rte_eth_dev_get_port_by_name(text.as_ptr(), &mut id) } {
-        0 => Ok(id),
-        _ => {
-            let complaints = diagnostics::take_warnings();
-            let why = if complaints.is_empty() { complaints } else { format!(" DPDK logged: {complaints}") };
-            Err(DpdkError(format!(
-                "DPDK has no port {name}; {}. Create a virtual port by --vdev={name},... in dpdk.eal, or bind a NIC to \
-                 a DPDK driver with dpdk-devbind.py.{why}",
-                known_ports()
-            )))
-        }
-    }
-}
-
-fn known_ports() -> String {
-    // SAFETY: accepts any number.
-    let ids = (0..32).filter(|&id| unsafe { sys::rte_eth_dev_is_valid_port(id) } == 1);
-    let names = ids.map(|id| format!("{id} ({})", name_of(id))).collect::<Vec<_>>();
-    if names.is_empty() { "there are no ports".to_owned() } else { format!("available: {}", names.join(", ")) }
-}
-
-fn name_of(id: u16) -> String {
-    let mut name: [c_char; 64] = [0; 64];
-    // SAFETY: a name has at most 64 bytes, including the final zero.
-    if unsafe { sys::rte_eth_dev_get_name_by_port(id, name.as_mut_ptr()) } != 0 {
-        return id.to_string();
-    }
-    // SAFETY: the name ends with a zero byte. Even without that the last byte of the array would be zero.
-    unsafe { CStr::from_ptr(name.as_ptr()) }.to_string_lossy().into_owned()
-}
-
 impl DpdkHost {
     /// Configures all ports, without starting them.
-    fn create(options: &DpdkOptions, ids: &[u16], number: usize) -> Result<DpdkHost, DpdkError> {
-        let ports = options.ports.iter().zip(ids);
-        let ports = ports.map(|(port, &id)| EthPort::configure(id, port, options)).collect::<Result<Vec<_>, _>>()?;
-        let longest = options.ports.iter().map(|port| port.mtu).max().unwrap_or(0);
-        // Drivers that split frames into pieces of 2 KiB then need only one segment.
-        let frame_bytes = (longest + ETHERNET_BYTES as u16 + 4).max(2048);
-        let count = options.frames_per_lane();
+    fn create(
+        options: &DpdkOptions,
+        networks: &[DpdkNetwork],
+        ids: &[u16],
+        number: usize,
+    ) -> Result<DpdkHost, DpdkError> {
+        let mut ports = Vec::new();
+        let mut frame_bytes = 0;
+        for ((wanted, &network), &id) in options.ports.iter().zip(networks).zip(ids) {
+            let port = EthPort::configure(id, wanted, network, options)?;
+            frame_bytes = frame_bytes.max(wanted.buffer_bytes(&port.driver));
+            ports.push(port);
+        }
         let mut lanes = Vec::new();
         for lane in 0..options.lanes {
             let name = |what: &str| {
                 CString::new(format!("plimsoll_{what}_{number}_{lane}")).expect("no zero bytes in letters and digits")
             };
-            let (pool_name, ring_name) = (name("p"), name("h"));
-            let pool = FramePool::new(&pool_name, count, 2 * DPDK_BURST_FRAMES as u32, frame_bytes, -1)?;
-            let forwarded = FrameRing::new(&ring_name, DPDK_FORWARD_FRAMES_MAX, -1)?;
-            for port in &ports {
-                port.set_up_queue(lane, pool)?;
+            let mut pools: Vec<FramePool> = Vec::new();
+            for at in 0..ports.len() {
+                let pool = match ports[..at].iter().position(|other| other.socket == ports[at].socket) {
+                    Some(other) => pools[other],
+                    None => ports[at].create_pool(&name(&format!("p{at}")), options.frames_per_lane(), frame_bytes)?,
+                };
+                ports[at].set_up_queue(lane, pool)?;
+                pools.push(pool);
             }
+            let forwarded = FrameRing::new(&name("h"), DPDK_FORWARD_FRAMES_MAX, ports[0].socket)
+                .or_else(|_| FrameRing::new(&name("h"), DPDK_FORWARD_FRAMES_MAX, -1))?;
             let (in_use, in_burst) = (AtomicBool::new(false), CachePadded::default());
-            lanes.push(LaneSlot { in_use, in_burst, pool, forwarded });
+            lanes.push(LaneSlot { in_use, in_burst, pools, forwarded });
         }
+        for (port, wanted) in ports.iter_mut().zip(&options.ports) {
+            port.isolate_tap(options)?;
+            port.set_mtu(wanted.mtu);
+        }
+        let has_forwarding = options.lanes > 1 || ports.iter().any(|port| port.sharing.is_some());
         let generation = CachePadded::new(AtomicU32::new(0));
-        Ok(DpdkHost { options: options.clone(), ports, lanes, generation, lanes_in_use: Mutex::new(0) })
+        Ok(DpdkHost { options: options.clone(), ports, lanes, generation, has_forwarding })
     }
 
-    pub(super) fn lanes(&self) -> u16 {
-        self.options.lanes
+    fn is_in_use(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.in_use.load(Ordering::Acquire))
+    }
+
+    /// Marks a lane as in use. The first lane starts the ports.
+    fn add_lane(&self, lane: u16) -> Result<(), DpdkError> {
+        let Some(slot) = self.lanes.get(usize::from(lane)) else {
+            return Err(DpdkError(format!("lane {lane} is out of range: there are {} lanes", self.lanes.len())));
+        };
+        if slot.in_use.load(Ordering::Acquire) {
+            return Err(DpdkError(format!("lane {lane} of these ports is already in use in this process")));
+        }
+        if !self.is_in_use() {
+            self.start().inspect_err(|_| self.stop())?;
+        }
+        slot.in_use.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Marks a lane as unused. The last lane stops the ports.
+    fn remove_lane(&self, lane: usize) {
+        self.lanes[lane].in_use.store(false, Ordering::Release);
+        if !self.is_in_use() {
+            self.stop();
+        }
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let ports = self.ports.iter().zip(&self.lanes[0].pools).map(|(port, &pool)| port.describe(pool));
+        [diagnostics::version()].into_iter().chain(ports).collect()
     }
 
     /// Starts all ports. A memif client may find no peer; the link monitor retries it.
     fn start(&self) -> Result<(), DpdkError> {
         for port in &self.ports {
-            let ret = port.start(&self.options);
-            if ret != 0 && port.memif_client_id.is_none() {
-                return Err(DpdkError::failed(format_args!("port {} failed to start", port.name), ret));
+            let started = port.start(&self.options);
+            if port.memif_client_id.is_none() {
+                started?;
             }
         }
         Ok(())
@@ -281,15 +299,12 @@ impl DpdkHost {
     }
 
     /// Checks every link, and reconnects memif clients that are due.
-    fn poll_links(&self) {
-        let lanes_in_use = lock(&self.lanes_in_use);
-        if *lanes_in_use == 0 {
-            return;
-        }
+    fn poll_links(&self, reporter: &mut Reporter) {
         for port in &self.ports {
             let link = port.poll_link();
             if port.link.swap(link) != link {
                 self.generation.fetch_add(1, Ordering::Release);
+                port.report_link(link, reporter, Time(nanos()));
             }
             if link == PortState::Gone {
                 self.close_gate(port, CLOSED_BY_STOP);
@@ -310,6 +325,38 @@ impl DpdkHost {
             }
         }
     }
+
+    /// Passes the ARP packets of the networks of shared ports to the lanes.
+    fn relay_arp(&self) {
+        for (at, port) in self.ports.iter().enumerate() {
+            let Some(shared) = &port.sharing else { continue };
+            let interface = &port.interface;
+            for frame in std::iter::from_fn(|| shared.next_arp_frame()).take(DPDK_FORWARD_FRAMES_MAX as usize) {
+                let decoded = ethernet::decode(&frame, ChecksumOffload::UNKNOWN);
+                if let Ok(DecodedFrame { packet: Packet::Arp(arp), .. }) = decoded
+                    && (interface.is_neighbour(arp.sender_ip) || arp.sender_ip == interface.address)
+                {
+                    self.share_arp(at, &frame, None);
+                }
+            }
+        }
+    }
+
+    /// Gives the lanes a copy of an untagged ARP frame of a port, except for the lane that has received it.
+    fn share_arp(&self, port: usize, frame: &[u8; ARP_FRAME_BYTES], receiver: Option<usize>) {
+        let (id, network) = (self.ports[port].id, &self.ports[port].interface.network);
+        for (at, lane) in self.lanes.iter().enumerate() {
+            if Some(at) == receiver || !lane.in_use.load(Ordering::Relaxed) {
+                continue;
+            }
+            let pool = self.lanes[receiver.unwrap_or(at)].pools[port];
+            // A lane that gets no copy sends its own request.
+            if let Some(mut copy) = EthernetFrame::build(pool, network, frame.len(), |to| to.copy_from_slice(frame)) {
+                copy.set_port(id);
+                let _ = lane.forwarded.enqueue(copy);
+            }
+        }
+    }
 }
 
 impl LaneQueues {
@@ -318,8 +365,13 @@ impl LaneQueues {
         self.host.generation.load(Ordering::Acquire)
     }
 
-    pub(super) fn pool(&self) -> FramePool {
-        self.host.lanes[self.lane].pool
+    pub(super) fn pool(&self, port: usize) -> FramePool {
+        self.host.lanes[self.lane].pools[port]
+    }
+
+    /// Gives every other lane a copy of an untagged ARP frame.
+    pub(super) fn share_arp(&self, port: usize, frame: &[u8; ARP_FRAME_BYTES]) {
+        self.host.share_arp(port, frame, Some(self.lane));
     }
 
     pub(super) fn receive(&mut self, port: usize, into: &mut Vec<EthernetFrame>) -> usize {
@@ -352,12 +404,9 @@ impl LaneQueues {
 
 impl Drop for LaneQueues {
     fn drop(&mut self) {
-        let mut lanes_in_use = lock(&self.host.lanes_in_use);
-        *lanes_in_use -= 1;
-        if *lanes_in_use == 0 {
-            self.host.stop();
-        }
-        self.host.lanes[self.lane].in_use.store(false, Ordering::Release);
+        let (host, lane) = (self.host.clone(), self.lane);
+        // Without the link monitor, the ports stop with the process.
+        let _ = control::run(move || host.remove_lane(lane));
     }
 }
 
@@ -383,17 +432,14 @@ impl Drop for BurstGuard<'_> {
 }
 
 /// Handles a line of libdpdk's log, on the thread that writes it. The memif driver logs a line before it reads a
-/// message of a peer, and when the peer has disconnected.
+/// message of a peer, and when the peer has disconnected. Since DPDK 24.11 its lines begin with `MEMIF: `.
 pub(super) fn handle_log_line(line: &str) {
-    if !line.starts_with("memif_") {
-        return;
-    }
     if let Some(id) = reconnect::disconnected_client_id(line) {
         let all = hosts();
         let ports = all.iter().flat_map(|host| &host.ports).filter(|port| port.memif_client_id == Some(id));
         ports.for_each(|port| port.reconnect_timer.refused(nanos()));
     }
-    if TEARDOWN_LOG_PREFIXES.iter().any(|before| line.starts_with(before)) {
+    if announces_teardown(line) {
         for host in hosts() {
             host.ports
                 .iter()
@@ -402,6 +448,10 @@ pub(super) fn handle_log_line(line: &str) {
         }
         schedule_gate_open();
     }
+}
+
+fn announces_teardown(line: &str) -> bool {
+    TEARDOWN_LOG_PREFIXES.iter().any(|words| line.contains(words))
 }
 
 /// Log lines after which the memif driver may tear a connection down on the interrupt thread. Either the peer has
@@ -440,12 +490,30 @@ extern "C" fn open_gates(_: *mut c_void) {
     }
 }
 
-/// Monitors the links of all nodes of this process. Never returns.
-pub(super) fn monitor_links() {
+/// Runs jobs, and monitors the links of all nodes of this process. Never returns.
+pub(super) fn monitor_links(jobs: &Receiver<ControlJob>) {
+    let mut reporter = Reporter::default();
+    let (mut drops_read, mut drops_logged) = (Instant::now(), None::<Instant>);
     loop {
-        thread::park_timeout(LINK_POLL_INTERVAL);
+        if let Ok(job) = jobs.recv_timeout(LINK_POLL_INTERVAL) {
+            job();
+        }
         let hosts = hosts();
-        hosts.iter().for_each(|host| host.poll_links());
+        for host in hosts.iter().filter(|host| host.is_in_use()) {
+            host.poll_links(&mut reporter);
+            host.relay_arp();
+        }
+        if drops_read.elapsed() >= DROPS_POLL_INTERVAL {
+            drops_read = Instant::now();
+            let may_log = drops_logged.is_none_or(|logged| logged.elapsed() >= DROPS_LOG_INTERVAL);
+            for port in hosts.iter().filter(|host| host.is_in_use()).flat_map(|host| &host.ports) {
+                port.read_drops();
+                if may_log && let Some(news) = port.drops.take_news() {
+                    log(Level::Warning, format_args!("DPDK port {} has lost {news}", port.name));
+                    drops_logged = Some(drops_read);
+                }
+            }
+        }
         let is_torn_down = |port: &EthPort| port.gate.load(Ordering::SeqCst) & CLOSED_BY_TEARDOWN != 0;
         if hosts.iter().flat_map(|host| &host.ports).any(is_torn_down) {
             schedule_gate_open();

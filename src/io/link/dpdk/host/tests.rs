@@ -2,11 +2,11 @@
 #![allow(clippy::unwrap_used)]
 #![allow(unsafe_code, reason = "a sink for a C library's log")]
 
-use std::ffi::c_int;
+use std::ffi::{c_char, c_int};
 use std::slice;
 use std::sync::atomic::AtomicU64;
 
-use super::super::{DpdkPortOptions, eal};
+use super::super::{DpdkDevice, DpdkPortOptions, eal};
 use super::*;
 
 /// Twice the time after which gates used to open, whatever the driver was doing.
@@ -29,7 +29,7 @@ extern "C" fn delaying_sink(level: c_int, line: *const c_char, len_bytes: usize)
     eal::log_sink(level, line, len_bytes);
     // SAFETY: libdpdk passes `len_bytes` bytes that are valid during this call.
     let line = unsafe { slice::from_raw_parts(line.cast::<u8>(), len_bytes) };
-    if line.starts_with(TEARDOWN_LOG_PREFIXES[0].as_bytes()) && DELAY_NEXT.swap(false, Ordering::SeqCst) {
+    if String::from_utf8_lossy(line).contains(TEARDOWN_LOG_PREFIXES[0]) && DELAY_NEXT.swap(false, Ordering::SeqCst) {
         let (asked, bursts) = (ATTEMPTS.load(Ordering::SeqCst), BURSTS.load(Ordering::SeqCst));
         let begin = Instant::now();
         while begin.elapsed() < DELAY {
@@ -71,7 +71,7 @@ fn end(socket: &str, role: &str) -> DpdkOptions {
 
 /// Runs bursts in a loop, and counts attempts and bursts.
 fn lane(options: &DpdkOptions, stop: &AtomicBool) {
-    let mut seat = acquire_lane(options, 0).unwrap();
+    let mut seat = acquire_lane(options, &[DpdkNetwork::default()], 0).unwrap();
     let mut frames = Vec::new();
     while !stop.load(Ordering::Acquire) {
         seat.receive(0, &mut frames);
@@ -96,7 +96,7 @@ fn gate_stays_closed_while_the_driver_disconnects() {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| lane(&server, &stop));
-        let seat = acquire_lane(&client, 0).unwrap();
+        let seat = acquire_lane(&client, &[DpdkNetwork::default()], 0).unwrap();
         let host_of = |options: &DpdkOptions| hosts().into_iter().find(|host| host.options == *options);
         until("both ends are connected", || {
             let up = |options| host_of(options).is_some_and(|host| host.ports[0].link.load() == PortState::Up);
@@ -118,4 +118,13 @@ fn gate_stays_closed_while_the_driver_disconnects() {
     std::fs::remove_dir_all(&place).unwrap();
     assert!(ATTEMPTS_DURING_DELAY.load(Ordering::SeqCst) > 0, "the lane attempted bursts");
     assert_eq!(BURSTS_DURING_DELAY.load(Ordering::SeqCst), 0, "a burst ran during the teardown");
+}
+
+#[test]
+fn teardowns_are_recognized_in_the_lines_of_every_version() {
+    for prefix in ["", "MEMIF: "] {
+        assert!(announces_teardown(&format!("{prefix}memif_msg_receive(): Invalid message size = 0")));
+        assert!(announces_teardown(&format!("{prefix}memif_msg_receive(): Received msg type: 8.")));
+        assert!(!announces_teardown(&format!("{prefix}memif_connect(): Connected.")));
+    }
 }

@@ -2,12 +2,14 @@
 
 use core::net::{Ipv4Addr, SocketAddrV4};
 
-use super::DpdkCounters;
 use super::neighbours::{ArpUpdate, NeighbourEvent, NeighbourLookup, NeighbourTable};
+use super::{DpdkCounters, DpdkNetwork};
 use crate::limits::VOTERS_MAX;
 use crate::types::Time;
+use crate::wire::ethernet::ping::{self, Ping};
 use crate::wire::ethernet::{
-    ARP_FRAME_BYTES, ArpOperation, ArpPacket, ChecksumOffload, Mac, Packet, UdpDatagram, UdpFlow, decode, encode_arp,
+    ARP_FRAME_BYTES, ArpOperation, ArpPacket, ChecksumOffload, DropReason, Mac, Packet, UdpDatagram, UdpFlow,
+    decode_in_vlan, encode_arp,
 };
 
 /// Maximum destinations whose path changes are reported: for each voter its current and one earlier address.
@@ -18,6 +20,7 @@ pub(super) struct Interface {
     pub(super) mac: Mac,
     pub(super) address: Ipv4Addr,
     pub(super) prefix_bits: u8,
+    pub(super) network: DpdkNetwork,
 }
 
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub(super) enum FrameAction<'a> {
     Datagram { from: SocketAddrV4, bytes: &'a [u8] },
     /// A datagram for another lane.
     ForLane(u16),
+    /// An echo request to answer on the same port.
+    Ping(Ping<'a>),
     /// An ARP packet.
     Arp {
         /// Reply to send on the same port.
@@ -71,6 +76,18 @@ impl Interface {
         let usable = self.prefix_bits >= 31 || (host != 0 && host != host_bits);
         (ip.to_bits() ^ self.address.to_bits()) & !host_bits == 0 && usable && ip != self.address
     }
+
+    /// Returns the gateway if there is one, and `ip` is a host outside this network.
+    fn gateway_to(&self, ip: Ipv4Addr) -> Option<Ipv4Addr> {
+        let is_outside = (ip.to_bits() ^ self.address.to_bits()).leading_zeros() < self.prefix_bits.into();
+        let is_host = !(ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast() || ip.is_loopback());
+        self.network.gateway.filter(|_| is_outside && is_host)
+    }
+
+    /// Whether a packet with these addresses is for this port, and from a host that it can reach.
+    fn accepts(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
+        to == self.address && (self.is_neighbour(from) || self.gateway_to(from).is_some())
+    }
 }
 
 impl Stack {
@@ -81,7 +98,7 @@ impl Stack {
         Stack { lane, lanes, udp_port, interfaces, destinations, counters: DpdkCounters::default() }
     }
 
-    /// Handles a frame that arrived on `port`.
+    /// Handles a frame that arrived on `port`. It must have the tag of the port's VLAN.
     pub(super) fn receive<'a>(
         &mut self,
         port: usize,
@@ -89,12 +106,21 @@ impl Stack {
         sums: ChecksumOffload,
         now: Time,
     ) -> FrameAction<'a> {
-        let ethernet = match decode(frame, sums) {
+        self.receive_in_vlan(port, frame, self.interfaces[port].0.network.vlan, sums, now)
+    }
+
+    /// Handles a frame that must have the tag of `vlan`. That is `None` if the port has checked and removed its tag.
+    pub(super) fn receive_in_vlan<'a>(
+        &mut self,
+        port: usize,
+        frame: &'a [u8],
+        vlan: Option<u16>,
+        sums: ChecksumOffload,
+        now: Time,
+    ) -> FrameAction<'a> {
+        let ethernet = match decode_in_vlan(frame, vlan, sums) {
             Ok(ethernet) => ethernet,
-            Err(why) => {
-                self.counters.refused[why as usize] += 1;
-                return FrameAction::Dropped;
-            }
+            Err(why) => return self.refuse(port, frame, vlan, why),
         };
         let mac = self.interfaces[port].0.mac;
         match ethernet.packet {
@@ -109,9 +135,23 @@ impl Stack {
         }
     }
 
-    fn receive_udp<'a>(&mut self, port: usize, udp: &UdpDatagram<'a>) -> FrameAction<'a> {
+    /// Counts a frame that is neither ARP nor UDP, unless it is a ping for this port.
+    #[cold]
+    fn refuse<'a>(&mut self, port: usize, frame: &'a [u8], vlan: Option<u16>, why: DropReason) -> FrameAction<'a> {
         let interface = &self.interfaces[port].0;
-        if *udp.to.ip() != interface.address || !interface.is_neighbour(*udp.from.ip()) {
+        if why == DropReason::Protocol
+            && let Some(ping) = ping::decode(frame, vlan)
+            && ping.to_mac == interface.mac
+            && interface.accepts(ping.from, ping.to)
+        {
+            return FrameAction::Ping(ping);
+        }
+        self.counters.refused[why as usize] += 1;
+        FrameAction::Dropped
+    }
+
+    fn receive_udp<'a>(&mut self, port: usize, udp: &UdpDatagram<'a>) -> FrameAction<'a> {
+        if !self.interfaces[port].0.accepts(*udp.from.ip(), *udp.to.ip()) {
             self.counters.other_address += 1;
             return FrameAction::Dropped;
         }
@@ -160,15 +200,22 @@ impl Stack {
         FrameAction::Arp { answer, found, share }
     }
 
+    /// Returns the port for a destination, and the neighbour that gets its frames.
+    fn next_hop(&self, to: Ipv4Addr) -> Option<(usize, Ipv4Addr)> {
+        if let Some(port) = self.interfaces.iter().position(|(interface, _)| interface.is_neighbour(to)) {
+            return Some((port, to));
+        }
+        self.interfaces.iter().enumerate().find_map(|(port, (interface, _))| Some((port, interface.gateway_to(to)?)))
+    }
+
     pub(super) fn route(&mut self, to: SocketAddrV4, now: Time) -> Route {
-        let at = self.interfaces.iter().position(|(interface, _)| interface.is_neighbour(*to.ip()));
-        let Some(port) = at else {
+        let Some((port, hop)) = self.next_hop(*to.ip()) else {
             self.counters.no_route += 1;
             return Route::Dropped;
         };
         self.add_destination(to);
         let (interface, neighbours) = &mut self.interfaces[port];
-        match neighbours.lookup(*to.ip(), now) {
+        match neighbours.lookup(hop, now) {
             NeighbourLookup::Known(to_mac) => {
                 let from = SocketAddrV4::new(interface.address, self.udp_port + self.lane);
                 Route::Path(port, UdpFlow { from_mac: interface.mac, to_mac, from, to })
@@ -176,7 +223,7 @@ impl Stack {
             NeighbourLookup::SendRequest => {
                 self.counters.unresolved += 1;
                 self.counters.arp_asked += 1;
-                Route::Resolve(port, interface.arp_request(*to.ip()))
+                Route::Resolve(port, interface.arp_request(hop))
             }
             NeighbourLookup::Pending => {
                 self.counters.unresolved += 1;
@@ -210,14 +257,14 @@ impl Stack {
         self.interfaces.iter().map(|(_, neighbours)| neighbours.next_due()).min().unwrap_or(Time::NEVER)
     }
 
+    /// Returns the destinations whose frames go to this neighbour.
     pub(super) fn destinations_at(&self, ip: Ipv4Addr) -> impl Iterator<Item = SocketAddrV4> + '_ {
-        self.destinations.iter().copied().filter(move |to| *to.ip() == ip)
+        self.destinations.iter().copied().filter(move |to| self.next_hop(*to.ip()).is_some_and(|(_, hop)| hop == ip))
     }
 
-    /// Returns the destinations in this port's network.
+    /// Returns the destinations whose frames leave through this port.
     pub(super) fn destinations_on(&self, port: usize) -> impl Iterator<Item = SocketAddrV4> + '_ {
-        let interface = self.interfaces[port].0;
-        self.destinations.iter().copied().filter(move |to| interface.is_neighbour(*to.ip()))
+        self.destinations.iter().copied().filter(move |to| self.next_hop(*to.ip()).is_some_and(|(at, _)| at == port))
     }
 
     /// Forgets the Ethernet addresses of the hosts in this port's network.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::limits::NEIGHBOURS_MAX;
-use crate::wire::ethernet::{DropReason, UDP_HEADERS_BYTES, write_udp_headers};
+use crate::wire::ethernet::{UDP_HEADERS_BYTES, VLAN_TAG_BYTES, decode, insert_vlan_tag, write_udp_headers};
 
 const OURS: Mac = Mac([2, 0, 0, 0, 0, 1]);
 const THEIRS: Mac = Mac([2, 0, 0, 0, 0, 2]);
@@ -24,8 +24,13 @@ fn millis(millis: u64) -> Time {
 
 /// Lane 1 of three, with two ports in the networks 0 and 1.
 fn stack() -> Stack {
-    let interface = |network| Interface { mac: OURS, address: ip(network, 1), prefix_bits: 24 };
-    Stack::new(1, 3, UDP_PORT, vec![interface(0), interface(1)])
+    stack_with(DpdkNetwork::default())
+}
+
+/// The same lane, with options for the network of port 0.
+fn stack_with(first: DpdkNetwork) -> Stack {
+    let interface = |number, network| Interface { mac: OURS, address: ip(number, 1), prefix_bits: 24, network };
+    Stack::new(1, 3, UDP_PORT, vec![interface(0, first), interface(1, DpdkNetwork::default())])
 }
 
 fn datagram(path: UdpFlow, payload: &[u8]) -> Vec<u8> {
@@ -158,8 +163,49 @@ fn address_outside_all_networks_has_no_route() {
         assert_eq!(stack.route(to, millis(0)), Route::Dropped, "{to}");
     }
     assert_eq!(stack.counters.no_route, 4);
-    let pair = Interface { mac: OURS, address: ip(0, 0), prefix_bits: 31 };
+    let pair = Interface { mac: OURS, address: ip(0, 0), prefix_bits: 31, network: DpdkNetwork::default() };
     assert!(pair.is_neighbour(ip(0, 1)) && !pair.is_neighbour(ip(0, 0)) && !pair.is_neighbour(ip(0, 2)));
+}
+
+#[test]
+fn peers_of_other_networks_are_reached_through_the_gateway() {
+    let gateway = ip(0, 254);
+    let mut stack = stack_with(DpdkNetwork { gateway: Some(gateway), ..DpdkNetwork::default() });
+    let (far, farther, here) = (at(7, 2, 7101), at(8, 2, 7101), at(0, 1, 7101));
+    let Route::Resolve(0, question) = stack.route(far, millis(0)) else { panic!("an ARP request on port 0") };
+    let Packet::Arp(asked) = decode(&question, ChecksumOffload::UNKNOWN).unwrap().packet else { panic!("ARP") };
+    assert_eq!(asked.target_ip, gateway);
+    assert_eq!(stack.route(farther, millis(0)), Route::Dropped, "one request serves both");
+    assert!(matches!(stack.route(at(1, 2, 7101), millis(0)), Route::Resolve(1, _)), "a neighbour needs no gateway");
+    receive(&mut stack, &encode_arp(OURS, &arp(ArpOperation::Reply, gateway, ip(0, 1))));
+    assert_eq!(stack.destinations_at(gateway).collect::<Vec<_>>(), [far, farther]);
+    assert_eq!(stack.destinations_on(0).collect::<Vec<_>>(), [far, farther]);
+    let path = UdpFlow { from_mac: OURS, to_mac: THEIRS, from: here, to: far };
+    assert_eq!(stack.route(far, millis(1)), Route::Path(0, path));
+    let frame = datagram(to_us(far, here), b"routed");
+    assert_eq!(receive(&mut stack, &frame), FrameAction::Datagram { from: far, bytes: b"routed" });
+    let frame = datagram(to_us(far, at(1, 1, 7101)), b"port 1 has no gateway");
+    assert_eq!(stack.receive(1, &frame, ChecksumOffload::UNKNOWN, millis(1)), FrameAction::Dropped);
+    for to in [ip(0, 1), ip(0, 255), Ipv4Addr::BROADCAST, Ipv4Addr::LOCALHOST] {
+        assert_eq!(stack.route(SocketAddrV4::new(to, 1), millis(1)), Route::Dropped, "{to}");
+    }
+    assert_eq!(stack.counters.no_route, 4);
+}
+
+#[test]
+fn a_port_in_a_vlan_accepts_only_its_tag() {
+    let mut stack = stack_with(DpdkNetwork { vlan: Some(7), ..DpdkNetwork::default() });
+    let peer = at(0, 2, 7101);
+    let plain = datagram(to_us(peer, at(0, 1, 7101)), b"tagged");
+    let accepted = FrameAction::Datagram { from: peer, bytes: b"tagged" };
+    for vlan in [7, 8] {
+        let mut frame = [&[0; VLAN_TAG_BYTES], plain.as_slice()].concat();
+        insert_vlan_tag(&mut frame, vlan, 0);
+        assert_eq!(receive(&mut stack, &frame) == accepted, vlan == 7);
+    }
+    assert_eq!(receive(&mut stack, &plain), FrameAction::Dropped);
+    assert_eq!(stack.counters.refused(DropReason::Vlan), 2);
+    assert_eq!(stack.receive_in_vlan(0, &plain, None, ChecksumOffload::UNKNOWN, millis(0)), accepted);
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! Reads from sysfs whether DPDK can drive a PCI card. The link's errors and `plimsoll doctor` give the same advice.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::fs::{Access, access};
+
+/// Drivers that give a card to DPDK alone.
+pub(crate) const USER_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
+
+/// Drivers that keep a card in the kernel. DPDK reaches it through the verbs of RDMA.
+pub(crate) const SHARING_DRIVERS: [&str; 3] = ["mlx5_core", "mlx4_core", "mana"];
+
+const VENDOR_MELLANOX: &str = "0x15b3";
+
+pub(crate) const RESERVE_HUGE_PAGES: &str = "sysctl vm.nr_hugepages=256";
+
+/// A reason why DPDK cannot drive a card.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CardProblem {
+    pub(crate) found: String,
+    pub(crate) advice: String,
+}
+
+/// Returns the full PCI address if `name` is one, such as `0000:01:00.0` or `01:00.0`.
+pub(crate) fn parse_address(name: &str) -> Option<String> {
+    let is_hex = |part: &str| !part.is_empty() && part.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if !name.contains('.') || !name.split([':', '.']).all(is_hex) {
+        return None;
+    }
+    match name.split(':').count() {
+        2 => Some(format!("0000:{}", name.to_ascii_lowercase())),
+        3 => Some(name.to_ascii_lowercase()),
+        _ => None,
+    }
+}
+
+/// Describes a card that DPDK can drive, on the machine whose files are under `root`.
+pub(crate) fn check_card(root: &Path, address: &str, has_huge_pages: bool) -> Result<String, CardProblem> {
+    let problem =
+        |found: &str, advice: &str| Err(CardProblem { found: format!("{address} {found}"), advice: advice.to_owned() });
+    let device = root.join("sys/bus/pci/devices").join(address);
+    let Ok(vendor) = fs::read_to_string(device.join("vendor")) else {
+        return problem("is no PCI device of this machine", "name a card that dpdk-devbind.py --status lists");
+    };
+    let driver = link_target(&device.join("driver")).unwrap_or_else(|| "no driver".to_owned());
+    if SHARING_DRIVERS.contains(&driver.as_str()) {
+        if !device.join("infiniband_verbs").exists() {
+            let modules = format!("modprobe -a ib_uverbs {}_ib", driver.trim_end_matches("_core"));
+            return problem(&format!("({driver}) has no verbs device"), &modules);
+        }
+        return Ok(format!("{address} ({driver}, shared with the kernel)"));
+    }
+    if vendor.trim() == VENDOR_MELLANOX {
+        let found = format!("is a ConnectX card with {driver}, but DPDK needs the kernel's driver for it");
+        return problem(&found, &format!("dpdk-devbind.py --bind=mlx5_core {address}"));
+    }
+    if !USER_DRIVERS.contains(&driver.as_str()) {
+        let advice = format!("modprobe vfio-pci; dpdk-devbind.py --bind=vfio-pci {address}; the kernel loses the card");
+        return problem(&format!("is bound to {driver}"), &advice);
+    }
+    // Without an IOMMU, vfio-pci gives the group's file another name.
+    let group = link_target(&device.join("iommu_group")).filter(|_| driver == "vfio-pci");
+    let Some(group) = group.filter(|group| !root.join(format!("dev/vfio/noiommu-{group}")).exists()) else {
+        if !has_huge_pages {
+            return problem(&format!("({driver}) has no IOMMU, so DPDK needs huge pages for it"), RESERVE_HUGE_PAGES);
+        }
+        return Ok(format!("{address} ({driver}, no IOMMU: the node must run as root)"));
+    };
+    if let Err(error) = access(root.join("dev/vfio").join(&group), Access::READ_OK | Access::WRITE_OK) {
+        let advice = "give the node's user access to that file; under systemd, add the drop-in dpdk.conf";
+        return problem(&format!("(vfio-pci) needs /dev/vfio/{group}: {error}"), advice);
+    }
+    Ok(format!("{address} (vfio-pci)"))
+}
+
+/// Sums a count of huge pages, such as `free_hugepages`, over all page sizes.
+pub(crate) fn huge_pages(root: &Path, count: &str) -> u64 {
+    let sizes = fs::read_dir(root.join("sys/kernel/mm/hugepages")).into_iter().flatten().flatten();
+    sizes.filter_map(|size| fs::read_to_string(size.path().join(count)).ok()?.trim().parse::<u64>().ok()).sum()
+}
+
+/// Returns the last part of the path that a symbolic link names.
+fn link_target(link: &Path) -> Option<String> {
+    Some(fs::read_link(link).ok()?.file_name()?.to_string_lossy().into_owned())
+}
