@@ -6,6 +6,7 @@ extern crate std;
 use loom::sync::{Condvar, Mutex};
 use loom::thread;
 
+use super::doorbell::Doorbell;
 use super::memory::AtomicU32;
 use super::*;
 
@@ -57,6 +58,47 @@ fn a_lane_that_parks_misses_nothing() {
         let seen = lane.submits.has_record();
         let woken = engine.join().unwrap();
         assert!(seen || woken, "the lane sleeps although there is a record");
+    });
+}
+
+/// Either the lane sees the record in its last poll of an idle ring, or the engine rings for the ring's group.
+#[test]
+fn unwatched_ring_rings_the_doorbell() {
+    loom::model(|| {
+        let (mut engine, lane) = pair(RingRegion::allocate(TINY));
+        let doorbell = Doorbell::new(RingRegion::allocate(Doorbell::SIZES));
+        engine.use_doorbell(doorbell.clone());
+        let engine = thread::spawn(move || {
+            engine.submits.reserve(8).unwrap().publish();
+            engine.must_wake()
+        });
+        lane.request_doorbell(5);
+        wake::fence_before_sleep();
+        let seen = lane.submits.has_record();
+        let has_rung = doorbell.take_groups().eq([5]);
+        assert!(!has_rung || lane.submits.has_record(), "the bell has rung before the record is visible");
+        engine.join().unwrap();
+        assert!(seen || has_rung || doorbell.has_rung(), "the lane leaves a ring that has a record");
+    });
+}
+
+/// Either the lane sees the bell in its last check, or the engine sees that it must wake the lane.
+#[test]
+fn doorbell_wakes_a_parked_lane() {
+    loom::model(|| {
+        let (mut engine, lane) = pair(RingRegion::allocate(TINY));
+        let doorbell = Doorbell::new(RingRegion::allocate(Doorbell::SIZES));
+        engine.use_doorbell(doorbell.clone());
+        lane.request_doorbell(5);
+        let engine = thread::spawn(move || {
+            engine.submits.reserve(8).unwrap().publish();
+            engine.must_wake()
+        });
+        doorbell.enter_park();
+        wake::fence_before_sleep();
+        let seen = doorbell.has_rung();
+        let woken = engine.join().unwrap();
+        assert!(seen || woken, "the lane sleeps although the bell has rung");
     });
 }
 
