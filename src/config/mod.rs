@@ -80,6 +80,26 @@ fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, Strin
     text.ok_or_else(|| "begins as UTF-16 and goes on otherwise; save the file with the encoding UTF-8".to_owned())
 }
 
+/// Returns an error about a line that a parser has rejected. Names what was pasted from a page or a word processor, if
+/// the line has such a thing, and else gives `otherwise`.
+#[cfg(feature = "node")]
+fn describe_line(number: usize, line: &str, otherwise: &str) -> String {
+    /// Characters of a line that an error repeats.
+    const QUOTED_CHARS_MAX: usize = 80;
+
+    let advice = if line.trim_start().starts_with("```") {
+        "is a fence of Markdown; remove it, and the fence at the end"
+    } else if line.contains(['“', '”', '„', '‘', '’']) {
+        "has typographic quotes; replace them with \""
+    } else if line.contains(|letter: char| letter.is_whitespace() && !letter.is_ascii()) {
+        "has a no-break space; replace it with a normal space"
+    } else {
+        otherwise
+    };
+    let quoted: String = line.trim().chars().take(QUOTED_CHARS_MAX).collect();
+    format!("line {number}: `{}` {advice}", crate::types::printable(&quoted))
+}
+
 /// Returns a path of a file in `directory`: `~` is the home directory, and a relative path starts at `directory`.
 /// Earlier releases took `~` for a name, so an existing path below a directory with that name stays in use.
 pub(crate) fn resolve_path(directory: &Path, path: &Path) -> Result<PathBuf, String> {

@@ -80,6 +80,12 @@ fn read(path: &Path) -> Result<Contents, String> {
     }
     // Text around the sections may have any encoding. Files that were joined have a byte order mark each.
     let text = String::from_utf8_lossy(&to_plain_text(&bytes)?).replace('\u{feff}', "");
+    // Stores of secrets and variables of a shell keep a file in one line, with spaces or `\n` for its line ends.
+    if text.lines().any(|line| line.contains("-----BEGIN ") && line.contains("-----END "))
+        && !text.lines().any(|line| line.trim_start().starts_with("-----END "))
+    {
+        return Err("has lost its line ends; copy the file itself, with `-----BEGIN` on a line of its own".to_owned());
+    }
     Ok(Contents::Pem(text.lines().flat_map(|line| [line.trim(), "\n"]).collect()))
 }
 

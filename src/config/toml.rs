@@ -4,10 +4,8 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::describe_line;
 use super::value::{KeyValue, ValueError};
-
-/// Characters of a line that an error repeats.
-const QUOTED_CHARS_MAX: usize = 80;
 
 /// Parses the syntax of a file.
 pub(crate) fn parse(text: &str) -> Result<Spanned<DeTable<'_>>, String> {
@@ -58,17 +56,12 @@ fn describe_syntax(text: &str, offset: usize, what: &str) -> String {
     let start = text[..offset].rfind('\n').map_or(0, |at| at + 1);
     let line = text[start..].lines().next().unwrap_or_default();
     let value = text[start..offset].split_once('=').and(line.split_once('=')).map(|(_, value)| value.trim_start());
-    let advice = if line.contains(['“', '”', '„', '‘', '’']) {
-        "has typographic quotes; replace them with \""
-    } else if line.contains(|letter: char| letter.is_whitespace() && !letter.is_ascii()) {
-        "has a no-break space; replace it with a normal space"
-    } else if value.is_some_and(|value| !value.starts_with(['"', '\'', '[', '{'])) {
+    let advice = if value.is_some_and(|value| !value.starts_with(['"', '\'', '[', '{'])) {
         "has no valid value; give a number, true or false, or put the value in quotes"
     } else {
         &format!("is not valid TOML: {what}")
     };
-    let quoted: String = line.trim().chars().take(QUOTED_CHARS_MAX).collect();
-    format!("line {}: `{}` {advice}", line_number(text, offset), crate::types::printable(&quoted))
+    describe_line(line_number(text, offset), line, advice)
 }
 
 fn line_number(text: &str, offset: usize) -> usize {

@@ -1,7 +1,9 @@
 //! YAML files that people write.
 
 use saphyr::{LoadableYamlNode as _, Mapping, Yaml};
-use saphyr_parser::{Event, Parser};
+use saphyr_parser::{Event, Parser, ScanError};
+
+use super::describe_line;
 
 /// Maximum depth of lists and mappings within each other.
 const DEPTH_MAX: usize = 64;
@@ -21,7 +23,21 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Yaml<'_>>, String> {
             return Err(format!("line {line} is nested too deeply: the limit is {DEPTH_MAX} levels; check the file"));
         }
     }
-    Yaml::load_from_str(text).map_err(|error| format!("is not YAML: {error}"))
+    Yaml::load_from_str(text).map_err(|error| describe_syntax(text, &error))
+}
+
+fn describe_syntax(text: &str, error: &ScanError) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut number = error.marker().line().clamp(1, lines.len().max(1));
+    // A colon before a no-break space ends no key. The parser may notice that only in the next line.
+    if number > 1 && lines[number - 2].contains(":\u{a0}") {
+        number -= 1;
+    }
+    let line = lines.get(number - 1).copied().unwrap_or_default();
+    if line.trim_start_matches(' ').starts_with('\t') {
+        return describe_line(number, line, "is indented with a tab, which YAML forbids; indent with spaces");
+    }
+    describe_line(number, line, &format!("is not YAML: {}", error.info()))
 }
 
 /// Returns the entries of a mapping, with the entries of its merge keys (`<<`). An empty value has no entries. `None`

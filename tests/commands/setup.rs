@@ -142,3 +142,28 @@ fn data_below_a_directory_named_tilde_stays_in_use() {
     fs::create_dir_all(&literal).unwrap();
     assert_eq!(Config::load(reserved.config_path(NODE_1)).unwrap().data_dir, literal);
 }
+
+#[test]
+fn pasted_files_are_refused_with_the_cause() {
+    let directory = plimsoll::local::Cluster::fresh_directory(&std::env::temp_dir(), "pasted").unwrap();
+    let path = |name: &str| directory.join(name).display().to_string();
+    let client = "cluster = 'books'\nmembers = ['1=127.0.0.1:9']\n";
+    let secured = format!("{client}[security]\nca = 'one.pem'\ncertificate = 'one.pem'\nkey = 'one.pem'\n");
+    std::fs::write(path("one.pem"), "-----BEGIN CERTIFICATE----- AAAA -----END CERTIFICATE----- ").unwrap();
+    for (name, text, cause) in [
+        ("a.toml", &*format!("```toml\n{client}```\n"), "line 1: ````toml` is a fence of Markdown"),
+        ("a.toml", "cluster = 'books'\n", "missing field `members`"),
+        ("a.toml", &secured, "one.pem: has lost its line ends"),
+        ("a.yml", "```yaml\nhost: {p1: db1}\n```\n", "is a fence of Markdown"),
+        ("a.yml", "host:\n\tp1: db1\n", "line 2: `p1: db1` is indented with a tab"),
+        ("a.yml", "host:\n  p1:\u{a0}db1\n  p2: db2\n", "line 2: `p1:\u{a0}db1` has a no-break space"),
+        ("a.yml", "host:\n  p1: db1\n  p2:\u{a0}db2\n  p3: db3\n", "has a no-break space"),
+        ("a.yml", "host:\n  p1:\n", "host.p1 is not text, but empty"),
+    ] {
+        std::fs::write(path(name), text).unwrap();
+        let command = if name == "a.yml" { ["config", "import-mako"] } else { ["status", "--config"] };
+        let error = crate::run_failing(&[command[0], command[1], &path(name)]);
+        assert!(error.contains(cause), "{text}: {error}");
+    }
+    std::fs::remove_dir_all(directory).unwrap();
+}

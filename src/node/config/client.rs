@@ -33,7 +33,9 @@ pub fn load_client(path: &Path) -> Result<ClientOptions, ConfigError> {
 
 fn parse(directory: &Path, text: &str) -> Result<ClientOptions, ConfigError> {
     let table = toml::parse(text).map_err(|what| invalid("", what))?;
-    if !table.get_ref().contains_key("members") || table.get_ref().contains_key("node") {
+    let keys = table.get_ref();
+    let has_node_keys = keys.keys().any(|key| !["cluster", "security"].contains(&&**key.get_ref()));
+    if keys.contains_key("node") || has_node_keys && !keys.contains_key("members") {
         return Ok(Config::from_toml_in(directory, text)?.client_options());
     }
     let file: ClientFile = toml::convert(text, table).map_err(|what| invalid("", what))?;

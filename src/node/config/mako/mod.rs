@@ -321,6 +321,7 @@ fn scalar(what: &str, value: &Yaml<'_>) -> Result<String, ConfigError> {
         Yaml::Value(Scalar::Integer(number)) => Ok(number.to_string()),
         Yaml::Value(Scalar::FloatingPoint(number)) => Ok(number.to_string()),
         Yaml::Value(Scalar::Boolean(truth)) => Ok(truth.to_string()),
+        _ if value.is_null() => Err(invalid(what, "is not text, but empty; give it a value")),
         _ => Err(invalid(what, "is not text; put it in quotes")),
     }
 }
