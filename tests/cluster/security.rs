@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use plimsoll::client::{Client, ClientError, ClientOptions, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions, slowness};
-use plimsoll::node::config::{LinkKind, RoleConfig, SecurityConfig};
+use plimsoll::node::config::{AdminAccess, LinkKind, RoleConfig, SecurityConfig};
 use plimsoll::security::Credentials;
 use plimsoll::types::{NodeId, ShardId};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -529,6 +529,37 @@ fn metrics_need_a_role() {
     let nobody = credentials(&directory, "nobody");
     let answer = request_page(&cluster, "/metrics", Some(&nobody), &directory.join("ca.pem")).unwrap();
     assert_eq!(answer, "the certificate has no role in security.roles of this node\n");
+}
+
+#[test]
+fn access_tls_serves_pages_without_a_certificate_and_no_records() {
+    if !has_program("curl") {
+        return;
+    }
+    let mut cluster = cluster("open-https", &ClusterOptions { nodes: 1, admin: true, ..stable() });
+    let (directory, other) = (certificates(&cluster, "own", &[]), certificates(&cluster, "other", &[]));
+    secure(&mut cluster, NodeId(1), &directory, true);
+    cluster.reconfigure(NodeId(1), |config| config.admin.access = AdminAccess::Tls).unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let config = cluster.config(NodeId(1));
+    for (path, expected) in [
+        ("/", "<title>"),
+        ("/overview.json", config.cluster.as_str()),
+        ("/health/live", "ok\n"),
+        ("/health/ready", "ok\n"),
+        ("/metrics", "plimsoll_certificate_validity_seconds"),
+    ] {
+        let page = || request_page(&cluster, path, None, &directory.join("ca.pem")).expect("the handshake succeeds");
+        crate::wait_for(path, || page().contains(expected));
+    }
+    assert_eq!(request_page(&cluster, "/metrics", None, &other.join("ca.pem")), None, "the node proves its name");
+    let mut plain = Command::new("curl");
+    plain.args(["--silent", "--noproxy", "*", "--max-time", "20"]);
+    let answer = plain.arg(format!("http://{}/metrics", config.admin.listen.unwrap())).output().unwrap();
+    assert!(!String::from_utf8_lossy(&answer.stdout).contains("plimsoll_"), "metrics are served without TLS");
+    let options = ClientOptions { deadline: Duration::from_secs(1), credentials: None, ..cluster.client_options() };
+    assert!(Client::connect(options).is_err(), "clients still need a certificate");
 }
 
 #[test]
