@@ -9,6 +9,7 @@
 //!
 //! The lane does not poll idle rings: see `watch`.
 
+mod reaper;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -22,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crossbeam_utils::CachePadded;
 use rustix::thread::futex;
 
+use self::reaper::Reaper;
 use self::watch::Watch;
 use super::doorbell::Doorbell;
 use super::{LaneEnd, ReserveError, RingRegion, shared, wake};
@@ -213,6 +215,7 @@ pub struct RingClientTransport {
     closed: VecDeque<ClientId>,
     now: Time,
     reporter: Reporter,
+    reaper: Reaper,
 }
 
 impl RingClientTransport {
@@ -237,6 +240,7 @@ impl RingClientTransport {
             closed: VecDeque::new(),
             now: Time(0),
             reporter: Reporter::default(),
+            reaper: Reaper::start(),
         };
         (port, AttachQueue { shared, waker })
     }
@@ -274,7 +278,8 @@ impl RingClientTransport {
         let AttachRequest { end, user, name, detached, session_lock } = arrival;
         if self.attached == ATTACHMENTS_MAX {
             self.reporter.log(self.now, format_args!("rejected {name}: {ATTACHMENTS_MAX} threads are attached"));
-            return end.close();
+            end.close();
+            return self.reaper.release(Arc::clone(&end.region), end);
         }
         if self.never_parks {
             end.never_parks();
@@ -314,6 +319,7 @@ impl RingClientTransport {
         if let Some(engine) = self.engines[slot].take() {
             self.attached -= 1;
             self.closed.push_back(engine.id);
+            self.reaper.release(Arc::clone(&engine.end.region), engine);
         }
     }
 
