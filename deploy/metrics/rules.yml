@@ -15,9 +15,9 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "Node {{ $labels.member }} of {{ $labels.job }} cannot serve: {{ $labels.problem }}. Run `plimsoll status`." }
-      # A log that fills has alerts of its own, with other thresholds.
+      # A log that fills and an unused link have alerts of their own.
       - alert: PlimsollNotWell
-        expr: max by (job, problem, member) (plimsoll_health_problem{effect="warning", problem!="log_filling"})
+        expr: max by (job, problem, member) (plimsoll_health_problem{effect="warning", problem!~"log_filling|fallback_link"})
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.job }} is not well: {{ $labels.problem }}{{ with $labels.member }} at node {{ . }}{{ end }}. Run `plimsoll status`." }
@@ -98,6 +98,11 @@ groups:
         for: 30s
         labels: { severity: warning }
         annotations: { summary: "No link of {{ $labels.instance }} reaches node {{ $labels.peer }}." }
+      - alert: PlimsollPreferredLinkUnused
+        expr: max by (job, member) (plimsoll_health_problem{problem="fallback_link"})
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Node {{ $labels.member }} of {{ $labels.job }} is not reached over the preferred link. Run `plimsoll status`." }
       - alert: PlimsollMemberContradicts
         expr: increase(plimsoll_raft_contradictions_total[5m]) > 0
         labels: { severity: critical }

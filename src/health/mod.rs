@@ -109,7 +109,8 @@ fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     );
 }
 
-/// Notes the members that a node without a problem has no link to, unless a problem of theirs explains that.
+/// Notes the members that a node without a problem has no link to, or not its preferred link, unless a problem of
+/// theirs explains that.
 fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let explained = [
         Problem::Unreachable,
@@ -124,6 +125,10 @@ fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         let Some(report) = witness.report else { continue };
         let others = report.members.difference(only(witness.node));
         verdict.blame(Problem::Unlinked, others.difference(report.connected).difference(explained));
+        // If the preferred link fails with every peer, the cause most likely lies at this node.
+        let fallback = report.fallback.difference(explained);
+        let is_own = !fallback.is_empty() && fallback == others.intersection(report.connected).difference(explained);
+        verdict.blame(Problem::FallbackLink, if is_own { only(witness.node) } else { fallback });
     }
 }
 

@@ -92,6 +92,7 @@ problems! {
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
     Changing Warning "changing" "did not yet finish a change of the members. See `plimsoll members list`"
+    FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     LogFilling Warning "log_filling" "uses half of its log or more"
     CertificateExpires Warning "certificate_expires" "has a certificate that expires within 30 days; then no new connection with it succeeds. Create a new one with `plimsoll cert`, and send the node SIGHUP"
 }

@@ -118,6 +118,17 @@ fn voter_that_answers_but_does_not_count_leaves_no_spare() {
 }
 
 #[test]
+fn unused_preferred_link_is_blamed_on_the_node_that_lacks_it() {
+    let mut scene = Scene::well();
+    scene.report(2).note_fallback("rdma", set(&[1]));
+    scene.expect(&[(Problem::FallbackLink, &[1])]);
+    scene.report(3).note_fallback("rdma", set(&[1]));
+    scene.report(1).note_fallback("rdma", set(&[2, 3]));
+    scene.expect(&[(Problem::FallbackLink, &[1])]);
+    assert!(scene.verdict().commits() && !scene.verdict().is_well());
+}
+
+#[test]
 fn damage_and_lack_of_space_are_warnings() {
     for (symptom, problem) in [
         (Symptom::LogDamaged, Problem::LogDamaged),

@@ -30,7 +30,7 @@ use core::fmt;
 use core::time::Duration;
 
 use self::pool::{Chunk, Slice};
-use crate::types::{Access, FlushProof, NodeId, SharedBytes, Time, WriteSequence};
+use crate::types::{Access, FlushProof, NodeId, NodeSet, SharedBytes, Time, WriteSequence};
 
 /// Clock that never goes back.
 pub trait Clock {
@@ -221,6 +221,16 @@ pub trait PeerTransport {
 
     /// Extends all deadlines for hearing from peers by the time for which this lane did not run and polled nothing.
     fn extend_deadlines(&mut self, _by: Duration) {}
+}
+
+/// The peers that a lane reaches only over a later link than the first of its configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkFallback {
+    /// Name of the preferred link.
+    pub preferred: &'static str,
+    /// The peers that another link is used for.
+    pub peers: NodeSet,
 }
 
 /// Connection of a client. Unique while the node runs.

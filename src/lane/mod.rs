@@ -110,6 +110,11 @@ pub trait Observer {
         NodeSet::default()
     }
 
+    /// The peers that the preferred link is not used for.
+    fn link_fallback(&self) -> crate::io::LinkFallback {
+        crate::io::LinkFallback::default()
+    }
+
     /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
     fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T>
     where

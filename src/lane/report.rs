@@ -58,6 +58,8 @@ impl Shard {
             released: cx.log.released(self.id).0,
             ..HealthReport::default()
         };
+        let fallback = cx.observer.link_fallback();
+        report.note_fallback(fallback.preferred, fallback.peers.intersection(members.all()));
         for node in members.all().iter() {
             let is_own = node == cx.options.node;
             let tag = if is_own { Some(cx.options.store_tag) } else { cx.connected_peers.store_tag(node) };

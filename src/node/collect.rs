@@ -177,8 +177,13 @@ fn clients(clients: &ClientMux, sink: &mut dyn MetricSink) {
 
 fn links(links: &Links, sink: &mut dyn MetricSink) {
     use crate::io::link::failover::FailoverMember as _;
+    let preferred = links.fallback().get().preferred;
+    let lacks_preferred = links.links().iter().all(|link| link.name() != preferred);
     for peer in links.peers() {
         let active = links.active_link(peer);
+        if lacks_preferred {
+            sink.put(Family::LinkTaken, &[("peer", &peer), ("link", &preferred)], 0);
+        }
         for link in links.links().iter().filter(|link| link.carries_frames()) {
             let is_active = active == Some(link.name());
             sink.put(Family::LinkTaken, &[("peer", &peer), ("link", &link.name())], is_active.into());

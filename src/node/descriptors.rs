@@ -1,6 +1,6 @@
 //! Shares file descriptors: clients leave enough for the log, the peers, the engines and the admin server.
 
-use std::os::fd::RawFd;
+use std::os::fd::{AsFd, RawFd};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -18,6 +18,10 @@ const DESCRIPTORS_PER_LANE: u64 = 16;
 
 /// Descriptors of a node besides its lanes: standard streams, wakers, data directory, files that are read once.
 const DESCRIPTORS_PER_NODE: u64 = 32;
+
+/// Descriptors that the table has room for besides those of the lanes and their clients: for the Kafka gateway, and for
+/// a program that embeds the node.
+const DESCRIPTORS_OF_OTHERS: u64 = 8192;
 
 /// Returns the lowest descriptor number that clients must not get. A new descriptor always gets the lowest free number,
 /// so all from this one on stay free for the node itself.
@@ -44,6 +48,18 @@ fn reserved(config: &Config) -> u64 {
     let admin = metrics::ServerLimits::default().connections as u64;
     let of_lanes = u64::from(config.lanes) * (segments + connections + DESCRIPTORS_PER_LANE);
     of_lanes + engines + admin + tls + DESCRIPTORS_PER_NODE
+}
+
+/// Grows the process's table of descriptors to the size that the node can need. Otherwise the `accept` that outgrows it
+/// would make a lane sleep for milliseconds, because the kernel waits for all cores when threads share the table.
+pub(super) fn grow_table(config: &Config) {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let wanted = u64::from(config.lanes) * CLIENTS_MAX as u64 + reserved(config) + DESCRIPTORS_OF_OTHERS;
+    let highest = RawFd::try_from(wanted.min(limit).saturating_sub(1)).unwrap_or(RawFd::MAX);
+    if let Ok(any) = std::fs::File::open("/") {
+        // The table never shrinks. After an error it grows on demand.
+        let _ = rustix::io::fcntl_dupfd_cloexec(any.as_fd(), highest);
+    }
 }
 
 /// Logs a warning if the limit allows fewer clients than the node could serve.

@@ -249,8 +249,8 @@ impl LaneBuilder {
         tcp.state_origin_of(registry.clone());
         let (rings, attach_queue) = RingClientTransport::new(reactor.waker(), self.config.cpu.busy_poll);
         let clients = ClientMux::new(tcp, rings);
-        let mut lane: Lane<Production> =
-            Lane::new(self.lane_options(), log, link, clients, clock, reactor, self.logger(&registry));
+        let logger = self.logger(&registry, &link);
+        let mut lane: Lane<Production> = Lane::new(self.lane_options(), log, link, clients, clock, reactor, logger);
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
@@ -266,6 +266,9 @@ impl LaneBuilder {
         scrubber: &Scrubber,
         mut metrics_writer: Option<LaneMetricsWriter>,
     ) -> Result<(), NodeError> {
+        if self.config.cpu.busy_poll {
+            super::heap::reserve();
+        }
         let mut roster = RosterView::new(Arc::clone(&self.roster), Arc::clone(&self.config));
         let stopped = lane.run(|lane| {
             #[cfg(test)]
@@ -332,12 +335,13 @@ impl LaneBuilder {
         })
     }
 
-    fn logger(&self, registry: &LanePeerRegistry) -> EventLogger {
+    fn logger(&self, registry: &LanePeerRegistry, links: &Links) -> EventLogger {
         let has_first_shard = self.lane == ShardId(0).lane(self.config.lanes);
         let aligner = has_first_shard.then(|| AlignerHandle::start(&self.config)).flatten();
         let mut logger =
             EventLogger::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
         logger.rejected = Rc::clone(&registry.rejected);
+        logger.fallback = Rc::clone(links.fallback());
         logger
     }
 

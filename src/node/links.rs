@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::config::{Config, LinkKind, Member};
-use super::logging::log_info;
+use super::logging::{Level, log, log_info};
 use crate::address::{Address, set_address};
 use crate::io::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
 #[cfg(feature = "dpdk")]
@@ -102,7 +102,7 @@ impl LinkBuilder<'_> {
             };
             match link {
                 Ok(link) => links.push(link),
-                Err(error) => log_info(format_args!("lane {}: no link over {kind}: {error}", self.lane)),
+                Err(error) => log(Level::Warning, format_args!("lane {}: no link over {kind}: {error}", self.lane)),
             }
         }
         if !links.iter().any(FailoverMember::carries_frames) && self.peers().next().is_some() {
@@ -120,7 +120,7 @@ impl LinkBuilder<'_> {
         if PeerSockets::needs_tcp(self.config) && !self.config.links.contains(&LinkKind::Tcp) {
             links.push(AnyLink::Tcp { link: tcp(), carries_frames: false });
         }
-        Ok(FailoverLink::new(links, self.peers().map(|(id, _)| id)))
+        Ok(FailoverLink::new(links, self.peers().map(|(id, _)| id)).preferring(self.config.links[0].name()))
     }
 
     fn peers(&self) -> impl Iterator<Item = (NodeId, Address)> + '_ {
@@ -142,6 +142,7 @@ impl LinkBuilder<'_> {
         {
             log_info(format_args!("lane {}: tcp: {note}", self.lane));
         }
+        link.dscp = self.config.tcp.dscp;
         Ok(Rc::new(RefCell::new(link)))
     }
 
@@ -159,6 +160,12 @@ impl LinkBuilder<'_> {
             device: config.device.clone(),
             port: config.port,
             gid_index: config.gid_index,
+            address: config.address,
+            preferred_addresses: self.config.wanted_rdma_port().preferred,
+            traffic_class: config.traffic_class,
+            service_level: config.service_level,
+            pkey_index: config.pkey_index,
+            timeout: config.timeout,
             slots: config.slots as usize,
             slot_bytes: config.slot_bytes as usize,
             may_seal: self.config.security.is_enabled(),
@@ -196,6 +203,7 @@ impl LinkBuilder<'_> {
         };
         options.busy_poll = self.config.cpu.busy_poll;
         let carrier = UdpCarrier::new(options, self.reactor)?;
+        carrier.set_dscp(self.config.udp.dscp)?;
         for note in carrier.notes() {
             log_info(format_args!("lane {}: udp: {note}", self.lane));
         }
@@ -269,7 +277,10 @@ pub(super) fn set_peer(links: &mut Links, config: &Config, lane: LaneId, member:
                 }
             }
             #[cfg(feature = "rdma")]
-            AnyLink::Rdma { .. } => log_info(format_args!("lane {lane}: rdma reaches node {id} after a restart")),
+            AnyLink::Rdma { link, .. } => {
+                link.carrier_mut().add_peer(id);
+                link.set_peer(id, id);
+            }
         }
     }
     Ok(())

@@ -11,6 +11,7 @@ use super::lane::LaneEvent;
 use super::log_usage::LogUsageMonitor;
 use super::members::AlignerHandle;
 use crate::io::DiskError;
+use crate::io::LinkFallback;
 use crate::io::link;
 pub(super) use crate::io::link::log;
 pub use crate::io::link::{Level, LogSink, log_info, set_log_sink};
@@ -37,6 +38,8 @@ pub(super) struct EventLogger {
     pub(super) malformed_frames: u64,
     /// Peers whose last greeting this lane has rejected. The lane's links write it.
     pub(super) rejected: Rc<Cell<NodeSet>>,
+    /// Updated by the links of the lane.
+    pub(super) fallback: Rc<Cell<LinkFallback>>,
     log_usage: LogUsageMonitor,
     peers: SharedPeerRecords,
     event_sender: Sender<LaneEvent>,
@@ -83,6 +86,7 @@ impl EventLogger {
             changes: Cell::default(),
             malformed_frames: 0,
             rejected: Rc::default(),
+            fallback: Rc::default(),
             log_usage: LogUsageMonitor::default(),
             peers,
             event_sender,
@@ -165,6 +169,10 @@ impl Observer for EventLogger {
 
     fn rejected_peers(&self) -> NodeSet {
         self.rejected.get()
+    }
+
+    fn link_fallback(&self) -> LinkFallback {
+        self.fallback.get()
     }
 
     fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {

@@ -38,6 +38,7 @@ mod dial;
 pub mod doctor;
 mod founding;
 mod handshakes;
+mod heap;
 mod host_metrics;
 mod identity;
 mod kafka;
@@ -212,6 +213,7 @@ impl Node {
         let claims = ClaimedDevices::claim(&config, may_format)?;
         let data_dir = DataDir::open(&config)?;
         descriptors::report_low_limit(&config);
+        descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;
 
         let watermarks = config.engine.streams.then(|| Arc::new(WatermarkTable::new(config.shards)));

@@ -93,7 +93,7 @@ impl fmt::Debug for QueuePairSecret {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RejectReason {
-    /// The node has no RDMA device at present.
+    /// The node has no RDMA device at present, or cannot connect a queue pair with it.
     NoDevice = 1,
     /// The node is configured for datagrams of another length.
     SlotBytes = 2,
@@ -104,7 +104,7 @@ pub enum RejectReason {
 impl fmt::Display for RejectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            RejectReason::NoDevice => "it has no RDMA device at present",
+            RejectReason::NoDevice => "its RDMA device is missing or down, or cannot reach this node; see its log",
             RejectReason::SlotBytes => "its rdma.slot_bytes differs; configure the same value on both nodes",
             RejectReason::Lane => "it belongs to another lane; correct the configured addresses",
         })

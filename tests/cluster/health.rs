@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use plimsoll::client::{Client, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::node::config::LinkKind;
 use plimsoll::types::{NodeId, ShardId};
 use serde_json::{Value, json};
 
 use crate::metrics::get;
+use crate::proxy::Proxies;
 use crate::{assert_done, binary, cluster, stable, wait_for};
 
 const NODE_1: NodeId = NodeId(1);
@@ -145,4 +147,37 @@ fn client_that_reaches_only_one_node_claims_no_outage() {
             output.status.success() && printed.starts_with("records commit, with problems: 1 of 3 nodes answer")
         });
     }
+}
+
+#[test]
+fn preferred_link_that_fails_is_reported_until_it_is_back() {
+    let links = vec![LinkKind::Udp, LinkKind::Tcp];
+    let mut cluster = cluster("health-fallback", &ClusterOptions { admin: true, sealed: false, links, ..stable() });
+    let proxies = Proxies::between(&mut cluster);
+    cluster.start_all().unwrap();
+    await_findings(&cluster, &[]);
+    proxies.cut_datagrams(true);
+    let (code, status) = await_findings(&cluster, &[("fallback_link", &[1, 2, 3])]);
+    assert_eq!((code, &status["is_well"]), (Some(0), &json!(false)), "{status}");
+    assert!(status["problems"].to_string().contains("node 3 is not reached over the preferred link udp,"), "{status}");
+    let sample = r#"plimsoll_health_problem{lane="0",problem="fallback_link",effect="warning",member="1"} 1"#;
+    await_page(&cluster, NODE_1, "/metrics", 200, sample);
+    proxies.cut_datagrams(false);
+    await_findings(&cluster, &[]);
+}
+
+#[test]
+fn preferred_link_that_a_machine_lacks_is_reported() {
+    let links = vec![LinkKind::Tcp];
+    let mut cluster = cluster("health-no-rdma", &ClusterOptions { admin: true, sealed: false, links, ..stable() });
+    let prefers_rdma = cluster.reconfigure(NODE_3, |config| {
+        config.links = vec![LinkKind::Rdma, LinkKind::Tcp];
+        config.rdma.device = Some("absent".to_owned());
+    });
+    prefers_rdma.unwrap();
+    cluster.start_all().unwrap();
+    let (_, status) = await_findings(&cluster, &[("fallback_link", &[3])]);
+    assert!(status["problems"].to_string().contains("node 3 is not reached over the preferred link rdma,"), "{status}");
+    await_page(&cluster, NODE_3, "/health/ready", 200, "warning: lane 0: node 3 is not reached over the preferred");
+    await_page(&cluster, NODE_3, "/metrics", 200, r#"plimsoll_link_taken{lane="0",peer="1",link="rdma"} 0"#);
 }

@@ -1,5 +1,6 @@
 //! Several links between the same nodes: nodes use the preferred link, leave it when it fails, and return to it.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use plimsoll::local::{Cluster, ClusterOptions};
@@ -8,7 +9,7 @@ use plimsoll::types::NodeId;
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxies;
-use crate::{cluster, small, turn};
+use crate::{cluster, small, support, turn, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -117,4 +118,22 @@ fn node_without_any_configured_link_does_not_start() {
     assert!(!status.success());
     let log = cluster.log(NodeId(1));
     assert!(log.contains("none of the configured links (dpdk) is available"), "{log}");
+}
+
+#[test]
+fn sockets_to_peers_have_the_configured_dscp() {
+    if !support::has_program("ss") {
+        return;
+    }
+    let tune = |config: &mut plimsoll::node::Config| (config.tcp.dscp, config.udp.dscp) = (46, 26);
+    let mut cluster = cluster("dscp", &ClusterOptions { tune, ..shape_with(&[LinkKind::Udp, LinkKind::Tcp]) });
+    cluster.start_all().unwrap();
+    let port = cluster.config(NodeId(3)).own_member().unwrap().peer.port();
+    let marked = |protocol, class| {
+        let ends = format!("sport = :{port} or dport = :{port}");
+        let sockets = Command::new("ss").args(["--all", "--tos", protocol, &ends]).output().unwrap();
+        String::from_utf8_lossy(&sockets.stdout).matches(class).count()
+    };
+    // Both ends of two connections. UDP also has the shared socket of node 3.
+    wait_for("the sockets are marked", || marked("--tcp", "tos:0xb8") == 4 && marked("--udp", "tos:0x68") == 5);
 }

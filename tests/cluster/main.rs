@@ -37,6 +37,7 @@ mod stop;
 #[path = "../support/mod.rs"]
 mod support;
 mod survivors;
+mod system_calls;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};

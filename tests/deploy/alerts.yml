@@ -74,6 +74,19 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: plimsoll, problem: no_room }
             exp_annotations: { summary: "Records of plimsoll cannot commit: no_room. Run `plimsoll status`." }
+  # The RDMA cable of node 1 is out, which two nodes report.
+  - interval: 5s
+    input_series:
+      - { series: 'plimsoll_health_problem{job="plimsoll", instance="a", lane="0", problem="fallback_link", effect="warning", member="1"}', values: "1x72" }
+      - { series: 'plimsoll_health_problem{job="plimsoll", instance="b", lane="0", problem="fallback_link", effect="warning", member="1"}', values: "1x72" }
+    alert_rule_test:
+      - { eval_time: 30s, alertname: PlimsollPreferredLinkUnused }
+      - { eval_time: 2m, alertname: PlimsollNotWell }
+      - eval_time: 2m
+        alertname: PlimsollPreferredLinkUnused
+        exp_alerts:
+          - exp_labels: { severity: warning, job: plimsoll, member: "1" }
+            exp_annotations: { summary: "Node 1 of plimsoll is not reached over the preferred link. Run `plimsoll status`." }
   # Prometheus has no Plimsoll targets.
   - interval: 5s
     input_series: [{ series: 'up{job="other", instance="a"}', values: "1x72" }]

@@ -136,6 +136,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/io/link/rdma/verbs/raw_queue_pair.rs",
     "src/io/link/rdma/verbs/receive.rs",
     "src/io/link/rdma/verbs/send.rs",
+    "src/io/link/rdma/verbs/sys.rs",
     "src/io/link/udp/socket.rs",
     "src/io/pool.rs",
     "src/io/reactor/napi.rs",

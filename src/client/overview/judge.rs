@@ -6,7 +6,7 @@ use std::io;
 use super::{NodeOverview, Overview};
 use crate::client::ClientError;
 use crate::health::{Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess};
-use crate::types::{Index, NodeSet, ShardId};
+use crate::types::{Index, NodeId, NodeSet, ShardId};
 
 /// One kind of problem of a cluster, for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +101,21 @@ impl Overview {
             match problem {
                 Problem::Unreachable => lines.extend(nodes.filter_map(NodeOverview::describe_silence)),
                 Problem::LogFilling => lines.extend(nodes.filter_map(NodeOverview::describe_log_usage)),
+                Problem::FallbackLink => lines.extend(nodes.map(|node| self.describe_fallback(node.node))),
                 Problem::CertificateExpires => lines.extend(nodes.map(NodeOverview::describe_expiry)),
                 _ => lines.extend(problem.describe(occurrence)),
             }
         }
         lines
+    }
+
+    /// Names the preferred link of the node itself if it does not use that link, or else that of a peer.
+    fn describe_fallback(&self, node: NodeId) -> String {
+        let own = self.reports.iter().filter(|((from, _), report)| *from == node && !report.fallback.is_empty());
+        let mut reports = own.chain(self.reports.iter().filter(|(_, report)| report.fallback.contains(node)));
+        let name = reports.next().map(|(_, report)| report.preferred_link).unwrap_or_default();
+        let name: String = name.into_iter().filter(u8::is_ascii_alphanumeric).map(char::from).collect();
+        format!("node {node} {}", Problem::FallbackLink.text().replacen("link", &format!("link {name}"), 1))
     }
 }
 

@@ -4,11 +4,13 @@
 //! flight on the failed link. Frames from a peer are accepted over any link. A recovered link must stay up for a while
 //! before it is preferred again, because every switch can lose frames.
 
+use std::cell::Cell;
 use std::fmt;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::Reporter;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkFallback, PeerEvent, PeerTransport};
 use crate::types::{NodeId, Time};
 
 /// Minimum uptime of a recovered link before it is preferred to a working one.
@@ -46,6 +48,7 @@ pub struct FailoverLink<C> {
     changes: Reporter,
     /// When the next recovered link may be preferred again.
     failback_at: Time,
+    fallback: Rc<Cell<LinkFallback>>,
 }
 
 #[derive(Debug)]
@@ -75,13 +78,26 @@ impl<C: FailoverMember> FailoverLink<C> {
         let peers: Vec<FailoverPeer> = peers.into_iter().map(|id| FailoverPeer::new(id, links.len())).collect();
         let reaches = links.iter().any(FailoverMember::carries_frames);
         assert!(reaches || peers.is_empty(), "no link carries frames to the peers");
+        let preferred = links.first().map_or("", FailoverMember::name);
         FailoverLink {
+            fallback: Rc::new(Cell::new(LinkFallback { preferred, ..LinkFallback::default() })),
             links,
             peers,
             notices: Reporter::default(),
             changes: Reporter::default(),
             failback_at: Time::NEVER,
         }
+    }
+
+    /// Names the preferred link. It need not be among the links, because a machine may lack it.
+    pub fn preferring(self, preferred: &'static str) -> FailoverLink<C> {
+        self.fallback.set(LinkFallback { preferred, ..self.fallback.get() });
+        self
+    }
+
+    /// Returns the peers that do not get their frames over the preferred link. The cell follows every change.
+    pub fn fallback(&self) -> &Rc<Cell<LinkFallback>> {
+        &self.fallback
     }
 
     /// Adds a peer, unless it is known. Returns the links, which the caller gives the peer's addresses.
@@ -147,6 +163,7 @@ impl<C: FailoverMember> PeerTransport for FailoverLink<C> {
         }
         if changed {
             self.select_links(now);
+            self.update_fallback();
         }
         events
     }
@@ -184,6 +201,12 @@ impl<C: FailoverMember> PeerTransport for FailoverLink<C> {
 }
 
 impl<C: FailoverMember> FailoverLink<C> {
+    fn update_fallback(&self) {
+        let preferred = self.fallback.get().preferred;
+        let peers = self.peers().filter(|peer| self.active_link(*peer).is_some_and(|name| name != preferred));
+        self.fallback.set(LinkFallback { preferred, peers: peers.collect() });
+    }
+
     fn select_links(&mut self, now: Time) {
         let FailoverLink { links, peers, changes, failback_at: next_look, .. } = self;
         *next_look = Time::NEVER;
@@ -365,6 +388,22 @@ mod tests {
         assert_eq!(choice.active_link(PEER), Some("udp"));
         assert_eq!(poll(&mut choice, 900, Some((0, false, false))), [DOWN]);
         assert_eq!(choice.active_link(PEER), None);
+    }
+
+    #[test]
+    fn peer_on_another_link_than_the_preferred_one_is_reported() {
+        let is_reported = |choice: &FailoverLink<Fake>| choice.fallback().get().peers.contains(PEER);
+        let mut choice = two();
+        poll(&mut choice, 0, Some((1, true, false)));
+        assert!(is_reported(&choice));
+        poll(&mut choice, 1, Some((0, true, false)));
+        assert!(!is_reported(&choice));
+
+        let mut choice = two().preferring("rdma");
+        poll(&mut choice, 0, Some((0, true, false)));
+        assert!(is_reported(&choice), "the machine lacks the preferred link");
+        poll(&mut choice, 1, Some((0, false, false)));
+        assert!(!is_reported(&choice), "a peer without any link has another problem");
     }
 
     #[test]

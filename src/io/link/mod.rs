@@ -2,9 +2,12 @@
 
 #[cfg(feature = "dpdk")]
 pub mod dpdk;
+mod dscp;
 pub mod failover;
 #[cfg(feature = "rdma")]
 pub mod rdma;
+#[cfg(feature = "node")]
+pub(crate) mod rdma_ports;
 mod read_order;
 mod report;
 pub mod tcp;

@@ -1,10 +1,10 @@
-//! `link` and `[udp]`: the links to peers.
+//! `link`, `[tcp]` and `[udp]`: the links to peers.
 
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, check_range, invalid};
+use super::{ConfigError, check_range, invalid, is_default};
 use crate::limits::UDP_MTU_BYTES_MIN;
 
 /// Kind of link between the same lanes of two nodes.
@@ -21,6 +21,24 @@ pub enum LinkKind {
     Tcp,
 }
 
+/// The highest DSCP, which has six bits.
+const DSCP_MAX: u64 = 63;
+
+/// Options of the TCP link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct TcpConfig {
+    /// The DSCP of the packets to peers, 0 to 63. Switches choose a queue by it.
+    pub dscp: u8,
+}
+
+impl TcpConfig {
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        check_range("tcp.dscp", self.dscp.into(), 0..=DSCP_MAX)
+    }
+}
+
 /// Options of the UDP link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -28,17 +46,21 @@ pub struct UdpConfig {
     /// The longest packet that the path to every peer carries, with IP and UDP headers: 1280 (the minimum of IPv6) to
     /// 65535 bytes. The link detects a shorter path, reports it and sends shorter datagrams.
     pub mtu_bytes: u32,
+    /// The DSCP of the packets, 0 to 63. Switches choose a queue by it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dscp: u8,
 }
 
 impl UdpConfig {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
+        check_range("udp.dscp", self.dscp.into(), 0..=DSCP_MAX)?;
         check_range("udp.mtu_bytes", self.mtu_bytes.into(), UDP_MTU_BYTES_MIN as u64..=65_535)
     }
 }
 
 impl Default for UdpConfig {
     fn default() -> UdpConfig {
-        UdpConfig { mtu_bytes: 1500 }
+        UdpConfig { mtu_bytes: 1500, dscp: 0 }
     }
 }
 

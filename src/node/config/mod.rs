@@ -40,7 +40,7 @@ pub use self::client::load_client;
 pub use self::cpu::{CpuConfig, Spin};
 pub use self::engine::EngineConfig;
 pub use self::kafka::{KafkaConfig, TopicConfig};
-pub use self::links::{LinkKind, UdpConfig};
+pub use self::links::{LinkKind, TcpConfig, UdpConfig};
 pub use self::log::{DevicePaths, LogConfig, Reclaim};
 pub use self::memory::MemoryConfig;
 pub use self::rdma::RdmaConfig;
@@ -87,6 +87,9 @@ pub struct Config {
     /// The services for transaction engines.
     #[serde(default)]
     pub engine: EngineConfig,
+    /// The TCP link.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tcp: TcpConfig,
     /// The UDP link.
     #[serde(default)]
     pub udp: UdpConfig,
@@ -191,6 +194,7 @@ impl Config {
             log: LogConfig::default(),
             cpu: CpuConfig::default(),
             engine: EngineConfig::default(),
+            tcp: TcpConfig::default(),
             udp: UdpConfig::default(),
             rdma: RdmaConfig::default(),
             memory: MemoryConfig::default(),
@@ -275,6 +279,7 @@ impl Config {
         self.check_ports()?;
         self.check_times_and_sizes()?;
         links::check(&self.links)?;
+        self.tcp.check()?;
         self.udp.check()?;
         self.cpu.check(self.lanes)?;
         self.engine.check()?;

@@ -54,9 +54,20 @@ fn written_configuration_is_read_back() {
     };
     config.memory = MemoryConfig { buffer_mib: 128, chunks: None };
     config.links = vec![LinkKind::Rdma, LinkKind::Udp, LinkKind::Tcp];
-    config.udp = UdpConfig { mtu_bytes: 9000 };
-    config.rdma =
-        RdmaConfig { device: Some("mlx5_0".to_owned()), port: 2, gid_index: Some(3), slots: 256, slot_bytes: 8192 };
+    config.udp = UdpConfig { mtu_bytes: 9000, dscp: 26 };
+    config.tcp.dscp = 46;
+    config.rdma = RdmaConfig {
+        device: Some("mlx5_0".to_owned()),
+        port: 2,
+        gid_index: Some(3),
+        address: Some([10, 9, 0, 1].into()),
+        traffic_class: 106,
+        service_level: 3,
+        pkey_index: 1,
+        timeout: 10,
+        slots: 256,
+        slot_bytes: 8192,
+    };
     assert_eq!(Config::from_toml(&config.to_toml().unwrap()).unwrap(), config);
     config.log.device = DevicePaths(vec!["/dev/a \"b\"".into(), "/dev/c".into()]);
     config.log.capacity_mib = None;
@@ -133,6 +144,11 @@ fn links_are_named_once_each_and_known() {
     expect_error(|config| config.links = vec![LinkKind::Udp, LinkKind::Tcp, LinkKind::Udp], "link", "udp twice");
     expect_error(|config| config.rdma.device = Some(String::new()), "rdma.device", "is empty");
     expect_error(|config| config.rdma.port = 0, "rdma.port", "1 to 255");
+    expect_error(|config| config.rdma.address = Some([0; 4].into()), "rdma.address", "an address of this node");
+    expect_error(|config| config.rdma.service_level = 16, "rdma.service_level", "0 to 15");
+    expect_error(|config| config.rdma.timeout = 0, "rdma.timeout", "1 to 31");
+    expect_error(|config| config.tcp.dscp = 64, "tcp.dscp", "0 to 63");
+    expect_error(|config| config.udp.dscp = 64, "udp.dscp", "0 to 63");
     expect_error(|config| config.rdma.slots = 63, "rdma.slots", "64 to 16384");
     expect_error(|config| config.rdma.slots = 100, "rdma.slots", "multiple of 64");
     expect_error(|config| config.rdma.slot_bytes = 2 << 20, "rdma.slot_bytes", "4096 to 1048576");

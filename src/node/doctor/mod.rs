@@ -9,6 +9,7 @@ mod kernel;
 mod machine;
 mod network;
 mod processor;
+mod rdma;
 mod security;
 mod start;
 mod storage;

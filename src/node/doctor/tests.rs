@@ -9,7 +9,7 @@ use super::*;
 use crate::io::disk::lane_write::LaneWrite;
 use crate::io::disk::write_latency::WriteLatency;
 use crate::io::reactor::probe::{Features, probe};
-use crate::node::config::{LinkKind, RdmaConfig};
+use crate::node::config::LinkKind;
 
 /// Files that describe a machine. Dropping it removes them.
 pub(super) struct FakeMachine(PathBuf);
@@ -73,84 +73,6 @@ fn lists_and_choices_are_read_as_the_kernel_writes_them() {
     assert_eq!(parse_list("0-18446744073709551615").len(), 65_537, "ranges are bounded");
     assert_eq!(parse_choice("none [mq-deadline] bfq"), "mq-deadline");
     assert_eq!(parse_choice("performance"), "performance");
-}
-
-#[test]
-fn rdma_devices_are_listed_with_ports_and_gids() {
-    let port = "sys/class/infiniband/mlx5_0/ports/1";
-    let fake = FakeMachine::with(&[
-        (&format!("{port}/state"), "4: ACTIVE"),
-        (&format!("{port}/link_layer"), "Ethernet"),
-        (&format!("{port}/gids/0"), "fe80:0000:0000:0000:0e42:a1ff:fe00:0001"),
-        (&format!("{port}/gids/1"), "0000:0000:0000:0000:0000:ffff:0a63:0001"),
-        (&format!("{port}/gids/10"), "0000:0000:0000:0000:0000:ffff:0a63:0002"),
-        (&format!("{port}/gids/2"), "0000:0000:0000:0000:0000:0000:0000:0000"),
-        (&format!("{port}/gid_attrs/types/0"), "IB/RoCE v1"),
-        (&format!("{port}/gid_attrs/types/1"), "RoCE v2"),
-        ("sys/class/infiniband/mlx5_1/ports/1/state", "1: DOWN"),
-        ("usr/lib64/libibverbs.so.1.14.44.0", ""),
-    ]);
-    let mut report = Report::default();
-    assert!(!network::rdma(&fake.machine(), true, &mut report), "without verbs there is no link");
-    expect(one(&report, "RDMA verbs"), Rating::Missing, "uverbs", "modprobe");
-    let ports: Vec<&Finding> = report.findings.iter().filter(|finding| finding.topic == "RDMA").collect();
-    expect(
-        ports[0],
-        Rating::Ok,
-        "mlx5_0 port 1: Ethernet, 4: ACTIVE; GIDs 0 (IB/RoCE v1) fe80:0000:0000:0000:0e42:a1ff:fe00:0001, \
-         1 (RoCE v2) 0000:0000:0000:0000:0000:ffff:0a63:0001, 10 (IB) 0000",
-        "",
-    );
-    expect(ports[1], Rating::Suboptimal, "mlx5_1 port 1: unknown layer, 1: DOWN; GIDs none", "rdma link show mlx5_1");
-    expect(one(&report, "RDMA library"), Rating::Ok, "/usr/lib64/libibverbs.so.1", "");
-
-    fake.put("dev/infiniband/uverbs0", "");
-    assert!(network::rdma(&fake.machine(), true, &mut Report::default()));
-    let build = finding("RDMA build", |report| assert!(!network::rdma(&fake.machine(), false, report)));
-    expect(&build, Rating::Missing, "lacks the link over RDMA", "--features rdma");
-
-    let mut report = Report::default();
-    assert!(!network::rdma(&FakeMachine::with(&[]).machine(), true, &mut report));
-    expect(one(&report, "RDMA"), Rating::Missing, "no device", "rdma link add");
-    expect(one(&report, "RDMA library"), Rating::Missing, "no libibverbs", "apt-get install libibverbs1");
-}
-
-/// Regression: any port that was up counted, even if the configuration named another one.
-#[test]
-fn configured_rdma_device_port_and_gid_must_exist() {
-    let (up, down) = ("sys/class/infiniband/mlx5_0/ports/2", "sys/class/infiniband/mlx5_1/ports/1");
-    let fake = FakeMachine::with(&[
-        (&format!("{up}/state"), "4: ACTIVE"),
-        (&format!("{up}/gids/0"), "0000:0000:0000:0000:0000:0000:0000:0000"),
-        (&format!("{up}/gids/3"), "fe80:0000:0000:0000:0e42:a1ff:fe00:0001"),
-        (&format!("{down}/state"), "1: DOWN"),
-    ]);
-    let report_of = |device: Option<&str>, port, gid_index| {
-        let wanted = RdmaConfig { device: device.map(str::to_owned), port, gid_index, ..RdmaConfig::default() };
-        let mut report = Report::default();
-        let is_met = network::check_rdma_config(&fake.machine(), &wanted, &mut report);
-        (is_met, one(&report, "RDMA choice").clone())
-    };
-    for (device, port, gid_index, why) in [
-        (Some("mlx5_7"), 2, None, "rdma.device = \"mlx5_7\": available: mlx5_0, mlx5_1"),
-        (Some("mlx5_0"), 1, None, "mlx5_0 has no port 1"),
-        (Some("mlx5_1"), 1, None, "mlx5_1 port 1 is not up: 1: DOWN"),
-        (Some("mlx5_0"), 2, Some(0), "mlx5_0 port 2 has no GID 0"),
-        (Some("mlx5_0"), 2, Some(4), "mlx5_0 port 2 has no GID 4"),
-        (None, 3, None, "mlx5_0 has no port 3; mlx5_1 has no port 3"),
-    ] {
-        let (is_met, finding) = report_of(device, port, gid_index);
-        assert!(!is_met, "{finding:?}");
-        expect(&finding, Rating::Missing, why, "rdma.device");
-    }
-    for gid_index in [None, Some(3)] {
-        let (is_met, finding) = report_of(Some("mlx5_0"), 2, gid_index);
-        assert!(is_met);
-        expect(&finding, Rating::Ok, "mlx5_0", "");
-    }
-    let (is_met, finding) = report_of(None, 2, None);
-    assert!(is_met);
-    expect(&finding, Rating::Suboptimal, "not every device fits: mlx5_1 has no port 2", "set rdma.device");
 }
 
 #[test]

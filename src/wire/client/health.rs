@@ -69,6 +69,10 @@ pub(crate) struct HealthReport {
     pub(crate) stalled: NodeSet,
     /// The last index that the cluster has released, as far as this node knows.
     pub(crate) released: u64,
+    /// Members that this node reaches only over another link than its preferred link.
+    pub(crate) fallback: NodeSet,
+    /// The name of the node's preferred link, padded with zeros.
+    pub(crate) preferred_link: [u8; 8],
 }
 
 impl HealthReport {
@@ -80,6 +84,12 @@ impl HealthReport {
     /// Adds a symptom if it is present.
     pub(crate) fn note(&mut self, symptom: Symptom, is_present: bool) {
         self.symptoms |= u64::from(is_present) << symptom as u8;
+    }
+
+    /// Notes the members that the link called `preferred` is not used for.
+    pub(crate) fn note_fallback(&mut self, preferred: &str, members: NodeSet) {
+        self.fallback = members;
+        self.preferred_link = core::array::from_fn(|at| preferred.as_bytes().get(at).copied().unwrap_or(0));
     }
 
     /// Returns the body of a reply.

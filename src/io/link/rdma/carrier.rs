@@ -1,13 +1,13 @@
 //! The carrier: an open device, a path per peer, and their events.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::sync::Arc;
 
+use super::jobs::{JobResult, PortQuery};
+use super::open_device::OpenDevice;
 use super::path::PeerPath;
-use super::verbs::{
-    Buffers, CompletionQueue, DeviceEvent, MemoryRegion, ProtectionDomain, QueuePair, QueueSizes, RdmaDevice, RdmaPort,
-    VerbError, WorkCompletion,
-};
+use super::threads::SetupThreads;
+use super::verbs::{DeviceEvent, QueuePair, RdmaPort, WorkCompletion};
 use super::{
     REOPEN_PAUSE, RdmaCounters, RdmaError, RdmaNotice, RdmaOptions, SLOT_BYTES_MAX, SLOT_BYTES_MIN, SLOTS_MAX,
     SLOTS_MIN, UNCREDITED_SLOTS,
@@ -33,14 +33,20 @@ const EVENTS_KEY: u32 = 1;
 #[derive(Debug)]
 pub struct RdmaCarrier {
     pub(super) options: RdmaOptions,
-    pool: BufferPool,
+    pub(super) pool: BufferPool,
     reactor: Reactor,
     /// Declared before the device, so that queue pairs are dropped first.
     pub(super) paths: Vec<PeerPath>,
-    pub(super) open: Option<OpenDevice>,
-    reopen_at: Time,
+    pub(super) open: Option<Arc<OpenDevice>>,
+    /// The port's attributes when they were last queried.
+    pub(super) port: RdmaPort,
+    pub(super) port_query: PortQuery,
+    /// One thread for each path, and one for the device.
+    pub(super) threads: SetupThreads<JobResult>,
+    /// When to open a lost device again. Never while a setup thread tries that.
+    pub(super) reopen_at: Time,
     /// Last reported reason why the device could not be opened.
-    open_error: Option<RdmaError>,
+    pub(super) open_error: Option<RdmaError>,
     /// Whether the next completion will make the completion channel readable.
     armed: bool,
     last_arrival: Time,
@@ -53,18 +59,6 @@ pub struct RdmaCarrier {
     pub(super) counters: RdmaCounters,
     notices: VecDeque<RdmaNotice>,
     notices_dropped: u64,
-}
-
-/// The open device and the objects that all paths share.
-#[derive(Debug)]
-pub(super) struct OpenDevice {
-    /// The pool's memory. Empty if it could not be registered.
-    regions: Vec<MemoryRegion>,
-    pub(super) completions: Rc<CompletionQueue>,
-    pub(super) domain: Rc<ProtectionDomain>,
-    pub(super) device: Rc<RdmaDevice>,
-    pub(super) port: RdmaPort,
-    pub(super) sizes: QueueSizes,
 }
 
 impl Carrier for RdmaCarrier {
@@ -83,7 +77,12 @@ impl Carrier for RdmaCarrier {
     fn poll(&mut self, now: Time, sink: &mut impl FnMut(CarrierEvent<'_, NodeId>)) -> usize {
         self.has_backlog = false;
         if self.open.is_none() && now >= self.reopen_at {
-            self.reopen(now);
+            self.start_reopen();
+        }
+        let mut results = 0;
+        while let Some(result) = self.threads.next_result() {
+            self.handle_result(now, result, sink);
+            results += 1;
         }
         self.poll_events(now);
         let mut arrivals = self.poll_completions(now, sink);
@@ -96,7 +95,7 @@ impl Carrier for RdmaCarrier {
         }
         self.post_receives(now);
         self.drive_handshakes(now);
-        arrivals += self.path_events.len();
+        arrivals += results + self.path_events.len();
         self.path_events.drain(..).for_each(sink);
         arrivals
     }
@@ -153,7 +152,7 @@ impl Carrier for RdmaCarrier {
 }
 
 impl RdmaCarrier {
-    /// Opens the device. Paths connect once the side channel is up.
+    /// Opens the device, which can sleep: call it before the lane runs. Paths connect once the side channel is up.
     ///
     /// # Errors
     /// If there is no library, device or port, if the device's queues are too short, or if too little memory may be
@@ -170,12 +169,18 @@ impl RdmaCarrier {
         );
         assert!(!options.peers.contains(&options.node), "a node is not its own peer");
         let paths = options.peers.iter().map(|&peer| PeerPath::new(peer, options.node < peer)).collect();
+        let (open, port) = OpenDevice::open(&options, pool)?;
+        let threads = SetupThreads::start(options.peers.len() + 1, reactor.waker())
+            .map_err(|error| RdmaError(format!("cannot start the threads that set up queue pairs: {error}")))?;
         let mut carrier = RdmaCarrier {
             random: options.seed | 1,
             pool: pool.clone(),
             reactor,
             paths,
             open: None,
+            port,
+            port_query: PortQuery::default(),
+            threads,
             reopen_at: Time(0),
             open_error: None,
             armed: false,
@@ -187,8 +192,22 @@ impl RdmaCarrier {
             notices_dropped: 0,
             options,
         };
-        carrier.open_device()?;
+        carrier.adopt_device(Arc::new(open), port)?;
         Ok(carrier)
+    }
+
+    /// Adds a path to a new member. Does nothing if there is one.
+    pub(crate) fn add_peer(&mut self, peer: NodeId) {
+        if self.options.peers.contains(&peer) {
+            return;
+        }
+        self.options.peers.push(peer);
+        self.paths.push(PeerPath::new(peer, self.options.node < peer));
+        self.start_thread();
+        if self.open.as_ref().is_some_and(|open| open.paths_max < self.paths.len()) {
+            self.close_device(self.last_arrival, "another peer needs a longer completion queue");
+            self.reopen_at = Time(0);
+        }
     }
 
     /// Whether the path to `peer` is connected.
@@ -222,86 +241,51 @@ impl RdmaCarrier {
         }
     }
 
-    /// Opens the device and registers the memory of all paths.
-    fn open_device(&mut self) -> Result<(), RdmaError> {
-        let refused = |error: VerbError| RdmaError::from_verb(&error);
-        let RdmaOptions { device, port, gid_index, slots, slot_bytes, .. } = &self.options;
-        let device = RdmaDevice::open(device.as_deref()).map_err(refused)?;
-        let limits = device.limits().map_err(refused)?;
-        let port = device.port(*port, *gid_index).map_err(refused)?;
-        let sizes = QueueSizes {
-            slots: *slots,
-            slot_bytes: *slot_bytes,
-            sends: *slots,
-            staging_bytes: (slots * slot_bytes / 4).max(4 * slot_bytes),
-            gather_parts: limits.gather_parts,
-        };
-        let in_flight_max = (sizes.slots + sizes.sends) * self.paths.len().max(1);
-        if sizes.slots > limits.queue_entries || in_flight_max > limits.completions {
-            return Err(RdmaError(format!(
-                "device {} supports {} entries per queue and {} completions; {} slots for {} peers need {} and \
-                 {in_flight_max}; lower rdma.slots",
-                device.name(),
-                limits.queue_entries,
-                limits.completions,
-                sizes.slots,
-                self.paths.len(),
-                sizes.slots
-            )));
+    /// Begins to use a device that was just opened.
+    pub(super) fn adopt_device(&mut self, open: Arc<OpenDevice>, port: RdmaPort) -> Result<(), RdmaError> {
+        if let Err(error) = self.register(&open) {
+            self.release_device(open);
+            return Err(error);
         }
-        let domain = ProtectionDomain::new(&device).map_err(refused)?;
-        // Twice, because the completions of a destroyed queue pair stay until the next poll.
-        let completions =
-            CompletionQueue::new(&device, (2 * in_flight_max).min(limits.completions)).map_err(refused)?;
-        // Receive buffers before the pool: without them nothing is received, but an unregistered pool is copied.
-        let buffers: Result<Vec<Buffers>, VerbError> =
-            self.paths.iter().map(|_| Buffers::new(&domain, sizes)).collect();
-        let buffers = buffers.map_err(refused)?;
-        let regions = match domain.register_pool(&self.pool) {
-            Ok(regions) => regions,
-            Err(error) => {
-                self.notify(RdmaNotice::PoolNotRegistered(RdmaError::from_verb(&error)));
-                Vec::new()
-            }
-        };
-        let unregistered = |error| RdmaError(format!("cannot register the device with the reactor: {error}"));
-        self.reactor.register(completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY).map_err(unregistered)?;
-        if let Err(error) = self.reactor.register(device.fd(), FdOwner::Rdma, EVENTS_KEY) {
-            self.reactor.deregister(completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY);
-            return Err(unregistered(error));
+        if let Some(error) = &open.pool_error {
+            self.notify(RdmaNotice::PoolNotRegistered(error.clone()));
         }
-        let (name, RdmaPort { number, gid, active, .. }) = (device.name().to_owned(), port);
-        self.notify(RdmaNotice::Opened { device: name, port: number, gid, active });
-        for (path, buffers) in self.paths.iter_mut().zip(buffers) {
-            path.buffers = Some(buffers);
-        }
-        self.open = Some(OpenDevice { regions, completions, domain, device, port, sizes });
+        let RdmaPort { number, gid, active, .. } = port;
+        self.notify(RdmaNotice::Opened { device: open.device.name().to_owned(), port: number, gid, active });
+        (self.open, self.port) = (Some(open), port);
         (self.armed, self.open_error) = (false, None);
         Ok(())
     }
 
-    fn reopen(&mut self, now: Time) {
-        self.reopen_at = now.plus(REOPEN_PAUSE);
-        if let Err(why) = self.open_device()
-            && self.open_error.as_ref() != Some(&why)
-        {
-            self.notify(RdmaNotice::DeviceNotFound(why.clone()));
-            self.open_error = Some(why);
+    fn register(&self, open: &OpenDevice) -> Result<(), RdmaError> {
+        if open.paths_max < self.paths.len() {
+            return Err(RdmaError("peers were added while it was being opened".to_owned()));
         }
+        let unregistered = |error| RdmaError(format!("cannot register the device with the reactor: {error}"));
+        self.reactor.register(open.completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY).map_err(unregistered)?;
+        self.reactor.register(open.device.fd(), FdOwner::Rdma, EVENTS_KEY).map_err(unregistered)
+    }
+
+    fn deregister(&self, open: &OpenDevice) {
+        self.reactor.deregister(open.completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY);
+        self.reactor.deregister(open.device.fd(), FdOwner::Rdma, EVENTS_KEY);
+    }
+
+    fn release_device(&mut self, open: Arc<OpenDevice>) {
+        self.deregister(&open);
+        self.start_close(open);
     }
 
     /// Closes the device and all paths. The next attempt to open it follows after [`REOPEN_PAUSE`].
-    fn close_device(&mut self, now: Time, why: &str) {
+    pub(super) fn close_device(&mut self, now: Time, why: &str) {
         for at in 0..self.paths.len() {
-            if self.paths[at].queue_pair.is_some() {
+            if !self.paths[at].handshake.is_idle() {
                 self.disconnect(now, at, "the device was closed");
             }
         }
         let Some(open) = self.open.take() else { return };
-        self.paths.iter_mut().for_each(|path| path.buffers = None);
-        self.reactor.deregister(open.completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY);
-        self.reactor.deregister(open.device.fd(), FdOwner::Rdma, EVENTS_KEY);
         self.notify(RdmaNotice::DeviceLost { device: open.device.name().to_owned(), why: why.to_owned() });
+        self.release_device(open);
         self.reopen_at = now.plus(REOPEN_PAUSE);
     }
 
@@ -336,21 +320,16 @@ impl RdmaCarrier {
                 let connected = self.paths.iter().filter(|path| !up && path.handshake.is_connected());
                 self.path_events.extend(connected.map(|path| CarrierEvent::PathBroken(path.peer)));
                 if up {
-                    self.try_refresh_port();
+                    self.start_port_query();
                 }
             }
-            DeviceEvent::AddressChange => self.try_refresh_port(),
+            DeviceEvent::AddressChange => self.start_port_query(),
             DeviceEvent::Other(_) => {}
         }
     }
 
-    /// Ignores errors: the port may be between two addresses, and the next queue pair queries it again.
-    fn try_refresh_port(&mut self) {
-        let _ = self.refresh_port();
-    }
-
     /// Handles a bounded number of completions. Returns the number of datagrams received.
-    fn poll_completions(&mut self, now: Time, sink: &mut impl FnMut(CarrierEvent<'_, NodeId>)) -> usize {
+    pub(super) fn poll_completions(&mut self, now: Time, sink: &mut impl FnMut(CarrierEvent<'_, NodeId>)) -> usize {
         let mut batch = [WorkCompletion::default(); 32];
         let mut arrivals = 0;
         for _ in 0..BATCHES_PER_POLL {
@@ -374,7 +353,7 @@ impl RdmaCarrier {
     }
 
     /// Returns whether the completion brought a datagram.
-    fn handle_completion(
+    pub(super) fn handle_completion(
         &mut self,
         now: Time,
         completion: &WorkCompletion,
@@ -384,8 +363,13 @@ impl RdmaCarrier {
         let at = usize::from(tag.path);
         let Some(path) = self.paths.get_mut(at) else { return false };
         let (peer, heard) = (path.peer, path.has_received);
-        let Some(queue_pair) = path.queue_pair_for(tag) else {
+        if tag.generation != path.generation {
             self.counters.stale += 1;
+            return false;
+        }
+        let Some(queue_pair) = &mut path.queue_pair else {
+            // A queue pair receives as soon as the setup thread has connected it.
+            path.early.push_back(*completion);
             return false;
         };
         if let Some(why) = completion.failure() {
@@ -442,11 +426,11 @@ impl RdmaCarrier {
 
 impl Drop for RdmaCarrier {
     fn drop(&mut self) {
-        self.paths.iter_mut().for_each(PeerPath::drop_queue_pair);
-        self.paths.clear();
-        if let Some(open) = self.open.take() {
-            self.reactor.deregister(open.completions.fd(), FdOwner::Rdma, COMPLETIONS_KEY);
-            self.reactor.deregister(open.device.fd(), FdOwner::Rdma, EVENTS_KEY);
+        // The lane has ended, so it may sleep. A setup thread that still runs drops its own objects.
+        let Some(open) = self.open.take() else { return };
+        self.deregister(&open);
+        for queue_pair in self.paths.iter_mut().filter_map(PeerPath::abandon) {
+            open.destroy(queue_pair);
         }
     }
 }

@@ -1,16 +1,14 @@
 //! Connects and closes a carrier's paths: performs the actions that [`super::handshake`] decides on.
 
+use super::RdmaCarrier;
 use super::handshake::{HandshakeAction, PathCloseReason};
-use super::notice::{RdmaError, RdmaNotice};
-use super::verbs::{Buffers, QueuePair, RdmaPort, Tag, VerbError};
-use super::{RdmaCarrier, RdmaOptions};
+use super::notice::RdmaNotice;
+use super::open_device::QueuePairOrder;
+use super::verbs::Tag;
 use crate::io::datagram::CarrierEvent;
 use crate::io::link::tcp::TcpLink;
 use crate::types::{NodeId, Time};
-use crate::wire::rdma_handshake::{
-    AttemptId, HandshakeMessage, PeerAttemptId, QueuePairInfo, RdmaHandshake, RejectReason,
-};
-use crate::wire::seal::draw_secret;
+use crate::wire::rdma_handshake::{HandshakeMessage, PeerAttemptId, QueuePairInfo, RdmaHandshake, RejectReason};
 
 impl RdmaCarrier {
     /// Exchanges handshake messages over the side channel. Call it in every turn, after polling `side`.
@@ -26,7 +24,7 @@ impl RdmaCarrier {
                 self.set_sealed(now, at, side.is_sealed(self.paths[at].peer));
             }
             let action = self.paths[at].handshake.set_side_channel(connection);
-            self.perform(now, at, action);
+            self.perform(at, action);
         }
         while let Some((from, message)) = side.next_rdma_handshake() {
             self.receive_message(now, from, &message);
@@ -53,7 +51,7 @@ impl RdmaCarrier {
         }
         // A secret must not go over a plain connection.
         path.outgoing.clear();
-        if path.queue_pair.is_some() {
+        if !path.handshake.is_idle() {
             let now_is = if is_sealed { "sealed" } else { "plain" };
             self.disconnect(now, at, &format!("the connection over TCP is {now_is} now"));
         }
@@ -66,7 +64,10 @@ impl RdmaCarrier {
         }
         for at in 0..self.paths.len() {
             let action = self.paths[at].handshake.poll(now);
-            self.perform(now, at, action);
+            self.perform(at, action);
+            if self.paths[at].order.is_some() {
+                self.start_order(at);
+            }
         }
     }
 
@@ -94,114 +95,38 @@ impl RdmaCarrier {
                 return self.paths[at].send(HandshakeMessage::Reject(PeerAttemptId(attempt.0), reason));
             }
         }
+        let was_connected = self.paths[at].handshake.is_connected();
         let action = self.paths[at].handshake.receive(now, message.message);
-        self.perform(now, at, action);
-    }
-
-    fn perform(&mut self, now: Time, at: usize, action: Option<HandshakeAction>) {
-        let done = match action {
-            None => return,
-            Some(HandshakeAction::Send(says)) => return self.paths[at].send(says),
-            Some(HandshakeAction::Close(why)) => return self.close(at, why),
-            Some(HandshakeAction::Offer) => self.offer(now, at),
-            Some(HandshakeAction::Connect(end)) => self.connect(at, &end),
-            Some(HandshakeAction::Accept(theirs, end)) => self.accept(now, at, theirs, &end),
-        };
-        if let Err(error) = done {
-            let path = &mut self.paths[at];
-            path.drop_queue_pair();
-            path.handshake.fail(now);
-            if let Some(HandshakeAction::Accept(theirs, _)) = action {
-                path.send(HandshakeMessage::Reject(PeerAttemptId(theirs.0), RejectReason::NoDevice));
-            }
-            let (peer, why) = (path.peer, RdmaError::from_verb(&error));
-            // A retry follows within a second, for as long as an interface has no address: report each error once.
-            if path.last_error.replace(why.clone()).as_ref() != Some(&why) {
-                self.notify(RdmaNotice::QueuePairFailed { peer, why });
-            }
-        }
-    }
-
-    fn offer(&mut self, now: Time, at: usize) -> Result<(), VerbError> {
-        let end = self.new_queue_pair(at)?;
-        let attempt = AttemptId(self.next_random());
-        self.paths[at].handshake.offered(now, attempt, end);
-        self.paths[at].send(HandshakeMessage::Offer(attempt, end));
-        Ok(())
-    }
-
-    fn connect(&mut self, at: usize, to: &QueuePairInfo) -> Result<(), VerbError> {
-        let path = &mut self.paths[at];
-        path.connect(to, true)?;
-        // The peer's end is connected already, so `Connected` reports it as reachable.
-        path.has_received = true;
-        (path.last_rejection, path.last_error) = (None, None);
-        let peer = path.peer;
-        self.path_events.push_back(CarrierEvent::Reachable(peer));
-        self.counters.connected += 1;
-        self.notify(RdmaNotice::Connected { peer });
-        Ok(())
-    }
-
-    fn accept(&mut self, now: Time, at: usize, theirs: AttemptId, to: &QueuePairInfo) -> Result<(), VerbError> {
-        if self.paths[at].handshake.is_connected() {
+        if was_connected && matches!(action, Some(HandshakeAction::Accept(_))) {
             self.close(at, PathCloseReason::Replaced);
         }
-        let end = self.new_queue_pair(at)?;
-        let attempt = AttemptId(self.next_random());
-        let path = &mut self.paths[at];
-        path.connect(to, false)?;
-        path.last_error = None;
-        let answer = path.handshake.accepted(now, attempt, end, theirs);
-        path.send(answer);
-        self.counters.connected += 1;
-        let peer = self.paths[at].peer;
-        self.notify(RdmaNotice::Connected { peer });
-        Ok(())
+        self.perform(at, action);
     }
 
-    /// Queries the port again. The device does not report every change of MTU or address.
-    pub(super) fn refresh_port(&mut self) -> Result<(), VerbError> {
-        let RdmaOptions { port, gid_index, .. } = self.options;
-        let Some(open) = self.open.as_mut() else { return Ok(()) };
-        let now = open.device.port(port, gid_index)?;
-        let before = std::mem::replace(&mut open.port, now);
-        if (before.mtu, before.gid, before.lid) != (now.mtu, now.gid, now.lid) {
-            self.notify(RdmaNotice::PortChanged { gid: now.gid, packet_bytes: now.packet_bytes() });
+    fn perform(&mut self, at: usize, action: Option<HandshakeAction>) {
+        match action {
+            None => {}
+            Some(HandshakeAction::Send(says)) => self.paths[at].send(says),
+            Some(HandshakeAction::Close(why)) => self.close(at, why),
+            Some(HandshakeAction::Offer) => self.order_queue_pair(at, None),
+            Some(HandshakeAction::Connect { end, to }) => self.start_connect(at, end, to),
+            Some(HandshakeAction::Accept(offered)) => self.order_queue_pair(at, Some(offered)),
         }
-        Ok(())
     }
 
-    /// Creates a queue pair for the path and drops the one that it had.
-    fn new_queue_pair(&mut self, at: usize) -> Result<QueuePairInfo, VerbError> {
+    /// Replaces the path's queue pair by a new one, which a setup thread creates.
+    fn order_queue_pair(&mut self, at: usize, offered: Option<QueuePairInfo>) {
+        self.drop_queue_pair(at);
         let psn = self.next_random() as u32 & 0xff_ffff;
         let path = &mut self.paths[at];
-        path.drop_queue_pair();
-        path.generation = path.generation.wrapping_add(1);
-        (path.psn, path.has_received) = (psn, false);
-        path.secret = path.is_sealed.then(draw_secret);
         let tag = Tag { path: at as u16, generation: path.generation };
-        // An outdated port may be the reason why the last queue pair failed.
-        self.refresh_port()?;
-        let path = &mut self.paths[at];
-        let open = self.open.as_ref().expect("the device is open while paths connect");
-        let buffers = match path.buffers.take() {
-            Some(buffers) => buffers,
-            // Creating the last queue pair failed, or the device has not released its memory.
-            None => Buffers::new(&open.domain, open.sizes)?,
-        };
-        let queue_pair = QueuePair::new(&open.domain, &open.completions, open.sizes, open.port, tag, buffers)?;
-        let RdmaPort { mtu, gid, lid, .. } = open.port;
-        let (qp, slot_bytes, secret) = (queue_pair.number(), open.sizes.slot_bytes as u32, path.secret);
-        let end = QueuePairInfo { qp, psn, mtu, slot_bytes, gid, lid, secret };
-        path.queue_pair = Some(queue_pair);
-        Ok(end)
+        path.order = Some(QueuePairOrder { tag, psn, is_sealed: path.is_sealed, offered });
     }
 
     /// Closes the path because of an error at this end, and notifies the peer.
     pub(super) fn disconnect(&mut self, now: Time, at: usize, why: &str) {
+        self.drop_queue_pair(at);
         let path = &mut self.paths[at];
-        path.drop_queue_pair();
         if let Some(says) = path.handshake.fail(now) {
             path.send(says);
         }
@@ -213,8 +138,8 @@ impl RdmaCarrier {
 
     /// Closes the path after a message from the peer, or because none came.
     fn close(&mut self, at: usize, why: PathCloseReason) {
+        self.drop_queue_pair(at);
         let path = &mut self.paths[at];
-        path.drop_queue_pair();
         let peer = path.peer;
         self.counters.disconnected += 1;
         self.path_events.push_back(CarrierEvent::PathBroken(peer));
@@ -232,7 +157,7 @@ impl RdmaCarrier {
     }
 
     /// Next xorshift value, never 0.
-    fn next_random(&mut self) -> u64 {
+    pub(super) fn next_random(&mut self) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;

@@ -7,6 +7,9 @@
 //! An end whose queue pair breaks sends [`HandshakeMessage::Closed`], and the initiator offers a new one after a
 //! growing backoff. When the side channel reconnects, the initiator repeats the offer of its current attempt. An
 //! unchanged answer confirms the path; a different one means that the peer has restarted.
+//!
+//! Creating and connecting a queue pair take time, in which further messages arrive. [`PathHandshake::set_up`] or
+//! [`PathHandshake::fail`] ends each of these steps.
 
 use std::time::Duration;
 
@@ -29,15 +32,28 @@ const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// An action that the handshake asks of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HandshakeAction {
-    /// Create a queue pair, offer it, and call [`PathHandshake::offered`].
+    /// Create a queue pair, and call [`PathHandshake::set_up`].
     Offer,
-    /// Connect the offered queue pair to this one of the peer.
-    Connect(QueuePairInfo),
-    /// Replace any queue pair by a new one, connect it to this one of the peer, and call [`PathHandshake::accepted`].
-    Accept(AttemptId, QueuePairInfo),
+    /// Connect the offered queue pair `end` to the peer's queue pair `to`, and call [`PathHandshake::set_up`].
+    Connect {
+        end: QueuePairInfo,
+        to: QueuePairInfo,
+    },
+    /// Replace any queue pair by a new one, connect it to this one of the peer, and call [`PathHandshake::set_up`].
+    Accept(QueuePairInfo),
     Send(HandshakeMessage),
     /// Destroy the queue pair.
     Close(PathCloseReason),
+}
+
+/// The step that a created or connected queue pair completes, with the message for the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SetupStep {
+    Offered(HandshakeMessage),
+    /// The responder is connected.
+    Answered(HandshakeMessage),
+    /// The initiator is connected.
+    Connected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +69,12 @@ pub(super) enum PathCloseReason {
 enum PathPhase {
     /// No queue pair. The initiator makes no offer before this time.
     Idle(Time),
+    /// The initiator's queue pair is being created.
+    Creating,
+    /// The responder's queue pair is being created and connected.
+    Accepting { theirs: AttemptId },
+    /// The initiator's queue pair is being connected.
+    Connecting { mine: AttemptId, end: QueuePairInfo, theirs: AttemptId },
     /// Waits for an answer until this time.
     Offered { mine: AttemptId, end: QueuePairInfo, until: Time },
     /// Connected at `since`.
@@ -86,6 +108,11 @@ impl PathHandshake {
         matches!(self.phase, PathPhase::Connected { .. })
     }
 
+    /// Whether the path neither has a queue pair nor waits for one.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.phase, PathPhase::Idle(_))
+    }
+
     /// Whether the side channel was connected at the last [`PathHandshake::set_side_channel`].
     pub(super) fn has_side_channel(&self) -> bool {
         self.connection.is_some()
@@ -97,7 +124,11 @@ impl PathHandshake {
             return None;
         }
         match self.phase {
-            PathPhase::Offered { mine, end, .. } | PathPhase::Connected { mine, end, .. } if self.is_initiator => {
+            PathPhase::Offered { mine, end, .. }
+            | PathPhase::Connecting { mine, end, .. }
+            | PathPhase::Connected { mine, end, .. }
+                if self.is_initiator =>
+            {
                 Some(HandshakeAction::Send(HandshakeMessage::Offer(mine, end)))
             }
             _ => None,
@@ -108,6 +139,7 @@ impl PathHandshake {
     pub(super) fn poll(&mut self, now: Time) -> Option<HandshakeAction> {
         match self.phase {
             PathPhase::Idle(at) if self.is_initiator && self.connection.is_some() && now >= at => {
+                self.phase = PathPhase::Creating;
                 Some(HandshakeAction::Offer)
             }
             PathPhase::Offered { until, .. } if now >= until => Some(self.close(now, PathCloseReason::Unanswered)),
@@ -124,21 +156,24 @@ impl PathHandshake {
         }
     }
 
-    /// Records that this end has offered the queue pair `end`.
-    pub(super) fn offered(&mut self, now: Time, mine: AttemptId, end: QueuePairInfo) {
-        self.phase = PathPhase::Offered { mine, end, until: now.plus(ANSWER_TIMEOUT) };
-    }
-
-    /// Records that this end has accepted the peer's offer, and returns the answer to send.
-    pub(super) fn accepted(
-        &mut self,
-        now: Time,
-        mine: AttemptId,
-        end: QueuePairInfo,
-        theirs: AttemptId,
-    ) -> HandshakeMessage {
-        self.phase = PathPhase::Connected { mine, end, theirs, since: now };
-        HandshakeMessage::Answer(mine, end, PeerAttemptId(theirs.0))
+    /// Records that the queue pair `end` is created or connected, as the last action asked. A new queue pair gets the
+    /// id `fresh`.
+    pub(super) fn set_up(&mut self, now: Time, fresh: AttemptId, end: QueuePairInfo) -> SetupStep {
+        match self.phase {
+            PathPhase::Creating => {
+                self.phase = PathPhase::Offered { mine: fresh, end, until: now.plus(ANSWER_TIMEOUT) };
+                SetupStep::Offered(HandshakeMessage::Offer(fresh, end))
+            }
+            PathPhase::Accepting { theirs } => {
+                self.phase = PathPhase::Connected { mine: fresh, end, theirs, since: now };
+                SetupStep::Answered(HandshakeMessage::Answer(fresh, end, PeerAttemptId(theirs.0)))
+            }
+            PathPhase::Connecting { mine, theirs, .. } => {
+                self.phase = PathPhase::Connected { mine, end, theirs, since: now };
+                SetupStep::Connected
+            }
+            phase => unreachable!("a path that leaves a step gives up its queue pair, but it is {phase:?}"),
+        }
     }
 
     /// Handles a message from the peer. Messages that do not fit the current attempt are ignored.
@@ -148,30 +183,35 @@ impl PathHandshake {
                 PathPhase::Connected { mine, end: own, theirs: known, .. } if known == theirs => {
                     HandshakeAction::Send(HandshakeMessage::Answer(mine, own, PeerAttemptId(theirs.0)))
                 }
+                PathPhase::Accepting { theirs: known } if known == theirs => return None,
                 _ if now < self.accept_at => return None,
                 _ => {
                     self.accept_at = now.plus(ACCEPT_INTERVAL);
-                    HandshakeAction::Accept(theirs, end)
+                    self.phase = PathPhase::Accepting { theirs };
+                    HandshakeAction::Accept(end)
                 }
             }),
             (HandshakeMessage::Answer(theirs, to, answered), PathPhase::Offered { mine, end, .. })
                 if answered.0 == mine.0 =>
             {
-                self.phase = PathPhase::Connected { mine, end, theirs, since: now };
-                Some(HandshakeAction::Connect(to))
-            }
-            (HandshakeMessage::Answer(theirs, _, answered), PathPhase::Connected { mine, theirs: known, .. })
-                if answered.0 == mine.0 && theirs != known =>
-            {
-                Some(self.close(now, PathCloseReason::Replaced))
+                self.phase = PathPhase::Connecting { mine, end, theirs };
+                Some(HandshakeAction::Connect { end, to })
             }
             (
+                HandshakeMessage::Answer(theirs, _, answered),
+                PathPhase::Connecting { mine, theirs: known, .. } | PathPhase::Connected { mine, theirs: known, .. },
+            ) if answered.0 == mine.0 && theirs != known => Some(self.close(now, PathCloseReason::Replaced)),
+            (
                 HandshakeMessage::Closed(answered),
-                PathPhase::Connected { mine, .. } | PathPhase::Offered { mine, .. },
+                PathPhase::Offered { mine, .. }
+                | PathPhase::Connecting { mine, .. }
+                | PathPhase::Connected { mine, .. },
             ) if answered.0 == mine.0 => Some(self.close(now, PathCloseReason::PeerClosed)),
             (
                 HandshakeMessage::Reject(answered, reason),
-                PathPhase::Offered { mine, .. } | PathPhase::Connected { mine, .. },
+                PathPhase::Offered { mine, .. }
+                | PathPhase::Connecting { mine, .. }
+                | PathPhase::Connected { mine, .. },
             ) if answered.0 == mine.0 => {
                 self.backoff = BACKOFF_MAX;
                 Some(self.close(now, PathCloseReason::Rejected(reason)))
@@ -180,11 +220,16 @@ impl PathHandshake {
         }
     }
 
-    /// Gives up this end's queue pair after an error. Returns the message for the peer, if the path was connected.
+    /// Gives up this end's queue pair after an error. Returns the message for the peer, if the peer counts on it.
     pub(super) fn fail(&mut self, now: Time) -> Option<HandshakeMessage> {
         let message = match self.phase {
-            PathPhase::Connected { theirs, .. } => Some(HandshakeMessage::Closed(PeerAttemptId(theirs.0))),
-            PathPhase::Offered { .. } | PathPhase::Idle(_) => None,
+            PathPhase::Connecting { theirs, .. } | PathPhase::Connected { theirs, .. } => {
+                Some(HandshakeMessage::Closed(PeerAttemptId(theirs.0)))
+            }
+            PathPhase::Accepting { theirs } => {
+                Some(HandshakeMessage::Reject(PeerAttemptId(theirs.0), RejectReason::NoDevice))
+            }
+            PathPhase::Creating | PathPhase::Offered { .. } | PathPhase::Idle(_) => None,
         };
         self.back_off(now);
         message
@@ -220,18 +265,64 @@ mod tests {
         Time(0).plus(Duration::from_millis(millis))
     }
 
-    /// Returns two connected ends. End 1 offered as attempt 11, end 2 answered as attempt 22.
-    fn connected() -> (PathHandshake, PathHandshake) {
+    fn answer(responder: &mut PathHandshake, attempt: u64, qp: u32) -> HandshakeMessage {
+        let step = responder.set_up(at(0), AttemptId(attempt), end(qp));
+        let SetupStep::Answered(answer) = step else { panic!("{step:?}") };
+        answer
+    }
+
+    /// Returns two ends, of which end 1 still connects. It offered as attempt 11, and end 2 answered as attempt 22.
+    fn connecting() -> (PathHandshake, PathHandshake) {
         let (mut one, mut two) = (PathHandshake::new(true), PathHandshake::new(false));
         assert_eq!((one.set_side_channel(Some(1)), two.set_side_channel(Some(1))), (None, None));
         assert_eq!((one.poll(at(0)), two.poll(at(0))), (Some(HandshakeAction::Offer), None));
-        one.offered(at(0), AttemptId(11), end(1));
+        one.set_up(at(0), AttemptId(11), end(1));
         let offer = HandshakeMessage::Offer(AttemptId(11), end(1));
-        assert_eq!(two.receive(at(0), offer), Some(HandshakeAction::Accept(AttemptId(11), end(1))));
-        let answer = two.accepted(at(0), AttemptId(22), end(2), AttemptId(11));
-        assert_eq!(one.receive(at(0), answer), Some(HandshakeAction::Connect(end(2))));
+        assert_eq!(two.receive(at(0), offer), Some(HandshakeAction::Accept(end(1))));
+        let answer = answer(&mut two, 22, 2);
+        assert_eq!(one.receive(at(0), answer), Some(HandshakeAction::Connect { end: end(1), to: end(2) }));
+        assert!(!one.is_connected(), "nothing may be sent while the queue pair is being connected");
+        (one, two)
+    }
+
+    fn connected() -> (PathHandshake, PathHandshake) {
+        let (mut one, two) = connecting();
+        assert_eq!(one.set_up(at(0), AttemptId(99), end(1)), SetupStep::Connected);
         assert!(one.is_connected() && two.is_connected());
         (one, two)
+    }
+
+    #[test]
+    fn one_queue_pair_is_created_at_a_time() {
+        let mut one = PathHandshake::new(true);
+        one.set_side_channel(Some(1));
+        assert_eq!(one.poll(at(0)), Some(HandshakeAction::Offer));
+        assert_eq!((one.poll(at(9000)), one.next_wake(), one.set_side_channel(Some(2))), (None, Time::NEVER, None));
+        assert_eq!((one.fail(at(9000)), one.next_wake()), (None, at(9020)));
+    }
+
+    #[test]
+    fn responder_answers_or_rejects_the_newest_offer() {
+        let mut two = PathHandshake::new(false);
+        let offer = |attempt| HandshakeMessage::Offer(AttemptId(attempt), end(1));
+        assert_eq!(two.receive(at(0), offer(11)), Some(HandshakeAction::Accept(end(1))));
+        assert_eq!(two.receive(at(500), offer(11)), None, "it is being accepted");
+        assert_eq!(two.receive(at(1100), offer(12)), Some(HandshakeAction::Accept(end(1))));
+        assert_eq!(two.fail(at(1200)), Some(HandshakeMessage::Reject(PeerAttemptId(12), RejectReason::NoDevice)));
+    }
+
+    #[test]
+    fn path_can_end_while_it_connects() {
+        let (mut one, mut two) = connecting();
+        let closed = two.fail(at(1)).unwrap();
+        assert_eq!(one.receive(at(1), closed), Some(HandshakeAction::Close(PathCloseReason::PeerClosed)));
+        assert_eq!(connecting().0.fail(at(1)), Some(HandshakeMessage::Closed(PeerAttemptId(22))));
+
+        let (mut one, _) = connecting();
+        let repeated = HandshakeAction::Send(HandshakeMessage::Offer(AttemptId(11), end(1)));
+        assert_eq!(one.set_side_channel(Some(2)), Some(repeated));
+        let restarted = HandshakeMessage::Answer(AttemptId(33), end(3), PeerAttemptId(11));
+        assert_eq!(one.receive(at(1), restarted), Some(HandshakeAction::Close(PathCloseReason::Replaced)));
     }
 
     #[test]
@@ -249,7 +340,7 @@ mod tests {
         let (mut now, mut pauses) = (at(0), Vec::new());
         for attempt in 1..9 {
             assert_eq!(one.poll(now), Some(HandshakeAction::Offer));
-            one.offered(now, AttemptId(attempt), end(1));
+            one.set_up(now, AttemptId(attempt), end(1));
             assert_eq!(one.poll(now), None);
             now = one.next_wake();
             assert_eq!(one.poll(now), Some(HandshakeAction::Close(PathCloseReason::Unanswered)));
@@ -285,9 +376,9 @@ mod tests {
         one.set_side_channel(Some(2));
         assert_eq!(
             again.receive(at(9), HandshakeMessage::Offer(AttemptId(11), end(1))),
-            Some(HandshakeAction::Accept(AttemptId(11), end(1)))
+            Some(HandshakeAction::Accept(end(1)))
         );
-        let answer = again.accepted(at(9), AttemptId(33), end(3), AttemptId(11));
+        let answer = answer(&mut again, 33, 3);
         assert_eq!(one.receive(at(9), answer), Some(HandshakeAction::Close(PathCloseReason::Replaced)));
         assert_eq!(one.poll(one.next_wake()), Some(HandshakeAction::Offer));
     }
@@ -298,7 +389,7 @@ mod tests {
         assert_eq!(two.receive(at(9), HandshakeMessage::Offer(AttemptId(12), end(4))), None, "offers are rate limited");
         assert_eq!(
             two.receive(at(10), HandshakeMessage::Offer(AttemptId(12), end(4))),
-            Some(HandshakeAction::Accept(AttemptId(12), end(4)))
+            Some(HandshakeAction::Accept(end(4)))
         );
     }
 
@@ -321,7 +412,8 @@ mod tests {
     fn a_refusal_is_heeded_only_by_the_attempt_that_it_names() {
         let mut one = PathHandshake::new(true);
         one.set_side_channel(Some(1));
-        one.offered(at(0), AttemptId(11), end(1));
+        one.poll(at(0));
+        one.set_up(at(0), AttemptId(11), end(1));
         assert_eq!(one.receive(at(1), HandshakeMessage::Reject(PeerAttemptId(10), RejectReason::NoDevice)), None);
         let refused = HandshakeAction::Close(PathCloseReason::Rejected(RejectReason::NoDevice));
         assert_eq!(

@@ -8,7 +8,10 @@
 //! is a gather list of pool slices and of copies in a registered staging ring. Only headers and parts too short for a
 //! separate read are copied. Small datagrams go inline. If the system refuses to register the pool, everything is
 //! copied, and a notice says so. Receive slots and staging rings are registered when the device is opened, and each new
-//! queue pair reuses them: registering takes longer than a lane may stall.
+//! queue pair reuses them.
+//!
+//! **Threads.** The lane only posts, polls and reads events. Every other call can sleep in the kernel, and runs on a
+//! setup thread: `threads.rs` has the threads, `open_device.rs` the calls, and `jobs.rs` connects both with the paths.
 //!
 //! **Sealing.** If the side channel is sealed, so are the datagrams: see [`crate::wire::seal::QueuePairKeys`]. They
 //! are copied into the staging ring and sealed there, because the disk and other peers read the same records.
@@ -34,17 +37,22 @@
 mod carrier;
 mod connect;
 mod handshake;
+mod jobs;
 mod notice;
+mod open_device;
 mod path;
 mod staging;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod verbs;
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 pub use self::carrier::RdmaCarrier;
 pub use self::notice::{RdmaError, RdmaNotice};
+use super::rdma_ports::WantedPort;
 use crate::types::{LaneId, NodeId};
 
 /// Minimum receive slots per peer.
@@ -74,12 +82,25 @@ pub struct RdmaOptions {
     pub lane: LaneId,
     /// The other members.
     pub peers: Vec<NodeId>,
-    /// Name of the device. `None` selects the first one.
+    /// Name of the device. `None` allows every device.
     pub device: Option<String>,
-    /// Port of the device, counted from 1.
+    /// Port of the device, counted from 1. Without `device`, 1 allows every port.
     pub port: u8,
-    /// Index of the port's address (GID). `None` prefers RoCE v2 over IPv4, then over IPv6.
+    /// Index of the port's address (GID). `None` allows every index.
     pub gid_index: Option<u8>,
+    /// IP address that the GID must have. `None` allows every address.
+    pub address: Option<IpAddr>,
+    /// IP addresses to prefer. Then come an active port, RoCE v2, and IPv4.
+    pub preferred_addresses: Vec<IpAddr>,
+    /// Traffic class of the packets. On RoCE v2, its upper six bits are the DSCP, and its lower two the ECN field.
+    pub traffic_class: u8,
+    /// Service level on InfiniBand, 0 to 15. On RoCE, its lower three bits are the priority in the VLAN tag.
+    pub service_level: u8,
+    /// Index of the partition key in the port's table.
+    pub pkey_index: u16,
+    /// Time after which the device sends an unacknowledged packet again: 4.096 us times 2 to this power, 1 to 31.
+    /// Devices may wait up to four times as long. The queue pair fails after seven retransmissions.
+    pub timeout: u8,
     /// Received datagrams per peer that may wait to be polled: a multiple of 64 from [`SLOTS_MIN`] to [`SLOTS_MAX`].
     pub slots: usize,
     /// Longest datagram, equal at both ends: a power of two from [`SLOT_BYTES_MIN`] to [`SLOT_BYTES_MAX`].
@@ -102,11 +123,29 @@ impl RdmaOptions {
             device: None,
             port: 1,
             gid_index: None,
+            address: None,
+            preferred_addresses: Vec::new(),
+            traffic_class: 0,
+            service_level: 0,
+            pkey_index: 0,
+            // 34 ms: a lost packet costs about one heartbeat, and a dead path is given up after 0.25 to 1 s.
+            timeout: 13,
             slots: 128,
             slot_bytes: 32 << 10,
             may_seal: false,
             spin: Some(Duration::from_micros(50)),
             seed,
+        }
+    }
+
+    fn wanted_port(&self) -> WantedPort {
+        WantedPort {
+            device: self.device.clone(),
+            number: self.port,
+            gid_index: self.gid_index,
+            address: self.address,
+            preferred: self.preferred_addresses.clone(),
+            pkey_index: self.pkey_index,
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Errors and notices of a carrier, worded for operators.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 
 use super::handshake::PathCloseReason;
 use super::verbs::VerbError;
 use crate::types::NodeId;
-use crate::wire::rdma_handshake::RejectReason;
+use crate::wire::rdma_handshake::{QueuePairInfo, RejectReason};
 
 /// Reason why a carrier cannot open its device, with advice where a remedy is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +26,16 @@ impl RdmaError {
             // This call fails if the process may not lock that much memory, or if memory is short.
             "ibv_reg_mr" => "; raise the memlock limit (ulimit -l, LimitMEMLOCK=), or lower rdma.slots",
             "ibv_get_device_list" => "; load the kernel modules: ib_uverbs and the driver of the device",
+            "load libibverbs" => "; install it and its drivers: apt-get install libibverbs1 ibverbs-providers",
             _ => "",
         };
         RdmaError(format!("{error}{advice}"))
+    }
+
+    /// Describes the failure to connect the queue pair `from` to the peer's queue pair `to`.
+    pub(super) fn from_connect(error: &VerbError, from: &QueuePairInfo, to: &QueuePairInfo) -> RdmaError {
+        let [from, to] = [from, to].map(|end| Ipv6Addr::from(end.gid).to_canonical());
+        RdmaError(format!("{error}; check that {from} reaches {to}: cables, VLANs, and rdma.address on both nodes"))
     }
 }
 
@@ -102,7 +110,7 @@ impl fmt::Display for RdmaNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RdmaNotice::Opened { device, port, gid, active } => {
-                let gid = std::net::Ipv6Addr::from(*gid);
+                let gid = Ipv6Addr::from(*gid);
                 let state = if *active { "" } else { ", port is down" };
                 write!(f, "opened device {device}, port {port}, GID {gid}{state}")
             }
@@ -120,7 +128,7 @@ impl fmt::Display for RdmaNotice {
             RdmaNotice::PortState { up: true } => f.write_str("port is up"),
             RdmaNotice::PortState { up: false } => f.write_str("port is down"),
             RdmaNotice::PortChanged { gid, packet_bytes } => {
-                let gid = std::net::Ipv6Addr::from(*gid);
+                let gid = Ipv6Addr::from(*gid);
                 write!(f, "port changed: GID {gid}, packets of {packet_bytes} bytes")
             }
             RdmaNotice::Suppressed(count) => write!(f, "{count} more notices were dropped"),

@@ -11,6 +11,7 @@ use super::stream::{FramedStream, StreamError};
 use super::{HELLO_TIMEOUT, set_options};
 use crate::compat::wire::{Dialect, to_legacy_peer};
 use crate::io::Full;
+use crate::io::link::dscp;
 use crate::io::reactor::{FdOwner, Reactor};
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::types::Time;
@@ -54,6 +55,14 @@ pub(super) struct PeerConnection {
 impl PeerConnection {
     pub(super) fn is_up(&self) -> bool {
         matches!(self.state, Stage::Up(_))
+    }
+
+    /// Accepts every frame from now on, and marks the packets with `dscp`.
+    pub(super) fn establish(&mut self, dscp: u8) {
+        self.stream.establish();
+        if let Err(error) = dscp::mark(self.stream.socket(), dscp) {
+            self.error = Some(StreamError::Failed(io::Error::other(format!("cannot set tcp.dscp: {error}"))));
+        }
     }
 
     /// Sends the hello of a dialled connection.

@@ -100,6 +100,8 @@ pub struct TcpLink {
     pub(super) polls_card: bool,
     counters: TcpCounters,
     pub(super) reporter: Reporter,
+    /// DSCP of established connections.
+    pub(crate) dscp: u8,
 }
 
 impl PeerTransport for TcpLink {
@@ -170,6 +172,7 @@ impl TcpLink {
             polls_card: false,
             counters: TcpCounters::default(),
             reporter: Reporter::default(),
+            dscp: 0,
             identity,
             reactor,
             acceptor,
@@ -373,7 +376,7 @@ impl TcpLink {
         }
         let Some(connection) = self.slots[slot].as_mut() else { return };
         connection.state = Stage::Up(place);
-        connection.stream.establish();
+        connection.establish(self.dscp);
         connection.choose_polling(&self.reactor, slot, self.peers.len(), self.polls_card);
         let peer = &mut self.peers[place];
         self.registry.connected(peer.id, store, extensions);

@@ -149,6 +149,12 @@ impl UdpCarrier {
         }
     }
 
+    /// Marks all datagrams with `dscp`.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_dscp(&self, dscp: u8) -> io::Result<()> {
+        self.base.sockets().try_for_each(|(_, socket)| super::dscp::mark(socket, dscp))
+    }
+
     /// Returns messages about limits of this machine. Each names what is missing and how to fix it.
     pub fn notes(&self) -> &[String] {
         &self.base.notes

@@ -50,6 +50,54 @@ fn queue_pair_in_error_is_replaced() {
     }
 }
 
+/// The responder may send as soon as it has answered, when a setup thread still has the initiator's queue pair.
+#[test]
+fn datagram_that_arrives_while_the_queue_pair_connects_is_kept() {
+    if !has_device() {
+        return;
+    }
+    let mut nodes = pair(|_| ());
+    pump(&mut nodes, |nodes| nodes[1].is_up());
+    let [one, two] = &mut nodes;
+    let start = Instant::now();
+    // Without a poll of the carrier, the result of the setup thread stays unread.
+    while one.carrier.paths[0].queue_pair.is_some() {
+        two.turn();
+        let now = one.now();
+        one.reactor.poll();
+        one.side.poll(now, &mut |_| {});
+        one.carrier.poll_side_channel(now, &mut one.side);
+        assert!(start.elapsed() < PATIENCE, "no answer");
+    }
+    assert!(two.send(&[b"early"]));
+    while one.carrier.paths[0].early.is_empty() {
+        let now = one.now();
+        one.carrier.poll_completions(now, &mut |event| panic!("{event:?} before the path is up"));
+        assert!(start.elapsed() < PATIENCE, "no completion");
+    }
+    pump(&mut nodes, |nodes| nodes[0].is_up());
+    assert_eq!(nodes[0].received, [b"early"]);
+    exchange_some(&mut nodes, 0);
+}
+
+#[test]
+fn added_peer_gets_a_path_even_if_the_completion_queue_is_too_short() {
+    if !has_device() {
+        return;
+    }
+    for (others, opened) in [(0, 1), (4, 2)] {
+        let mut nodes = pair(|options| (options.slots, options.peers) = (64, Vec::new()));
+        for (node, peer) in nodes.iter_mut().zip([2, 1]) {
+            for id in [peer].into_iter().chain(3..3 + others) {
+                node.carrier.add_peer(NodeId(id));
+            }
+        }
+        pump(&mut nodes, |nodes| nodes.iter().all(Node::is_up));
+        exchange_some(&mut nodes, 0);
+        assert_eq!(nodes[0].count_notices(|notice| matches!(notice, RdmaNotice::Opened { .. })), opened);
+    }
+}
+
 #[test]
 fn ends_with_different_slot_sizes_reject_each_other() {
     if !has_device() {
@@ -77,7 +125,7 @@ fn missing_device_error_lists_the_available_devices() {
     options.device = device(1);
     options.gid_index = Some(200);
     let RdmaError(why) = RdmaCarrier::new(options, &pool, reactor).unwrap_err();
-    assert!(why.contains("ibv_query_gid"), "{why}");
+    assert!(why.contains("there is no GID 200"), "{why}");
 }
 
 /// Injects the event, because Soft-RoCE cannot be removed while a process has it open. The device then really is absent
@@ -158,7 +206,7 @@ fn up_again(nodes: &mut [Node; 2], round: usize, mut provoke: impl FnMut(&mut No
 }
 
 fn port_of(node: &Node) -> RdmaPort {
-    node.carrier.open.as_ref().expect("the device is open").port
+    node.carrier.port
 }
 
 fn ip(arguments: &str) {

@@ -12,7 +12,7 @@ mod sealed;
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-use super::verbs::{QueuePair, RdmaDevice};
+use super::verbs::{QueuePair, device_names};
 use super::*;
 use crate::io::datagram::{Carrier, CarrierEvent};
 use crate::io::link::tcp::{ConnectionSource, TcpLink, TcpLinkOptions};
@@ -24,9 +24,10 @@ use crate::types::Time;
 
 /// Whether this machine has an RDMA device. Prints a line if not.
 fn has_device() -> bool {
-    match RdmaDevice::open(device(1).as_deref()) {
-        Ok(_) => true,
-        Err(error) => {
+    match device_names() {
+        Ok(names) if !names.is_empty() => true,
+        found => {
+            let error = found.map_or_else(|error| error.to_string(), |_| "there is none".to_owned());
             assert!(std::env::var("PLIMSOLL_RDMA").is_err(), "no RDMA device: {error}");
             crate::support::skip(format_args!("an RDMA device ({error})"));
             false

@@ -67,7 +67,7 @@ fn connect(nodes: &mut [Node; 2], dialler: &mut Dialler, is_sealed: bool, count:
         dialler.serve(is_sealed);
         nodes.iter().all(|node| node.is_up() && node.carrier.counters().connected == count)
     });
-    assert!(nodes.iter().all(|node| node.carrier.paths[0].secret.is_some() == is_sealed));
+    assert!(nodes.iter_mut().all(|node| node.carrier.queue_pair().is_sealed() == is_sealed));
 }
 
 #[test]

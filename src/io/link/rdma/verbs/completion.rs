@@ -2,13 +2,12 @@
 #![allow(unsafe_code, reason = "calls of libibverbs, and structures that it fills")]
 
 use std::ffi::CStr;
+use std::mem::MaybeUninit;
 use std::os::fd::BorrowedFd;
 use std::ptr::{NonNull, null_mut};
-use std::rc::Rc;
+use std::sync::Arc;
 
-use rdma_sys as sys;
-
-use super::{RdmaDevice, VerbError};
+use super::{RdmaDevice, VerbError, sys};
 
 /// Maximum completions per call.
 const BATCH: usize = 32;
@@ -18,8 +17,13 @@ const BATCH: usize = 32;
 pub(in super::super) struct CompletionQueue {
     raw: NonNull<sys::ibv_cq>,
     channel: NonNull<sys::ibv_comp_channel>,
-    _device: Rc<RdmaDevice>,
+    _device: Arc<RdmaDevice>,
 }
+
+// SAFETY: the calls of libibverbs are thread-safe, and the pointers never change.
+unsafe impl Send for CompletionQueue {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for CompletionQueue {}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct WorkCompletion {
@@ -33,7 +37,7 @@ pub(in super::super) struct WorkCompletion {
 
 impl CompletionQueue {
     /// Creates a queue with room for `entries` unpolled completions.
-    pub(in super::super) fn new(device: &Rc<RdmaDevice>, entries: usize) -> Result<Rc<CompletionQueue>, VerbError> {
+    pub(in super::super) fn new(device: &Arc<RdmaDevice>, entries: usize) -> Result<Arc<CompletionQueue>, VerbError> {
         // SAFETY: the device is open.
         let channel = NonNull::new(unsafe { sys::ibv_create_comp_channel(device.raw()) })
             .ok_or_else(|| VerbError::last("ibv_create_comp_channel"))?;
@@ -46,11 +50,11 @@ impl CompletionQueue {
             unsafe { sys::ibv_destroy_comp_channel(channel.as_ptr()) };
             return Err(error);
         };
-        let queue = CompletionQueue { raw, channel, _device: Rc::clone(device) };
+        let queue = CompletionQueue { raw, channel, _device: Arc::clone(device) };
         let flags = rustix::fs::fcntl_getfl(queue.fd())
             .and_then(|flags| rustix::fs::fcntl_setfl(queue.fd(), flags | rustix::fs::OFlags::NONBLOCK));
         flags.map_err(|error| VerbError { call: "fcntl", cause: error.into() })?;
-        Ok(Rc::new(queue))
+        Ok(Arc::new(queue))
     }
 
     pub(super) fn raw(&self) -> *mut sys::ibv_cq {
@@ -83,15 +87,21 @@ impl CompletionQueue {
 
     /// Takes up to `into.len()` completions and returns their number.
     pub(in super::super) fn poll(&self, into: &mut [WorkCompletion; BATCH]) -> Result<usize, VerbError> {
-        // SAFETY: plain numbers, for which zero is valid.
-        let mut found: [sys::ibv_wc; BATCH] = unsafe { std::mem::zeroed() };
+        let mut found = [const { MaybeUninit::<sys::ibv_wc>::uninit() }; BATCH];
         // SAFETY: the queue exists, and the array has room for `BATCH` completions.
-        let count = unsafe { sys::ibv_poll_cq(self.raw(), BATCH as i32, found.as_mut_ptr()) };
+        let count = unsafe { sys::ibv_poll_cq(self.raw(), BATCH as i32, found.as_mut_ptr().cast()) };
         let Ok(count) = usize::try_from(count) else {
             return Err(VerbError::last("ibv_poll_cq"));
         };
         for (completion, wc) in into.iter_mut().zip(&found[..count.min(BATCH)]) {
-            *completion = WorkCompletion { id: wc.wr_id, status: wc.status, len_bytes: wc.byte_len };
+            let wc = wc.as_ptr();
+            // SAFETY: the driver writes id and status of every completion, and the length of a successful receive.
+            unsafe {
+                *completion = WorkCompletion { id: (*wc).wr_id, status: (*wc).status, len_bytes: 0 };
+                if completion.status == sys::ibv_wc_status::IBV_WC_SUCCESS && completion.is_receive() {
+                    completion.len_bytes = (*wc).byte_len;
+                }
+            }
         }
         Ok(count.min(BATCH))
     }

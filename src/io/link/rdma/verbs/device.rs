@@ -2,17 +2,15 @@
 #![allow(unsafe_code, reason = "calls of libibverbs, and structures that it fills")]
 
 use std::ffi::CStr;
-use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::BorrowedFd;
 use std::ptr::NonNull;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use rdma_sys as sys;
-
-use super::VerbError;
 use super::memory::Quarantine;
+use super::{VerbError, sys};
+use crate::io::link::rdma_ports::ListedGid;
 
 /// An open device. Every object made from it holds it.
 #[derive(Debug)]
@@ -21,6 +19,11 @@ pub(in super::super) struct RdmaDevice {
     name: String,
     pub(super) quarantine: Quarantine,
 }
+
+// SAFETY: the calls of libibverbs are thread-safe, and the pointer never changes.
+unsafe impl Send for RdmaDevice {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for RdmaDevice {}
 
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct DeviceLimits {
@@ -64,22 +67,17 @@ impl RdmaPort {
     }
 }
 
+/// Returns the names of the devices that libibverbs has a driver and a file in `/dev` for.
+pub(in super::super) fn device_names() -> Result<Vec<String>, VerbError> {
+    Ok(DeviceList::new()?.devices().map(|(_, name)| name).collect())
+}
+
 impl RdmaDevice {
-    /// Opens the device called `name`, or the first one.
-    pub(in super::super) fn open(name: Option<&str>) -> Result<Rc<RdmaDevice>, VerbError> {
+    pub(in super::super) fn open(name: &str) -> Result<Arc<RdmaDevice>, VerbError> {
         let list = DeviceList::new()?;
-        let found = list.devices().find(|(_, found)| name.is_none_or(|name| name == found));
-        let Some((device, name)) = found else {
-            let present = list.devices().map(|(_, name)| name).collect::<Vec<_>>();
-            let what = if present.is_empty() {
-                "there is no RDMA device".to_owned()
-            } else {
-                format!("there is no device of this name; available: {}", present.join(", "))
-            };
-            return Err(VerbError {
-                call: "open an RDMA device",
-                cause: io::Error::new(io::ErrorKind::NotFound, what),
-            });
+        let Some((device, name)) = list.devices().find(|(_, found)| name == found) else {
+            let cause = io::Error::new(io::ErrorKind::NotFound, format!("{name} has disappeared"));
+            return Err(VerbError { call: "open an RDMA device", cause });
         };
         // SAFETY: the device is in the list, which is freed after the device is open.
         let context =
@@ -88,7 +86,7 @@ impl RdmaDevice {
         let flags = rustix::fs::fcntl_getfl(device.fd())
             .and_then(|flags| rustix::fs::fcntl_setfl(device.fd(), flags | rustix::fs::OFlags::NONBLOCK));
         flags.map_err(|error| VerbError { call: "fcntl", cause: error.into() })?;
-        Ok(Rc::new(device))
+        Ok(Arc::new(device))
     }
 
     pub(in super::super) fn name(&self) -> &str {
@@ -120,52 +118,23 @@ impl RdmaDevice {
         })
     }
 
-    /// Queries a port and its address. The default address is RoCE v2 over IPv4, then over IPv6, then the first one.
-    pub(in super::super) fn port(&self, number: u8, gid_index: Option<u8>) -> Result<RdmaPort, VerbError> {
+    /// Queries a port, which is used with the address `gid`.
+    pub(in super::super) fn port(&self, number: u8, gid: &ListedGid) -> Result<RdmaPort, VerbError> {
         let mut attributes = MaybeUninit::<sys::ibv_port_attr>::zeroed();
-        // SAFETY: the context is open, and the structure is a local of the size that this header declares.
-        let returned = unsafe { sys::___ibv_query_port(self.raw(), number, attributes.as_mut_ptr()) };
+        // SAFETY: the context is open, and the structure is a local. The library fills its older, leading part.
+        let returned = unsafe { sys::ibv_query_port(self.raw(), number, attributes.as_mut_ptr().cast()) };
         VerbError::check("ibv_query_port", returned)?;
         // SAFETY: the structure was zeroed, which is a valid value, and filled.
         let attributes = unsafe { attributes.assume_init() };
-        let gids = u8::try_from(attributes.gid_tbl_len.clamp(0, 255)).unwrap_or(0);
-        let gid_index = match gid_index {
-            Some(index) => index,
-            None => {
-                let valid = (0..gids).filter(|&index| self.gid(number, index).is_ok_and(|gid| gid != [0; 16]));
-                valid.max_by_key(|&index| (self.rank(number, index), u8::MAX - index)).unwrap_or(0)
-            }
-        };
-        let gid = self.gid(number, gid_index)?;
-        if gid == [0; 16] {
-            let cause = io::Error::new(io::ErrorKind::NotFound, format!("port {number} has no GID {gid_index}"));
-            return Err(VerbError { call: "ibv_query_gid", cause });
-        }
         Ok(RdmaPort {
             number,
             active: attributes.state == sys::ibv_port_state::IBV_PORT_ACTIVE,
             mtu: u8::try_from(attributes.active_mtu).unwrap_or(1).clamp(1, 5),
             lid: attributes.lid,
-            gid_index,
-            gid,
+            gid_index: gid.index,
+            gid: gid.address.octets(),
             ethernet: attributes.link_layer == 2,
         })
-    }
-
-    fn gid(&self, port: u8, index: u8) -> Result<[u8; 16], VerbError> {
-        let mut gid = sys::ibv_gid { raw: [0; 16] };
-        // SAFETY: the context is open, and the structure is a local.
-        let returned = unsafe { sys::ibv_query_gid(self.raw(), port, index.into(), &mut gid) };
-        VerbError::check("ibv_query_gid", returned)?;
-        // SAFETY: every bit pattern is valid for 16 bytes.
-        Ok(unsafe { gid.raw })
-    }
-
-    fn rank(&self, port: u8, index: u8) -> u8 {
-        let path = format!("/sys/class/infiniband/{}/ports/{port}/gid_attrs/types/{index}", self.name);
-        let routable = fs::read_to_string(path).is_ok_and(|kind| kind.trim() == "RoCE v2");
-        let mapped = self.gid(port, index).is_ok_and(|gid| gid[..12] == *b"\0\0\0\0\0\0\0\0\0\0\xff\xff");
-        2 * u8::from(routable) + u8::from(mapped)
     }
 
     /// Returns the next asynchronous event, if there is one. Never blocks.
@@ -211,6 +180,7 @@ struct DeviceList {
 
 impl DeviceList {
     fn new() -> Result<DeviceList, VerbError> {
+        sys::load().map_err(|why| VerbError { call: "load libibverbs", cause: io::Error::other(why) })?;
         let mut count = 0;
         // SAFETY: the count is a local.
         let first = NonNull::new(unsafe { sys::ibv_get_device_list(&mut count) })

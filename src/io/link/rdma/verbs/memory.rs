@@ -3,13 +3,10 @@
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::any::Any;
-use std::cell::RefCell;
 use std::ptr::NonNull;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use rdma_sys as sys;
-
-use super::{RdmaDevice, VerbError};
+use super::{RdmaDevice, VerbError, sys};
 use crate::io::pool::BufferPool;
 
 const PAGE_BYTES: usize = 4096;
@@ -18,14 +15,14 @@ const PAGE_BYTES: usize = 4096;
 #[derive(Debug)]
 pub(in super::super) struct ProtectionDomain {
     raw: NonNull<sys::ibv_pd>,
-    device: Rc<RdmaDevice>,
+    device: Arc<RdmaDevice>,
 }
 
 /// Registered memory. It is kept alive while the device may access it.
 #[derive(Debug)]
 pub(in super::super) struct MemoryRegion {
     raw: NonNull<sys::ibv_mr>,
-    domain: Rc<ProtectionDomain>,
+    domain: Arc<ProtectionDomain>,
     memory: Option<Backing>,
 }
 
@@ -44,17 +41,32 @@ struct Allocation {
     layout: Layout,
 }
 
+// SAFETY: the calls of libibverbs are thread-safe, and the pointer never changes.
+unsafe impl Send for ProtectionDomain {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for ProtectionDomain {}
+
+// SAFETY: as for the domain. The region itself gives only its key and an address.
+unsafe impl Send for MemoryRegion {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for MemoryRegion {}
+
+// SAFETY: the memory belongs to this value alone, which never accesses it.
+unsafe impl Send for Allocation {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for Allocation {}
+
 impl ProtectionDomain {
-    pub(in super::super) fn new(device: &Rc<RdmaDevice>) -> Result<Rc<ProtectionDomain>, VerbError> {
+    pub(in super::super) fn new(device: &Arc<RdmaDevice>) -> Result<Arc<ProtectionDomain>, VerbError> {
         // SAFETY: the device is open.
         let raw = NonNull::new(unsafe { sys::ibv_alloc_pd(device.raw()) });
         let raw = raw.ok_or_else(|| VerbError::last("ibv_alloc_pd"))?;
-        Ok(Rc::new(ProtectionDomain { raw, device: Rc::clone(device) }))
+        Ok(Arc::new(ProtectionDomain { raw, device: Arc::clone(device) }))
     }
 
     /// Drops `thing` if `returned`, the result of ending the device's access to it, is 0. Otherwise keeps it until the
     /// device closes.
-    pub(super) fn release(&self, returned: i32, thing: impl Any) {
+    pub(super) fn release(&self, returned: i32, thing: impl Any + Send) {
         self.device.quarantine.release(returned, thing);
     }
 
@@ -63,7 +75,10 @@ impl ProtectionDomain {
     }
 
     /// Allocates and registers zeroed memory. Only the local device may access it: no peer can write to it by RDMA.
-    pub(in super::super) fn allocate(self: &Rc<ProtectionDomain>, len_bytes: usize) -> Result<MemoryRegion, VerbError> {
+    pub(in super::super) fn allocate(
+        self: &Arc<ProtectionDomain>,
+        len_bytes: usize,
+    ) -> Result<MemoryRegion, VerbError> {
         let layout = Layout::from_size_align(len_bytes.max(PAGE_BYTES), PAGE_BYTES)
             .expect("the size is a few MiB and the alignment a power of two");
         // SAFETY: the size of the layout is not zero.
@@ -74,7 +89,7 @@ impl ProtectionDomain {
 
     /// Registers the buffers of a pool, in the order of [`crate::io::pool::Slice::chunk_index`].
     pub(in super::super) fn register_pool(
-        self: &Rc<ProtectionDomain>,
+        self: &Arc<ProtectionDomain>,
         pool: &BufferPool,
     ) -> Result<Vec<MemoryRegion>, VerbError> {
         pool.chunk_addresses()
@@ -83,7 +98,7 @@ impl ProtectionDomain {
     }
 
     fn register(
-        self: &Rc<ProtectionDomain>,
+        self: &Arc<ProtectionDomain>,
         base: *mut u8,
         len_bytes: usize,
         memory: Backing,
@@ -92,7 +107,7 @@ impl ProtectionDomain {
         // SAFETY: the domain exists; the memory has this length, and the region keeps it alive.
         let raw = unsafe { sys::ibv_reg_mr(self.raw(), base.cast(), len_bytes, access as i32) };
         let raw = NonNull::new(raw).ok_or_else(|| VerbError::last("ibv_reg_mr"))?;
-        Ok(MemoryRegion { raw, domain: Rc::clone(self), memory: Some(memory) })
+        Ok(MemoryRegion { raw, domain: Arc::clone(self), memory: Some(memory) })
     }
 }
 
@@ -134,12 +149,12 @@ impl Drop for Allocation {
 
 /// Objects that the device has not released and may still access. Dropped after the device is closed.
 #[derive(Debug, Default)]
-pub(super) struct Quarantine(RefCell<Vec<Box<dyn Any>>>);
+pub(super) struct Quarantine(Mutex<Vec<Box<dyn Any + Send>>>);
 
 impl Quarantine {
-    fn release(&self, returned: i32, thing: impl Any) {
+    fn release(&self, returned: i32, thing: impl Any + Send) {
         if returned != 0 {
-            self.0.borrow_mut().push(Box::new(thing));
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(thing));
         }
     }
 }
@@ -151,12 +166,12 @@ mod tests {
     /// Fixed: memory was freed although the device had refused to deregister it and could still write to it.
     #[test]
     fn memory_that_the_device_still_holds_outlives_it() {
-        let (kept, memory) = (Quarantine::default(), Rc::new(()));
-        kept.release(0, Rc::clone(&memory));
-        assert_eq!(Rc::strong_count(&memory), 1, "the device has released it");
-        kept.release(libc::EBUSY, Rc::clone(&memory));
-        assert_eq!(Rc::strong_count(&memory), 2);
+        let (kept, memory) = (Quarantine::default(), Arc::new(()));
+        kept.release(0, Arc::clone(&memory));
+        assert_eq!(Arc::strong_count(&memory), 1, "the device has released it");
+        kept.release(libc::EBUSY, Arc::clone(&memory));
+        assert_eq!(Arc::strong_count(&memory), 2);
         drop(kept);
-        assert_eq!(Rc::strong_count(&memory), 1, "the device is closed");
+        assert_eq!(Arc::strong_count(&memory), 1, "the device is closed");
     }
 }

@@ -3,6 +3,8 @@
 //! Memory that the device may access outlives the queue pair that it was posted to. A [`QueuePair`] drops its raw queue
 //! pair first, and each object holds those that it was made from. Memory that the device does not release is kept until
 //! it is closed.
+//!
+//! The calls of libibverbs are thread-safe, so the objects may move between a lane and its setup threads.
 
 mod completion;
 mod device;
@@ -11,15 +13,16 @@ mod queue_pair;
 mod raw_queue_pair;
 mod receive;
 mod send;
+mod sys;
 
 use std::fmt;
 use std::io;
 
 pub(super) use self::completion::{CompletionQueue, WorkCompletion};
-pub(super) use self::device::{DeviceEvent, RdmaDevice, RdmaPort};
+pub(super) use self::device::{DeviceEvent, RdmaDevice, RdmaPort, device_names};
 pub(super) use self::memory::{MemoryRegion, ProtectionDomain};
 pub(super) use self::queue_pair::{Buffers, QueuePair};
-pub(super) use self::raw_queue_pair::{QueueSizes, Tag};
+pub(super) use self::raw_queue_pair::{QueueSizes, RouteOptions, Tag};
 
 #[derive(Debug)]
 pub(super) struct VerbError {

@@ -1,9 +1,9 @@
 //! A reliable connection: a queue pair with its send and receive queues.
 
 use std::fmt;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use super::raw_queue_pair::{QueueSizes, RawQueuePair, Tag, WorkId};
+use super::raw_queue_pair::{QueueSizes, RawQueuePair, RouteOptions, Tag, WorkId};
 use super::receive::RdmaReceiveQueue;
 use super::send::{RdmaSendQueue, SendStats};
 use super::{CompletionQueue, MemoryRegion, ProtectionDomain, RdmaPort, VerbError, WorkCompletion};
@@ -15,8 +15,8 @@ use crate::wire::seal::QueuePairKeys;
 /// Maximum gather parts per datagram. The last one is reserved for copied bytes.
 const PARTS_MAX: usize = 16;
 
-/// Registered memory of a queue pair. The kernel registers page by page, which takes longer than a lane may stall. The
-/// memory is therefore registered with the device, and each new queue pair of a path reuses it.
+/// Registered memory of a queue pair. The kernel registers page by page, which takes long. The memory is therefore
+/// registered when the device is opened, and new queue pairs reuse it.
 #[derive(Debug)]
 pub(in super::super) struct Buffers {
     staging: MemoryRegion,
@@ -24,7 +24,7 @@ pub(in super::super) struct Buffers {
 }
 
 impl Buffers {
-    pub(in super::super) fn new(domain: &Rc<ProtectionDomain>, sizes: QueueSizes) -> Result<Buffers, VerbError> {
+    pub(in super::super) fn new(domain: &Arc<ProtectionDomain>, sizes: QueueSizes) -> Result<Buffers, VerbError> {
         let staging = domain.allocate(sizes.staging_bytes)?;
         Ok(Buffers { staging, slots: domain.allocate(sizes.slots * sizes.slot_bytes)? })
     }
@@ -35,6 +35,7 @@ pub(in super::super) struct QueuePair {
     pair: RawQueuePair,
     /// The port's attributes when the pair was created, as reported to the peer.
     port: RdmaPort,
+    route: RouteOptions,
     send_queue: RdmaSendQueue,
     receive_queue: RdmaReceiveQueue,
     /// Keys of the datagrams. `None`: they are plain.
@@ -44,20 +45,20 @@ pub(in super::super) struct QueuePair {
 impl QueuePair {
     /// Creates a queue pair with posted receives. It receives once it is connected.
     pub(in super::super) fn new(
-        domain: &Rc<ProtectionDomain>,
-        completions: &Rc<CompletionQueue>,
+        domain: &Arc<ProtectionDomain>,
+        completions: &Arc<CompletionQueue>,
         sizes: QueueSizes,
-        port: RdmaPort,
+        (port, route): (RdmaPort, RouteOptions),
         tag: Tag,
         buffers: Buffers,
     ) -> Result<QueuePair, VerbError> {
         let parts = PARTS_MAX.min(sizes.gather_parts).max(1);
         let (pair, inline_bytes) = RawQueuePair::new(domain, completions, sizes, parts)?;
-        pair.initialise(&port)?;
+        pair.initialise(&port, route)?;
         let send_queue = RdmaSendQueue::new(tag, buffers.staging, sizes, parts, inline_bytes);
         let receive_queue = RdmaReceiveQueue::new(tag, buffers.slots, sizes);
         // Constructed before anything is posted, so that an error drops its fields in the right order.
-        let mut queue_pair = QueuePair { pair, port, send_queue, receive_queue, keys: None };
+        let mut queue_pair = QueuePair { pair, port, route, send_queue, receive_queue, keys: None };
         queue_pair.post_receives()?;
         Ok(queue_pair)
     }
@@ -76,6 +77,10 @@ impl QueuePair {
         self.pair.number()
     }
 
+    pub(in super::super) fn port(&self) -> RdmaPort {
+        self.port
+    }
+
     /// Connects to the peer's queue pair `to`. `psn` is the number of the first packet sent. Without `keys`, datagrams
     /// are plain.
     pub(in super::super) fn connect(
@@ -85,8 +90,8 @@ impl QueuePair {
         keys: Option<QueuePairKeys>,
     ) -> Result<(), VerbError> {
         self.keys = keys.map(Box::new);
-        self.pair.enable_receive(&self.port, to)?;
-        self.pair.enable_send(psn)
+        self.pair.enable_receive(&self.port, self.route, to)?;
+        self.pair.enable_send(self.route, psn)
     }
 
     /// Queues a datagram. Returns `Full` if too many sends are in flight.
@@ -126,6 +131,11 @@ impl QueuePair {
 
     pub(in super::super) fn post_receives(&mut self) -> Result<(), VerbError> {
         self.receive_queue.post(&self.pair)
+    }
+
+    #[cfg(test)]
+    pub(in super::super) fn is_sealed(&self) -> bool {
+        self.keys.is_some()
     }
 
     #[cfg(test)]

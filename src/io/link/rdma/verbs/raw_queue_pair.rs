@@ -3,16 +3,12 @@
 
 use std::mem::zeroed;
 use std::ptr::NonNull;
-use std::rc::Rc;
+use std::sync::Arc;
 
-use rdma_sys as sys;
-
-use super::{CompletionQueue, ProtectionDomain, RdmaPort, VerbError, WorkCompletion};
+use super::{CompletionQueue, ProtectionDomain, RdmaPort, VerbError, WorkCompletion, sys};
 use crate::wire::rdma_handshake::QueuePairInfo;
 
-/// Local acknowledgement timeout, as an exponent: 4.096 us * 2^13 = 34 ms. A lost packet then costs about one
-/// heartbeat. Devices may wait up to four times as long. With [`RETRIES`], a dead path is given up after 0.25 to 1 s.
-const TIMEOUT: u8 = 13;
+/// Retransmissions after [`RouteOptions::timeout`], before the queue pair fails.
 const RETRIES: u8 = 7;
 
 /// Pause that a receiver without a posted slot requests: 0.64 ms, at most [`RNR_RETRIES`] times. Credits keep slots
@@ -36,6 +32,15 @@ pub(in super::super) struct QueueSizes {
     pub(in super::super) gather_parts: usize,
 }
 
+/// The options of [`crate::io::link::rdma::RdmaOptions`] that the fabric sees.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct RouteOptions {
+    pub(in super::super) traffic_class: u8,
+    pub(in super::super) service_level: u8,
+    pub(in super::super) pkey_index: u16,
+    pub(in super::super) timeout: u8,
+}
+
 /// Identifies the queue pair of a completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Tag {
@@ -48,15 +53,18 @@ pub(in super::super) struct Tag {
 pub(super) struct RawQueuePair {
     raw: NonNull<sys::ibv_qp>,
     is_destroyed: bool,
-    pub(super) domain: Rc<ProtectionDomain>,
-    _completions: Rc<CompletionQueue>,
+    pub(super) domain: Arc<ProtectionDomain>,
+    _completions: Arc<CompletionQueue>,
 }
+
+// SAFETY: the calls of libibverbs are thread-safe, and a queue pair belongs to no thread.
+unsafe impl Send for RawQueuePair {}
 
 impl RawQueuePair {
     /// Creates the queue pair. Also returns the bytes that it can send inline.
     pub(super) fn new(
-        domain: &Rc<ProtectionDomain>,
-        completions: &Rc<CompletionQueue>,
+        domain: &Arc<ProtectionDomain>,
+        completions: &Arc<CompletionQueue>,
         sizes: QueueSizes,
         parts: usize,
     ) -> Result<(RawQueuePair, usize), VerbError> {
@@ -82,7 +90,7 @@ impl RawQueuePair {
             }
         }
         let raw = raw.ok_or_else(|| VerbError::last("ibv_create_qp"))?;
-        let (domain, completions) = (Rc::clone(domain), Rc::clone(completions));
+        let (domain, completions) = (Arc::clone(domain), Arc::clone(completions));
         let pair = RawQueuePair { raw, is_destroyed: false, domain, _completions: completions };
         Ok((pair, wanted.cap.max_inline_data as usize))
     }
@@ -105,13 +113,14 @@ impl RawQueuePair {
         unsafe { self.raw.as_ref().qp_num }
     }
 
-    pub(super) fn initialise(&self, port: &RdmaPort) -> Result<(), VerbError> {
+    pub(super) fn initialise(&self, port: &RdmaPort, route: RouteOptions) -> Result<(), VerbError> {
         use sys::ibv_qp_attr_mask as mask;
         self.modify(
             "ibv_modify_qp to init",
             |attributes| {
                 attributes.qp_state = sys::ibv_qp_state::IBV_QPS_INIT;
                 attributes.port_num = port.number;
+                attributes.pkey_index = route.pkey_index;
                 // A peer may not access memory by RDMA, only fill posted receives.
                 attributes.qp_access_flags = 0;
             },
@@ -119,7 +128,13 @@ impl RawQueuePair {
         )
     }
 
-    pub(super) fn enable_receive(&self, port: &RdmaPort, from: &QueuePairInfo) -> Result<(), VerbError> {
+    /// On RoCE this call sleeps until the kernel knows the Ethernet address of the next hop, or for a second.
+    pub(super) fn enable_receive(
+        &self,
+        port: &RdmaPort,
+        route: RouteOptions,
+        from: &QueuePairInfo,
+    ) -> Result<(), VerbError> {
         use sys::ibv_qp_attr_mask as mask;
         self.modify(
             "ibv_modify_qp to ready to receive",
@@ -134,6 +149,8 @@ impl RawQueuePair {
                 attributes.ah_attr.grh.dgid = sys::ibv_gid { raw: from.gid };
                 attributes.ah_attr.grh.sgid_index = port.gid_index;
                 attributes.ah_attr.grh.hop_limit = 64;
+                attributes.ah_attr.grh.traffic_class = route.traffic_class;
+                attributes.ah_attr.sl = route.service_level;
                 attributes.ah_attr.port_num = port.number;
             },
             mask::IBV_QP_STATE
@@ -146,13 +163,13 @@ impl RawQueuePair {
         )
     }
 
-    pub(super) fn enable_send(&self, psn: u32) -> Result<(), VerbError> {
+    pub(super) fn enable_send(&self, route: RouteOptions, psn: u32) -> Result<(), VerbError> {
         use sys::ibv_qp_attr_mask as mask;
         self.modify(
             "ibv_modify_qp to ready to send",
             |attributes| {
                 attributes.qp_state = sys::ibv_qp_state::IBV_QPS_RTS;
-                attributes.timeout = TIMEOUT;
+                attributes.timeout = route.timeout;
                 attributes.retry_cnt = RETRIES;
                 attributes.rnr_retry = RNR_RETRIES;
                 attributes.sq_psn = psn;

@@ -4,10 +4,8 @@
 use std::ptr::null_mut;
 use std::slice;
 
-use rdma_sys as sys;
-
 use super::raw_queue_pair::{QueueSizes, RawQueuePair, Tag, WorkId};
-use super::{MemoryRegion, VerbError};
+use super::{MemoryRegion, VerbError, sys};
 
 /// Maximum receives posted per call.
 const BATCH: usize = 64;
@@ -22,6 +20,9 @@ pub(super) struct RdmaReceiveQueue {
     requests: Vec<sys::ibv_recv_wr>,
     parts: Vec<sys::ibv_sge>,
 }
+
+// SAFETY: the pointers in `requests` point into the queue's own vectors, and are set before each use.
+unsafe impl Send for RdmaReceiveQueue {}
 
 impl RdmaReceiveQueue {
     pub(super) fn new(tag: Tag, memory: MemoryRegion, sizes: QueueSizes) -> RdmaReceiveQueue {

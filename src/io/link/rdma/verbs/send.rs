@@ -8,10 +8,8 @@ use std::collections::VecDeque;
 use std::ptr::null_mut;
 use std::slice;
 
-use rdma_sys as sys;
-
 use super::raw_queue_pair::{QueueSizes, RawQueuePair, Tag, WorkId};
-use super::{MemoryRegion, VerbError};
+use super::{MemoryRegion, VerbError, sys};
 use crate::io::Full;
 use crate::io::link::rdma::staging::StagingRing;
 use crate::io::pool::{BufferPool, Slice};
@@ -54,6 +52,9 @@ pub(super) struct RdmaSendQueue {
     unsignaled_has_slices: bool,
     signaled_end: u64,
 }
+
+// SAFETY: the pointers in `requests` point into the queue's own vectors, and are set before each use.
+unsafe impl Send for RdmaSendQueue {}
 
 #[derive(Clone, Copy, Default)]
 struct SendEntry {
