@@ -123,7 +123,7 @@ impl WantedPort {
         let ports = self.allowed_ports(ports)?;
         let all: Vec<_> = ports.iter().flat_map(|&port| port.gids.iter().map(move |gid| (port, gid))).collect();
         let allowed = all.iter().filter(|(_, gid)| self.allows(gid));
-        // Of equal elements, `max_by_key` returns the last.
+        // Reversed, because `max_by_key` returns the last of equal elements.
         let Some(&(port, gid)) = allowed.rev().max_by_key(|(port, gid)| self.rank(port, gid)) else {
             return Err(self.describe_missing_gid(&ports));
         };
