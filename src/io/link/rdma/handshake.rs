@@ -20,8 +20,8 @@ use crate::wire::rdma_handshake::{AttemptId, HandshakeMessage, PeerAttemptId, Qu
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Time after which an unanswered offer is given up.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which an unanswered offer is given up. The responder may itself wait a second for an address.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Minimum time between two accepted offers: bounds the queue pairs that a peer can make this end create.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);

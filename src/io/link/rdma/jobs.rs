@@ -183,7 +183,7 @@ impl RdmaCarrier {
         self.notify(RdmaNotice::Connected { peer });
     }
 
-    /// Reports also the failure of a queue pair that was given up: waiting for a dead address outlasts the offer.
+    /// Reports also the failure of a queue pair that was given up, because its cause may hit the next one too.
     fn handle_failure(&mut self, now: Time, at: usize, is_current: bool, error: SetupError) {
         if is_current {
             self.drop_queue_pair(at);
