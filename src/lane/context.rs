@@ -13,6 +13,7 @@ use super::idle::IdleWatch;
 use super::latencies::Latencies;
 use super::lifelines::PeerLifelines;
 use super::outbox::Outbox;
+use super::relay::GatewayRelay;
 use super::repair::LaneRepairs;
 use super::streams::LaneStreams;
 use super::timers::Timers;
@@ -35,6 +36,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) drain: DrainState,
     pub(super) idle: IdleWatch,
     pub(super) founding: FoundingSearch,
+    pub(super) relay: GatewayRelay,
     pub(super) repairs: LaneRepairs,
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
@@ -90,6 +92,7 @@ impl<P: Platform> Context<P> {
             drain: DrainState::default(),
             idle: IdleWatch::default(),
             founding: FoundingSearch::default(),
+            relay: GatewayRelay::default(),
             repairs: LaneRepairs::default(),
             latencies: Latencies::new(&options.peers),
             streams: None,

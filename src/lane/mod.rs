@@ -46,6 +46,7 @@ mod outbox;
 mod pacer;
 mod peers;
 mod reads;
+mod relay;
 mod repair;
 mod report;
 mod requests;

@@ -56,9 +56,10 @@ impl Peers {
                 Err(malformed) => match (wire::incarnation::decode(bytes), FoundingNote::decode(bytes)) {
                     (Ok(raised), _) => cx.observer.incarnation_raised(from, raised),
                     (_, Ok(note)) => founding::on_note(cx, from, note),
-                    _ => match RepairMessage::decode(bytes) {
-                        Ok(message) => repair::on_message(cx, from, message),
-                        Err(_) => cx.observer.malformed_frame(from, &malformed),
+                    _ => match (RepairMessage::decode(bytes), wire::relay::decode(bytes)) {
+                        (Ok(message), _) => repair::on_message(cx, from, message),
+                        (_, Ok(message)) => super::relay::on_message(cx, from, message),
+                        _ => cx.observer.malformed_frame(from, &malformed),
                     },
                 },
             },

@@ -8,7 +8,7 @@ use super::{Lane, Observer, Platform};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::NoRoom;
 use crate::raft::{Fitness, Raft};
-use crate::types::{Index, NodeSet};
+use crate::types::{Index, NodeId, NodeSet};
 use crate::wire::client::{HealthReport, ShardStatus, Symptom};
 
 /// Shortest interval between two samples of the commit index. A longer election timeout replaces it.
@@ -43,6 +43,11 @@ impl CommitSamples {
 }
 
 impl Shard {
+    /// As leader, returns the followers that lack entries which were committed a second ago, or earlier.
+    pub(super) fn followers_behind(&self) -> impl Iterator<Item = NodeId> {
+        self.raft.followers().filter(|(_, durable, _)| *durable < self.commit_samples.older).map(|(node, ..)| node)
+    }
+
     /// Returns this node's observations about the shard. Allocates nothing.
     pub(super) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
         let Shard { raft, commit_samples: samples, .. } = self;
@@ -54,6 +59,7 @@ impl Shard {
             outgoing: members.outgoing,
             members: members.all(),
             connected,
+            behind: self.followers_behind().collect(),
             rejected: cx.observer.rejected_peers().intersection(members.all()).difference(connected),
             released: cx.log.released(self.id).0,
             ..HealthReport::default()
@@ -67,10 +73,9 @@ impl Shard {
                 report.strangers.insert(node);
             }
         }
-        for (node, durable, fitness) in raft.followers() {
+        for (node, _, fitness) in raft.followers() {
             for (set, belongs) in [
                 (&mut report.heard, connected.contains(node) && raft.is_peer_alive(node, cx.now)),
-                (&mut report.behind, durable < samples.older),
                 (&mut report.unfit, fitness != Fitness::Fit),
                 (&mut report.stalled, fitness == Fitness::Stalled),
             ] {

@@ -173,6 +173,8 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::ReadIndex { request, shard }
         | Request::Stream { request, shard, .. }
         | Request::Idle { request, shard, .. }
+        | Request::Relay { request, shard, .. }
+        | Request::Inbox { request, shard }
         | Request::Subscribe { request, shard }
         | Request::Release { request, shard, .. }
         | Request::Base { request, shard }
@@ -229,6 +231,11 @@ fn on_request<P: Platform>(
         Request::ReadIndex { request, .. } => shard.read_index(cx, client, request),
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),
         Request::Idle { request, stamp, .. } => shard.on_idle(cx, client, request, stamp),
+        Request::Relay { request, message, .. } => {
+            let survey = super::relay::post(shards, at, cx, message);
+            cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
+        }
+        Request::Inbox { request, .. } => super::relay::await_messages(cx, client, request),
         Request::Subscribe { request, .. } => shard.subscribe(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Members { request, .. } => match shard.members() {

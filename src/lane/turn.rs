@@ -292,6 +292,7 @@ impl<P: Platform> Lane<P> {
     /// Lets the log and the link continue their own work, and finds when the next turn is due.
     fn end_turn(&mut self, work: usize) -> Turn {
         self.transmit();
+        self.context.relay.send(&mut self.link);
         self.link.flush();
         let cx = &mut self.context;
         if core::mem::replace(&mut self.last_write, cx.log.last_write()) != self.last_write {

@@ -53,6 +53,8 @@ pub enum FrameKind {
     Founding = 11,
     /// The heartbeat for all resting shards of a lane, or its answer.
     Heartbeat = 12,
+    /// A message between the gateways of two nodes: `wire/relay.rs`.
+    Relay = 17,
     /// A request for the copy of a damaged entry, or that copy: `wire/repair.rs`.
     Repair = 20,
 }
@@ -62,7 +64,12 @@ impl FrameKind {
     pub(crate) fn is_for_lane(self) -> bool {
         matches!(
             self,
-            FrameKind::Peer | FrameKind::Incarnation | FrameKind::Founding | FrameKind::Heartbeat | FrameKind::Repair
+            FrameKind::Peer
+                | FrameKind::Incarnation
+                | FrameKind::Founding
+                | FrameKind::Heartbeat
+                | FrameKind::Relay
+                | FrameKind::Repair
         )
     }
 
@@ -80,6 +87,7 @@ impl FrameKind {
             10 => FrameKind::Incarnation,
             11 => FrameKind::Founding,
             12 => FrameKind::Heartbeat,
+            17 => FrameKind::Relay,
             20 => FrameKind::Repair,
             _ => return Err(DecodeError::Field("kind")),
         })

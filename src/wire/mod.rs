@@ -28,6 +28,7 @@ pub mod identity;
 pub mod incarnation;
 pub mod peer;
 pub mod rdma_handshake;
+pub(crate) mod relay;
 pub(crate) mod repair;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod seal;

@@ -153,6 +153,8 @@ impl FakeConnection {
                     | Request::Change { .. }
                     | Request::Founding { .. }
                     | Request::Idle { .. }
+                    | Request::Relay { .. }
+                    | Request::Inbox { .. }
                     | Request::Leadership { .. }
                     | Request::Base { .. } => {
                         unreachable!("no test sends this request")

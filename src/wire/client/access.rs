@@ -16,6 +16,7 @@ impl Request<'_> {
             | Request::Release { shard, .. } => operates || writes(shard),
             Request::Stream { shard, .. } | Request::Idle { shard, .. } => writes(shard),
             Request::SetMembers { .. } | Request::Change { change: Some(_), .. } => operates,
+            Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,
             Request::Read { .. }
             | Request::Status { .. }
             | Request::ReadIndex { .. }
@@ -70,6 +71,8 @@ mod tests {
                     assert_eq!(request.is_allowed(&access), expected, "{access:?}: {request:?}");
                 }
             }
+            assert!(!Request::Relay { request: 1, shard, message: b"a"[..].into() }.is_allowed(&access));
+            assert!(!Request::Inbox { request: 1, shard }.is_allowed(&access));
             assert!(read.iter().all(|request| request.is_allowed(&access)));
         }
     }

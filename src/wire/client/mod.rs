@@ -4,7 +4,7 @@
 //! request  0 kind         u8   1 submit, 2 read, 3 status, 4 transfer, 5 read index, 6 stream, 7 subscribe,
 //!                              8 release, 9 base, 10 members, 11 set members, 12 addresses (since wire version 2),
 //!                              13 latencies (since wire version 3), 14 health, 15 change of members, 16 founding,
-//!                              17 idle, 24 leadership (all since wire version 4)
+//!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -17,7 +17,7 @@
 //!                              register: the stream
 //!         44 payload_crc  u32  1: CRC32C of the bytes in the body
 //!         48 more_bytes   u32  1: of the same record, in later submits
-//!         52 body_bytes   u32  1: of the payload, in the body
+//!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message
 //!         56 term         u64  1: since wire version 2: only a leader of this term accepts the record; 0: any
 //!                              24: only a later term is reported
 //!
@@ -58,6 +58,8 @@ mod busy;
 mod health;
 mod latencies;
 mod members;
+mod outcome;
+mod relay;
 mod role;
 mod status;
 mod stream;
@@ -77,6 +79,9 @@ pub(crate) use self::members::encode_founding;
 #[cfg(feature = "client")]
 pub(crate) use self::members::{CHANGES_SINCE, decode_founding};
 use self::members::{change_from_row, change_row, set_members_row};
+#[cfg(feature = "node")]
+pub(crate) use self::relay::relayed_messages;
+pub(crate) use self::relay::{PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 pub use self::status::ShardStatus;
 pub use self::stream::{StreamRequest, StreamStatus};
 use self::stream::{epoch_closed_from_row, epoch_closed_row};
@@ -150,6 +155,11 @@ pub enum Request<'a> {
     /// Advances a stream like [`StreamRequest::Advance`], but is rejected behind a rejected record instead of giving it
     /// up.
     Idle { request: u64, shard: ShardId, stamp: Stamp },
+    /// Sends a message to the gateways of all peers, unless it is empty. Only for the node's gateway. The answer is
+    /// [`Reply::Records`], with a body that `relay.rs` documents.
+    Relay { request: u64, shard: ShardId, message: SharedBytes<'a> },
+    /// Waits for messages from the gateways of peers. Only for the node's gateway. `shard` is any shard of the lane.
+    Inbox { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -273,6 +283,8 @@ const CHANGE: u8 = 15;
 const FOUNDING: u8 = 16;
 const LEADERSHIP: u8 = 24;
 const IDLE: u8 = 17;
+const RELAY: u8 = 22;
+const INBOX: u8 = 23;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -325,6 +337,10 @@ impl Request<'_> {
             Request::Idle { request, shard, stamp } => {
                 RequestRow { kind: IDLE, flag: 0, shard: shard.0, request, ..StreamRequest::Advance(stamp).row() }
             }
+            Request::Relay { request, shard, message } => relay::relay_row(request, shard, message),
+            Request::Inbox { request, shard } => {
+                RequestRow { kind: INBOX, shard: shard.0, request, ..RequestRow::default() }
+            }
             Request::Subscribe { request, shard } => {
                 RequestRow { kind: SUBSCRIBE, shard: shard.0, request, ..RequestRow::default() }
             }
@@ -373,8 +389,8 @@ pub fn decode_requests(frame: &[u8]) -> Result<impl Iterator<Item = Request<'_>>
 pub fn decode_request<'a>(row: &[u8; 64], body: SharedBytes<'a>) -> Result<Request<'a>, DecodeError> {
     let whole = |len_bytes| if len_bytes as usize == body.len() { Ok(body) } else { Err(DecodeError::Truncated) };
     let found = decode_request_row(row, whole)?;
-    // Only submits have a body.
-    if body.is_empty() || matches!(found, Request::Submit(_)) { Ok(found) } else { Err(DecodeError::Truncated) }
+    let has_body = matches!(found, Request::Submit(_) | Request::Relay { .. });
+    if body.is_empty() || has_body { Ok(found) } else { Err(DecodeError::Truncated) }
 }
 
 /// Checks all rows of a frame, and decodes them once more as the caller iterates. The frame must not change meanwhile.
@@ -418,6 +434,8 @@ fn decode_request_row<'a>(
         READ_INDEX => Request::ReadIndex { request, shard },
         STREAM => Request::Stream { request, shard, command: StreamRequest::from_row(&row)? },
         IDLE => Request::Idle { request, shard, stamp: Stamp::new(Epoch(row.number), Timestamp(row.position)) },
+        RELAY => relay::relay_from_row(&row, shard, next_bytes)?,
+        INBOX => Request::Inbox { request, shard },
         SUBSCRIBE => Request::Subscribe { request, shard },
         RELEASE => Request::Release { request, shard, through: Index(check_position("through", row.position)?) },
         BASE => Request::Base { request, shard },
@@ -488,48 +506,6 @@ impl Reply<'_> {
 /// Returns the row of a reply that states the length and the checksum of its body.
 fn row_of_body(kind: u8, request: u64, body: &[u8], body_bytes: u32) -> ReplyRow {
     ReplyRow { kind, extent: body_bytes, request, shard: crc32c(body), ..ReplyRow::default() }
-}
-
-impl Outcome {
-    fn row(&self) -> ReplyRow {
-        let row = ReplyRow::default();
-        match *self {
-            Outcome::Committed { id, timestamp } => {
-                ReplyRow { code: 1, term: id.term.0, index: id.index.0, stamp: timestamp.0, ..row }
-            }
-            Outcome::NotLeader { leader } => ReplyRow { code: 2, leader: leader.map_or(0, |id| id.0), ..row },
-            Outcome::Busy(reason) => ReplyRow { code: 3, extent: reason as u32, ..row },
-            Outcome::LogFull => ReplyRow { code: 4, ..row },
-            Outcome::Unknown => ReplyRow { code: 5, ..row },
-            Outcome::Invalid => ReplyRow { code: 6, ..row },
-            Outcome::Stopping => ReplyRow { code: 7, ..row },
-            Outcome::Accepted => ReplyRow { code: 8, ..row },
-            Outcome::Behind { last } => ReplyRow { code: 9, stamp: last.timestamp.0, extent: last.epoch.0, ..row },
-            Outcome::Unregistered => ReplyRow { code: 10, ..row },
-            Outcome::EpochClosed { open } => ReplyRow { code: 11, extent: open.0, ..row },
-            Outcome::Compacted { first } => ReplyRow { code: 12, index: first.0, ..row },
-            Outcome::Forbidden => ReplyRow { code: 13, ..row },
-        }
-    }
-
-    fn from_row(row: &ReplyRow) -> Result<Outcome, DecodeError> {
-        Ok(match row.code {
-            1 => Outcome::Committed { id: entry(row.term, row.index)?, timestamp: Timestamp(row.stamp) },
-            2 => Outcome::NotLeader { leader: node(row.leader) },
-            3 => Outcome::Busy(BusyReason::from_code(row.extent)),
-            4 => Outcome::LogFull,
-            5 => Outcome::Unknown,
-            6 => Outcome::Invalid,
-            7 => Outcome::Stopping,
-            8 => Outcome::Accepted,
-            9 => Outcome::Behind { last: Stamp::new(Epoch(row.extent), Timestamp(row.stamp)) },
-            10 => Outcome::Unregistered,
-            11 => Outcome::EpochClosed { open: Epoch(row.extent) },
-            12 => Outcome::Compacted { first: Index(check_position("first", row.index)?) },
-            13 => Outcome::Forbidden,
-            _ => return Err(DecodeError::Field("outcome")),
-        })
-    }
 }
 
 fn entry(term: u64, index: u64) -> Result<EntryId, DecodeError> {

@@ -1,0 +1,64 @@
+//! The requests with which gateways exchange messages, and the bodies of their answers. Only a node's own gateway
+//! makes these requests, so both ends are of one build.
+
+use alloc::vec::Vec;
+
+use bytemuck::{Pod, Zeroable};
+
+use super::{RELAY, Request, RequestRow};
+use crate::limits::RECORD_ALIGN_BYTES;
+use crate::types::{NodeId, NodeSet, ShardId, SharedBytes};
+use crate::wire::DecodeError;
+
+/// Longest message between gateways.
+pub(crate) const RELAYED_BYTES_MAX: usize = 8 << 10;
+
+/// A lane's knowledge of the other nodes: the answer to [`Request::Relay`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct PeerSurvey {
+    /// The voters of the request's shard.
+    pub(crate) voters: NodeSet,
+    /// All nodes that receive the log of that shard.
+    pub(crate) members: NodeSet,
+    /// Peers that the lane has a link to.
+    pub(crate) connected: NodeSet,
+    /// Peers that have connected last with a build that relays messages.
+    pub(crate) relaying: NodeSet,
+    /// Followers that lack entries which this lane, as leader of any shard, committed a second ago or earlier.
+    pub(crate) behind: NodeSet,
+}
+
+pub(super) fn relay_row(request: u64, shard: ShardId, message: SharedBytes<'_>) -> RequestRow {
+    RequestRow { kind: RELAY, shard: shard.0, request, body_bytes: message.len() as u32, ..RequestRow::default() }
+}
+
+pub(super) fn relay_from_row<'a>(
+    row: &RequestRow,
+    shard: ShardId,
+    next_bytes: impl FnOnce(u32) -> Result<SharedBytes<'a>, DecodeError>,
+) -> Result<Request<'a>, DecodeError> {
+    if row.body_bytes as usize > RELAYED_BYTES_MAX {
+        return Err(DecodeError::Field("body_bytes"));
+    }
+    Ok(Request::Relay { request: row.request, shard, message: next_bytes(row.body_bytes)? })
+}
+
+/// Appends a message to the answer to [`Request::Inbox`]: its sender and length, a `u32` each, and its padded bytes.
+pub(crate) fn push_relayed(inbox: &mut Vec<u8>, from: NodeId, message: &[u8]) {
+    inbox.extend(from.0.to_le_bytes());
+    inbox.extend((message.len() as u32).to_le_bytes());
+    inbox.extend(message);
+    inbox.resize(inbox.len().next_multiple_of(RECORD_ALIGN_BYTES), 0);
+}
+
+/// Returns the messages in the answer to [`Request::Inbox`], with their senders.
+#[cfg(feature = "node")]
+pub(crate) fn relayed_messages(mut inbox: &[u8]) -> impl Iterator<Item = (NodeId, &[u8])> {
+    core::iter::from_fn(move || {
+        let [from, len_bytes]: [u32; 2] = bytemuck::pod_read_unaligned(inbox.split_off(..8)?);
+        let len_bytes = len_bytes as usize;
+        let padded = inbox.split_off(..len_bytes.next_multiple_of(RECORD_ALIGN_BYTES))?;
+        Some((NodeId(from), &padded[..len_bytes]))
+    })
+}
