@@ -11,7 +11,11 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::cluster::GatewayCluster;
+use super::cluster::controller::{Controller, TopicAction, TopicRequest};
+use super::codec::compression::RecordBuffer;
 use super::groups::Coordinator;
+use super::settings::{self, DescribedSetting};
 use super::store::catalog::{Catalog, CatalogWriter, Topic};
 use super::store::journal::{Journal, RETRY_PAUSE};
 use super::store::partition::Partition;
@@ -20,7 +24,7 @@ use super::store::stream::StreamPartition;
 use super::store::{PartitionReader, QueueBudget};
 use super::{GatewayOptions, KafkaResult};
 use crate::io::link::Reporter;
-use crate::types::{NodeId, ShardId, Term, Time};
+use crate::types::{NodeId, NodeSet, ShardId, Term, Time};
 
 /// Requests that read logs at the same time. It bounds the memory of incomplete responses.
 const READERS_MAX: usize = 16;
@@ -28,7 +32,9 @@ const READERS_MAX: usize = 16;
 pub(super) struct Broker {
     pub(super) options: GatewayOptions,
     pub(super) catalog: Rc<Catalog>,
+    pub(super) cluster: Rc<GatewayCluster>,
     pub(super) readers: Semaphore,
+    pub(super) record_buffer: RefCell<RecordBuffer>,
     rings: Vec<Rc<LaneRing>>,
     partitions: BTreeMap<ShardId, Partition>,
     /// Present while this node leads the catalog's shard.
@@ -42,10 +48,13 @@ impl Broker {
     pub(super) fn start(options: GatewayOptions, rings: Vec<Rc<LaneRing>>) -> Rc<Broker> {
         let journal = |shard| Journal::new(ShardClient::new(&rings, ShardId(shard)));
         let (data_shards, budget) = (options.shards.start..options.shards.end - 1, QueueBudget::default());
-        let partition = |shard| (ShardId(shard), Partition::new(journal(shard), budget.clone()));
+        let catalog = Rc::new(Catalog::new(journal(data_shards.end), data_shards.clone(), &options));
+        let partition = |shard| (ShardId(shard), Partition::new(journal(shard), Rc::clone(&catalog), budget.clone()));
         let broker = Rc::new(Broker {
-            partitions: data_shards.clone().map(partition).collect(),
-            catalog: Rc::new(Catalog::new(journal(data_shards.end), data_shards, options.metrics.clone())),
+            partitions: data_shards.map(partition).collect(),
+            cluster: GatewayCluster::start(&options, Rc::clone(&catalog), &rings),
+            catalog,
+            record_buffer: RefCell::default(),
             readers: Semaphore::new(READERS_MAX),
             coordinator: RefCell::default(),
             reporter: RefCell::default(),
@@ -55,7 +64,7 @@ impl Broker {
         });
         for &shard in broker.partitions.keys() {
             let broker = Rc::clone(&broker);
-            spawn_local(async move { broker.partitions[&shard].run(|| broker.retention_of(shard)).await });
+            spawn_local(async move { broker.partitions[&shard].run().await });
         }
         spawn_local(Rc::clone(&broker).run_catalog());
         broker
@@ -80,21 +89,23 @@ impl Broker {
         self.coordinator.replace(Some(Rc::clone(&coordinator)));
         tokio::select! {
             () = writer.run() => {}
-            _ = async { tokio::join!(self.create_declared_topics(&writer), coordinator.run_timers()) } => {}
+            () = self.cluster.control(Controller { broker: self, writer: &writer }) => {}
+            _ = async { tokio::join!(self.create_declared_topics(), coordinator.run_timers()) } => {}
         }
         self.coordinator.take();
         coordinator.resign();
         Ok(())
     }
 
-    async fn create_declared_topics(&self, writer: &Rc<CatalogWriter>) {
+    async fn create_declared_topics(&self) {
         for (name, declared) in &self.options.topics {
             let what = loop {
-                match writer.create_topic(name, declared).await {
+                let request = TopicRequest { name: name.clone(), action: TopicAction::Declare, validate_only: false };
+                match self.cluster.execute(request).await {
                     Err((error, _)) if error.is_retriable() => sleep(Duration::from_millis(100)).await,
                     Err(_) if self.catalog.topic(name).is_some_and(|topic| topic.matches(declared)) => break None,
                     Err((ResponseError::TopicAlreadyExists, _)) => {
-                        break Some("the topic exists with other partitions; choose another name".to_owned());
+                        break Some("the topic exists with other partitions; add the missing ones with CreatePartitions, or choose another name".to_owned());
                     }
                     created => break created.err().map(|(_, what)| what),
                 }
@@ -114,35 +125,57 @@ impl Broker {
         self.coordinator.borrow().clone().ok_or(ResponseError::NotCoordinator)
     }
 
-    /// Returns the node that creates topics and coordinates all groups.
-    pub(super) fn controller(&self) -> Option<NodeId> {
-        self.catalog.journal.leader().filter(|node| self.options.brokers.contains_key(node))
+    /// Returns the nodes that hold every partition: those of the configuration, until the log names any.
+    pub(super) fn members(&self) -> NodeSet {
+        let members = self.cluster.view.borrow().members();
+        if members.is_empty() { (self.options.brokers)().into_keys().collect() } else { members }
     }
 
+    /// Returns the number of nodes that have each committed record.
+    pub(super) fn majority(&self) -> usize {
+        self.cluster.view.borrow().voters().majority()
+    }
+
+    /// Returns a member that may not read version 2 of journals, unless the cluster uses that version already.
+    pub(super) fn outdated_member(&self) -> Option<NodeId> {
+        self.cluster.view.borrow().outdated_member().filter(|_| !self.catalog.has_version_2())
+    }
+
+    /// Brings the catalog up to date if it lacks one of these partitions. The partition may have just been created.
+    pub(super) async fn look_for(&self, mut partitions: impl Iterator<Item = (&str, i32)>) {
+        if partitions.any(|(topic, partition)| self.catalog.shard_of(topic, partition).is_none()) {
+            self.cluster.catch_up().await;
+        }
+    }
+
+    /// Returns a topic. Denies it only if the catalog was current when a request last looked.
     pub(super) fn topic(&self, name: &str) -> KafkaResult<Topic> {
         self.catalog.topic(name).ok_or_else(|| {
-            let may_exist = !self.catalog.is_loaded() || self.options.topics.contains_key(name);
-            if may_exist { ResponseError::LeaderNotAvailable } else { ResponseError::UnknownTopicOrPartition }
+            if self.may_exist(name) {
+                ResponseError::LeaderNotAvailable
+            } else {
+                ResponseError::UnknownTopicOrPartition
+            }
         })
     }
 
-    /// Returns a topic's retention. The configuration overrides the catalog, which a full log cannot change.
-    pub(super) fn retention_ms(&self, name: &str, topic: &Topic) -> u64 {
-        self.options.topics.get(name).map_or(topic.retention_ms, |declared| declared.retention_ms)
+    fn may_exist(&self, topic: &str) -> bool {
+        !self.cluster.was_current() || self.options.topics.contains_key(topic) && self.catalog.topic(topic).is_none()
     }
 
-    /// Returns the retention of a shard's records. `None` while this node does not know the shard's topic.
-    fn retention_of(&self, shard: ShardId) -> Option<u64> {
-        let (name, topic) = self.catalog.topics().into_iter().find(|(_, topic)| topic.shards.contains(&shard.0))?;
-        Some(self.retention_ms(&name, &topic))
+    pub(super) fn describe_settings(&self, name: &str, topic: &Topic) -> Vec<DescribedSetting> {
+        settings::describe(self.catalog.settings(name), self.catalog.retention_ms(name, topic), self.majority())
     }
 
     /// Returns the shard of a topic's partition.
     pub(super) fn shard_of(&self, topic: &str, partition: i32) -> KafkaResult<ShardId> {
         let shard = self.catalog.shard_of(topic, partition);
-        shard.ok_or_else(|| match self.topic(topic) {
-            Err(ResponseError::LeaderNotAvailable) => ResponseError::NotLeaderOrFollower,
-            _ => ResponseError::UnknownTopicOrPartition,
+        shard.ok_or_else(|| {
+            if self.may_exist(topic) {
+                ResponseError::NotLeaderOrFollower
+            } else {
+                ResponseError::UnknownTopicOrPartition
+            }
         })
     }
 
@@ -163,12 +196,13 @@ impl Broker {
         }
     }
 
-    pub(super) async fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let leader = match self.partition(shard) {
-            Some(partition) => partition.journal.leader(),
+    /// Returns the leader of a shard as far as this node knows, and the term.
+    pub(super) async fn leader_of(&self, shard: ShardId) -> (Option<NodeId>, Term) {
+        let known = match self.partition(shard) {
+            Some(partition) => partition.journal.status().map(|status| (status.leader, status.term)),
             // A subscription to a stream would cost its lane a reply for each commit.
-            None => ShardClient::new(&self.rings, shard).status().await.ok()?.leader,
+            None => ShardClient::new(&self.rings, shard).status().await.ok().map(|status| (status.leader, status.term)),
         };
-        leader.filter(|node| self.options.brokers.contains_key(node))
+        known.unwrap_or((None, Term(0)))
     }
 }

@@ -1,12 +1,13 @@
 //! The gateway for Kafka clients. `docs/kafka.md` describes it for users.
 //!
 //! The gateway is one thread outside the lanes' cores. It is a client of its node's lanes, over one pair of rings each.
-//! Gateways never talk to each other: everything that they share is in the logs of the shards reserved for them.
+//! All state that gateways share is in the logs of the shards reserved for them.
 //!
 //! ```text
 //! net/      sockets, TLS, and the bounds of connections
 //! codec/    requests and record batches, from bytes to types
 //! api/      one function per request
+//! cluster/  messages between gateways: who is alive, and changes of topics
 //! groups/   the coordinator of consumer groups
 //! store/    partitions, streams and the catalog, in the logs of shards
 //! ```
@@ -15,10 +16,12 @@
 
 mod api;
 mod broker;
+mod cluster;
 mod codec;
 mod groups;
 mod metrics;
 mod net;
+mod settings;
 mod store;
 
 use std::collections::BTreeMap;
@@ -29,7 +32,7 @@ use std::ops::Range;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use kafka_protocol::ResponseError;
 use rustls::pki_types::CertificateDer;
@@ -80,11 +83,18 @@ pub(crate) trait Authenticator: Send {
 
 pub(crate) struct GatewayOptions {
     pub(crate) cluster: String,
-    /// The address of each member for Kafka clients.
-    pub(crate) brokers: BTreeMap<NodeId, Address>,
+    pub(crate) node: NodeId,
+    /// Returns the address of each member for Kafka clients. Members may be added while the node runs.
+    pub(crate) brokers: Box<dyn Fn() -> BTreeMap<NodeId, Address> + Send>,
+    pub(crate) election_timeout: Duration,
     /// The reserved shards. The last one holds the catalog.
     pub(crate) shards: Range<u32>,
     pub(crate) topics: BTreeMap<String, TopicConfig>,
+    pub(crate) auto_create_topics: bool,
+    /// The partitions of a topic whose creator gives no number.
+    pub(crate) default_partitions: u32,
+    /// Time for which a group that was empty waits for a further member.
+    pub(crate) initial_rebalance_delay: Duration,
     /// `None` without an engine.
     pub(crate) watermarks: Option<Arc<WatermarkTable>>,
     /// `None`: connections are plain, and every client may do everything.

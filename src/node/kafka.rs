@@ -5,19 +5,25 @@ use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
 use super::credentials::SharedSecurity;
+use super::roster::Roster;
 use super::running::RunningNode;
 use super::{AttachPoint, Config, StartError, bind_tcp, descriptors};
+use crate::address::Address;
 use crate::config::read_text;
 use crate::kafka::{Authenticator, Gateway, GatewayOptions};
 use crate::metrics;
 use crate::security::SecurityError;
-use crate::types::Access;
+use crate::types::{Access, NodeId};
 use crate::watermark::table::WatermarkTable;
+
+/// The default of Kafka's `group.initial.rebalance.delay.ms`.
+const INITIAL_REBALANCE_DELAY_MS: u64 = 3000;
 
 /// Binds the gateway's socket, if the node has a gateway.
 pub(super) fn listen(config: &Config, running: Option<&RunningNode>) -> Result<Option<TcpListener>, StartError> {
@@ -26,19 +32,30 @@ pub(super) fn listen(config: &Config, running: Option<&RunningNode>) -> Result<O
     bind_tcp(&address.into(), "Kafka clients", running).map(Some)
 }
 
+fn broker_addresses(config: &Config) -> BTreeMap<NodeId, Address> {
+    config.members.iter().filter_map(|member| Some((member.node_id(), config.kafka_address(member)?))).collect()
+}
+
 pub(super) fn start(
-    config: &Config,
+    roster: &Arc<Roster>,
     listener: TcpListener,
     attach_point: &AttachPoint,
     watermarks: Option<Arc<WatermarkTable>>,
     security: Option<SharedSecurity>,
 ) -> Result<Gateway, StartError> {
-    let brokers = config.members.iter().filter_map(|member| Some((member.node_id(), config.kafka_address(member)?)));
+    let (config, roster) = (&*roster.config(), Arc::clone(roster));
     let options = GatewayOptions {
         cluster: config.cluster.clone(),
-        brokers: brokers.collect(),
+        node: config.node_id(),
+        brokers: Box::new(move || broker_addresses(&roster.config())),
+        election_timeout: Duration::from_millis(config.raft.election_timeout_ms.into()),
         shards: config.first_reserved_shard().0..config.shards,
         topics: config.kafka.topics.clone(),
+        auto_create_topics: config.kafka.auto_create_topics,
+        default_partitions: config.kafka.default_partitions.unwrap_or(1),
+        initial_rebalance_delay: Duration::from_millis(
+            config.kafka.initial_rebalance_delay_ms.unwrap_or(INITIAL_REBALANCE_DELAY_MS),
+        ),
         watermarks,
         authenticator: security.map(|security| Box::new(security) as _),
         descriptor_limit: descriptors::client_descriptor_limit(config),

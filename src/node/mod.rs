@@ -249,7 +249,7 @@ impl Node {
         if let Some(listener) = engine_listener {
             supervisor.attach_server = Some(listener.serve(attach_point.clone()).map_err(socket_failed)?);
         }
-        let start_gateway = |it| kafka::start(&config, it, &attach_point, watermarks.clone(), security.clone());
+        let start_gateway = |it| kafka::start(&roster, it, &attach_point, watermarks.clone(), security.clone());
         supervisor.gateway = kafka_listener.map(start_gateway).transpose()?;
         let gateway_metrics = supervisor.gateway.as_ref().map(|gateway| Arc::clone(&gateway.metrics));
         let failed = |error| StartError::Lane { lane: LaneId(0), action: "start its supervisor", error };

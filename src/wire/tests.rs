@@ -15,8 +15,7 @@ use super::{DecodeError, incarnation, peer};
 use crate::limits::*;
 use crate::raft::message::{Ack, Grant};
 use crate::raft::{Message, Role};
-use crate::types::*;
-use crate::types::{crc32c, crc32c_append, random::Random};
+use crate::types::{random::Random, *};
 
 fn id(index: u64, term: u64) -> EntryId {
     EntryId { term: Term(term), index: Index(index) }

@@ -22,12 +22,14 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_plimsoll");
 
+pub(crate) const HIGHEST_TIMESTAMP: i64 = -3;
 pub(crate) const EARLIEST: i64 = -2;
 pub(crate) const LATEST: i64 = -1;
 
 /// Declares the topics `orders` and `quiet`, with one partition each.
 pub(crate) fn declare_topics(config: &mut Config) {
     relax_timeouts(config);
+    config.kafka.initial_rebalance_delay_ms = Some(0);
     let topic = |name: &str| (name.to_owned(), TopicConfig { partitions: 1, ..TopicConfig::default() });
     config.kafka.topics.extend(["orders", "quiet"].map(topic));
 }
@@ -89,6 +91,18 @@ pub(crate) fn leader(cluster: &Cluster, topic: &str) -> Connection {
     Connection::open(cluster, retry(cluster, |it| it.offset(topic, LATEST).map(|_| it.node)).unwrap())
 }
 
+/// Creates a topic, also if a leader changes meanwhile.
+pub(crate) fn create_topic(cluster: &Cluster, topic: &str, partitions: i32) {
+    let created = retry(cluster, |it| it.create_topic(topic, partitions, ("retention.ms", "0")));
+    assert!(matches!(created, Ok(()) | Err(ResponseError::TopicAlreadyExists)), "{created:?}");
+}
+
+/// Deletes a topic, also if a leader changes meanwhile.
+pub(crate) fn delete_topic(cluster: &Cluster, topic: &str) {
+    let is_gone = |error| if error == ResponseError::UnknownTopicOrPartition { Ok(()) } else { Err(error) };
+    assert_eq!(retry(cluster, |it| it.delete_topic(topic).or_else(is_gone)), Ok(()));
+}
+
 pub(crate) fn name<T: From<StrBytes>>(text: &str) -> T {
     StrBytes::from_string(text.to_owned()).into()
 }
@@ -142,6 +156,19 @@ pub(crate) fn fetch_request(topic: &str, offset: i64) -> FetchRequest {
     FetchRequest::default().with_topics(vec![topic])
 }
 
+pub(crate) fn metadata_request(topic: &str) -> MetadataRequest {
+    let topic = metadata_request::MetadataRequestTopic::default().with_name(Some(name(topic)));
+    MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false)
+}
+
+pub(crate) fn commit_request(topic: &str, group: &str, offset: i64, metadata: &str) -> OffsetCommitRequest {
+    let partition = offset_commit_request::OffsetCommitRequestPartition::default()
+        .with_committed_offset(offset)
+        .with_committed_metadata(Some(name(metadata)));
+    let topic = offset_commit_request::OffsetCommitRequestTopic::default().with_name(name(topic));
+    OffsetCommitRequest::default().with_group_id(name(group)).with_topics(vec![topic.with_partitions(vec![partition])])
+}
+
 pub(crate) struct Connection {
     pub(crate) node: NodeId,
     pub(crate) socket: TcpStream,
@@ -152,7 +179,7 @@ impl Connection {
         Connection::try_open(cluster, node).unwrap()
     }
 
-    fn try_open(cluster: &Cluster, node: NodeId) -> Option<Connection> {
+    pub(crate) fn try_open(cluster: &Cluster, node: NodeId) -> Option<Connection> {
         let socket = TcpStream::connect(cluster.config(node).kafka.listen?).ok()?;
         socket.set_read_timeout(Some(PATIENCE)).and(socket.set_nodelay(true)).unwrap();
         Some(Connection { node, socket })
@@ -211,7 +238,7 @@ impl Connection {
         let partition = list_offsets_request::ListOffsetsPartition::default().with_timestamp(timestamp);
         let topic = list_offsets_request::ListOffsetsTopic::default().with_name(name(topic));
         let request = ListOffsetsRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
-        let answer = &self.call(6, &request).topics[0].partitions[0];
+        let answer = &self.call(if timestamp == HIGHEST_TIMESTAMP { 7 } else { 6 }, &request).topics[0].partitions[0];
         check(answer.error_code).map(|()| answer.offset)
     }
 
@@ -223,16 +250,55 @@ impl Connection {
         offset: i64,
         metadata: &str,
     ) -> Result<(), ResponseError> {
-        let partition = offset_commit_request::OffsetCommitRequestPartition::default()
-            .with_committed_offset(offset)
-            .with_committed_metadata(Some(name(metadata)));
-        let topic = offset_commit_request::OffsetCommitRequestTopic::default().with_name(name("orders"));
-        let request = OffsetCommitRequest::default()
-            .with_group_id(name(group))
-            .with_member_id(name(member.0))
-            .with_generation_id_or_member_epoch(member.1)
-            .with_topics(vec![topic.with_partitions(vec![partition])]);
-        check(self.call(8, &request).topics[0].partitions[0].error_code)
+        self.commit_in("orders", group, member, offset, metadata)
+    }
+
+    pub(crate) fn commit_in(
+        &mut self,
+        topic: &str,
+        group: &str,
+        member: (&str, i32),
+        offset: i64,
+        metadata: &str,
+    ) -> Result<(), ResponseError> {
+        let request = commit_request(topic, group, offset, metadata).with_member_id(name(member.0));
+        check(self.call(8, &request.with_generation_id_or_member_epoch(member.1)).topics[0].partitions[0].error_code)
+    }
+
+    /// Forms the group `audit` with one member. Returns its id and generation.
+    pub(crate) fn join(&mut self, instance: Option<&str>) -> Result<(String, i32), ResponseError> {
+        let protocol = join_group_request::JoinGroupRequestProtocol::default().with_name(name("range"));
+        let request = JoinGroupRequest::default().with_group_id(name("audit")).with_protocol_type(name("consumer"));
+        let request =
+            request.with_session_timeout_ms(600_000).with_rebalance_timeout_ms(30_000).with_protocols(vec![protocol]);
+        let request = request.with_group_instance_id(instance.map(name));
+        let mut joined = self.call(7, &request);
+        if check(joined.error_code) == Err(ResponseError::MemberIdRequired) {
+            joined = self.call(7, &request.with_member_id(joined.member_id));
+        }
+        check(joined.error_code)?;
+        let request = SyncGroupRequest::default().with_group_id(name("audit")).with_member_id(joined.member_id.clone());
+        check(self.call(4, &request.with_generation_id(joined.generation_id)).error_code)?;
+        Ok((joined.member_id.to_string(), joined.generation_id))
+    }
+
+    pub(crate) fn metadata(&mut self, topic: &str) -> MetadataResponse {
+        self.call(12, &metadata_request(topic))
+    }
+
+    /// Sets a setting of a topic, or deletes it.
+    pub(crate) fn alter(&mut self, topic: &str, key: &str, value: Option<&str>) -> Result<(), ResponseError> {
+        let config = incremental_alter_configs_request::AlterableConfig::default().with_name(name(key));
+        let resource = incremental_alter_configs_request::AlterConfigsResource::default()
+            .with_resource_type(2)
+            .with_resource_name(name(topic))
+            .with_configs(vec![config.with_config_operation(value.is_none().into()).with_value(value.map(name))]);
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        check(self.call(1, &request).responses[0].error_code)
+    }
+
+    pub(crate) fn delete_topic(&mut self, topic: &str) -> Result<(), ResponseError> {
+        check(self.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![name(topic)])).responses[0].error_code)
     }
 
     pub(crate) fn committed(&mut self, group: &str) -> Result<Option<i64>, ResponseError> {
@@ -253,5 +319,19 @@ impl Connection {
             .with_replication_factor(-1)
             .with_configs(vec![config.with_value(Some(name(setting.1)))]);
         check(self.call(6, &CreateTopicsRequest::default().with_topics(vec![topic])).topics[0].error_code)
+    }
+}
+
+/// Creates a topic with a retention of a week, and writes to it until the log rejects even a short record.
+pub(crate) fn fill_log(cluster: &Cluster, topic: &str) {
+    retry(cluster, |it| it.create_topic(topic, 1, ("retention.ms", "604800000"))).unwrap();
+    let mut sequence = 0;
+    for len_bytes in [500_000, 16_000, 8] {
+        let mut produce =
+            |client: &mut Connection| match client.produce(topic, batch(sequence..sequence + 1, len_bytes)) {
+                Err(ResponseError::KafkaStorageError) => Ok(false),
+                produced => produced.map(|_| sequence += 1).map(|()| true),
+            };
+        while retry(cluster, &mut produce).unwrap() {}
     }
 }

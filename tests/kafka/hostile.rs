@@ -66,9 +66,9 @@ fn invalid_batches_never_reach_consumers() {
         }
         assert_eq!(client.produce("orders", bytes.into()), Err(error), "byte {at}");
     }
-    assert_eq!(client.produce("orders", batch(0..1, 1_048_388)), Err(ResponseError::MessageTooLarge));
-    let longest = batch(0..1, 1_048_384);
-    assert_eq!((longest.len(), client.produce("orders", longest.clone())), (1_048_456, Ok(0)));
+    assert_eq!(client.produce("orders", batch(0..1, 1_048_520)), Err(ResponseError::MessageTooLarge));
+    let longest = batch(0..1, 1_048_516);
+    assert_eq!((longest.len(), client.produce("orders", longest.clone())), (1_048_588, Ok(0)));
     assert!(client.fetch("orders", 0) == Ok(longest));
 }
 
@@ -108,7 +108,9 @@ fn every_announced_version_is_answered() {
         ListOffsetsRequest OffsetCommitRequest OffsetFetchRequest FindCoordinatorRequest JoinGroupRequest
         HeartbeatRequest LeaveGroupRequest SyncGroupRequest DescribeGroupsRequest ListGroupsRequest DeleteGroupsRequest
         SaslHandshakeRequest SaslAuthenticateRequest ApiVersionsRequest CreateTopicsRequest InitProducerIdRequest
-        DescribeConfigsRequest DescribeClusterRequest
+        DescribeConfigsRequest DescribeClusterRequest DeleteTopicsRequest CreatePartitionsRequest AlterConfigsRequest
+        IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeAclsRequest DescribeLogDirsRequest
+        ConsumerGroupHeartbeatRequest
     }
     assert_eq!(announced.api_keys, []);
 }

@@ -2,10 +2,16 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod compression;
 mod engine;
 mod groups;
 mod harness;
 mod hostile;
+mod metadata;
+#[path = "../cluster/proxy.rs"]
+#[allow(dead_code, reason = "the tests of clusters use the rest")]
+mod proxy;
 mod records;
 mod space;
 mod streams;
+mod topics;

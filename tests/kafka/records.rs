@@ -53,6 +53,9 @@ fn only_acks_1_is_answered_without_a_quorum() {
     client.send(9, &produce_request("orders", batch(1..2, 8), -1).with_timeout_ms(100));
     assert_eq!(client.produced(), Err(ResponseError::RequestTimedOut), "even a duplicate waits for the commit");
     assert_eq!(client.fetch("orders", 0).unwrap().len(), 0);
+    let mut behind = Connection::open(&cluster, client.node);
+    behind.send(9, &produce_request("orders", batch(2..3, 8), 1).with_timeout_ms(100));
+    assert_eq!(behind.produced(), Err(ResponseError::RequestTimedOut), "the time bounds acks=1, too");
     client.send(12, &fetch_request("orders", 0).with_min_bytes(1).with_max_wait_ms(i32::MAX));
     followers.iter().for_each(|node| cluster.signal(*node, Signal::CONT).unwrap());
     assert!(client.fetched().unwrap().starts_with(&batch(0..1, 8)));
@@ -79,6 +82,23 @@ fn pipelined_batches_stay_in_order_while_leadership_moves() {
     assert!(next >= 10 && records.len() >= next as usize, "{next} of {}", records.len());
     assert!((0..).zip(records).all(|(at, it)| it.offset == i64::from(at) && it.value == Some(value(at, 8))));
     assert!(operator.status(NodeId(1), ShardId(6), PATIENCE).unwrap().elections >= 10);
+}
+
+#[test]
+fn batch_behind_a_rejected_one_is_retried_in_order() {
+    let cluster = start(&shape(3));
+    assert_eq!(retry(&cluster, |it| it.produce("orders", batch(0..1, 8))), Ok(0));
+    let mut next = Connection::open(&cluster, NodeId(leader(&cluster, "orders").node.0 % 3 + 1));
+    assert_eq!(next.produce("orders", batch(1..2, 8)), Err(ResponseError::NotLeaderOrFollower));
+    let mut operator = Client::connect(cluster.client_options()).unwrap();
+    wait_for(&cluster, "the leader changes", || {
+        let _ = operator.transfer(ShardId(6), next.node, PATIENCE);
+        next.offset("orders", LATEST).ok()
+    });
+    assert_eq!(next.produce("orders", batch(2..3, 8)), Err(ResponseError::NotLeaderOrFollower));
+    let repeated = next.produce("orders", batch(2..3, 8));
+    assert_eq!(repeated, Err(ResponseError::OutOfOrderSequenceNumber), "the producer has given batch 1 up");
+    assert_eq!([1, 2].map(|at| next.produce("orders", batch(at..at + 1, 8))), [Ok(1), Ok(2)]);
 }
 
 #[test]
@@ -119,15 +139,17 @@ fn topics_are_created_only_with_settings_that_hold() {
 #[test]
 fn gateway_and_other_clients_never_share_a_shard() {
     let mut cluster = start(&shape(1));
-    let submit = |cluster: &Cluster| {
+    let submit = |cluster: &Cluster, shard| {
         let (mut client, mut completions) = (Client::connect(cluster.client_options()).unwrap(), Vec::new());
-        client.submit(Submit::new(ShardId(1), b"a record")).unwrap();
+        client.submit(Submit::new(ShardId(shard), b"a record")).unwrap();
         client.poll(PATIENCE, &mut completions);
         completions[0].outcome
     };
-    assert!(submit(&cluster).is_committed());
+    assert!(submit(&cluster, 1).is_committed());
+    assert_eq!(submit(&cluster, 2), SubmitOutcome::Forbidden);
     cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
-    restart(&mut cluster);
-    assert_eq!(submit(&cluster), SubmitOutcome::Forbidden);
-    wait_for(&cluster, "the log names the shard", || cluster.log(NodeId(1)).find("shard 1 does not serve Kafka"));
+    cluster.kill(NodeId(1)).unwrap();
+    cluster.start(NodeId(1)).unwrap();
+    assert!(!cluster.wait(NodeId(1)).unwrap().success());
+    assert!(cluster.log(NodeId(1)).contains("reserves shard 1, which holds records of other clients"));
 }

@@ -110,3 +110,42 @@ fn retained_record_does_not_fill_a_follower_that_catches_up() {
     produce(&cluster, "orders", 2 * LAP..2 * LAP + 2 * LAP / 3);
     assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
 }
+
+#[test]
+fn responses_name_the_first_offset() {
+    let cluster = start(&shape(1));
+    let mut client = leader(&cluster, "orders");
+    let mut fetched_start =
+        |offset| client.call(12, &fetch_request("orders", offset)).responses[0].partitions[0].log_start_offset;
+    assert_eq!(fetched_start(0), 0);
+    produce(&cluster, "orders", 0..LAP + 8);
+    let mut producer = leader(&cluster, "orders");
+    let start = wait_for(&cluster, "the first offset rises", || Some(fetched_start(LAP.into())).filter(|it| *it > 0));
+    assert!(start <= producer.offset("orders", EARLIEST).unwrap());
+    let produced = producer.call(9, &produce_request("orders", batch(LAP + 8..LAP + 9, 8), -1));
+    assert!(produced.responses[0].partition_responses[0].log_start_offset >= start);
+}
+
+#[test]
+fn full_log_stops_only_producers_until_a_client_makes_room() {
+    let cluster = start(&ClusterOptions { capacity_mib: 32, ..shape(3) });
+    fill_log(&cluster, "shortened");
+    let (member, generation) = retry(&cluster, |it| it.join(None)).unwrap();
+    for offset in 0..100 {
+        assert_eq!(retry(&cluster, |it| it.commit("audit", (&member, generation), offset, "")), Ok(()));
+    }
+    assert!(retry(&cluster, |it| it.fetch("shortened", 0)).unwrap().starts_with(&batch(0..1, 500_000)));
+    assert_eq!(retry(&cluster, |it| it.alter("shortened", "retention.ms", Some("1"))), Ok(()));
+    produce(&cluster, "orders", 0..16);
+
+    fill_log(&cluster, "deleted");
+    // Commits use up the room that the catalog has of its own.
+    let note = "x".repeat(4000);
+    let refused = |it: &mut Connection, offset| match it.commit("audit", (&member, generation), offset, &note) {
+        Err(ResponseError::CoordinatorNotAvailable) => Ok(true),
+        committed => committed.map(|()| false),
+    };
+    let _ = (0..2000).find(|offset| retry(&cluster, |it| refused(it, *offset)).unwrap());
+    delete_topic(&cluster, "deleted");
+    produce(&cluster, "orders", 16..LAP);
+}

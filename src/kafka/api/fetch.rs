@@ -30,6 +30,7 @@ pub(super) async fn fetch(broker: &Broker, session: &RefCell<FetchSession>, requ
         Ok(updated) => updated,
         Err(error) => return FetchResponse::default().with_error_code(error.code()),
     };
+    broker.look_for(updated.partitions.iter().map(|it| (it.topic.as_str(), it.partition))).await;
     let results = await_batches(broker, &updated.partitions, request).await;
     let len_bytes = results.iter().flatten().map(|fetched| fetched.bytes.len() as u64).sum();
     broker.options.metrics.fetched_bytes.fetch_add(len_bytes, Ordering::Relaxed);
@@ -113,13 +114,15 @@ fn respond(session: &mut FetchSession, results: Vec<KafkaResult<FetchedBatches>>
     let (mut topics, mut served) = (Vec::<FetchableTopicResponse>::new(), Vec::new());
     for (mut position, result) in std::mem::take(&mut session.partitions).into_iter().zip(results) {
         let error_code = error_code(&result);
-        let (bytes, high_watermark) = result.map_or((Vec::new(), -1), |it| (it.bytes, it.high_watermark));
-        let (has_batches, before) = (!bytes.is_empty(), position.reported.replace(high_watermark));
+        let (bytes, high_watermark, start_offset) =
+            result.map_or((Vec::new(), -1, -1), |it| (it.bytes, it.high_watermark, it.start_offset));
+        let (has_batches, before) = (!bytes.is_empty(), position.reported.replace((start_offset, high_watermark)));
         if has_batches || error_code != 0 || before != position.reported {
             let data = PartitionData::default()
                 .with_partition_index(position.partition)
                 .with_error_code(error_code)
                 .with_high_watermark(high_watermark)
+                .with_log_start_offset(start_offset)
                 .with_last_stable_offset(high_watermark)
                 .with_records(Some(bytes.into()));
             match topics.last_mut().filter(|topic| topic.topic.0 == position.topic) {

@@ -34,8 +34,8 @@ pub(super) struct FetchPosition {
     pub(super) partition: i32,
     pub(super) offset: i64,
     pub(super) bytes_max: usize,
-    /// The high watermark that the client knows.
-    pub(super) reported: Option<i64>,
+    /// The first offset and the high watermark that the client knows.
+    pub(super) reported: Option<(i64, i64)>,
 }
 
 impl FetchSession {

@@ -11,15 +11,17 @@ use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, HeartbeatRequest,
-    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
-    ListGroupsResponse, RequestHeader, SyncGroupRequest, SyncGroupResponse,
+    ConsumerGroupHeartbeatResponse, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
+    DescribeGroupsResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest, ListGroupsResponse, RequestHeader, SyncGroupRequest,
+    SyncGroupResponse,
 };
 
-use super::{error_code, text};
+use super::{error_code, roles, text};
 use crate::kafka::broker::Broker;
-use crate::kafka::groups::{MemberClaim, subscription};
+use crate::kafka::groups::{JoinAnswer, JoinTerms, MemberClaim, subscription};
 use crate::kafka::store::catalog::StoredMember;
+use crate::types::Access;
 
 pub(super) async fn join(
     broker: &Broker,
@@ -40,9 +42,21 @@ pub(super) async fn join(
         protocols: protocols.collect(),
         assignment: Bytes::new(),
     };
-    let joined = async { broker.coordinator()?.join(&request.group_id, &request.protocol_type, member).await }.await;
-    let response = JoinGroupResponse::default().with_error_code(error_code(&joined));
-    let Ok((id, group)) = joined else { return response.with_member_id(request.member_id) };
+    let terms = JoinTerms {
+        protocol_type: &request.protocol_type,
+        requires_id: header.request_api_version >= 4,
+        initial_delay: broker.options.initial_rebalance_delay,
+    };
+    let response = JoinGroupResponse::default();
+    let ((id, group), has_assignments) =
+        match async { broker.coordinator()?.join(&request.group_id, terms, member).await }.await {
+            Ok(JoinAnswer::Joined(joined)) => (joined, false),
+            Ok(JoinAnswer::Replaced(joined)) => (joined, true),
+            Ok(JoinAnswer::IdRequired(id)) => {
+                return response.with_error_code(ResponseError::MemberIdRequired.code()).with_member_id(text(id));
+            }
+            Err(error) => return response.with_error_code(error.code()).with_member_id(request.member_id),
+        };
     let leader = &group.members[0].id;
     let members = group.members.iter().filter(|_| id == *leader).map(|member| {
         JoinGroupResponseMember::default()
@@ -55,6 +69,8 @@ pub(super) async fn join(
         .with_protocol_type(Some(text(&group.protocol_type)))
         .with_protocol_name(Some(text(&group.protocol)))
         .with_leader(text(leader))
+        // The leader of an earlier version computes assignments, which a stable group ignores.
+        .with_skip_assignment(has_assignments && id == *leader && header.request_api_version >= 9)
         .with_member_id(text(&id))
         .with_members(members.collect())
 }
@@ -92,8 +108,19 @@ pub(super) fn leave(broker: &Broker, request: LeaveGroupRequest, version: i16) -
     LeaveGroupResponse::default().with_error_code(error_code(&broker.coordinator())).with_members(members.collect())
 }
 
+/// Answers a member of the protocol of KIP-848. librdkafka would wait in silence if the request were not announced.
+pub(super) fn refuse_new_protocol() -> ConsumerGroupHeartbeatResponse {
+    ConsumerGroupHeartbeatResponse::default()
+        .with_error_code(ResponseError::UnsupportedVersion.code())
+        .with_error_message(Some(text("Plimsoll does not support group.protocol=consumer; set it to classic")))
+}
+
 /// Lists the groups that this node coordinates. Clients ask every node.
-pub(super) fn list(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
+pub(super) async fn list(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
+    // Only a node that hears another coordinator may say that it has no groups.
+    if !broker.cluster.catch_up().await {
+        return ListGroupsResponse::default().with_error_code(ResponseError::CoordinatorLoadInProgress.code());
+    }
     let Ok(coordinator) = broker.coordinator() else { return ListGroupsResponse::default() };
     let wanted: BTreeSet<String> = request.states_filter.iter().map(|state| state.to_lowercase()).collect();
     let groups = coordinator.names().into_iter().filter_map(|name| {
@@ -105,10 +132,13 @@ pub(super) fn list(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsRe
     ListGroupsResponse::default().with_groups(groups.collect())
 }
 
-pub(super) fn describe(broker: &Broker, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+pub(super) fn describe(broker: &Broker, request: DescribeGroupsRequest, access: &Access) -> DescribeGroupsResponse {
+    let operations =
+        if request.include_authorized_operations { roles::group_operations(access) } else { roles::NOT_REQUESTED };
     let groups = BTreeSet::from_iter(request.groups).into_iter().map(|name| {
         let found = broker.coordinator().map(|coordinator| coordinator.describe(&name));
         let described = DescribedGroup::default().with_group_id(name).with_error_code(error_code(&found));
+        let described = described.with_authorized_operations(operations);
         let Ok(Some((state, group))) = found else { return described.with_group_state(text("Dead")) };
         let members = group.members.iter().map(|member| {
             DescribedGroupMember::default()

@@ -1,12 +1,15 @@
 //! Answers the requests of one client. Each kind of request has a function that returns its response.
 
 mod cluster;
+mod configs;
 mod fetch;
 mod fetch_session;
 mod groups;
 mod login;
+mod metadata;
 mod offsets;
 mod produce;
+mod roles;
 mod topics;
 
 use std::cell::RefCell;
@@ -15,16 +18,34 @@ use std::pin::Pin;
 
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::StrBytes;
+use tokio::sync::watch;
 
 use self::fetch_session::FetchSession;
 use self::login::Login;
+use self::metadata::Directions;
+use self::produce::UnsettledBatches;
 use super::KafkaResult;
 use super::broker::Broker;
+use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
+use super::store::catalog::TopicId;
 use crate::types::Access;
 
-/// Returns the frame of a response, which is empty if the client expects none. An error closes the connection.
-pub(super) type PendingResponse<'a> = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + 'a>>;
+/// The frame of a response, which is empty if the client expects none. `None`: the request is given up, and no later
+/// response may follow. An error closes the connection.
+type ResponseFrame = Result<Option<Vec<u8>>, String>;
+
+pub(super) type PendingResponse<'a> = Pin<Box<dyn Future<Output = ResponseFrame> + 'a>>;
+
+/// How far the end of a connection has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ConnectionPhase {
+    Open,
+    /// Requests are still carried out, but none waits for records or for a rebalance.
+    Ending,
+    /// No further request is read, either.
+    Dismissed,
+}
 
 /// The state of one connection.
 pub(super) struct KafkaSession<'a> {
@@ -32,12 +53,30 @@ pub(super) struct KafkaSession<'a> {
     address: SocketAddr,
     login: RefCell<Login>,
     fetch: RefCell<FetchSession>,
+    unsettled: RefCell<UnsettledBatches>,
+    phase: watch::Sender<ConnectionPhase>,
 }
 
 impl KafkaSession<'_> {
     /// Creates the state of a client with this access. `None`: the client needs a password.
     pub(super) fn new(broker: &Broker, address: SocketAddr, access: Option<Access>) -> KafkaSession<'_> {
-        KafkaSession { broker, address, login: RefCell::new(Login::new(access)), fetch: RefCell::default() }
+        KafkaSession {
+            broker,
+            address,
+            login: RefCell::new(Login::new(access)),
+            fetch: RefCell::default(),
+            unsettled: RefCell::default(),
+            phase: watch::Sender::new(ConnectionPhase::Open),
+        }
+    }
+
+    /// Enters a phase, unless the connection is beyond it.
+    pub(super) fn enter(&self, phase: ConnectionPhase) {
+        self.phase.send_modify(|present| *present = phase.max(*present));
+    }
+
+    pub(super) async fn await_phase(&self, phase: ConnectionPhase) {
+        let _ = self.phase.subscribe().wait_for(|present| *present >= phase).await;
     }
 
     pub(super) fn is_authenticated(&self) -> bool {
@@ -49,30 +88,37 @@ impl KafkaSession<'_> {
         self.login.borrow().failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Begins a request. Produced batches are queued at once. All other work waits until the caller awaits the result.
-    pub(super) fn begin(&self, request: KafkaRequest) -> Result<PendingResponse<'_>, String> {
-        use RequestBody::{ApiVersions, Produce, SaslAuthenticate, SaslHandshake, UnknownApiVersions};
+    /// Begins a request. Produced batches are queued by then. All other work waits until the caller awaits the result.
+    pub(super) async fn begin(&self, request: KafkaRequest) -> Result<PendingResponse<'_>, String> {
+        use RequestBody::{
+            ApiVersions, Fetch, JoinGroup, Produce, SaslAuthenticate, SaslHandshake, SyncGroup, UnknownApiVersions,
+        };
         let KafkaRequest { header, body, .. } = request;
         let access = self.login.borrow().access.clone();
         let is_greeting = matches!(body, ApiVersions(_) | UnknownApiVersions | SaslHandshake(_) | SaslAuthenticate(_));
-        match (body, access) {
-            (_, None) if !is_greeting => {
-                Err("it has not authenticated; give it a certificate or a password".to_owned())
-            }
-            (Produce(request), Some(access)) => Ok(Box::pin(produce::produce(self.broker, &access, header, request))),
-            (body, access) => {
-                let is_admin = matches!(access, Some(Access::All | Access::Operate | Access::Write(None)));
-                Ok(Box::pin(async move { self.answer(&header, body, is_admin).await }))
-            }
+        if access.is_none() && !is_greeting {
+            return Err("it has not authenticated; give it a certificate or a password".to_owned());
         }
+        // No greeting depends on the access.
+        let access = access.unwrap_or(Access::Read);
+        if let Produce(request) = body {
+            return Ok(Box::pin(produce::begin(self.broker, &self.unsettled, &access, header, request).await));
+        }
+        let may_wait = matches!(body, Fetch(_) | JoinGroup(_) | SyncGroup(_));
+        Ok(Box::pin(async move {
+            tokio::select! {
+                biased;
+                frame = self.answer(&header, body, &access) => frame,
+                () = self.await_phase(ConnectionPhase::Ending), if may_wait => Ok(None),
+            }
+        }))
     }
 
-    /// `is_admin`: the client may create topics and delete groups.
-    async fn answer(&self, header: &RequestHeader, body: RequestBody, is_admin: bool) -> Result<Vec<u8>, String> {
-        let (broker, version) = (self.broker, header.request_api_version);
+    async fn answer(&self, header: &RequestHeader, body: RequestBody, access: &Access) -> ResponseFrame {
+        let (broker, version, is_admin) = (self.broker, header.request_api_version, roles::is_admin(access));
         macro_rules! respond {
             ($response:expr) => {
-                encode_response(header, &$response)
+                encode_response(header, &$response).map(Some)
             };
         }
         match body {
@@ -82,26 +128,61 @@ impl KafkaSession<'_> {
             RequestBody::ListOffsets(request) => respond!(offsets::list(broker, request).await),
             RequestBody::OffsetCommit(request) => respond!(offsets::commit(broker, request).await),
             RequestBody::OffsetFetch(request) => respond!(offsets::fetch(broker, request).await),
+            RequestBody::OffsetDelete(request) => respond!(offsets::delete(broker, request, is_admin).await),
             RequestBody::ApiVersions(_request) => respond!(cluster::api_versions(true)),
             RequestBody::UnknownApiVersions => respond!(cluster::api_versions(false)),
-            RequestBody::Metadata(request) => respond!(cluster::metadata(broker, request, version).await),
-            RequestBody::DescribeCluster(_request) => respond!(cluster::describe(broker)),
-            RequestBody::FindCoordinator(request) => respond!(cluster::find_coordinator(broker, &request)),
+            RequestBody::DescribeAcls(_request) => respond!(cluster::describe_acls()),
+            RequestBody::DescribeLogDirs(_request) => respond!(cluster::describe_log_dirs()),
+            RequestBody::Metadata(request) => {
+                let response = self.direct(access, async |it| it.metadata(request, version).await).await;
+                response.map_or(Ok(None), |response| respond!(response))
+            }
+            RequestBody::DescribeCluster(request) => {
+                respond!(self.direct(access, async |it| it.describe_cluster(&request)).await)
+            }
+            RequestBody::FindCoordinator(request) => {
+                respond!(self.direct(access, async |it| it.find_coordinator(&request)).await)
+            }
             RequestBody::CreateTopics(request) => respond!(topics::create(broker, request, is_admin).await),
-            RequestBody::DescribeConfigs(request) => respond!(topics::describe_configs(broker, request)),
+            RequestBody::CreatePartitions(request) => respond!(topics::grow(broker, request, is_admin).await),
+            RequestBody::DeleteTopics(request) => respond!(topics::delete(broker, request, is_admin).await),
+            RequestBody::DescribeConfigs(request) => respond!(configs::describe(broker, request).await),
+            RequestBody::AlterConfigs(request) => respond!(configs::replace(broker, request, is_admin).await),
+            RequestBody::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, request, is_admin).await),
             RequestBody::JoinGroup(request) => respond!(groups::join(broker, header, self.address, request).await),
             RequestBody::SyncGroup(request) => respond!(groups::sync(broker, request).await),
             RequestBody::Heartbeat(request) => respond!(groups::heartbeat(broker, &request)),
             RequestBody::LeaveGroup(request) => respond!(groups::leave(broker, request, version)),
-            RequestBody::ListGroups(request) => respond!(groups::list(broker, &request)),
-            RequestBody::DescribeGroups(request) => respond!(groups::describe(broker, request)),
+            RequestBody::ListGroups(request) => respond!(groups::list(broker, &request).await),
+            RequestBody::DescribeGroups(request) => respond!(groups::describe(broker, request, access)),
             RequestBody::DeleteGroups(request) => respond!(groups::delete(broker, request, is_admin).await),
+            RequestBody::ConsumerGroupHeartbeat(_request) => respond!(groups::refuse_new_protocol()),
             RequestBody::SaslHandshake(request) => {
                 respond!(self.login.borrow_mut().handshake(broker, &request, version))
             }
             RequestBody::SaslAuthenticate(request) => respond!(self.login.borrow_mut().authenticate(broker, &request)),
         }
     }
+
+    /// Tells the client where to go. If this node is lost, the connection closes after the response.
+    async fn direct<R>(&self, access: &Access, respond: impl AsyncFnOnce(&mut Directions<'_>) -> R) -> R {
+        let mut directions = Directions::find(self.broker, access).await;
+        let response = respond(&mut directions).await;
+        if directions.is_lost {
+            self.enter(ConnectionPhase::Dismissed);
+        }
+        response
+    }
+}
+
+/// Returns the code and the message of an error, or 0 and no message.
+fn explained(result: &TopicResult) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |(error, what)| (error.code(), Some(text(what))))
+}
+
+/// Converts an id to the type in messages, which `kafka-protocol` does not export.
+fn uuid<T: TryFrom<Vec<u8>> + Default>(id: TopicId) -> T {
+    id.to_vec().try_into().unwrap_or_default()
 }
 
 fn error_code<T>(result: &KafkaResult<T>) -> i16 {

@@ -1,4 +1,4 @@
-//! `ListOffsets`, `OffsetCommit` and `OffsetFetch`.
+//! `ListOffsets`, `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,11 @@ use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
+use kafka_protocol::messages::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
 use kafka_protocol::messages::offset_fetch_response::{OffsetFetchResponsePartition, OffsetFetchResponseTopic};
 use kafka_protocol::messages::{
-    ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest,
-    OffsetFetchResponse,
+    ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
+    OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 
 use super::{error_code, text};
@@ -25,6 +26,9 @@ const METADATA_BYTES_MAX: usize = 4096;
 
 pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let (mut response, mut seen) = (ListOffsetsResponse::default(), BTreeSet::new());
+    let named =
+        request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&**topic.name, it.partition_index)));
+    broker.look_for(named).await;
     for topic in request.topics {
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
@@ -42,7 +46,8 @@ pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOf
 
 async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) -> KafkaResult<FoundOffset> {
     let query = match partition.timestamp {
-        ..-2 => return Err(ResponseError::UnsupportedVersion),
+        ..-3 => return Err(ResponseError::UnsupportedVersion),
+        -3 => OffsetQuery::HighestTimestamp,
         -2 => OffsetQuery::Earliest,
         -1 => OffsetQuery::Latest,
         timestamp => OffsetQuery::Timestamp(timestamp),
@@ -122,4 +127,33 @@ pub(super) async fn fetch(broker: &Broker, request: OffsetFetchRequest) -> Offse
         OffsetFetchResponseTopic::default().with_name(text(topic).into()).with_partitions(partitions.collect())
     });
     OffsetFetchResponse::default().with_error_code(error_code(&confirmed)).with_topics(topics.collect())
+}
+
+pub(super) async fn delete(broker: &Broker, request: OffsetDeleteRequest, is_admin: bool) -> OffsetDeleteResponse {
+    let (group, mut topics) = (request.group_id.as_str(), Vec::new());
+    let deleted = async {
+        let coordinator =
+            if is_admin { broker.coordinator()? } else { return Err(ResponseError::GroupAuthorizationFailed) };
+        coordinator.check_consumers(group)?;
+        let mut changes = Vec::new();
+        for topic in &request.topics {
+            let mut answer = OffsetDeleteResponseTopic::default().with_name(topic.name.clone());
+            let unsubscribed = coordinator.check_unsubscribed(group, &topic.name);
+            for index in topic.partitions.iter().map(|partition| partition.partition_index) {
+                let found = broker.catalog.shard_of(&topic.name, index).ok_or(ResponseError::UnknownTopicOrPartition);
+                let checked = found.and(unsubscribed);
+                if checked.is_ok() {
+                    changes.push((CatalogKey::Offset(group.to_owned(), topic.name.to_string(), index), None));
+                }
+                let partition = OffsetDeleteResponsePartition::default().with_partition_index(index);
+                answer.partitions.push(partition.with_error_code(error_code(&checked)));
+            }
+            topics.push(answer);
+        }
+        coordinator.writer.write(changes).await
+    };
+    match deleted.await {
+        Ok(()) => OffsetDeleteResponse::default().with_topics(topics),
+        Err(error) => OffsetDeleteResponse::default().with_error_code(error.code()),
+    }
 }

@@ -1,4 +1,4 @@
-//! Kafka's record batches of format 2, read in place. Compressed records stay compressed.
+//! Kafka's record batches of format 2, read in place. Only checks and searches decompress their records.
 //!
 //! ```text
 //!  0 base offset    i64     21 attributes         i16     43 producer id     i64
@@ -11,11 +11,15 @@
 use bytes::{Buf as _, BufMut as _};
 use kafka_protocol::ResponseError;
 
+use super::compression::RecordBuffer;
 use super::varint;
 use crate::kafka::KafkaResult;
 use crate::types::crc32c;
 
-const HEADER_BYTES: usize = 61;
+pub(super) const HEADER_BYTES: usize = 61;
+
+/// Longest batch: the default of Kafka's `message.max.bytes`.
+pub(in crate::kafka) const BATCH_BYTES_MAX: usize = 1_048_588;
 
 /// Bytes that the length field does not count.
 const PREFIX_BYTES: usize = 12;
@@ -30,12 +34,19 @@ const ZSTD: i16 = 4;
 pub(in crate::kafka) struct RecordBatch<'a>(&'a [u8]);
 
 /// The sequence numbers in a batch of an idempotent producer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::kafka) struct ProducerSequence {
     pub(in crate::kafka) producer: i64,
     pub(in crate::kafka) epoch: i16,
     pub(in crate::kafka) first: i32,
     pub(in crate::kafka) last: i32,
+}
+
+impl ProducerSequence {
+    /// Returns whether this batch comes after another one of its producer. Sequence numbers wrap around.
+    pub(in crate::kafka) fn follows(self, other: ProducerSequence) -> bool {
+        self.epoch == other.epoch && (1..1 << 30).contains(&(self.first.wrapping_sub(other.first) & i32::MAX))
+    }
 }
 
 /// Sets a batch's offset, and clears its leader epoch. The checksum covers neither.
@@ -52,8 +63,9 @@ pub(super) fn seal(batch: &mut [u8]) {
 }
 
 impl<'a> RecordBatch<'a> {
-    /// Checks a producer's records for one partition: exactly one batch, outside any transaction.
-    pub(in crate::kafka) fn check(bytes: &'a [u8]) -> KafkaResult<RecordBatch<'a>> {
+    /// Checks a producer's records for one partition: exactly one batch, outside any transaction. Returns the batch
+    /// and the highest timestamp of its records, which producers may state wrongly or leave to the broker.
+    pub(in crate::kafka) fn check(bytes: &'a [u8], buffer: &mut RecordBuffer) -> KafkaResult<(RecordBatch<'a>, i64)> {
         if bytes.get(16).is_some_and(|format| *format != 2) {
             return Err(ResponseError::UnsupportedForMessageFormat);
         }
@@ -64,9 +76,17 @@ impl<'a> RecordBatch<'a> {
             && (0..=ZSTD).contains(&batch.at(21).get_i16())
             && batch.count() > 0
             && batch.count() == i64::from(batch.at(57).get_i32())
-            && batch.sequence().is_none_or(|sequence| sequence.first >= 0 && sequence.epoch >= 0)
-            && (batch.is_compressed() || batch.has_valid_records());
-        if is_valid { Ok(batch) } else { Err(ResponseError::InvalidRecord) }
+            && batch.sequence().is_none_or(|sequence| sequence.first >= 0 && sequence.epoch >= 0);
+        if !is_valid {
+            return Err(ResponseError::InvalidRecord);
+        }
+        let timestamp_max = batch.with_records(buffer, |records| batch.check_records(records))?;
+        Ok((batch, timestamp_max.ok_or(ResponseError::InvalidRecord)?))
+    }
+
+    /// Returns the batch that these bytes begin with. Its records may be incomplete.
+    pub(in crate::kafka) fn beginning_of(bytes: &'a [u8]) -> Option<RecordBatch<'a>> {
+        (bytes.len() >= HEADER_BYTES).then_some(RecordBatch(bytes))
     }
 
     /// Returns the consecutive batches in these bytes.
@@ -89,7 +109,7 @@ impl<'a> RecordBatch<'a> {
         i64::from(self.at(23).get_i32()) + 1
     }
 
-    fn is_compressed(self) -> bool {
+    pub(in crate::kafka) fn is_compressed(self) -> bool {
         self.at(21).get_i16() & COMPRESSION != 0
     }
 
@@ -102,12 +122,13 @@ impl<'a> RecordBatch<'a> {
         self.base_offset().saturating_add(self.count())
     }
 
-    pub(in crate::kafka) fn timestamp_max(self) -> i64 {
-        // Some producers leave the field to the broker, and write -1.
-        match self.at(35).get_i64() {
-            -1 if !self.is_compressed() => self.records().map(|(_, timestamp)| timestamp).max().unwrap_or(-1),
-            stated => stated.max(self.at(27).get_i64()),
-        }
+    fn base_timestamp(self) -> i64 {
+        self.at(27).get_i64()
+    }
+
+    /// Returns the highest timestamp according to the batch's header.
+    pub(in crate::kafka) fn stated_timestamp_max(self) -> i64 {
+        self.at(35).get_i64().max(self.base_timestamp())
     }
 
     pub(in crate::kafka) fn sequence(self) -> Option<ProducerSequence> {
@@ -116,27 +137,30 @@ impl<'a> RecordBatch<'a> {
         (producer >= 0).then_some(ProducerSequence { producer, epoch, first, last })
     }
 
-    fn has_valid_records(self) -> bool {
-        let mut records = self.at(HEADER_BYTES);
-        (0..self.count()).all(|number| next_record(&mut records).is_some_and(|(offset, _)| offset == number))
-            && records.is_empty()
+    fn with_records<T>(self, buffer: &mut RecordBuffer, read: impl FnOnce(&[u8]) -> T) -> KafkaResult<T> {
+        buffer.with_records(self.at(21).get_i16() & COMPRESSION, self.at(HEADER_BYTES), read)
     }
 
-    /// Returns offset and timestamp of the first record with `timestamp` or a later one. If that is in a compressed
-    /// batch, returns those of the batch's first record.
-    pub(in crate::kafka) fn first_since(self, timestamp: i64) -> Option<(i64, i64)> {
-        if self.is_compressed() {
-            return (self.timestamp_max() >= timestamp).then_some((self.base_offset(), self.at(27).get_i64()));
+    /// Returns the highest timestamp, if the records are well-formed and as many as the header says.
+    fn check_records(self, mut records: &[u8]) -> Option<i64> {
+        let mut highest = i64::MIN;
+        for number in 0..self.count() {
+            let (_, time) = next_record(&mut records).filter(|(offset, _)| *offset == number)?;
+            highest = highest.max(time);
         }
-        self.records().find(|&(_, found)| found >= timestamp)
+        records.is_empty().then(|| self.base_timestamp().saturating_add(highest))
     }
 
-    /// Returns offset and timestamp of each record in an uncompressed batch.
-    fn records(self) -> impl Iterator<Item = (i64, i64)> {
-        let (base_offset, base_timestamp, mut records) =
-            (self.base_offset(), self.at(27).get_i64(), self.at(HEADER_BYTES));
-        std::iter::from_fn(move || next_record(&mut records))
-            .map(move |(offset, time)| (base_offset.saturating_add(offset), base_timestamp.saturating_add(time)))
+    /// Returns offset and timestamp of the first record with `timestamp` or a later one.
+    pub(in crate::kafka) fn first_since(self, timestamp: i64, buffer: &mut RecordBuffer) -> Option<(i64, i64)> {
+        let (base_offset, base_timestamp) = (self.base_offset(), self.base_timestamp());
+        let found = self.with_records(buffer, |mut records| {
+            std::iter::from_fn(|| next_record(&mut records))
+                .map(|(offset, time)| (base_offset.saturating_add(offset), base_timestamp.saturating_add(time)))
+                .find(|&(_, found)| found >= timestamp)
+        });
+        // Release 6ba5879 stored compressed batches unchecked. A search skips none of their records.
+        found.unwrap_or_else(|_| (self.stated_timestamp_max() >= timestamp).then_some((base_offset, base_timestamp)))
     }
 }
 

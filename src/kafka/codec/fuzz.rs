@@ -2,7 +2,8 @@
 
 use bytes::{BufMut as _, Bytes};
 
-use super::batch::{BatchBuilder, RecordBatch, seal};
+use super::batch::{BatchBuilder, HEADER_BYTES, RecordBatch, seal};
+use super::compression::{RecordBuffer, compress_in_all_ways};
 use super::layout::FieldLayout;
 use super::{APIS, RequestBody, decode_request};
 
@@ -32,12 +33,31 @@ pub fn attempt(input: &[u8]) -> bool {
         if RecordBatch::all_in(&records).next().is_some() {
             seal(&mut records);
         }
-        if let Ok(batch) = RecordBatch::check(&records) {
-            assert_eq!(batch.first_since(i64::MIN).map(|(offset, _)| offset), Some(batch.base_offset()));
+        let mut buffer = RecordBuffer::default();
+        if let Ok((batch, timestamp_max)) = RecordBatch::check(&records, &mut buffer) {
+            assert_eq!(batch.first_since(i64::MIN, &mut buffer).map(|(offset, _)| offset), Some(batch.base_offset()));
+            assert_eq!(batch.first_since(timestamp_max, &mut buffer).map(|(_, found)| found), Some(timestamp_max));
             assert!(batch.end_offset() >= batch.base_offset());
         }
     }
     true
+}
+
+/// Returns a batch that is compressed in the way with this number, if there is such a way.
+fn sample_batch(way: usize) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(0);
+    for offset in 0..2 {
+        builder.push(offset, 5, b"value", ("a", "b"));
+    }
+    let mut batch = builder.finish();
+    if let Some((codec, records)) = compress_in_all_ways(&batch[HEADER_BYTES..]).get(way) {
+        batch.truncate(HEADER_BYTES);
+        batch.extend(records);
+        batch[11] = batch.len() as u8 - 12;
+        batch[22] = *codec as u8;
+        seal(&mut batch);
+    }
+    batch
 }
 
 struct SampleWriter {
@@ -60,9 +80,7 @@ impl SampleWriter {
             FieldLayout::Fixed(len_bytes) => self.bytes.put_bytes(1, len_bytes),
             FieldLayout::Text => self.length(4, 2).bytes.extend(b"text"),
             FieldLayout::Blob => {
-                let mut batch = BatchBuilder::new(0);
-                (0..2).for_each(|offset| batch.push(offset, 5, b"value", ("a", "b")));
-                let batch = batch.finish();
+                let batch = sample_batch(self.version as usize % 6);
                 self.length(batch.len() as u8, 4).bytes.extend(batch);
             }
             FieldLayout::Values(value) => {
@@ -79,12 +97,13 @@ impl SampleWriter {
         }
     }
 
-    /// Writes a length below 127.
+    /// Writes a length below 255.
     fn length(&mut self, length: u8, width: usize) -> &mut SampleWriter {
         if self.is_flexible {
-            self.bytes.push(length + 1)
+            self.bytes.push(length + 1);
+            self.bytes.extend((length >= 127).then_some(1));
         } else {
-            self.bytes.put_uint(length.into(), width)
+            self.bytes.put_uint(length.into(), width);
         }
         self
     }

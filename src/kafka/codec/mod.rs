@@ -1,6 +1,7 @@
 //! Decodes requests and encodes responses, with the types that `kafka-protocol` generates from Kafka's own schemas.
 
 pub(super) mod batch;
+pub(super) mod compression;
 #[cfg(any(test, feature = "sim"))]
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub))]
 pub mod fuzz;
@@ -54,17 +55,20 @@ apis! {
         Since(7, &Structs(&[Text, Values(&Fixed(4))])),
         Since(11, &Text),
     ];
-    ListOffsets ListOffsetsRequest 1 6
+    ListOffsets ListOffsetsRequest 1 7
         [Fixed(4), Since(2, &Fixed(1)), Structs(&[Text, Structs(&[Fixed(12), Since(4, &Fixed(4))])])];
-    Metadata MetadataRequest 0 9 [Structs(&[Text]), Since(4, &Fixed(1)), Since(8, &Fixed(2))];
+    Metadata MetadataRequest 0 12 [
+        Structs(&[Since(10, &Fixed(16)), Text]),
+        Since(4, &Fixed(1)), Since(8, &Until(10, &Fixed(1))), Since(8, &Fixed(1)),
+    ];
     OffsetCommit OffsetCommitRequest 2 8 [
         Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)),
         Structs(&[Text, Structs(&[Fixed(12), Since(6, &Fixed(4)), Text])]),
     ];
     OffsetFetch OffsetFetchRequest 1 7 [Text, Structs(&[Text, Values(&Fixed(4))]), Since(7, &Fixed(1))];
     FindCoordinator FindCoordinatorRequest 0 3 [Text, Since(1, &Fixed(1))];
-    JoinGroup JoinGroupRequest 0 7
-        [Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, Structs(&[Text, Blob])];
+    JoinGroup JoinGroupRequest 0 9
+        [Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, Structs(&[Text, Blob]), Since(8, &Text)];
     Heartbeat HeartbeatRequest 0 4 [Text, Fixed(4), Text, Since(3, &Text)];
     LeaveGroup LeaveGroupRequest 0 4 [Text, Until(2, &Text), Since(3, &Structs(&[Text, Text]))];
     SyncGroup SyncGroupRequest 0 4 [Text, Fixed(4), Text, Since(3, &Text), Structs(&[Text, Blob])];
@@ -72,7 +76,7 @@ apis! {
     ListGroups ListGroupsRequest 0 4 [Since(4, &Values(&Text))];
     SaslHandshake SaslHandshakeRequest 0 1 [Text];
     ApiVersions ApiVersionsRequest 0 4 [Since(3, &Text), Since(3, &Text)];
-    CreateTopics CreateTopicsRequest 2 6
+    CreateTopics CreateTopicsRequest 2 7
         [Structs(&[Text, Fixed(6), Structs(&[Fixed(4), Values(&Fixed(4))]), Structs(&[Text, Text])]), Fixed(5)];
     InitProducerId InitProducerIdRequest 0 4 [Text, Fixed(4), Since(3, &Fixed(10))];
     DescribeConfigs DescribeConfigsRequest 1 4
@@ -80,6 +84,18 @@ apis! {
     SaslAuthenticate SaslAuthenticateRequest 0 2 [Blob];
     DeleteGroups DeleteGroupsRequest 0 2 [Values(&Text)];
     DescribeCluster DescribeClusterRequest 0 0 [Fixed(1)];
+    DeleteTopics DeleteTopicsRequest 1 6 [Since(6, &Structs(&[Text, Fixed(16)])), Until(5, &Values(&Text)), Fixed(4)];
+    CreatePartitions CreatePartitionsRequest 0 3 [Structs(&[Text, Fixed(4), Structs(&[Values(&Fixed(4))])]), Fixed(5)];
+    AlterConfigs AlterConfigsRequest 0 2 [Structs(&[Fixed(1), Text, Structs(&[Text, Text])]), Fixed(1)];
+    IncrementalAlterConfigs IncrementalAlterConfigsRequest 0 1
+        [Structs(&[Fixed(1), Text, Structs(&[Text, Fixed(1), Text])]), Fixed(1)];
+    OffsetDelete OffsetDeleteRequest 0 0 [Text, Structs(&[Text, Structs(&[Fixed(4)])])];
+    DescribeAcls DescribeAclsRequest 1 3 [Fixed(1), Text, Fixed(1), Text, Text, Fixed(2)];
+    DescribeLogDirs DescribeLogDirsRequest 1 4 [Structs(&[Text, Values(&Fixed(4))])];
+    ConsumerGroupHeartbeat ConsumerGroupHeartbeatRequest 0 1 [
+        Text, Text, Fixed(4), Text, Text, Fixed(4), Values(&Text), Since(1, &Text), Text,
+        Structs(&[Fixed(16), Values(&Fixed(4))]),
+    ];
 }
 
 /// A decoded request. Its strings and bytes refer to the frame.

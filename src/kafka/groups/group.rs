@@ -6,12 +6,12 @@
 //!    └────────── the generation is committed ─────────── Storing ◀── the leader sends the assignments ─────┘
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kafka_protocol::ResponseError;
 use tokio::sync::oneshot;
 
@@ -23,8 +23,36 @@ const SESSION_TIMEOUTS_MS: RangeInclusive<u32> = 1_000..=1_800_000;
 /// Assignment protocols that a member may offer.
 const PROTOCOLS_MAX: usize = 16;
 
+/// Longest name of a group, and of its type of protocol.
+pub(super) const NAME_BYTES_MAX: usize = 255;
+
+/// Time for which a group without members stays in memory. The catalog has its last generation by then.
+const EMPTY_KEPT: Duration = Duration::from_secs(10);
+
+/// Memory of an id that a new member has yet to return with.
+const PENDING_ID_BYTES: usize = 512;
+
 /// A member's id, and the generation that it has joined.
 pub(super) type JoinedGeneration = (String, Rc<StoredGroup>);
+
+/// The terms on which a member joins.
+#[derive(Clone, Copy)]
+pub(in crate::kafka) struct JoinTerms<'a> {
+    pub(in crate::kafka) protocol_type: &'a str,
+    /// Whether a new member first gets its id, and joins with a second request (KIP-394).
+    pub(in crate::kafka) requires_id: bool,
+    /// Time for which a group that was empty waits for a further member.
+    pub(in crate::kafka) initial_delay: Duration,
+}
+
+/// The answer to a member that joins. `T` is or yields the [`JoinedGeneration`].
+pub(in crate::kafka) enum JoinAnswer<T> {
+    /// The member must join again, with this id.
+    IdRequired(String),
+    Joined(T),
+    /// A static member takes its predecessor's assignment. The generation must be stored with the new id first.
+    Replaced(JoinedGeneration),
+}
 
 type Awaited<T> = oneshot::Receiver<KafkaResult<T>>;
 
@@ -44,6 +72,10 @@ pub(in crate::kafka) struct ConsumerGroup {
     /// The first member leads the group.
     members: Vec<GroupMember>,
     phase: RebalancePhase,
+    /// Ids that new members have received, and the times at which they expire.
+    pending_ids: BTreeMap<String, Instant>,
+    /// The time at which the last member was removed.
+    emptied_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -52,6 +84,8 @@ enum RebalancePhase {
     Stable,
     Joining {
         deadline: Instant,
+        /// The time until which a group that was empty waits for further members.
+        gathers_until: Option<Instant>,
     },
     Syncing {
         deadline: Instant,
@@ -62,7 +96,7 @@ enum RebalancePhase {
 struct GroupMember {
     stored: StoredMember,
     heard_at: Instant,
-    /// Whether the member has not received its id yet.
+    /// Whether the member has been in no generation yet.
     is_new: bool,
     join: Option<oneshot::Sender<KafkaResult<JoinedGeneration>>>,
     sync: Option<oneshot::Sender<KafkaResult<Bytes>>>,
@@ -71,6 +105,18 @@ struct GroupMember {
 /// Returns a member's subscription in this assignment protocol, if it offers that one.
 pub(in crate::kafka) fn subscription<'a>(member: &'a StoredMember, protocol: &str) -> Option<&'a Bytes> {
     member.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
+}
+
+/// Returns the topics that a member has subscribed to, if its subscription has the format of Kafka's consumers.
+fn subscribed_topics<'a>(member: &'a StoredMember, protocol: &str) -> Option<BTreeSet<&'a [u8]>> {
+    // The topics follow the version, in every version.
+    let mut bytes = subscription(member, protocol)?.get(2..)?;
+    let mut topics = BTreeSet::new();
+    for _ in 0..bytes.try_get_u32().ok()? {
+        let len_bytes = bytes.try_get_u16().ok()?;
+        topics.insert(bytes.split_off(..len_bytes.into())?);
+    }
+    Some(topics)
 }
 
 /// Estimates a member's memory. The catalog bounds its assignment.
@@ -99,7 +145,7 @@ impl ConsumerGroup {
     pub(super) fn restore(stored: StoredGroup, now: Instant) -> ConsumerGroup {
         let StoredGroup { generation, protocol_type, protocol, members, .. } = stored;
         let members = members.into_iter().map(|member| GroupMember::new(member, now)).collect();
-        ConsumerGroup { generation, protocol_type, protocol, members, phase: RebalancePhase::Stable }
+        ConsumerGroup { generation, protocol_type, protocol, members, ..ConsumerGroup::default() }
     }
 
     pub(super) fn to_stored(&self) -> StoredGroup {
@@ -116,9 +162,27 @@ impl ConsumerGroup {
         self.members.is_empty()
     }
 
+    /// Returns whether the group holds nothing that the catalog lacks.
+    pub(super) fn is_vacant(&self, now: Instant) -> bool {
+        self.is_empty() && self.pending_ids.is_empty() && self.emptied_at.is_none_or(|at| now >= at + EMPTY_KEPT)
+    }
+
+    /// Fails unless the group can do without its offsets in this topic.
+    pub(super) fn check_unsubscribed(&self, topic: &str) -> KafkaResult<()> {
+        for member in &self.members {
+            for (protocol, _) in &member.stored.protocols {
+                if subscribed_topics(&member.stored, protocol).is_none_or(|topics| topics.contains(topic.as_bytes())) {
+                    return Err(ResponseError::GroupSubscribedToTopic);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the memory of all members but this one.
     pub(super) fn bytes_without(&self, id: &str) -> usize {
-        self.members.iter().filter(|it| it.stored.id != id).map(|it| member_bytes(&it.stored)).sum()
+        let others = self.members.iter().filter(|it| it.stored.id != id);
+        others.map(|it| member_bytes(&it.stored)).sum::<usize>() + self.pending_ids.len() * PENDING_ID_BYTES
     }
 
     pub(super) fn state(&self) -> &'static str {
@@ -152,40 +216,97 @@ impl ConsumerGroup {
 
     pub(super) fn join(
         &mut self,
-        protocol_type: &str,
+        terms: JoinTerms<'_>,
         mut stored: StoredMember,
         now: Instant,
-    ) -> KafkaResult<Awaited<JoinedGeneration>> {
+    ) -> KafkaResult<JoinAnswer<Awaited<JoinedGeneration>>> {
+        let known = self.check_join(terms.protocol_type, &stored)?;
+        let has_id = !stored.id.is_empty();
+        if !has_id {
+            // Assignors sort members by id, so a static member keeps its place.
+            stored.id = format!("{:.128}-{:016x}", stored.instance.as_ref().unwrap_or(&stored.client), random_id());
+            if terms.requires_id && stored.instance.is_none() {
+                let expires_at = now + Duration::from_millis(stored.session_timeout_ms.into());
+                self.pending_ids.insert(stored.id.clone(), expires_at);
+                return Ok(JoinAnswer::IdRequired(stored.id));
+            }
+        }
+        self.pending_ids.remove(&stored.id);
+        let (reply, joined) = oneshot::channel();
+        match known {
+            Some(at) if has_id && self.is_repeated_join(at, &stored) => {
+                self.members[at].heard_at = now;
+                let _ = reply.send(Ok((stored.id, Rc::new(self.to_stored()))));
+            }
+            Some(at) if !has_id && self.can_replace(at, terms.protocol_type, &stored) => {
+                stored.assignment = self.members[at].stored.assignment.clone();
+                self.members[at] = GroupMember::new(stored, now);
+                return Ok(JoinAnswer::Replaced((self.members[at].stored.id.clone(), Rc::new(self.to_stored()))));
+            }
+            _ => {
+                let at = self.admit(known, terms, stored, now);
+                self.members[at].join = Some(reply);
+                self.complete_join(now);
+            }
+        }
+        Ok(JoinAnswer::Joined(joined))
+    }
+
+    /// Checks a member that joins, in Kafka's order. Returns its position, or that of its predecessor.
+    fn check_join(&self, protocol_type: &str, stored: &StoredMember) -> KafkaResult<Option<usize>> {
         if !SESSION_TIMEOUTS_MS.contains(&stored.session_timeout_ms) {
             return Err(ResponseError::InvalidSessionTimeout);
         }
-        let is_new = stored.id.is_empty();
+        let is_new = stored.id.is_empty() || stored.instance.is_none() && self.pending_ids.contains_key(&stored.id);
         let found = self.find(MemberClaim { id: &stored.id, instance: stored.instance.as_deref() });
         let known = if is_new { found.ok() } else { Some(found?) };
         let is_common = |(name, _): &(String, Bytes)| {
             let mut others = self.members.iter().enumerate().filter(|(at, _)| Some(*at) != known);
             others.all(|(_, other)| self.protocol_type == protocol_type && subscription(&other.stored, name).is_some())
         };
-        if stored.protocols.len() > PROTOCOLS_MAX || !stored.protocols.iter().any(is_common) {
-            return Err(ResponseError::InconsistentGroupProtocol);
-        }
-        protocol_type.clone_into(&mut self.protocol_type);
-        if is_new {
-            // Assignors sort members by id, so a static member keeps its place.
-            stored.id = format!("{:.128}-{:016x}", stored.instance.as_ref().unwrap_or(&stored.client), random_id());
-        }
+        let is_consistent = (1..=NAME_BYTES_MAX).contains(&protocol_type.len())
+            && stored.protocols.len() <= PROTOCOLS_MAX
+            && stored.protocols.iter().any(is_common);
+        if is_consistent { Ok(known) } else { Err(ResponseError::InconsistentGroupProtocol) }
+    }
+
+    /// Returns whether a member only repeats its request. The leader of a stable group joins to get a rebalance.
+    fn is_repeated_join(&self, at: usize, stored: &StoredMember) -> bool {
+        let wants_rebalance = at == 0 && self.phase == RebalancePhase::Stable;
+        !self.is_joining() && !wants_rebalance && self.members[at].stored.protocols == stored.protocols
+    }
+
+    /// Returns whether the assignment of a static member suits its successor.
+    fn can_replace(&self, at: usize, protocol_type: &str, successor: &StoredMember) -> bool {
+        let predecessor = &self.members[at].stored;
+        let has_same_names =
+            predecessor.protocols.iter().map(|it| &it.0).eq(successor.protocols.iter().map(|it| &it.0));
+        // A consumer's subscription also names the partitions that it owns, and a successor owns none.
+        let topics = subscribed_topics(successor, &self.protocol).filter(|_| protocol_type == "consumer");
+        let has_same_topics = topics.is_some() && topics == subscribed_topics(predecessor, &self.protocol);
+        self.phase == RebalancePhase::Stable
+            && self.protocol_type == protocol_type
+            && (predecessor.protocols == successor.protocols || has_same_names && has_same_topics)
+    }
+
+    /// Adds a member, or replaces the one at `known`, and starts a rebalance. Returns the member's position.
+    fn admit(&mut self, known: Option<usize>, terms: JoinTerms<'_>, stored: StoredMember, now: Instant) -> usize {
+        terms.protocol_type.clone_into(&mut self.protocol_type);
+        let was_empty = self.is_empty();
+        let is_new = known.is_none_or(|at| self.members[at].stored.id != stored.id);
         let member = GroupMember { is_new, ..GroupMember::new(stored, now) };
-        let at = known.unwrap_or(self.members.len());
-        match self.members.get_mut(at).map(|known| (known, is_new)) {
-            Some((known, true)) => std::mem::replace(known, member).reject(ResponseError::FencedInstanceId),
-            Some((known, false)) => std::mem::replace(known, member).reject(ResponseError::RebalanceInProgress),
+        let error = if is_new { ResponseError::FencedInstanceId } else { ResponseError::RebalanceInProgress };
+        match known {
+            Some(at) => std::mem::replace(&mut self.members[at], member).reject(error),
             None => self.members.push(member),
         }
         self.start_rebalance(now);
-        let (reply, joined) = oneshot::channel();
-        self.members[at].join = Some(reply);
-        self.complete_join(now);
-        Ok(joined)
+        if let RebalancePhase::Joining { deadline, gathers_until } = &mut self.phase
+            && (was_empty || is_new && gathers_until.is_some())
+        {
+            *gathers_until = Some((now + terms.initial_delay).min(*deadline));
+        }
+        known.unwrap_or(self.members.len() - 1)
     }
 
     fn rebalance_deadline(&self, now: Instant) -> Instant {
@@ -200,12 +321,16 @@ impl ConsumerGroup {
     fn start_rebalance(&mut self, now: Instant) {
         if !self.is_joining() {
             self.members.iter_mut().for_each(|member| member.reject(ResponseError::RebalanceInProgress));
-            self.phase = RebalancePhase::Joining { deadline: self.rebalance_deadline(now) };
+            self.phase = RebalancePhase::Joining { deadline: self.rebalance_deadline(now), gathers_until: None };
         }
     }
 
     /// Begins the next generation if all members have joined.
     fn complete_join(&mut self, now: Instant) {
+        let RebalancePhase::Joining { gathers_until, .. } = self.phase else { return };
+        if gathers_until.is_some_and(|until| now < until) {
+            return;
+        }
         let Some(leader) = self.members.first().filter(|_| self.members.iter().all(GroupMember::is_waiting)) else {
             return;
         };
@@ -249,7 +374,7 @@ impl ConsumerGroup {
 
     /// Hands out the assignments of a generation if it was stored, and is still the current one.
     pub(super) fn complete_sync(&mut self, proposed: StoredGroup, result: KafkaResult<()>, now: Instant) {
-        // A group that was empty meanwhile counts its generations anew, with other members.
+        // A group that was deleted meanwhile counts its generations anew, with other members.
         let has_same_members = self.members.iter().map(|it| &it.stored.id).eq(proposed.members.iter().map(|it| &it.id));
         if self.phase != RebalancePhase::Storing || self.generation != proposed.generation || !has_same_members {
             return;
@@ -292,17 +417,28 @@ impl ConsumerGroup {
     }
 
     pub(in crate::kafka) fn leave(&mut self, claim: MemberClaim<'_>, now: Instant) -> KafkaResult<()> {
-        self.members.remove(self.find(claim)?).reject(ResponseError::UnknownMemberId);
-        self.start_rebalance(now);
-        self.complete_join(now);
+        if self.pending_ids.remove(claim.id).is_none() {
+            self.members.remove(self.find(claim)?).reject(ResponseError::UnknownMemberId);
+            self.rebalance_the_rest(now);
+        }
         Ok(())
+    }
+
+    fn rebalance_the_rest(&mut self, now: Instant) {
+        if self.is_empty() {
+            (self.phase, self.emptied_at) = (RebalancePhase::Stable, Some(now));
+        } else {
+            self.start_rebalance(now);
+            self.complete_join(now);
+        }
     }
 
     /// Removes the members that are silent, or too late for a rebalance.
     pub(super) fn expire_members(&mut self, now: Instant) {
         use RebalancePhase::{Joining, Syncing};
-        let is_late = matches!(self.phase, Joining { deadline } | Syncing { deadline } if now >= deadline);
+        let is_late = matches!(self.phase, Joining { deadline, .. } | Syncing { deadline } if now >= deadline);
         let count = self.members.len();
+        self.pending_ids.retain(|_, expires_at| now < *expires_at);
         self.members.retain_mut(|member| {
             if member.is_waiting() {
                 member.heard_at = now;
@@ -313,72 +449,13 @@ impl ConsumerGroup {
             !is_late && !member.is_new && now < member.heard_at + session
         });
         if self.members.len() < count {
-            self.start_rebalance(now);
+            self.rebalance_the_rest(now);
+        } else {
             self.complete_join(now);
         }
     }
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    fn member(id: &str) -> StoredMember {
-        let (id, protocols) = (id.to_owned(), vec![("range".to_owned(), Bytes::new())]);
-        StoredMember { id, protocols, session_timeout_ms: 10_000, rebalance_timeout_ms: 60_000, ..Default::default() }
-    }
-
-    fn claim(id: &str) -> MemberClaim<'_> {
-        MemberClaim { id, instance: None }
-    }
-
-    /// Returns a group in generation 1, and the time.
-    fn stable(members: Vec<StoredMember>) -> (ConsumerGroup, Instant) {
-        let stored = StoredGroup { generation: 1, protocol_type: "consumer".to_owned(), members, ..Default::default() };
-        let now = Instant::now();
-        (ConsumerGroup::restore(stored, now), now)
-    }
-
-    #[test]
-    fn members_get_assignments_only_after_their_generation_is_stored() {
-        let (mut group, now) = stable(vec![member("a")]);
-        let mut joined = group.join("consumer", member(""), now).unwrap();
-        assert_eq!(group.heartbeat(claim("a"), 1, now), Err(ResponseError::RebalanceInProgress));
-        assert_eq!(group.check_commit(claim("a"), 1, now), Ok(()));
-        assert!(joined.try_recv().is_err());
-        let _leader = group.join("consumer", member("a"), now).unwrap();
-        let (id, generation) = joined.try_recv().unwrap().unwrap();
-        assert_eq!((generation.generation, generation.members.len()), (2, 2));
-        assert_eq!(group.check_commit(claim("a"), 1, now), Err(ResponseError::IllegalGeneration));
-        let (mut assigned, _) = group.sync(claim(&id), 2, &BTreeMap::new(), now).unwrap();
-        let (_, proposed) = group.sync(claim("a"), 2, &[(&*id, &b"0"[..])].into(), now).unwrap();
-        assert!(assigned.try_recv().is_err());
-        group.complete_sync(proposed.unwrap(), Ok(()), now);
-        assert_eq!(assigned.try_recv().unwrap().unwrap(), "0");
-    }
-
-    #[test]
-    fn rebalance_ends_without_silent_late_and_disconnected_members() {
-        let (mut group, start) = stable(vec![member("silent"), member("late"), member("good")]);
-        drop(group.join("consumer", member(""), start));
-        let mut joined = group.join("consumer", member("good"), start).unwrap();
-        for (seconds, count) in [(1, 3), (10, 2), (59, 2), (60, 1)] {
-            let now = start + Duration::from_secs(seconds);
-            assert_eq!(group.heartbeat(claim("late"), 1, now), Err(ResponseError::RebalanceInProgress));
-            group.expire_members(now);
-            assert_eq!(group.members.len(), count, "after {seconds} s");
-        }
-        assert_eq!(joined.try_recv().unwrap().unwrap().1.members[0].id, "good");
-    }
-
-    #[test]
-    fn restarted_static_member_fences_its_predecessor() {
-        let named = |id| StoredMember { instance: Some("cache".to_owned()), ..member(id) };
-        let (mut group, now) = stable(vec![named("old")]);
-        assert!(group.join("consumer", named(""), now).unwrap().try_recv().unwrap().is_ok());
-        let old = MemberClaim { id: "old", instance: Some("cache") };
-        assert_eq!(group.check_commit(old, 1, now), Err(ResponseError::FencedInstanceId));
-        assert_eq!(group.join("connect", member(""), now).err(), Some(ResponseError::InconsistentGroupProtocol));
-    }
-}
+#[path = "group_tests.rs"]
+mod tests;

@@ -16,16 +16,13 @@ use kafka_protocol::ResponseError;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use self::group::{ConsumerGroup, JoinedGeneration, member_bytes};
-pub(super) use self::group::{MemberClaim, subscription};
+use self::group::{ConsumerGroup, JoinedGeneration, NAME_BYTES_MAX, member_bytes};
+pub(super) use self::group::{JoinAnswer, JoinTerms, MemberClaim, subscription};
 use super::store::catalog::{CATALOG_FULL, CatalogKey, CatalogValue, CatalogWriter, StoredGroup, StoredMember};
 use super::{KafkaResult, wall_clock_ms};
 
 /// Memory of the members of all groups.
 const MEMBERS_BYTES_MAX: usize = 16 << 20;
-
-/// Longest name of a group, and of its type of protocol.
-const NAME_BYTES_MAX: usize = 255;
 
 /// Precision of session and rebalance timeouts.
 const TICK: Duration = Duration::from_millis(250);
@@ -37,7 +34,7 @@ const EXPIRY_PERIOD: Duration = Duration::from_secs(600);
 
 pub(super) struct Coordinator {
     pub(super) writer: Rc<CatalogWriter>,
-    /// The groups with members.
+    /// The groups that have members, expect one, or had one a moment ago.
     groups: RefCell<BTreeMap<String, ConsumerGroup>>,
 }
 
@@ -90,35 +87,46 @@ impl Coordinator {
             return Err(ResponseError::InvalidGroupId);
         }
         let mut groups = self.groups.borrow_mut();
-        let had_members = groups.contains_key(name);
-        let group = groups.entry(name.to_owned()).or_default();
-        let result = change(group, Instant::now());
-        if group.is_empty() {
-            if had_members && self.stored(name).is_some() {
-                // If this write fails, the next coordinator lets the former members expire again.
-                drop(self.store(name, group.to_stored()));
-            }
+        let now = Instant::now();
+        let group = groups.entry(name.to_owned()).or_insert_with(|| {
+            // Generations go on, so that no member of an earlier one is taken for a current one.
+            let generation = self.stored(name).map_or(0, |stored| stored.generation);
+            ConsumerGroup::restore(StoredGroup { generation, ..StoredGroup::default() }, now)
+        });
+        let had_members = !group.is_empty();
+        let result = change(group, now);
+        if had_members && group.is_empty() {
+            // If this write fails, the next coordinator lets the former members expire again.
+            drop(self.store(name, group.to_stored()));
+        }
+        if group.is_vacant(now) {
             groups.remove(name);
         }
         result
     }
 
-    /// Adds or updates a member, and waits for the next generation.
+    /// Adds or updates a member, and waits for its generation.
     pub(super) async fn join(
         &self,
         name: &str,
-        protocol_type: &str,
+        terms: JoinTerms<'_>,
         member: StoredMember,
-    ) -> KafkaResult<JoinedGeneration> {
+    ) -> KafkaResult<JoinAnswer<JoinedGeneration>> {
         let others_bytes: usize = self.groups.borrow().values().map(|group| group.bytes_without(&member.id)).sum();
         if others_bytes + member_bytes(&member) > MEMBERS_BYTES_MAX {
             return Err(ResponseError::GroupMaxSizeReached);
         }
-        if !(1..=NAME_BYTES_MAX).contains(&protocol_type.len()) {
-            return Err(ResponseError::InconsistentGroupProtocol);
+        match self.with_group(name, |group, now| group.join(terms, member, now))? {
+            JoinAnswer::IdRequired(id) => Ok(JoinAnswer::IdRequired(id)),
+            JoinAnswer::Joined(joined) => {
+                joined.await.unwrap_or(Err(ResponseError::NotCoordinator)).map(JoinAnswer::Joined)
+            }
+            JoinAnswer::Replaced((id, group)) => {
+                // The next coordinator would fence a member whose id it does not know.
+                self.store(name, StoredGroup::clone(&group)).await?;
+                Ok(JoinAnswer::Replaced((id, group)))
+            }
         }
-        let joined = self.with_group(name, |group, now| group.join(protocol_type, member, now))?;
-        joined.await.unwrap_or(Err(ResponseError::NotCoordinator))
     }
 
     /// Waits for a member's assignment. The group's leader brings those of all members.
@@ -135,8 +143,7 @@ impl Coordinator {
             let (this, name, stored) = (Rc::clone(self), name.to_owned(), self.store(name, proposed.clone()));
             // The other members get their answers even if the leader disconnects.
             spawn_local(async move {
-                let result =
-                    stored.await.map_err(|it| if it == CATALOG_FULL { ResponseError::GroupMaxSizeReached } else { it });
+                let result = stored.await;
                 this.with_group(&name, |group, now| {
                     group.complete_sync(proposed, result, now);
                     Ok(())
@@ -148,7 +155,8 @@ impl Coordinator {
 
     fn store(&self, name: &str, group: StoredGroup) -> impl Future<Output = KafkaResult<()>> + use<> {
         let group = StoredGroup { updated_ms: wall_clock_ms(), ..group };
-        self.writer.write(vec![(CatalogKey::Group(name.to_owned()), Some(CatalogValue::Group(group)))])
+        let stored = self.writer.write(vec![(CatalogKey::Group(name.to_owned()), Some(CatalogValue::Group(group)))]);
+        async { stored.await.map_err(|it| if it == CATALOG_FULL { ResponseError::GroupMaxSizeReached } else { it }) }
     }
 
     fn stored(&self, name: &str) -> Option<StoredGroup> {
@@ -168,18 +176,19 @@ impl Coordinator {
         let (entries, groups) = (self.writer.catalog.entries(), self.groups.borrow());
         let stored = entries.keys().filter_map(|key| match key {
             CatalogKey::Group(name) | CatalogKey::Offset(name, ..) => Some(name),
-            CatalogKey::Topic(_) => None,
+            CatalogKey::Topic(_) | CatalogKey::Shard(_) | CatalogKey::Settings(_) => None,
         });
         stored.chain(groups.keys()).cloned().collect()
     }
 
     /// Returns Kafka's name for a group's state, and its members. `None` for an unknown group.
     pub(super) fn describe(&self, name: &str) -> Option<(&'static str, StoredGroup)> {
-        if let Some(group) = self.groups.borrow().get(name) {
+        if let Some(group) = self.groups.borrow().get(name).filter(|group| !group.is_empty()) {
             return Some((group.state(), group.to_stored()));
         }
         let protocol_type = self.stored(name).unwrap_or_default().protocol_type;
-        (self.updated_ms(name) > 0).then(|| ("Empty", StoredGroup { protocol_type, ..StoredGroup::default() }))
+        let is_known = self.updated_ms(name) > 0 || self.groups.borrow().contains_key(name);
+        is_known.then(|| ("Empty", StoredGroup { protocol_type, ..StoredGroup::default() }))
     }
 
     /// Deletes a group without members, and its offsets.
@@ -190,6 +199,19 @@ impl Coordinator {
         }
         let offsets = self.writer.catalog.offsets(name).into_keys();
         let keys = offsets.map(|(topic, partition)| CatalogKey::Offset(name.to_owned(), topic, partition));
+        self.groups.borrow_mut().remove(name);
         self.writer.write(keys.chain([CatalogKey::Group(name.to_owned())]).map(|key| (key, None)).collect()).await
+    }
+
+    /// Checks that a group exists, and that its members are consumers, whose subscriptions can be read.
+    pub(super) fn check_consumers(&self, name: &str) -> KafkaResult<()> {
+        let (_, group) = self.describe(name).ok_or(ResponseError::GroupIdNotFound)?;
+        let has_others = !group.members.is_empty() && group.protocol_type != "consumer";
+        if has_others { Err(ResponseError::NonEmptyGroup) } else { Ok(()) }
+    }
+
+    /// Fails unless a group can do without its offsets in this topic.
+    pub(super) fn check_unsubscribed(&self, name: &str, topic: &str) -> KafkaResult<()> {
+        self.groups.borrow().get(name).map_or(Ok(()), |group| group.check_unsubscribed(topic))
     }
 }

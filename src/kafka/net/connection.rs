@@ -1,4 +1,6 @@
 //! Reads the requests of one connection, and writes their responses in the same order.
+//!
+//! A request that has arrived whole is carried out, even if the client has closed the connection since.
 
 use std::io;
 
@@ -7,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Bu
 use tokio::sync::mpsc;
 
 use super::limits::{BufferPermit, ConnectionPermit};
-use crate::kafka::api::{KafkaSession, PendingResponse};
+use crate::kafka::api::{ConnectionPhase, KafkaSession, PendingResponse};
 use crate::kafka::codec::decode_request;
 
 const REQUEST_BYTES_MAX: usize = 32 << 20;
@@ -29,11 +31,16 @@ pub(super) async fn serve(
     permit: &ConnectionPermit,
 ) -> io::Result<()> {
     let ((reader, writer), (sender, receiver)) = (tokio::io::split(stream), mpsc::channel(PIPELINE_DEPTH));
-    tokio::select! {
-        biased;
-        ended = read_requests(BufReader::new(reader), sender, session, permit) => ended,
-        ended = write_responses(writer, receiver, session) => ended,
-    }
+    let read = async {
+        let ended = tokio::select! {
+            biased;
+            () = session.await_phase(ConnectionPhase::Dismissed) => Ok(()),
+            ended = read_requests(BufReader::new(reader), sender, session, permit) => ended,
+        };
+        session.enter(ConnectionPhase::Ending);
+        Ok(ended)
+    };
+    tokio::try_join!(biased; read, write_responses(writer, receiver, session))?.0
 }
 
 async fn read_requests<'a>(
@@ -51,7 +58,7 @@ async fn read_requests<'a>(
         let buffer = permit.buffer();
         let request = decode_request(read_frame(&mut reader, len_bytes, &buffer).await?).map_err(io::Error::other)?;
         buffer.resize(request.memory_bytes);
-        place.send((session.begin(request).map_err(io::Error::other)?, buffer));
+        place.send((session.begin(request).await.map_err(io::Error::other)?, buffer));
         if session.is_authenticated() {
             permit.renew();
         }
@@ -84,11 +91,19 @@ async fn write_responses(
     mut pipeline: mpsc::Receiver<Pipelined<'_>>,
     session: &KafkaSession<'_>,
 ) -> io::Result<()> {
+    let mut is_writing = true;
     while let Some((response, buffer)) = pipeline.recv().await {
         let frame = response.await.map_err(io::Error::other)?;
-        buffer.resize(frame.len());
-        writer.write_all(&frame).await?;
-        writer.flush().await?;
+        is_writing = match frame.filter(|_| is_writing) {
+            Some(frame) => {
+                buffer.resize(frame.len());
+                writer.write_all(&frame).await.is_ok() && writer.flush().await.is_ok()
+            }
+            None => false,
+        };
+        if !is_writing {
+            session.enter(ConnectionPhase::Ending);
+        }
         session.check_login().map_err(io::Error::other)?;
         if !pipeline.is_empty() {
             // Other connections get a turn between two responses.

@@ -17,10 +17,10 @@ const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// Shorter buffers are not counted. The number of connections bounds them.
 const SHORT_BUFFER_BYTES: usize = 8 << 10;
 
-/// Time for a new connection to authenticate and to send a request.
+/// Time for a new connection to authenticate.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time after a request within which the next one must follow: Kafka's `connections.max.idle.ms`.
+/// Time within which a client must send its next request: Kafka's `connections.max.idle.ms`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
@@ -35,6 +35,8 @@ pub(super) struct ConnectionLimits {
 
 struct ConnectionLease {
     deadline: Cell<Instant>,
+    /// Whether the client has authenticated and sent a request.
+    is_active: Cell<bool>,
     /// The reason to close the connection, once it is revoked or has reached the deadline.
     reason: Cell<&'static str>,
     revoked: Notify,
@@ -66,15 +68,21 @@ impl ConnectionLimits {
             self.evict_connection();
         }
         let (deadline, reason) = (Cell::new(Instant::now() + GREETING_TIMEOUT), Cell::new("it was idle for too long"));
-        let (id, lease) = (self.next_id(), Rc::new(ConnectionLease { deadline, reason, revoked: Notify::new() }));
+        let (id, lease) = (
+            self.next_id(),
+            Rc::new(ConnectionLease { deadline, is_active: Cell::new(false), reason, revoked: Notify::new() }),
+        );
         self.connections.borrow_mut().insert(id, Rc::clone(&lease));
         ConnectionPermit { limits: Rc::clone(self), id, lease }
     }
 
-    /// Closes the connection with the earliest deadline. Those that have not authenticated come first.
+    /// Closes the connection with the earliest deadline. Those that have sent no request come first.
     pub(super) fn evict_connection(&self) {
         let mut connections = self.connections.borrow_mut();
-        let idlest = connections.iter().min_by_key(|(_, lease)| lease.deadline.get()).map(|(id, _)| *id);
+        let idlest = connections
+            .iter()
+            .min_by_key(|(_, lease)| (lease.is_active.get(), lease.deadline.get()))
+            .map(|(id, _)| *id);
         if let Some(lease) = idlest.and_then(|id| connections.remove(&id)) {
             lease.revoke("a new client needs its place");
         }
@@ -89,13 +97,19 @@ impl ConnectionLimits {
 impl ConnectionPermit {
     /// Waits until the connection must close, and returns the reason.
     pub(super) async fn revoked(&self) -> &'static str {
-        let ConnectionLease { deadline, reason, revoked } = &*self.lease;
+        let ConnectionLease { deadline, reason, revoked, .. } = &*self.lease;
         while deadline.get() > Instant::now() && timeout_at(deadline.get(), revoked.notified()).await.is_err() {}
         reason.get()
     }
 
     /// Notes that an authenticated client makes progress.
     pub(super) fn renew(&self) {
+        self.lease.is_active.set(true);
+        self.trust();
+    }
+
+    /// Notes that the client need not authenticate any more. It may be silent as long as after a request.
+    pub(super) fn trust(&self) {
         self.lease.deadline.set(Instant::now() + IDLE_TIMEOUT);
     }
 
@@ -133,5 +147,21 @@ impl BufferPermit<'_> {
 impl Drop for BufferPermit<'_> {
     fn drop(&mut self) {
         self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trusted_client_may_be_silent_but_loses_its_place_first() {
+        let limits = Rc::new(ConnectionLimits::default());
+        let (active, silent) = (limits.admit(), limits.admit());
+        active.renew();
+        silent.trust();
+        assert!(silent.lease.deadline.get() > Instant::now() + 10 * GREETING_TIMEOUT);
+        limits.evict_connection();
+        assert!(limits.connections.borrow().keys().eq([&active.id]));
     }
 }

@@ -69,6 +69,9 @@ async fn secure_and_serve(
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let session = |access| KafkaSession::new(broker, address, access);
+    if broker.options.authenticator.as_ref().is_none_or(|authenticator| authenticator.accepts_plain()) {
+        permit.trust();
+    }
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
         return Ok(());
@@ -78,6 +81,9 @@ async fn secure_and_serve(
             let stream = TlsAcceptor::from(authenticator.tls()).accept(socket).await?;
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let access = certificate.map(|certificate| authenticator.check_certificate(certificate)).transpose()?;
+            if access.is_some() {
+                permit.trust();
+            }
             connection::serve(stream, &session(access), permit).await
         }
         (None, true) => Err(io::Error::other("this node has no [security]; set security.protocol to PLAINTEXT")),

@@ -2,7 +2,7 @@
 //!
 //! The gateway of that shard's leader changes the map. The others follow its records, because they need the topics.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::Range;
@@ -13,14 +13,13 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
-use tokio::task::spawn_local;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::journal::{BODY_BYTES_MAX, Journal, JournalRecord, JournalState, JournalWriter, RETRY_PAUSE, encode};
 use super::queue::{QueueBudget, WriteQueue};
-use crate::kafka::{GatewayMetrics, KafkaResult, TopicConfig};
-use crate::types::{Acks, ShardId, Term};
+use crate::kafka::{GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig};
+use crate::types::{Acks, Index, ShardId, Term, crc32c};
 
 /// Largest encoded size of all keys and values. A snapshot of them, with their number, is one record.
 const CATALOG_BYTES_MAX: usize = BODY_BYTES_MAX - 8;
@@ -39,6 +38,9 @@ pub(in crate::kafka) const CATALOG_FULL: ResponseError = ResponseError::InvalidC
 /// An error code, and a message with advice.
 pub(in crate::kafka) type ExplainedError = (ResponseError, String);
 
+/// The id of a topic in requests and responses.
+pub(in crate::kafka) type TopicId = [u8; 16];
+
 /// Sets a key, or deletes it.
 pub(in crate::kafka) type CatalogChange = (CatalogKey, Option<CatalogValue>);
 
@@ -48,6 +50,10 @@ pub(in crate::kafka) enum CatalogKey {
     Group(String),
     /// A group, a topic and a partition.
     Offset(String, String, i32),
+    /// A shard that a deleted topic had. Only in version 2.
+    Shard(u32),
+    /// The settings of a topic. Only in version 2.
+    Settings(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,6 +61,18 @@ pub(in crate::kafka) enum CatalogValue {
     Topic(Topic),
     Group(StoredGroup),
     Offset(CommittedOffset),
+    /// The number of deleted topics that had the shard.
+    Generation(u64),
+    Settings(TopicSettings),
+}
+
+/// The settings that clients have given a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::kafka) struct TopicSettings {
+    /// All settings by name, except the retention.
+    pub(in crate::kafka) values: BTreeMap<String, String>,
+    /// The retention in `kafka.topics` that a client has replaced. Another value there counts again.
+    pub(in crate::kafka) replaced_retention_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -96,10 +114,24 @@ pub(in crate::kafka) struct CommittedOffset {
     pub(in crate::kafka) updated_ms: u64,
 }
 
+impl CatalogKey {
+    /// Returns the topic with whose deletion the key is deleted.
+    fn owning_topic(&self) -> Option<&String> {
+        match self {
+            CatalogKey::Offset(_, topic, _) | CatalogKey::Settings(topic) => Some(topic),
+            CatalogKey::Topic(_) | CatalogKey::Group(_) | CatalogKey::Shard(_) => None,
+        }
+    }
+}
+
 impl Topic {
-    /// Returns whether the topic has the partitions that `config` requests.
+    /// Returns whether the topic has the partitions that `config` requests. Clients may have added more.
     pub(in crate::kafka) fn matches(&self, config: &TopicConfig) -> bool {
-        if self.is_stream { self.shards == config.streams } else { self.shards.len() == config.partitions as usize }
+        if self.is_stream {
+            self.shards == config.streams
+        } else {
+            (1..=self.shards.len()).contains(&(config.partitions as usize))
+        }
     }
 }
 
@@ -112,11 +144,23 @@ pub(crate) fn check_topic_name(name: &str) -> Result<(), String> {
     Err(format!("invalid topic name \"{name:.249}\"; use 1 to 249 letters, digits, dots, hyphens and underscores"))
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct CatalogState {
     entries: BTreeMap<CatalogKey, CatalogValue>,
     /// The encoded size of the entries.
     bytes: usize,
+    has_version_2: bool,
+    /// Whether a topic has changed since [`Catalog::update`] reported that last.
+    has_new_topics: bool,
+}
+
+/// Returns whether release 6ba5879 would not understand a change.
+pub(in crate::kafka) fn needs_version_2(change: &CatalogChange) -> bool {
+    matches!(change, (CatalogKey::Topic(_), None) | (CatalogKey::Shard(_) | CatalogKey::Settings(_), _))
+}
+
+fn concerns_topic((key, _): &CatalogChange) -> bool {
+    !matches!(key, CatalogKey::Group(_) | CatalogKey::Offset(..))
 }
 
 fn entry_bytes(key: &CatalogKey, value: Option<&CatalogValue>) -> usize {
@@ -131,7 +175,28 @@ fn entry_bytes(key: &CatalogKey, value: Option<&CatalogValue>) -> usize {
 }
 
 impl CatalogState {
-    fn change(&mut self, (key, value): CatalogChange) {
+    /// Applies a change. A topic's settings and offsets end with it.
+    fn change(&mut self, change: CatalogChange) {
+        if self.is_orphan(&change) {
+            return;
+        }
+        self.has_new_topics |= concerns_topic(&change);
+        self.has_version_2 |= needs_version_2(&change);
+        if let (CatalogKey::Topic(name), None) = &change {
+            let dependents = self.entries.keys().filter(|key| key.owning_topic() == Some(name));
+            for key in Vec::from_iter(dependents.cloned()) {
+                self.set(key, None);
+            }
+        }
+        self.set(change.0, change.1);
+    }
+
+    /// Returns whether a change belongs to a topic that does not exist. The topic was deleted while the change waited.
+    fn is_orphan(&self, (key, _): &CatalogChange) -> bool {
+        key.owning_topic().is_some_and(|topic| !self.entries.contains_key(&CatalogKey::Topic(topic.clone())))
+    }
+
+    fn set(&mut self, key: CatalogKey, value: Option<CatalogValue>) {
         self.bytes -= entry_bytes(&key, self.entries.remove(&key).as_ref());
         self.bytes += entry_bytes(&key, value.as_ref());
         self.entries.extend(value.map(|value| (key, value)));
@@ -143,6 +208,10 @@ impl CatalogState {
             return false;
         };
         old.offset == new.offset && old.metadata == new.metadata && new.updated_ms < old.updated_ms + OFFSET_REFRESH_MS
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        encode(&Vec::from_iter(&self.entries))
     }
 
     /// Returns by how many bytes a change enlarges the catalog.
@@ -157,6 +226,7 @@ impl JournalState for CatalogState {
         if record.is_snapshot {
             *self = CatalogState::default();
         }
+        self.has_version_2 = record.header.has_version_2();
         changes.into_iter().for_each(|change| self.change(change));
         Some(())
     }
@@ -167,14 +237,26 @@ pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) journal: Journal,
     /// The shards for partitions.
     shards: Range<u32>,
+    /// The topics in the node's configuration.
+    pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
     state: RefCell<CatalogState>,
-    is_loaded: Cell<bool>,
+    /// An index up to which the copy has all changes.
+    applied: watch::Sender<Index>,
+    topic_changes: watch::Sender<()>,
     metrics: Arc<GatewayMetrics>,
 }
 
 impl Catalog {
-    pub(in crate::kafka) fn new(journal: Journal, shards: Range<u32>, metrics: Arc<GatewayMetrics>) -> Catalog {
-        Catalog { journal, shards, state: RefCell::default(), is_loaded: Cell::new(false), metrics }
+    pub(in crate::kafka) fn new(journal: Journal, shards: Range<u32>, options: &GatewayOptions) -> Catalog {
+        Catalog {
+            journal,
+            shards,
+            declared: options.topics.clone(),
+            state: RefCell::default(),
+            applied: watch::Sender::default(),
+            topic_changes: watch::Sender::default(),
+            metrics: Arc::clone(&options.metrics),
+        }
     }
 
     /// Keeps the copy current while another node leads.
@@ -191,6 +273,7 @@ impl Catalog {
         self.replace(self.journal.load(commit).await?.0);
         let mut next = commit.next();
         loop {
+            self.applied.send_replace(next.previous());
             let page = self.journal.shard.await_entries(next, usize::MAX).await?;
             self.journal.visit(&page.entries, |record| self.update(|state| state.apply(&record)))?;
             next = page.next;
@@ -200,16 +283,76 @@ impl Catalog {
     fn update<T>(&self, change: impl FnOnce(&mut CatalogState) -> T) -> T {
         let result = change(&mut self.state.borrow_mut());
         self.metrics.catalog_bytes.store(self.state.borrow().bytes as u64, Ordering::Relaxed);
+        if std::mem::take(&mut self.state.borrow_mut().has_new_topics) {
+            self.topic_changes.send_replace(());
+        }
         result
     }
 
     fn replace(&self, state: CatalogState) {
         self.update(|old| *old = state);
-        self.is_loaded.set(true);
     }
 
-    pub(in crate::kafka) fn is_loaded(&self) -> bool {
-        self.is_loaded.get()
+    /// Returns an index up to which the copy has all changes.
+    pub(in crate::kafka) fn applied(&self) -> Index {
+        *self.applied.borrow()
+    }
+
+    /// Waits until the copy has all changes up to this index.
+    pub(in crate::kafka) async fn await_applied(&self, index: Index) {
+        let _ = self.applied.subscribe().wait_for(|applied| *applied >= index).await;
+    }
+
+    pub(super) fn topic_changes(&self) -> watch::Receiver<()> {
+        self.topic_changes.subscribe()
+    }
+
+    pub(in crate::kafka) fn has_version_2(&self) -> bool {
+        self.state.borrow().has_version_2
+    }
+
+    /// Returns the number of deleted topics that had the shard.
+    pub(in crate::kafka) fn generation(&self, shard: ShardId) -> u64 {
+        match self.entries().get(&CatalogKey::Shard(shard.0)) {
+            Some(CatalogValue::Generation(generation)) => *generation,
+            _ => 0,
+        }
+    }
+
+    /// Returns the id of a topic. No other topic gets it, also after a deletion. Every node computes the same.
+    pub(in crate::kafka) fn topic_id(&self, name: &str, topic: &Topic) -> TopicId {
+        let shard = topic.shards.first().copied().unwrap_or_default();
+        let generation = self.generation(ShardId(shard));
+        // Kafka reserves the ids whose first half is zero.
+        let name_and_shard = u64::from(crc32c(name.as_bytes()) >> 1) << 32 | u64::from(shard + 1);
+        (u128::from(name_and_shard) << 64 | u128::from(generation)).to_be_bytes()
+    }
+
+    /// Returns the name of the topic with this id.
+    pub(in crate::kafka) fn name_of(&self, id: &TopicId) -> Option<String> {
+        self.find_topic(|name, topic| (self.topic_id(name, topic) == *id).then(|| name.to_owned()))
+    }
+
+    fn find_topic<T>(&self, find: impl Fn(&str, &Topic) -> Option<T>) -> Option<T> {
+        self.entries().iter().map_while(as_topic).find_map(|(name, topic)| find(name, topic))
+    }
+
+    pub(in crate::kafka) fn settings(&self, name: &str) -> TopicSettings {
+        match self.entries().get(&CatalogKey::Settings(name.to_owned())) {
+            Some(CatalogValue::Settings(settings)) => settings.clone(),
+            _ => TopicSettings::default(),
+        }
+    }
+
+    /// Returns a topic's retention. The configuration overrides the catalog, unless a client has replaced its value.
+    pub(in crate::kafka) fn retention_ms(&self, name: &str, topic: &Topic) -> u64 {
+        let declared = self.declared.get(name).map(|declared| declared.retention_ms);
+        declared.filter(|_| declared != self.settings(name).replaced_retention_ms).unwrap_or(topic.retention_ms)
+    }
+
+    /// Returns the retention of a shard's records. `None` if the shard has no topic.
+    pub(super) fn retention_of(&self, shard: ShardId) -> Option<u64> {
+        self.find_topic(|name, topic| topic.shards.contains(&shard.0).then(|| self.retention_ms(name, topic)))
     }
 
     pub(in crate::kafka) fn entries(&self) -> Ref<'_, BTreeMap<CatalogKey, CatalogValue>> {
@@ -229,12 +372,7 @@ impl Catalog {
     }
 
     pub(in crate::kafka) fn topics(&self) -> Vec<(String, Topic)> {
-        let entries = self.entries();
-        let topics = entries.iter().map_while(|entry| match entry {
-            (CatalogKey::Topic(name), CatalogValue::Topic(topic)) => Some((name.clone(), topic.clone())),
-            _ => None,
-        });
-        topics.collect()
+        self.entries().iter().map_while(as_topic).map(|(name, topic)| (name.clone(), topic.clone())).collect()
     }
 
     /// Returns a group's committed offsets, by topic and partition.
@@ -249,23 +387,27 @@ impl Catalog {
         offsets.collect()
     }
 
-    /// Chooses the shards of a new topic.
-    pub(in crate::kafka) fn plan_topic(&self, name: &str, config: &TopicConfig) -> Result<Topic, ExplainedError> {
-        check_topic_name(name).map_err(|what| (ResponseError::InvalidTopicException, what))?;
-        if self.topic(name).is_some() {
-            return Err((ResponseError::TopicAlreadyExists, format!("topic {name} exists; choose another name")));
-        }
-        let TopicConfig { partitions, streams, retention_ms } = config.clone();
+    /// Chooses shards for new partitions.
+    pub(in crate::kafka) fn free_shards(&self, partitions: u32) -> Result<Vec<u32>, ExplainedError> {
         let used: BTreeSet<u32> = self.topics().into_iter().flat_map(|(_, topic)| topic.shards).collect();
         let free = self.shards.clone().rev().filter(|shard| !used.contains(shard));
         let free: Vec<u32> = free.take(partitions as usize).collect();
         if free.len() < partitions as usize {
-            let what =
-                format!("{partitions} partitions need as many shards, and {} are free; raise kafka.shards", free.len());
+            let what = format!(
+                "{partitions} new partitions need as many shards, and {} are free; delete a topic, or raise kafka.shards",
+                free.len()
+            );
             return Err((ResponseError::InvalidPartitions, what));
         }
-        let is_stream = !streams.is_empty();
-        Ok(Topic { shards: if is_stream { streams } else { free }, is_stream, retention_ms })
+        Ok(free)
+    }
+}
+
+/// Returns the topic in an entry. Topics precede all other entries.
+fn as_topic<'a>(entry: (&'a CatalogKey, &'a CatalogValue)) -> Option<(&'a String, &'a Topic)> {
+    match entry {
+        (CatalogKey::Topic(name), CatalogValue::Topic(topic)) => Some((name, topic)),
+        _ => None,
     }
 }
 
@@ -274,8 +416,6 @@ pub(in crate::kafka) struct CatalogWriter {
     pub(in crate::kafka) catalog: Rc<Catalog>,
     writer: JournalWriter,
     queue: WriteQueue<Vec<CatalogChange>, ()>,
-    /// Held from the choice of a topic's shards until its commit.
-    creating: Mutex<()>,
 }
 
 impl CatalogWriter {
@@ -283,21 +423,20 @@ impl CatalogWriter {
         let (writer, state) = JournalWriter::recover(&catalog.journal, term).await?;
         catalog.replace(state);
         let queue = WriteQueue::new(QueueBudget::default());
-        Ok(CatalogWriter { catalog: Rc::clone(catalog), writer, queue, creating: Mutex::default() })
+        Ok(CatalogWriter { catalog: Rc::clone(catalog), writer, queue })
     }
 
     /// Appends the queued changes until the term ends.
     pub(in crate::kafka) async fn run(&self) {
         tokio::select! {
             () = self.run_appends() => {}
-            _ = self.writer.run_releases(|| Some(0)) => {}
+            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes()) => {}
         }
     }
 
     async fn run_appends(&self) {
         let state = &self.catalog.state;
-        let snapshot = || encode(&Vec::from_iter(&state.borrow().entries));
-        while let Some(writes) = self.writer.next_writes(&self.queue, snapshot).await {
+        while let Some(writes) = self.writer.next_writes(&self.queue, || state.borrow().snapshot()).await {
             let (mut changes, mut replies, mut bytes) = (BTreeMap::new(), Vec::new(), state.borrow().bytes);
             for write in writes {
                 let growth: usize = write.content.iter().map(|change| state.borrow().growth(change)).sum();
@@ -312,11 +451,7 @@ impl CatalogWriter {
                 replies.push(write.reply);
             }
             let changes = Vec::from_iter(changes.into_iter().filter(|change| !state.borrow().is_repeated(change)));
-            let appended = if changes.is_empty() {
-                self.writer.confirm().await
-            } else {
-                self.writer.append(self.writer.next_header(), &[&encode(&changes)], Acks::Quorum).await.map(drop)
-            };
+            let appended = if changes.is_empty() { self.writer.confirm().await } else { self.append(&changes).await };
             if appended.is_ok() {
                 self.catalog.update(|state| changes.into_iter().for_each(|change| state.change(change)));
             }
@@ -324,6 +459,26 @@ impl CatalogWriter {
                 let _ = reply.send(appended);
             }
         }
+    }
+
+    async fn append(&self, changes: &[CatalogChange]) -> KafkaResult<()> {
+        let mut header = self.writer.next_header();
+        if changes.iter().any(needs_version_2) {
+            header = header.in_version_2();
+        }
+        let index = match self.writer.append(header, &[&encode(&changes)], Acks::Quorum).await {
+            // A deletion or a shorter retention makes room, so changes of topics may use the room of snapshots.
+            Err(ResponseError::KafkaStorageError) if changes.iter().any(concerns_topic) => {
+                let mut changed = self.catalog.state.borrow().clone();
+                for change in changes {
+                    changed.change(change.clone());
+                }
+                self.writer.append_snapshot(header, &changed.snapshot()).await
+            }
+            appended => appended,
+        }?;
+        self.catalog.applied.send_replace(index);
+        Ok(())
     }
 
     /// Queues changes at once. The future returns when all of them are committed, or with an error for all.
@@ -342,24 +497,5 @@ impl CatalogWriter {
     /// Fails unless a majority confirms that no other node has changed the catalog.
     pub(in crate::kafka) async fn confirm(&self) -> KafkaResult<()> {
         self.writer.confirm().await.map_err(|_| ResponseError::NotCoordinator)
-    }
-
-    pub(in crate::kafka) async fn create_topic(
-        self: &Rc<Self>,
-        name: &str,
-        config: &TopicConfig,
-    ) -> Result<(), ExplainedError> {
-        let (this, name, config) = (Rc::clone(self), name.to_owned(), config.clone());
-        // A task of its own keeps the lock even if the client disconnects.
-        let created = spawn_local(async move {
-            let _creating = this.creating.lock().await;
-            let topic = this.catalog.plan_topic(&name, &config)?;
-            let written = this.write(vec![(CatalogKey::Topic(name), Some(CatalogValue::Topic(topic)))]).await;
-            written.map_err(|error| match error {
-                CATALOG_FULL => (ResponseError::PolicyViolation, "the catalog is full; delete groups".to_owned()),
-                _ => (ResponseError::NotController, "the controller cannot write now; retry".to_owned()),
-            })
-        });
-        created.await.expect("the task neither panics nor is cancelled")
     }
 }

@@ -8,6 +8,9 @@
 //!
 //! Each record also names the last snapshot. A new leader reads from there on, and releases only earlier entries.
 //! Released entries stay readable until the log overwrites them.
+//!
+//! A journal has version 1 until it needs something of version 2, and keeps that version from then on. Release 6ba5879
+//! reads only version 1. `docs/log-format.md` lists the differences.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -20,7 +23,7 @@ use kafka_protocol::ResponseError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::queue::{QueuedWrite, WriteQueue};
 use super::ring::{LogEntry, ShardClient};
@@ -48,14 +51,28 @@ const SEARCHES_PER_RETENTION: u64 = 64;
 const RECORDS_PER_SNAPSHOT: usize = 256;
 const BYTES_PER_SNAPSHOT: usize = 16 << 20;
 
-/// Identifies the format and its version.
-const FORMAT: [u8; 8] = *b"kafka\0\0\x01";
+const MAGIC: [u8; 7] = *b"kafka\0\0";
+
+const VERSION_BITS: u8 = 0x0f;
+
+/// The part of a batch that a record holds. Only version 2 has batches that are longer than a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BatchPart {
+    /// Whole batches, or none.
+    Whole = 0x00,
+    /// The last bytes of a batch. The record has no offsets, and precedes the [`BatchPart::Head`].
+    Tail = 0x10,
+    /// The first bytes of a batch, followed by the index of its [`BatchPart::Tail`].
+    Head = 0x20,
+}
 
 /// The beginning of each record. Its offsets and times never decrease along a log, which allows binary searches.
 #[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct JournalHeader {
-    format: [u8; 8],
+    magic: [u8; 7],
+    /// The version in the lower four bits, and the [`BatchPart`] in the upper ones.
+    format: u8,
     term: u64,
     /// Index of the last snapshot before this record; 0: none.
     snapshot: u64,
@@ -78,7 +95,25 @@ pub(super) struct JournalRecord {
 impl JournalHeader {
     fn of(entry: &LogEntry) -> Option<JournalHeader> {
         let header: JournalHeader = bytemuck::pod_read_unaligned(entry.payload.get(..size_of::<JournalHeader>())?);
-        (entry.header.kind() == Some(RecordKind::Data) && header.format == FORMAT).then_some(header)
+        let is_known = header.magic == MAGIC && matches!(header.format, 0x01 | 0x02 | 0x12 | 0x22);
+        (entry.header.kind() == Some(RecordKind::Data) && is_known).then_some(header)
+    }
+
+    pub(super) fn has_version_2(&self) -> bool {
+        self.format & VERSION_BITS == 2
+    }
+
+    /// Returns this header in version 2. Write it only if the gateways of all members read that version.
+    pub(super) fn in_version_2(self) -> JournalHeader {
+        JournalHeader { format: 2, ..self }
+    }
+
+    pub(super) fn holds(&self, part: BatchPart) -> bool {
+        self.format & !VERSION_BITS == part as u8
+    }
+
+    pub(super) fn holding(self, part: BatchPart) -> JournalHeader {
+        JournalHeader { format: 2 | part as u8, ..self }
     }
 }
 
@@ -96,7 +131,12 @@ impl JournalRecord {
     /// Returns the header of an empty record that follows this one.
     fn next_header(&self) -> JournalHeader {
         let snapshot = if self.is_snapshot { self.index.0 } else { self.header.snapshot };
-        JournalHeader { snapshot, base_offset: self.header.end_offset, ..self.header }
+        JournalHeader {
+            snapshot,
+            base_offset: self.header.end_offset,
+            format: self.header.format & VERSION_BITS,
+            ..self.header
+        }
     }
 
     /// Decodes a body that [`encode`] has made.
@@ -105,8 +145,8 @@ impl JournalRecord {
     }
 }
 
-/// Encodes a state or its changes as MessagePack.
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+/// Encodes a value as MessagePack.
+pub(in crate::kafka) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("MessagePack encodes all types of the gateway")
 }
 
@@ -118,7 +158,7 @@ pub(super) trait JournalState: Default {
 
 #[derive(Clone)]
 pub(in crate::kafka) struct Journal {
-    pub(super) shard: ShardClient,
+    pub(in crate::kafka) shard: ShardClient,
     status: watch::Receiver<Option<StreamStatus>>,
     /// Whether the shard holds a record that this build cannot read. The gateway then leaves the shard alone.
     is_unreadable: Rc<Cell<bool>>,
@@ -131,6 +171,11 @@ impl Journal {
 
     pub(in crate::kafka) fn leader(&self) -> Option<NodeId> {
         self.status.borrow().and_then(|status| status.leader)
+    }
+
+    /// Returns the status that the lane has reported last.
+    pub(in crate::kafka) fn status(&self) -> Option<StreamStatus> {
+        *self.status.borrow()
     }
 
     /// Waits for a status that `is_wanted` accepts. Waits for ever if the lane has ended or the shard is unreadable.
@@ -160,7 +205,7 @@ impl Journal {
         Ok((state, header))
     }
 
-    async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
+    pub(super) async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
         let (mut last, mut count) = (None, 2);
         while last.is_none() && through > Index::ZERO {
             let from = Index(through.0.saturating_sub(count));
@@ -213,15 +258,6 @@ impl Journal {
         }
         Ok(())
     }
-
-    /// Finds the first committed record whose header `is_reached` accepts, as it does all later ones.
-    pub(super) async fn search(
-        &self,
-        is_reached: impl Fn(&JournalHeader) -> bool,
-    ) -> KafkaResult<Option<JournalRecord>> {
-        let (_, found) = self.shard.search(|entry| Some(is_reached(&JournalRecord::of(entry)?.header))).await?;
-        Ok(found.as_ref().and_then(JournalRecord::of))
-    }
 }
 
 /// Appends to a journal during one term.
@@ -229,6 +265,8 @@ pub(super) struct JournalWriter {
     pub(super) journal: Journal,
     term: Term,
     next_header: Cell<JournalHeader>,
+    /// The entry at which the journal's offsets and times began anew, or 0.
+    pub(super) start: Index,
     /// Records and bytes after the last snapshot.
     since_snapshot: Cell<(usize, usize)>,
     snapshot_wanted: Notify,
@@ -254,13 +292,56 @@ impl JournalWriter {
         let writer = JournalWriter {
             journal: journal.clone(),
             term,
-            next_header: Cell::new(JournalHeader { format: FORMAT, term: term.0, ..header }),
+            next_header: Cell::new(JournalHeader {
+                magic: MAGIC,
+                format: header.format.max(1),
+                term: term.0,
+                ..header
+            }),
+            start: Index::ZERO,
             // Short terms must not postpone snapshots for ever.
             since_snapshot: Cell::new((RECORDS_PER_SNAPSHOT - 1, 0)),
             snapshot_wanted: Notify::new(),
             committed_snapshot: watch::Sender::new(Index(header.snapshot)),
         };
         Ok((writer, state))
+    }
+
+    /// Commits a snapshot from which offsets and times begin anew. Searches ignore all earlier records.
+    pub(super) async fn restart(&mut self, snapshot: &[u8]) -> KafkaResult<()> {
+        let header = JournalHeader { end_offset: 0, timestamp_max: 0, appended_ms: 0, ..self.next_header() };
+        self.start = self.append_snapshot(JournalHeader { base_offset: 0, ..header.in_version_2() }, snapshot).await?;
+        Ok(())
+    }
+
+    /// Commits a snapshot. A log that is full for other records accepts it.
+    pub(super) async fn append_snapshot(&self, header: JournalHeader, snapshot: &[u8]) -> KafkaResult<Index> {
+        let index = self.submit(header, &[snapshot], true, Acks::Quorum).await?;
+        // A release that waits for a wanted snapshot goes on only after that one.
+        self.committed_snapshot.send_if_modified(|committed| {
+            *committed = index;
+            false
+        });
+        Ok(index)
+    }
+
+    /// Releases all entries before the last committed snapshot, whatever their age.
+    pub(super) async fn release_to_snapshot(&self) -> KafkaResult<()> {
+        let snapshot = *self.committed_snapshot.borrow();
+        self.journal.shard.release(Index(snapshot.0.saturating_sub(1))).await
+    }
+
+    /// Finds the first committed record whose header `is_reached` accepts, as it does all later ones.
+    pub(super) async fn search(
+        &self,
+        is_reached: impl Fn(&JournalHeader) -> bool,
+    ) -> KafkaResult<Option<JournalRecord>> {
+        let is_found = |entry: &LogEntry| {
+            let record = JournalRecord::of(entry)?;
+            Some(record.index >= self.start && is_reached(&record.header))
+        };
+        let (_, found) = self.journal.shard.search(is_found).await?;
+        Ok(found.as_ref().and_then(JournalRecord::of))
     }
 
     /// Fails unless a majority confirms that this writer's term lasts.
@@ -326,7 +407,12 @@ impl JournalWriter {
     }
 
     /// Releases entries whenever the lane requests it. Releases none while `retention_ms` returns `None`.
-    pub(super) async fn run_releases(&self, retention_ms: impl Fn() -> Option<u64>) -> Infallible {
+    /// `changes` reports that the retention may have changed.
+    pub(super) async fn run_releases(
+        &self,
+        retention_ms: impl Fn() -> Option<u64>,
+        mut changes: watch::Receiver<()>,
+    ) -> Infallible {
         let (mut released, mut pause) = (Index::ZERO, RETRY_PAUSE);
         loop {
             self.journal.await_status(|status| status.release_due).await;
@@ -340,7 +426,11 @@ impl JournalWriter {
             // The request lasts if records must be kept, or if a follower is impaired for another reason.
             let period =
                 RELEASE_PERIOD.max(Duration::from_millis(retention_ms().unwrap_or(0) / SEARCHES_PER_RETENTION));
-            let is_over = timeout(pause, self.journal.await_status(|status| !status.release_due)).await.is_ok();
+            let is_over = tokio::select! {
+                _ = self.journal.await_status(|status| !status.release_due) => true,
+                Ok(()) = changes.changed() => true,
+                () = sleep(pause) => false,
+            };
             pause = if is_over { RETRY_PAUSE } else { (2 * pause).min(period) };
             sleep(RETRY_PAUSE).await;
         }
@@ -351,7 +441,7 @@ impl JournalWriter {
         let expired_ms = wall_clock_ms().saturating_sub(retention_ms);
         let first_retained = async || match retention_ms {
             0 => Ok(None),
-            _ => self.journal.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index)),
+            _ => self.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index)),
         };
         let mut committed = self.committed_snapshot.subscribe();
         let mut retained = first_retained().await?;

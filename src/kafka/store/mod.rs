@@ -38,6 +38,8 @@ pub(super) struct FetchedBatches {
     pub(super) has_more: bool,
     /// The offset after the last record that consumers may read.
     pub(super) high_watermark: i64,
+    /// The first offset that the log held a moment ago.
+    pub(super) start_offset: i64,
 }
 
 /// The offset that a client looks for.
@@ -47,6 +49,8 @@ pub(super) enum OffsetQuery {
     Latest,
     /// The first record with this timestamp or a later one.
     Timestamp(i64),
+    /// The first record with the highest timestamp.
+    HighestTimestamp,
 }
 
 /// The answer to an [`OffsetQuery`]. Kafka writes an absent value as -1.

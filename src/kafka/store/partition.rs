@@ -1,38 +1,69 @@
 //! A partition that producers write. Its leader assigns consecutive offsets, and stores them in the batches.
 //!
 //! The gateways of followers do nothing. A new leader recovers the next offset and the producers from the journal.
+//!
+//! The shard of a deleted topic begins another *generation*: its leader writes a snapshot without producers, from which
+//! offsets begin at 0. A leader serves clients only while its journal and its copy of the catalog agree on the
+//! generation, so no client reaches the records of another topic.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
+use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use tokio::sync::{Notify, watch};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::journal::{Journal, JournalHeader, JournalRecord, JournalWriter, RETRY_PAUSE, encode};
-use super::producers::{ProducerTable, StagedProducers};
+use super::catalog::Catalog;
+use super::journal::{
+    BODY_BYTES_MAX, BatchPart, Journal, JournalHeader, JournalRecord, JournalState as _, JournalWriter, RETRY_PAUSE,
+};
+use super::producers::{PartitionState, StagedProducers};
 use super::queue::{QueueBudget, WriteQueue};
 use super::{FetchedBatches, FoundOffset, OffsetQuery};
 use crate::kafka::codec::batch::{RecordBatch, set_base_offset};
+use crate::kafka::codec::compression::RecordBuffer;
 use crate::kafka::{KafkaResult, wall_clock_ms};
-use crate::types::{Acks, Index};
+use crate::types::{Acks, Index, Term};
+
+/// Time for which the first offset may be outdated in responses.
+const START_OFFSET_PERIOD: Duration = Duration::from_secs(1);
+
+/// Pause between attempts to begin a generation in a log without any room.
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// Positions that a partition remembers at least.
 const POSITIONS_KEPT: usize = 1024;
 
 pub(in crate::kafka) struct Partition {
     pub(in crate::kafka) journal: Journal,
+    catalog: Rc<Catalog>,
     budget: QueueBudget,
-    leader: RefCell<Option<Rc<PartitionLeader>>>,
+    leader: watch::Sender<Option<Rc<PartitionLeader>>>,
+}
+
+/// A checked batch on its way to the log.
+pub(in crate::kafka) struct ProducedBatch {
+    pub(in crate::kafka) bytes: Vec<u8>,
+    pub(in crate::kafka) timestamp_max: i64,
+    pub(in crate::kafka) acks: Acks,
+    /// Whether an earlier batch of the producer was rejected on the same connection, or may still be.
+    pub(in crate::kafka) is_behind: bool,
 }
 
 /// A partition during one term in which this node leads.
 pub(in crate::kafka) struct PartitionLeader {
     writer: JournalWriter,
-    /// Checked batches. The result of each is its base offset.
-    queue: WriteQueue<(Vec<u8>, Acks), i64>,
+    generation: u64,
+    /// The result of each batch is its base offset.
+    queue: WriteQueue<ProducedBatch, i64>,
+    /// The first index of the log and its first offset, when they were last looked up.
+    start: Cell<Option<(Index, i64)>>,
+    start_wanted: Notify,
     /// The offset after the last record that is known to be committed.
     high_watermark: Cell<i64>,
     /// Index and end offset of the last record that was acknowledged before its commit.
@@ -64,65 +95,139 @@ impl PositionCache {
 }
 
 impl Partition {
-    pub(in crate::kafka) fn new(journal: Journal, budget: QueueBudget) -> Partition {
-        Partition { journal, budget, leader: RefCell::default() }
+    pub(in crate::kafka) fn new(journal: Journal, catalog: Rc<Catalog>, budget: QueueBudget) -> Partition {
+        Partition { journal, catalog, budget, leader: watch::Sender::new(None) }
     }
 
     pub(in crate::kafka) fn leader(&self) -> KafkaResult<Rc<PartitionLeader>> {
-        self.leader.borrow().clone().ok_or(ResponseError::NotLeaderOrFollower)
+        let leader = self.leader.borrow().clone();
+        leader.filter(|leader| leader.generation == self.generation()).ok_or(ResponseError::NotLeaderOrFollower)
+    }
+
+    /// Returns the shard's generation according to this node's copy of the catalog.
+    fn generation(&self) -> u64 {
+        self.catalog.generation(self.journal.shard.id)
+    }
+
+    /// Returns whether this node leads the shard, but cannot serve the partition yet.
+    pub(in crate::kafka) fn is_recovering(&self) -> bool {
+        self.leader().is_err() && self.journal.status().is_some_and(|status| status.takes_records)
+    }
+
+    /// Waits until this node serves the partition.
+    pub(in crate::kafka) async fn await_recovery(&self) {
+        let generation = self.generation();
+        let _ = self.leader.subscribe().wait_for(|it| it.as_ref().is_some_and(|it| it.generation >= generation)).await;
+    }
+
+    /// Waits until the journal has begun the catalog's generation. No leader accepts batches of an earlier one then.
+    /// The generation must have no records yet.
+    pub(in crate::kafka) async fn await_generation(&self) {
+        while self.last_generation().await.is_none_or(|found| found < self.generation()) {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the generation in the last committed record, if that is a snapshot.
+    async fn last_generation(&self) -> Option<u64> {
+        let commit = self.journal.shard.status().await.ok()?.commit;
+        let snapshot = self.journal.last_record(commit).await.ok()?.filter(|record| record.is_snapshot)?;
+        let mut state = PartitionState::default();
+        state.apply(&snapshot).map(|()| state.generation)
     }
 
     /// Serves the partition in every term in which this node leads.
-    pub(in crate::kafka) async fn run(&self, retention_ms: impl Fn() -> Option<u64>) -> Infallible {
+    pub(in crate::kafka) async fn run(&self) -> Infallible {
         loop {
             let term = self.journal.await_leadership().await;
-            let Ok((writer, producers)) = JournalWriter::recover(&self.journal, term).await else {
-                sleep(RETRY_PAUSE).await;
-                continue;
-            };
-            let leader = Rc::new(PartitionLeader {
-                high_watermark: Cell::new(writer.next_header().end_offset),
-                writer,
-                queue: WriteQueue::new(self.budget.clone()),
-                uncommitted: watch::Sender::default(),
-                fetches: RefCell::default(),
-                positions: RefCell::default(),
-            });
-            self.leader.replace(Some(Rc::clone(&leader)));
-            tokio::select! {
-                () = leader.run_appends(producers) => {}
-                _ = leader.track_commits() => {}
-                _ = leader.writer.run_releases(&retention_ms) => {}
+            match self.recover(term).await {
+                Ok((writer, state)) => self.serve(writer, state).await,
+                Err(_) => sleep(RETRY_PAUSE).await,
             }
-            self.leader.take();
-            leader.wake_fetches();
         }
+    }
+
+    /// Recovers the journal, and begins another generation if its topic is deleted.
+    async fn recover(&self, term: Term) -> KafkaResult<(JournalWriter, PartitionState)> {
+        let (mut writer, mut state) = JournalWriter::recover::<PartitionState>(&self.journal, term).await?;
+        writer.start = state.start;
+        while state.generation < self.generation() {
+            let empty = PartitionState::of_generation(self.generation());
+            match writer.restart(&empty.snapshot(true)).await {
+                Ok(()) => state = empty,
+                Err(ResponseError::KafkaStorageError) => {
+                    let _ = writer.release_to_snapshot().await;
+                    sleep(RESTART_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        state.start = writer.start;
+        Ok((writer, state))
+    }
+
+    /// Serves clients until the term ends, or the topic is deleted.
+    async fn serve(&self, writer: JournalWriter, state: PartitionState) {
+        let leader = Rc::new(PartitionLeader {
+            high_watermark: Cell::new(writer.next_header().end_offset),
+            writer,
+            generation: state.generation,
+            queue: WriteQueue::new(self.budget.clone()),
+            start: Cell::default(),
+            start_wanted: Notify::new(),
+            uncommitted: watch::Sender::default(),
+            fetches: RefCell::default(),
+            positions: RefCell::default(),
+        });
+        self.leader.send_replace(Some(Rc::clone(&leader)));
+        let mut changes = self.catalog.topic_changes();
+        tokio::select! {
+            () = leader.run_appends(state) => {}
+            _ = leader.track_commits() => {}
+            _ = leader.track_start_offset() => {}
+            _ = leader.writer.run_releases(|| self.retention_ms(&leader), self.catalog.topic_changes()) => {}
+            _ = changes.wait_for(|()| self.generation() > leader.generation) => {}
+        }
+        self.leader.send_replace(None);
+        leader.queue.close();
+        leader.wake_fetches();
+    }
+
+    /// Returns the retention of the leader's records. `None` while this node does not know their topic.
+    fn retention_ms(&self, leader: &PartitionLeader) -> Option<u64> {
+        if leader.generation != self.generation() {
+            return None;
+        }
+        let is_empty = leader.writer.next_header().end_offset == 0;
+        self.catalog.retention_of(self.journal.shard.id).or(is_empty.then_some(0))
     }
 }
 
 impl PartitionLeader {
-    /// Queues a batch at once. The future returns its base offset when it is as durable as `acks` says.
-    pub(in crate::kafka) fn produce(
-        &self,
-        batch: RecordBatch<'_>,
-        acks: Acks,
-    ) -> impl Future<Output = KafkaResult<i64>> + use<> {
-        self.queue.push((batch.bytes().to_vec(), acks), batch.bytes().len())
+    /// Queues a batch at once. The future returns its base offset when it is as durable as its `acks` says.
+    /// A batch of more than [`BODY_BYTES_MAX`] gives the journal version 2.
+    pub(in crate::kafka) fn produce(&self, batch: ProducedBatch) -> impl Future<Output = KafkaResult<i64>> + use<> {
+        let len_bytes = batch.bytes.len();
+        self.queue.push(batch, len_bytes)
     }
 
-    async fn run_appends(&self, mut producers: ProducerTable) {
-        while let Some(mut writes) = self.writer.next_writes(&self.queue, || encode(&producers)).await {
-            let needs_quorum = writes.iter().any(|write| write.content.1 == Acks::Quorum);
-            let (mut header, mut staged) = (self.writer.next_header(), StagedProducers::default());
+    async fn run_appends(&self, mut state: PartitionState) {
+        let writer = &self.writer;
+        while let Some(mut writes) =
+            writer.next_writes(&self.queue, || state.snapshot(writer.next_header().has_version_2())).await
+        {
+            let needs_quorum = writes.iter().any(|write| write.content.acks == Acks::Quorum);
+            let (mut header, mut staged) = (writer.next_header(), StagedProducers::default());
             let (mut body, mut offsets) = (Vec::new(), Vec::new());
-            for (bytes, _) in writes.iter_mut().map(|write| &mut write.content) {
+            for produced in writes.iter_mut().map(|write| &mut write.content) {
                 let offset = header.end_offset;
-                set_base_offset(bytes, offset);
-                let batch = RecordBatch::all_in(bytes).next().expect("the batch was checked");
-                let earlier = batch.sequence().map_or(Ok(None), |it| producers.stage(&mut staged, it, offset));
+                set_base_offset(&mut produced.bytes, offset);
+                let batch = RecordBatch::beginning_of(&produced.bytes).expect("the batch was checked");
+                let earlier =
+                    batch.sequence().map_or(Ok(None), |it| state.stage(&mut staged, it, produced.is_behind, offset));
                 if earlier == Ok(None) {
                     header.end_offset = batch.end_offset();
-                    header.timestamp_max = header.timestamp_max.max(batch.timestamp_max());
+                    header.timestamp_max = header.timestamp_max.max(produced.timestamp_max);
                     header.appended_ms = header.appended_ms.max(wall_clock_ms());
                     body.push(batch.bytes());
                 }
@@ -130,14 +235,27 @@ impl PartitionLeader {
             }
             // Even an empty record is appended. Its commit proves that the originals of duplicates are committed, and
             // that no other leader has received the batches that seem to be missing.
-            let appended = self.append(header, &body, needs_quorum).await;
+            let appended = match body[..] {
+                [batch] if batch.len() > BODY_BYTES_MAX => self.append_in_parts(header, batch, needs_quorum).await,
+                _ => self.append(header, &body, needs_quorum).await,
+            };
             if appended.is_ok() {
-                producers.extend(staged);
+                state.extend(staged);
             }
             for (write, offset) in writes.into_iter().zip(offsets) {
                 let _ = write.reply.send(appended.and(offset));
             }
         }
+    }
+
+    /// Appends a batch that is longer than a record. Its tail comes first, because a tail without a head does no harm.
+    async fn append_in_parts(&self, header: JournalHeader, batch: &[u8], needs_quorum: bool) -> KafkaResult<()> {
+        let (head, tail) = batch.split_at(BODY_BYTES_MAX - size_of::<u64>());
+        let mut tail_header = self.writer.next_header().holding(BatchPart::Tail);
+        // A retention keeps both parts equally long.
+        tail_header.appended_ms = header.appended_ms;
+        let tail_index = self.writer.append(tail_header, &[tail], Acks::None).await?;
+        self.append(header.holding(BatchPart::Head), &[head, &tail_index.0.to_le_bytes()], needs_quorum).await
     }
 
     async fn append(&self, header: JournalHeader, body: &[&[u8]], needs_quorum: bool) -> KafkaResult<()> {
@@ -182,7 +300,50 @@ impl PartitionLeader {
         self.fetches.take().iter().filter_map(Weak::upgrade).for_each(|fetch| fetch.notify_one());
     }
 
+    /// Returns the first offset that the log held a moment ago, or 0 before the first lookup.
+    pub(in crate::kafka) fn start_offset(&self) -> i64 {
+        self.start_wanted.notify_one();
+        self.start.get().map_or(0, |(_, offset)| offset)
+    }
+
+    /// Keeps the first offset current while clients want it. The lane does not report that it drops entries.
+    async fn track_start_offset(&self) -> Infallible {
+        loop {
+            self.start_wanted.notified().await;
+            let _ = self.find_start_offset().await;
+            sleep(START_OFFSET_PERIOD).await;
+        }
+    }
+
+    async fn find_start_offset(&self) -> KafkaResult<i64> {
+        let first_index = self.writer.journal.shard.first_index().await?;
+        if let Some((_, offset)) = self.start.get().filter(|(index, _)| *index == first_index) {
+            return Ok(offset);
+        }
+        let high_watermark = self.high_watermark.get();
+        let offset = match self.writer.search(|_| true).await? {
+            // The log has dropped the batch's tail.
+            Some(first) if first.header.holds(BatchPart::Head) => first.header.end_offset,
+            Some(first) => first.header.base_offset,
+            None => high_watermark,
+        };
+        self.start.set(Some((first_index, offset)));
+        Ok(offset)
+    }
+
     pub(super) async fn fetch(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
+        if self.start.get().is_none() {
+            let _ = self.find_start_offset().await;
+        }
+        let fetched = self.find_and_read(offset, bytes_max).await;
+        // Another topic may have the shard by now.
+        if self.queue.is_closed() {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
+        Ok(FetchedBatches { start_offset: self.start_offset(), ..fetched? })
+    }
+
+    async fn find_and_read(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
         if !(0..=self.writer.next_header().end_offset).contains(&offset) {
             // The consumer may have read more from a newer leader. It would lose its position.
             self.writer.confirm().await?;
@@ -198,7 +359,7 @@ impl PartitionLeader {
         {
             return Ok(fetched);
         }
-        let found = self.writer.journal.search(|header| header.end_offset > offset).await?;
+        let found = self.writer.search(|header| header.end_offset > offset).await?;
         let found = found.filter(|record| record.header.base_offset <= offset);
         self.read(found.ok_or(ResponseError::OffsetOutOfRange)?.index, offset, bytes_max).await
     }
@@ -206,7 +367,7 @@ impl PartitionLeader {
     /// Reads batches from `offset` on, which is in the entry `from` or a later one.
     async fn read(&self, from: Index, mut offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
         let (high_watermark, mut bytes) = (self.high_watermark.get(), Vec::new());
-        let append = |batch: RecordBatch<'_>| {
+        let append = async |batch: RecordBatch<'_>| {
             if batch.end_offset() > offset {
                 if !bytes.is_empty() && bytes.len() + batch.bytes().len() > bytes_max {
                     return false;
@@ -218,7 +379,8 @@ impl PartitionLeader {
         };
         let next = self.scan(from, high_watermark, bytes_max, append).await?;
         self.positions.borrow_mut().insert(offset, next);
-        Ok(FetchedBatches { has_records: !bytes.is_empty(), has_more: offset < high_watermark, bytes, high_watermark })
+        let (has_records, has_more) = (!bytes.is_empty(), offset < high_watermark);
+        Ok(FetchedBatches { bytes, has_records, has_more, high_watermark, ..FetchedBatches::default() })
     }
 
     /// Passes the batches from the entry `from` on to `each`, until that returns false, or up to `end_offset`. Expects
@@ -228,13 +390,19 @@ impl PartitionLeader {
         mut from: Index,
         end_offset: i64,
         mut bytes: usize,
-        mut each: impl FnMut(RecordBatch<'_>) -> bool,
+        mut each: impl AsyncFnMut(RecordBatch<'_>) -> bool,
     ) -> KafkaResult<Index> {
         loop {
             let page = self.writer.journal.shard.read(from, bytes).await?;
-            for record in page.entries.iter().filter_map(JournalRecord::of).filter(|record| !record.is_snapshot) {
-                if record.header.base_offset >= end_offset || !RecordBatch::all_in(&record.body).all(&mut each) {
+            let records = page.entries.iter().filter_map(JournalRecord::of);
+            for record in records.filter(|record| record.header.base_offset < record.header.end_offset) {
+                if record.header.base_offset >= end_offset {
                     return Ok(record.index);
+                }
+                for batch in RecordBatch::all_in(&self.batches_of(&record).await?) {
+                    if !each(batch).await {
+                        return Ok(record.index);
+                    }
                 }
                 if record.header.end_offset >= end_offset {
                     return Ok(record.index.next());
@@ -248,26 +416,48 @@ impl PartitionLeader {
         }
     }
 
+    /// Returns the whole batches of a record that has offsets.
+    async fn batches_of(&self, record: &JournalRecord) -> KafkaResult<Bytes> {
+        if !record.header.holds(BatchPart::Head) {
+            return Ok(record.body.clone());
+        }
+        let (head, index) = record.body.split_last_chunk::<8>().ok_or(ResponseError::CorruptMessage)?;
+        let page = self.writer.journal.shard.read(Index(u64::from_le_bytes(*index)), 1).await?;
+        let tail = page.entries.first().and_then(JournalRecord::of).ok_or(ResponseError::CorruptMessage)?;
+        Ok([head, &tail.body].concat().into())
+    }
+
     pub(super) async fn find_offset(&self, query: OffsetQuery) -> KafkaResult<FoundOffset> {
         self.writer.confirm().await?;
-        let (journal, high_watermark) = (&self.writer.journal, self.high_watermark.get());
+        let high_watermark = self.high_watermark.get();
         match query {
             OffsetQuery::Latest => Ok(FoundOffset::at(high_watermark)),
-            OffsetQuery::Earliest => {
-                let first = journal.search(|_| true).await?;
-                Ok(FoundOffset::at(first.map_or(high_watermark, |record| record.header.base_offset)))
-            }
-            OffsetQuery::Timestamp(timestamp) => {
-                let mut found = None;
-                if let Some(first) = journal.search(|header| header.timestamp_max >= timestamp).await? {
-                    let is_earlier = |batch: RecordBatch<'_>| {
-                        found = batch.first_since(timestamp);
-                        found.is_none()
-                    };
-                    self.scan(first.index, high_watermark, usize::MAX, is_earlier).await?;
-                }
-                Ok(found.map_or(FoundOffset::NONE, |(offset, timestamp)| FoundOffset { offset, timestamp }))
-            }
+            OffsetQuery::Earliest => self.find_start_offset().await.map(FoundOffset::at),
+            OffsetQuery::Timestamp(timestamp) => self.find_timestamp(timestamp, high_watermark).await,
+            OffsetQuery::HighestTimestamp => match self.writer.search(|it| it.end_offset >= high_watermark).await? {
+                Some(last) => self.find_timestamp(last.header.timestamp_max, high_watermark).await,
+                None => Ok(FoundOffset::NONE),
+            },
         }
+    }
+
+    async fn find_timestamp(&self, timestamp: i64, high_watermark: i64) -> KafkaResult<FoundOffset> {
+        let reached = self.writer.search(|header| header.timestamp_max >= timestamp).await?;
+        // The scan begins a record earlier: release 6ba5879 noted only the first timestamp of some compressed batches.
+        let before = reached.map_or(high_watermark, |record| record.header.base_offset);
+        let first_end = before.max(self.find_start_offset().await? + 1);
+        let Some(first) = self.writer.search(|header| header.end_offset >= first_end).await? else {
+            return Ok(FoundOffset::NONE);
+        };
+        let (mut found, mut buffer) = (None, RecordBuffer::default());
+        let is_earlier = async |batch: RecordBatch<'_>| {
+            if batch.is_compressed() {
+                yield_now().await;
+            }
+            found = batch.first_since(timestamp, &mut buffer);
+            found.is_none()
+        };
+        self.scan(first.index, high_watermark, 2 * BODY_BYTES_MAX, is_earlier).await?;
+        Ok(found.map_or(FoundOffset::NONE, |(offset, timestamp)| FoundOffset { offset, timestamp }))
     }
 }

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 
-use super::journal::{JournalRecord, JournalState};
+use super::journal::{BatchPart, JournalRecord, JournalState, encode};
 use crate::kafka::KafkaResult;
 use crate::kafka::codec::batch::{ProducerSequence, RecordBatch};
+use crate::types::Index;
 
 /// Producers that a partition remembers. Another one replaces the producer that was silent for longest.
 const PRODUCERS_MAX: usize = 1024;
@@ -15,9 +16,21 @@ const PRODUCERS_MAX: usize = 1024;
 /// Batches of a producer whose repetition is recognised. Kafka allows that many requests in flight.
 const BATCHES_KEPT: usize = 5;
 
-/// The producers of one partition, by id.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct ProducerTable(BTreeMap<i64, ProducerState>);
+/// The error for a batch that may fit after a retry. After `OutOfOrderSequenceNumber`, librdkafka would give new
+/// sequence numbers to the unanswered batches of all partitions, and those that were stored would be there twice.
+const RETRY_IN_ORDER: ResponseError = ResponseError::NotLeaderOrFollower;
+
+/// The state that a partition computes from its journal, besides its offsets.
+#[derive(Debug, Default)]
+pub(super) struct PartitionState {
+    /// The number of deleted topics that had the shard.
+    pub(super) generation: u64,
+    /// The snapshot with which this generation began, or 0.
+    pub(super) start: Index,
+    producers: BTreeMap<i64, ProducerState>,
+    /// The first sequence number of unknown producers that must retry. It is not in the journal.
+    doubted: BTreeMap<i64, i32>,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ProducerState {
@@ -41,18 +54,28 @@ impl ProducerState {
     }
 }
 
-impl ProducerTable {
+impl PartitionState {
+    /// Returns the state of a generation that has no snapshot yet.
+    pub(super) fn of_generation(generation: u64) -> PartitionState {
+        PartitionState { generation, ..PartitionState::default() }
+    }
+
+    pub(super) fn snapshot(&self, has_version_2: bool) -> Vec<u8> {
+        if has_version_2 { encode(&(self.generation, self.start.0, &self.producers)) } else { encode(&self.producers) }
+    }
+
     /// Checks a batch that would get `offset`, and stages it. Returns its earlier offset if it is a duplicate.
+    /// `is_behind`: an earlier batch of the producer was rejected on the same connection, or may still be.
     pub(super) fn stage(
-        &self,
+        &mut self,
         staged: &mut StagedProducers,
         batch: ProducerSequence,
+        is_behind: bool,
         offset: i64,
     ) -> KafkaResult<Option<i64>> {
-        let known = staged.0.get(&batch.producer).or_else(|| self.0.get(&batch.producer));
-        let expected = match known {
-            // The producer may have been forgotten. It then begins again, with another epoch.
-            None if batch.first != 0 && self.0.len() == PRODUCERS_MAX => return Err(ResponseError::UnknownProducerId),
+        let known = staged.0.get(&batch.producer).or_else(|| self.producers.get(&batch.producer)).cloned();
+        let expected = match &known {
+            None if batch.first != 0 && !is_behind => self.first_sequence_of_stranger(batch)?,
             Some(state) if batch.epoch < state.epoch => return Err(ResponseError::InvalidProducerEpoch),
             Some(state) if batch.epoch == state.epoch => {
                 if let Some(&(.., earlier)) = state.batches.iter().find(|it| (it.0, it.1) == (batch.first, batch.last))
@@ -64,39 +87,67 @@ impl ProducerTable {
             _ => 0,
         };
         if batch.first != expected {
-            return Err(ResponseError::OutOfOrderSequenceNumber);
+            return Err(if is_behind { RETRY_IN_ORDER } else { ResponseError::OutOfOrderSequenceNumber });
         }
-        let mut state = known.cloned().unwrap_or_default();
+        let mut state = known.unwrap_or_default();
         state.push(batch, offset);
         staged.0.insert(batch.producer, state);
         Ok(None)
     }
 
+    /// Returns the sequence number with which an unknown producer may begin.
+    fn first_sequence_of_stranger(&mut self, batch: ProducerSequence) -> KafkaResult<i32> {
+        if self.producers.len() == PRODUCERS_MAX {
+            // The producer may have been forgotten.
+            return Ok(batch.first);
+        }
+        if self.generation == 0 {
+            return Ok(0);
+        }
+        // The producer may have written a deleted topic of the same name, or its first batch is still on its way. A
+        // retry tells these apart, because it begins with the oldest batch that has no answer.
+        if self.doubted.len() == PRODUCERS_MAX {
+            self.doubted.pop_first();
+        }
+        let is_retry = self.doubted.insert(batch.producer, batch.first) == Some(batch.first);
+        if is_retry { Ok(batch.first) } else { Err(RETRY_IN_ORDER) }
+    }
+
     /// Adds the staged batches, which are in the log now.
     pub(super) fn extend(&mut self, staged: StagedProducers) {
-        self.0.extend(staged.0);
+        self.producers.extend(staged.0);
         self.forget_oldest();
     }
 
+    fn add(&mut self, batch: RecordBatch<'_>) {
+        if let Some(sequence) = batch.sequence() {
+            self.producers.entry(sequence.producer).or_default().push(sequence, batch.base_offset());
+        }
+    }
+
     fn forget_oldest(&mut self) {
-        if self.0.len() > PRODUCERS_MAX {
+        if self.producers.len() > PRODUCERS_MAX {
             let last_offset = |state: &ProducerState| state.batches.back().map(|&(.., offset)| offset);
-            let mut offsets: Vec<_> = self.0.values().map(last_offset).collect();
-            let (_, &mut oldest_kept, _) = offsets.select_nth_unstable(self.0.len() - PRODUCERS_MAX);
-            self.0.retain(|_, state| last_offset(state) >= oldest_kept);
+            let mut offsets: Vec<_> = self.producers.values().map(last_offset).collect();
+            let (_, &mut oldest_kept, _) = offsets.select_nth_unstable(self.producers.len() - PRODUCERS_MAX);
+            self.producers.retain(|_, state| last_offset(state) >= oldest_kept);
         }
     }
 }
 
-impl JournalState for ProducerTable {
+impl JournalState for PartitionState {
     fn apply(&mut self, record: &JournalRecord) -> Option<()> {
-        if record.is_snapshot {
-            *self = record.decode()?;
-            return Some(());
-        }
-        for batch in RecordBatch::all_in(&record.body) {
-            if let Some(sequence) = batch.sequence() {
-                self.0.entry(sequence.producer).or_default().push(sequence, batch.base_offset());
+        if record.is_snapshot && record.header.has_version_2() {
+            let start: u64;
+            (self.generation, start, self.producers) = record.decode()?;
+            self.start = if self.generation > 0 && start == 0 { record.index } else { Index(start) };
+        } else if record.is_snapshot {
+            self.producers = record.decode()?;
+        } else if record.header.holds(BatchPart::Head) {
+            self.add(RecordBatch::beginning_of(&record.body)?);
+        } else if record.header.holds(BatchPart::Whole) {
+            for batch in RecordBatch::all_in(&record.body) {
+                self.add(batch);
             }
         }
         self.forget_oldest();
@@ -108,9 +159,13 @@ impl JournalState for ProducerTable {
 mod tests {
     use super::*;
 
-    fn append(table: &mut ProducerTable, batch: ProducerSequence, offset: i64) -> KafkaResult<Option<i64>> {
+    fn append(table: &mut PartitionState, batch: ProducerSequence, offset: i64) -> KafkaResult<Option<i64>> {
         let mut staged = StagedProducers::default();
-        table.stage(&mut staged, batch, offset).inspect(|_| table.extend(staged))
+        table.stage(&mut staged, batch, false, offset).inspect(|_| table.extend(staged))
+    }
+
+    fn stage_behind(table: &mut PartitionState, batch: ProducerSequence) -> KafkaResult<Option<i64>> {
+        table.stage(&mut StagedProducers::default(), batch, true, 9000)
     }
 
     fn batch(producer: i64, epoch: i16, first: i32, last: i32) -> ProducerSequence {
@@ -119,7 +174,7 @@ mod tests {
 
     #[test]
     fn batches_are_accepted_once_and_in_order() {
-        let (mut table, out_of_order) = (ProducerTable::default(), Err(ResponseError::OutOfOrderSequenceNumber));
+        let (mut table, out_of_order) = (PartitionState::default(), Err(ResponseError::OutOfOrderSequenceNumber));
         assert_eq!(append(&mut table, batch(7, 0, 1, 1), 0), out_of_order, "the first batch is missing");
         for number in 0..6 {
             assert_eq!(append(&mut table, batch(7, 0, number, number), number.into()), Ok(None));
@@ -134,12 +189,31 @@ mod tests {
     }
 
     #[test]
-    fn longest_silent_producer_is_forgotten() {
-        let mut table = ProducerTable::default();
+    fn longest_silent_producer_is_forgotten_and_goes_on() {
+        let mut table = PartitionState::default();
         for offset in 0..=PRODUCERS_MAX as i64 {
             assert_eq!(append(&mut table, batch(5000 - offset, 0, 0, 0), offset), Ok(None));
         }
-        assert_eq!(append(&mut table, batch(5000, 0, 1, 1), 2000), Err(ResponseError::UnknownProducerId));
-        assert_eq!(append(&mut table, batch(4999, 0, 1, 1), 2000), Ok(None));
+        assert_eq!(append(&mut table, batch(4999, 0, 7, 7), 2000), Err(ResponseError::OutOfOrderSequenceNumber));
+        assert_eq!(stage_behind(&mut table, batch(5000, 0, 8, 8)), Err(RETRY_IN_ORDER), "batch 7 would be lost");
+        assert_eq!(append(&mut table, batch(5000, 0, 7, 7), 2000), Ok(None));
+        assert_eq!(append(&mut table, batch(5000, 0, 7, 7), 2001), Ok(Some(2000)));
+    }
+
+    #[test]
+    fn gap_behind_a_rejected_batch_is_retried() {
+        let mut table = PartitionState::default();
+        assert_eq!(append(&mut table, batch(7, 0, 0, 0), 0), Ok(None));
+        assert_eq!(stage_behind(&mut table, batch(7, 0, 2, 2)), Err(RETRY_IN_ORDER));
+        assert_eq!(stage_behind(&mut table, batch(7, 0, 1, 1)), Ok(None));
+    }
+
+    #[test]
+    fn producer_of_a_deleted_topic_goes_on_with_its_oldest_batch() {
+        let mut table = PartitionState::of_generation(1);
+        assert_eq!(append(&mut table, batch(7, 0, 6, 6), 0), Err(RETRY_IN_ORDER));
+        assert_eq!(append(&mut table, batch(7, 0, 5, 5), 0), Err(RETRY_IN_ORDER));
+        assert_eq!(append(&mut table, batch(7, 0, 5, 5), 0), Ok(None));
+        assert_eq!(append(&mut table, batch(7, 0, 6, 6), 1), Ok(None));
     }
 }

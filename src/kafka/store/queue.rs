@@ -69,6 +69,10 @@ impl<T, R> WriteQueue<T, R> {
         writes.drain(..count).collect()
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
     /// Rejects all waiting writes, and all later ones.
     pub(super) fn close(&self) {
         self.is_closed.set(true);

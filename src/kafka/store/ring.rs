@@ -23,7 +23,9 @@ use crate::io::ring::{RingSizes, wake};
 use crate::kafka::KafkaResult;
 use crate::log::record::{self, RecordHeader};
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
-use crate::wire::client::{Outcome, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply};
+use crate::wire::client::{
+    Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply,
+};
 
 /// The session of the gateway's attachments and records.
 const SESSION: u64 = u64::from_be_bytes(*b"\0\0\0kafka");
@@ -208,6 +210,31 @@ impl ShardClient {
     pub(in crate::kafka) async fn status(&self) -> KafkaResult<ShardStatus> {
         match self.ring.call(|request| Request::Status { request, shard: self.id }, &[]).await {
             LaneReply::Status(status) => Ok(status),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Sends a message to the other gateways, unless it is empty. Returns what the lane knows of their nodes.
+    pub(in crate::kafka) async fn relay(&self, message: &[u8]) -> KafkaResult<PeerSurvey> {
+        let relay = |request| Request::Relay { request, shard: self.id, message: message.into() };
+        match self.ring.call(relay, message).await {
+            LaneReply::Records { records, .. } => Ok(bytemuck::pod_read_unaligned(&records)),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Waits for messages of other gateways. `relayed_messages` reads the result.
+    pub(in crate::kafka) async fn await_messages(&self) -> KafkaResult<Bytes> {
+        match self.ring.call(|request| Request::Inbox { request, shard: self.id }, &[]).await {
+            LaneReply::Records { records, .. } => Ok(records),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Returns the index with which the shard's log begins on this node. Reads no disk.
+    pub(super) async fn first_index(&self) -> KafkaResult<Index> {
+        match self.ring.call(|request| Request::Base { request, shard: self.id }, &[]).await {
+            LaneReply::Records { next, .. } => Ok(next),
             other => Err(other.error()),
         }
     }

@@ -57,6 +57,11 @@ impl StreamPartition {
     pub(super) async fn fetch(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
         let index = u64::try_from(offset).ok().filter(|index| *index <= INDEX_MAX);
         let from = Index(index.ok_or(ResponseError::OffsetOutOfRange)?.max(1));
+        let start_offset = self.shard.first_index().await?.0 as i64;
+        Ok(FetchedBatches { start_offset, ..self.read(from, bytes_max).await? })
+    }
+
+    async fn read(&self, from: Index, bytes_max: usize) -> KafkaResult<FetchedBatches> {
         let mut page = self.shard.read(from, bytes_max).await?;
         if from > page.commit.next() {
             // The consumer may have read more from a node that is ahead. It would lose its position.
@@ -110,12 +115,15 @@ impl StreamPartition {
     }
 
     pub(super) async fn find_offset(&self, query: OffsetQuery) -> KafkaResult<FoundOffset> {
+        if let OffsetQuery::HighestTimestamp = query {
+            return Err(ResponseError::UnsupportedVersion);
+        }
         let is_reached = |entry: &LogEntry| {
             let stamp = stamp_of(entry)?;
             match (self.visibility(stamp), query) {
                 (None, _) => Some(false),
                 (Some(Visibility::Undecided), _) | (_, OffsetQuery::Earliest) => Some(true),
-                (_, OffsetQuery::Latest) => Some(false),
+                (_, OffsetQuery::Latest | OffsetQuery::HighestTimestamp) => Some(false),
                 // The next epoch may use the timestamps of dead records again.
                 (Some(Visibility::Dead), OffsetQuery::Timestamp(_)) => None,
                 (Some(Visibility::Live), OffsetQuery::Timestamp(timestamp)) => Some(timestamp_of(stamp) >= timestamp),
@@ -134,5 +142,11 @@ impl StreamPartition {
 }
 
 fn fetched(batch: BatchBuilder, high_watermark: i64, has_more: bool) -> FetchedBatches {
-    FetchedBatches { has_records: batch.has_records(), bytes: batch.finish(), has_more, high_watermark }
+    FetchedBatches {
+        has_records: batch.has_records(),
+        bytes: batch.finish(),
+        has_more,
+        high_watermark,
+        start_offset: 0,
+    }
 }

@@ -26,6 +26,13 @@ pub struct KafkaConfig {
     /// The file with the password of each user of SASL/PLAIN.
     #[serde(skip_serializing_if = "is_default")]
     pub users: BTreeMap<String, PathBuf>,
+    /// Whether a topic is created when a client first asks for it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub auto_create_topics: bool,
+    /// The partitions of a topic whose creator gives no number. `None`: 1.
+    pub default_partitions: Option<u32>,
+    /// Time for which a group that was empty waits for a further member. `None`: 3 s.
+    pub initial_rebalance_delay_ms: Option<u64>,
 }
 
 impl Config {
@@ -49,6 +56,10 @@ impl KafkaConfig {
         let listen = self.listen.ok_or_else(|| invalid("kafka.listen", "is missing; add it, or remove [kafka]"))?;
         config.check_listener("kafka.listen", listen)?;
         self.check_shards(config)?;
+        if let Some(partitions) = self.default_partitions {
+            check_range("kafka.default_partitions", partitions.into(), 1..=u64::from(self.shards - 1).max(1))?;
+        }
+        check_range("kafka.initial_rebalance_delay_ms", self.initial_rebalance_delay_ms.unwrap_or(0), 0..=300_000)?;
         for (at, member) in config.members.iter().enumerate() {
             let address = config.kafka_address(member);
             if let Some(other) = config.members[..at].iter().find(|other| config.kafka_address(other) == address) {
@@ -136,6 +147,7 @@ mod tests {
             ("shards = 2\ntopics.'a b'.partitions = 1", "letters"),
             ("shards = 2\ntopics.a.streams = [2]", "shards 0 to 1"),
             ("shards = 2\ntopics.a = { streams = [0], retention_ms = 1 }", "remove `retention_ms`"),
+            ("shards = 3\ndefault_partitions = 3", "kafka.default_partitions"),
             ("shards = 2\nusers.audit = 'password'", "security.roles"),
         ] {
             let error = parse(kafka).and_then(|config| config.check()).unwrap_err().to_string();

@@ -4,9 +4,13 @@
 
 #[path = "../engine.rs"]
 mod engine;
+mod failures;
 #[path = "../harness.rs"]
 #[allow(dead_code, reason = "real clients make most requests here")]
 mod harness;
+#[path = "../../cluster/proxy.rs"]
+#[allow(dead_code, reason = "the tests of clusters use the rest")]
+mod proxy;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -23,13 +27,13 @@ const RECORDS: i64 = 100_000;
 
 const JAVA: &str = "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC org.apache.kafka.tools";
 
-/// A client's process. It ends when this is dropped, or after five minutes.
+/// A client's process. It ends when this is dropped, or after ten minutes.
 struct Program(Child);
 
 impl Program {
     fn start(line: &str) -> Program {
         let mut command = Command::new("timeout");
-        command.args(["--kill-after=5", "300"]).args(line.split_whitespace());
+        command.args(["--kill-after=5", "600"]).args(line.split_whitespace());
         Program(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     }
 
@@ -89,6 +93,7 @@ fn kill_coordinator(cluster: &mut Cluster) {
 #[test]
 fn kcat_finds_all_brokers_and_loses_nothing_with_the_leader() {
     let mut cluster = start(&shape(3));
+    leader(&cluster, "quiet");
     for node in 1..=3 {
         let listing = output(&format!("kcat -b {} -L", address(&cluster, node))).concat();
         assert!((1..=3).all(|id| listing.contains(&format!("broker {id} at {}", address(&cluster, id)))), "{listing}");

@@ -10,5 +10,11 @@
       <artifactId>kafka-tools</artifactId>
       <version>4.1.1</version>
     </dependency>
+    <!-- kafka-configs is a part of the broker. -->
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka_2.13</artifactId>
+      <version>4.1.1</version>
+    </dependency>
   </dependencies>
 </project>

@@ -9,7 +9,7 @@ use plimsoll::types::NodeId;
 
 use crate::configuration::remove_later_keys;
 use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};
-use crate::kafka::{self, JoinGroupRequest, SyncGroupRequest, join_group_request, name, retry};
+use crate::kafka::{self, retry};
 use crate::loop_device::LoopDevice;
 use crate::operator::wait_for;
 use crate::{earlier, release, release_directory, release_has};
@@ -114,16 +114,7 @@ fn write_values(cluster: &Cluster) {
 fn use_gateway(cluster: &mut Cluster) {
     retry(cluster, |it| it.create_topic("orders", 1, ("retention.ms", "86400000"))).unwrap();
     retry(cluster, |it| it.produce("orders", kafka::batch(0..10, 100))).unwrap();
-    let (member, generation) = retry(cluster, |it| {
-        let protocol = join_group_request::JoinGroupRequestProtocol::default().with_name(name("range"));
-        let join = JoinGroupRequest::default().with_group_id(name("audit")).with_protocol_type(name("consumer"));
-        let joined = it.call(7, &join.with_session_timeout_ms(600_000).with_protocols(vec![protocol]));
-        kafka::check(joined.error_code)?;
-        let sync = SyncGroupRequest::default().with_group_id(name("audit")).with_member_id(joined.member_id.clone());
-        kafka::check(it.call(4, &sync.with_generation_id(joined.generation_id)).error_code)?;
-        Ok((joined.member_id.to_string(), joined.generation_id))
-    })
-    .unwrap();
+    let (member, generation) = retry(cluster, |it| it.join(None)).unwrap();
     retry(cluster, |it| it.commit("audit", (&member, generation), 1, "")).unwrap();
     restart(cluster);
     retry(cluster, |it| it.produce("orders", kafka::batch(10..20, 100))).unwrap();

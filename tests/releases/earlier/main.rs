@@ -8,6 +8,7 @@ mod configuration;
 mod fixture;
 mod fixtures;
 mod flags;
+mod gateways;
 #[allow(dead_code, unused_imports, reason = "the tests of the gateway use the rest")]
 #[path = "../../kafka/harness.rs"]
 mod kafka;

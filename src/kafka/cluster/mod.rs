@@ -1,0 +1,282 @@
+//! The gateways of a cluster among each other. Lanes relay their messages to all peers, and may lose some.
+//!
+//! ```text
+//! view         who is alive and in sync
+//! controller   changes of topics, on the node that leads the catalog's shard
+//! ```
+//! No message decides what is stored. Beats only improve the answers to clients. The controller checks requests.
+
+pub(super) mod controller;
+mod view;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::ResponseError;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use self::controller::{Controller, TopicRequest, TopicResult};
+use self::view::{Beat, ClusterView};
+use super::store::catalog::{Catalog, ExplainedError};
+use super::store::journal::{RETRY_PAUSE, encode};
+use super::store::ring::{LaneRing, ShardClient};
+use super::{GatewayOptions, KafkaResult, random_id};
+use crate::types::{Index, NodeId, ShardId};
+use crate::wire::client::relayed_messages;
+
+const BEAT_PERIOD: Duration = Duration::from_millis(200);
+
+/// Shortest time for which a request waits until this node can answer it. A longer election timeout replaces it.
+const HOLD_MIN: Duration = Duration::from_millis(500);
+
+/// Pause after which a request to the controller is sent again.
+const RESEND_PAUSE: Duration = Duration::from_millis(500);
+
+/// Time within which a change of a topic gets an answer.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Requests of other gateways whose repetition the controller recognizes.
+const REQUESTS_KEPT: usize = 1024;
+
+/// A message of a gateway, in MessagePack. Gateways ignore messages that they cannot decode.
+#[derive(Serialize, Deserialize)]
+enum GatewayMessage {
+    Beat(Beat),
+    Request { controller: u32, id: u64, request: TopicRequest },
+    Answer { id: u64, answer: ControllerAnswer },
+}
+
+/// The catalog's index after a change, or an error's code and message.
+type ControllerAnswer = Result<u64, (i16, String)>;
+
+pub(super) struct GatewayCluster {
+    pub(super) view: RefCell<ClusterView>,
+    /// Notified again and again while this node is cut off from the majority.
+    pub(super) cut_off: Notify,
+    /// Time for which a request waits until this node can answer it.
+    pub(super) hold: Duration,
+    node: NodeId,
+    catalog: Rc<Catalog>,
+    /// A shard of each lane other than the catalog's.
+    other_lanes: Vec<ShardClient>,
+    /// The result of the last [`GatewayCluster::catch_up`].
+    was_current: Cell<bool>,
+    /// Takes changes of topics while this node is the controller.
+    controller: RefCell<Option<mpsc::UnboundedSender<(TopicRequest, oneshot::Sender<TopicResult>)>>>,
+    /// This gateway's requests that wait for the controller, by id.
+    awaited: RefCell<HashMap<u64, oneshot::Sender<ControllerAnswer>>>,
+    /// The last requests of other gateways, with their answers.
+    served: RefCell<VecDeque<(u64, Option<ControllerAnswer>)>>,
+}
+
+fn not_controller() -> ExplainedError {
+    (ResponseError::NotController, "the cluster has no controller at the moment; retry".to_owned())
+}
+
+impl GatewayCluster {
+    /// Starts the tasks that send and receive messages.
+    pub(super) fn start(options: &GatewayOptions, catalog: Rc<Catalog>, rings: &[Rc<LaneRing>]) -> Rc<GatewayCluster> {
+        let catalog_lane = ShardId(options.shards.end - 1).lane(rings.len() as u16);
+        let lanes = (0..rings.len() as u32).filter(|lane| *lane != u32::from(catalog_lane.0));
+        let cluster = Rc::new(GatewayCluster {
+            view: RefCell::new(ClusterView::new(options.node, options.election_timeout)),
+            cut_off: Notify::new(),
+            hold: HOLD_MIN.max(options.election_timeout),
+            node: options.node,
+            catalog,
+            other_lanes: lanes.map(|lane| ShardClient::new(rings, ShardId(lane))).collect(),
+            was_current: Cell::new(false),
+            controller: RefCell::default(),
+            awaited: RefCell::default(),
+            served: RefCell::default(),
+        });
+        spawn_local(Rc::clone(&cluster).send_beats());
+        spawn_local(Rc::clone(&cluster).receive());
+        cluster
+    }
+
+    /// Sends beats until the lanes end.
+    async fn send_beats(self: Rc<GatewayCluster>) {
+        while self.survey().await.is_ok() {
+            let beat = self.view.borrow().own_beat(self.catalog.applied());
+            self.send(&GatewayMessage::Beat(beat)).await;
+            if self.is_cut_off() {
+                self.cut_off.notify_waiters();
+            }
+            sleep(BEAT_PERIOD).await;
+        }
+    }
+
+    /// Asks the lanes what they know of the other nodes.
+    async fn survey(&self) -> KafkaResult<()> {
+        let mut survey = self.catalog.journal.shard.relay(&[]).await?;
+        for lane in &self.other_lanes {
+            survey.behind = survey.behind.union(lane.relay(&[]).await?.behind);
+        }
+        self.view.borrow_mut().note_survey(survey, Instant::now());
+        Ok(())
+    }
+
+    async fn send(&self, message: &GatewayMessage) {
+        // Fails only if the lane has ended.
+        let _ = self.catalog.journal.shard.relay(&encode(message)).await;
+    }
+
+    /// Handles the messages of other gateways until the lane ends.
+    async fn receive(self: Rc<GatewayCluster>) {
+        while let Ok(inbox) = self.catalog.journal.shard.await_messages().await {
+            for (peer, bytes) in relayed_messages(&inbox) {
+                match rmp_serde::from_slice(bytes) {
+                    Ok(GatewayMessage::Beat(beat)) => self.view.borrow_mut().note_beat(peer, beat, Instant::now()),
+                    Ok(GatewayMessage::Request { controller, id, request }) if controller == self.node.0 => {
+                        spawn_local(Rc::clone(&self).serve(id, request));
+                    }
+                    Ok(GatewayMessage::Answer { id, answer }) => {
+                        let _ = self.awaited.borrow_mut().remove(&id).map(|reply| reply.send(answer));
+                    }
+                    Ok(GatewayMessage::Request { .. }) | Err(_) => {}
+                }
+            }
+        }
+    }
+
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.view.borrow().is_cut_off(Instant::now())
+    }
+
+    /// Returns whether the last [`GatewayCluster::catch_up`] has succeeded. Only then may this node deny a topic.
+    pub(super) fn was_current(&self) -> bool {
+        self.was_current.get()
+    }
+
+    /// Waits a moment until this node's copy of the catalog has all changes. Returns whether it has.
+    pub(super) async fn catch_up(&self) -> bool {
+        let is_in_touch = self.survey().await.is_ok() && !self.is_cut_off();
+        let is_current = is_in_touch && timeout(self.hold, self.await_current_catalog()).await.is_ok();
+        self.was_current.set(is_current);
+        is_current
+    }
+
+    async fn await_current_catalog(&self) {
+        while self.controller.borrow().is_none() {
+            if let Some(index) = self.current_catalog_index().await {
+                tokio::select! {
+                    () = self.catalog.await_applied(index) => return,
+                    // Another leader may have replaced the entry.
+                    () = sleep(self.hold / 2) => {}
+                }
+            } else {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Returns an index that covers all changes of the catalog so far, if another node leads and has said so.
+    async fn current_catalog_index(&self) -> Option<Index> {
+        let status = self.catalog.journal.shard.status().await.ok()?;
+        let leader = status.leader.filter(|leader| *leader != self.node && status.last.term == status.term)?;
+        // The last entry may be a change that is committed, while the notice of that is still on its way.
+        Some(self.view.borrow().catalog_index(leader, Instant::now())?.max(status.last.index))
+    }
+
+    /// Carries out changes of topics, one at a time. This node is the controller until the future is dropped.
+    pub(super) fn control<'a>(&'a self, controller: Controller<'a>) -> impl Future<Output = ()> {
+        // Each connection and each remembered request of a peer has at most one change in the channel.
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        self.controller.replace(Some(sender));
+        let resignation = Resignation(self);
+        async move {
+            let _resignation = resignation;
+            while let Some((request, reply)) = requests.recv().await {
+                // A request whose client has gone or has got a timeout is not begun.
+                if !reply.is_closed() {
+                    let _ = reply.send(controller.execute(request).await);
+                }
+            }
+        }
+    }
+
+    /// Has the controller change a topic. After a success, this node's copy of the catalog shows the change.
+    pub(super) async fn change_topic(&self, request: TopicRequest) -> TopicResult {
+        let change = async {
+            self.catch_up().await;
+            match self.catalog.journal.leader().ok_or_else(not_controller)? {
+                controller if controller == self.node => self.execute(request).await,
+                controller => self.forward(controller, request).await,
+            }
+        };
+        timeout(CHANGE_TIMEOUT, change).await.unwrap_or_else(|_| {
+            Err((
+                ResponseError::RequestTimedOut,
+                "the controller has not answered; see whether the topic has changed".to_owned(),
+            ))
+        })
+    }
+
+    /// Changes a topic if this node is the controller.
+    pub(super) async fn execute(&self, request: TopicRequest) -> TopicResult {
+        let (reply, result) = oneshot::channel();
+        let _ = self.controller.borrow().as_ref().map(|controller| controller.send((request, reply)));
+        result.await.unwrap_or_else(|_| Err(not_controller()))
+    }
+
+    async fn forward(&self, controller: NodeId, request: TopicRequest) -> TopicResult {
+        if !self.view.borrow().is_relaying(controller) {
+            let what =
+                format!("the controller, node {controller}, runs an earlier release; ask that node, or upgrade it");
+            return Err((ResponseError::NotController, what));
+        }
+        let (id, (reply, mut answer)) = (random_id(), oneshot::channel());
+        self.awaited.borrow_mut().retain(|_, reply| !reply.is_closed());
+        self.awaited.borrow_mut().insert(id, reply);
+        let message = GatewayMessage::Request { controller: controller.0, id, request };
+        while self.catalog.journal.leader() == Some(controller) {
+            self.send(&message).await;
+            if let Ok(answer) = timeout(RESEND_PAUSE, &mut answer).await {
+                let index = answer.map_err(|_| not_controller())?.map_err(|(code, what)| {
+                    (ResponseError::try_from_code(code).unwrap_or(ResponseError::UnknownServerError), what)
+                })?;
+                let _ = timeout(self.hold, self.catalog.await_applied(Index(index))).await;
+                return Ok(());
+            }
+        }
+        Err(not_controller())
+    }
+
+    /// Carries out the request of another gateway once, and answers each of its copies.
+    async fn serve(self: Rc<GatewayCluster>, id: u64, request: TopicRequest) {
+        let earlier = self.served.borrow().iter().find(|(known, _)| *known == id).map(|(_, answer)| answer.clone());
+        let answer = match earlier {
+            Some(Some(answer)) => answer,
+            Some(None) => return,
+            None => {
+                if self.served.borrow().len() == REQUESTS_KEPT {
+                    self.served.borrow_mut().pop_front();
+                }
+                self.served.borrow_mut().push_back((id, None));
+                self.catch_up().await;
+                let Ok(result) = timeout(CHANGE_TIMEOUT, self.execute(request)).await else { return };
+                let answer = result.map(|()| self.catalog.applied().0).map_err(|(error, what)| (error.code(), what));
+                if let Some((_, kept)) = self.served.borrow_mut().iter_mut().find(|(known, _)| *known == id) {
+                    *kept = Some(answer.clone());
+                }
+                answer
+            }
+        };
+        self.send(&GatewayMessage::Answer { id, answer }).await;
+    }
+}
+
+/// Ends this node's role as controller when it is dropped.
+struct Resignation<'a>(&'a GatewayCluster);
+
+impl Drop for Resignation<'_> {
+    fn drop(&mut self) {
+        self.0.controller.take();
+    }
+}

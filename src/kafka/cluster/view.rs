@@ -1,0 +1,187 @@
+//! The nodes that are alive and in sync, as far as this gateway knows. It does no I/O and reads no clock.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Index, NodeId, NodeSet, ShardId, Term};
+use crate::wire::client::PeerSurvey;
+
+/// Shortest silence after which a node counts as down. Two election timeouts replace it if they are longer.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The message that each gateway sends the others, several times a second.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Beat {
+    /// The set of followers that are behind in a shard which the sender leads.
+    pub(super) behind: u64,
+    /// The set of nodes that the sender has seen to read version 2 of journals.
+    pub(super) upgraded: u64,
+    /// An index up to which the catalog is committed.
+    pub(super) catalog_index: u64,
+}
+
+struct PeerNews {
+    /// The time of the last beat, or of the connection.
+    heard_at: Instant,
+    beat: Option<Beat>,
+}
+
+pub(in crate::kafka) struct ClusterView {
+    node: NodeId,
+    silence: Duration,
+    survey: PeerSurvey,
+    peers: BTreeMap<NodeId, PeerNews>,
+    /// Shards that were found without a leader: in which term, and when first.
+    leaderless: BTreeMap<ShardId, (Term, Instant)>,
+}
+
+impl ClusterView {
+    pub(super) fn new(node: NodeId, election_timeout: Duration) -> ClusterView {
+        let silence = SILENCE_MIN.max(2 * election_timeout);
+        ClusterView {
+            node,
+            silence,
+            survey: PeerSurvey::default(),
+            peers: BTreeMap::new(),
+            leaderless: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn note_survey(&mut self, survey: PeerSurvey, now: Instant) {
+        self.survey = survey;
+        self.peers.retain(|peer, _| survey.connected.contains(*peer));
+        for peer in survey.connected.iter() {
+            self.peers.entry(peer).or_insert(PeerNews { heard_at: now, beat: None });
+        }
+    }
+
+    pub(super) fn note_beat(&mut self, peer: NodeId, beat: Beat, now: Instant) {
+        self.survey.relaying.insert(peer);
+        self.peers.insert(peer, PeerNews { heard_at: now, beat: Some(beat) });
+    }
+
+    pub(super) fn own_beat(&self, catalog_index: Index) -> Beat {
+        Beat { behind: self.survey.behind.0, upgraded: self.survey.relaying.0, catalog_index: catalog_index.0 }
+    }
+
+    /// Returns all nodes that receive the log. Empty on a node that has joined and received nothing yet.
+    pub(in crate::kafka) fn members(&self) -> NodeSet {
+        self.survey.members
+    }
+
+    pub(in crate::kafka) fn voters(&self) -> NodeSet {
+        self.survey.voters
+    }
+
+    /// Returns whether a node's gateway sends and receives messages. Gateways of release 6ba5879 do not.
+    pub(super) fn is_relaying(&self, peer: NodeId) -> bool {
+        self.survey.relaying.contains(peer)
+    }
+
+    /// Returns this node, and the peers that it hears. A peer that sends no beats counts while it has a link.
+    pub(in crate::kafka) fn live(&self, now: Instant) -> NodeSet {
+        let heard =
+            self.peers.iter().filter(|(peer, news)| !self.is_relaying(**peer) || now < news.heard_at + self.silence);
+        heard.map(|(peer, _)| *peer).chain([self.node]).collect()
+    }
+
+    pub(in crate::kafka) fn is_cut_off(&self, now: Instant) -> bool {
+        let voters = self.survey.voters;
+        self.live(now).intersection(voters).len() < voters.majority()
+    }
+
+    /// Returns the live members that have the entries of this leader.
+    pub(in crate::kafka) fn in_sync(&self, leader: NodeId, now: Instant) -> NodeSet {
+        let reported = self.peers.get(&leader).and_then(|news| news.beat).unwrap_or_default();
+        let behind = if leader == self.node { self.survey.behind } else { NodeSet(reported.behind) };
+        let mut in_sync = self.live(now).intersection(self.members()).difference(behind);
+        in_sync.insert(leader);
+        in_sync
+    }
+
+    /// Returns the index that a current copy of this leader's catalog has reached. `None` without a recent beat.
+    pub(super) fn catalog_index(&self, leader: NodeId, now: Instant) -> Option<Index> {
+        if !self.is_relaying(leader) {
+            return Some(Index::ZERO);
+        }
+        let news = self.peers.get(&leader).filter(|news| now < news.heard_at + self.silence)?;
+        Some(Index(news.beat?.catalog_index))
+    }
+
+    /// Returns a member that may not read version 2 of journals.
+    pub(in crate::kafka) fn outdated_member(&self) -> Option<NodeId> {
+        // A node that has restarted learns from the others about a member that is down.
+        let beats = self.peers.values().filter_map(|news| news.beat);
+        let reported = beats.fold(NodeSet::default(), |all, beat| all.union(NodeSet(beat.upgraded)));
+        let upgraded = self.survey.relaying.union(reported.difference(self.survey.connected));
+        self.members().without(self.node).difference(upgraded).iter().next()
+    }
+
+    /// Notes that this node knows no leader of a shard. Returns whether that has lasted longer than an election.
+    pub(in crate::kafka) fn misses_leader(&mut self, shard: ShardId, term: Term, now: Instant) -> bool {
+        let first = self.leaderless.entry(shard).or_insert((term, now));
+        if first.0 != term {
+            *first = (term, now);
+        }
+        now >= first.1 + self.silence
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(nodes: &[u32]) -> NodeSet {
+        nodes.iter().copied().map(NodeId).collect()
+    }
+
+    /// Returns the view of node 1 of three, and the time.
+    fn view(connected: &[u32], relaying: &[u32]) -> (ClusterView, Instant) {
+        let (mut view, now) = (ClusterView::new(NodeId(1), Duration::from_millis(150)), Instant::now());
+        let (voters, connected, relaying) = (set(&[1, 2, 3]), set(connected), set(relaying));
+        view.note_survey(PeerSurvey { voters, members: voters, connected, relaying, behind: set(&[]) }, now);
+        (view, now)
+    }
+
+    #[test]
+    fn silent_peer_is_down_although_it_has_a_link() {
+        let (mut view, start) = view(&[2, 3], &[2, 3]);
+        assert_eq!(view.live(start), set(&[1, 2, 3]));
+        let later = start + SILENCE_MIN;
+        assert!(view.is_cut_off(later));
+        view.note_beat(NodeId(2), Beat::default(), later);
+        assert_eq!((view.live(later), view.is_cut_off(later)), (set(&[1, 2]), false));
+    }
+
+    #[test]
+    fn leader_says_which_followers_are_in_sync() {
+        let (mut view, now) = view(&[2, 3], &[2, 3]);
+        assert_eq!(view.catalog_index(NodeId(2), now), None);
+        view.note_beat(NodeId(2), Beat { behind: set(&[1]).0, catalog_index: 9, ..Beat::default() }, now);
+        assert_eq!((view.in_sync(NodeId(2), now), view.in_sync(NodeId(3), now)), (set(&[2, 3]), set(&[1, 2, 3])));
+        assert_eq!(view.catalog_index(NodeId(2), now), Some(Index(9)));
+    }
+
+    #[test]
+    fn earlier_release_is_alive_without_beats_and_keeps_version_1() {
+        let beat = Beat { upgraded: set(&[1, 3]).0, ..Beat::default() };
+        let (mut mixed, now) = view(&[2, 3], &[2]);
+        mixed.note_beat(NodeId(2), beat, now);
+        assert_eq!((mixed.live(now + SILENCE_MIN), mixed.outdated_member()), (set(&[1, 3]), Some(NodeId(3))));
+
+        let (mut restarted, now) = view(&[2], &[2]);
+        assert_eq!(restarted.outdated_member(), Some(NodeId(3)));
+        restarted.note_beat(NodeId(2), beat, now);
+        assert_eq!(restarted.outdated_member(), None);
+    }
+
+    #[test]
+    fn each_election_gets_its_time() {
+        let (mut view, start) = view(&[2], &[2]);
+        assert!(!view.misses_leader(ShardId(0), Term(1), start));
+        assert!(view.misses_leader(ShardId(0), Term(1), start + SILENCE_MIN));
+        assert!(!view.misses_leader(ShardId(0), Term(2), start + SILENCE_MIN));
+    }
+}

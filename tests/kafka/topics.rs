@@ -1,0 +1,174 @@
+//! The life of a topic: creation, more partitions, other settings, and deletion.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::harness::*;
+
+const PLAIN: (&str, &str) = ("cleanup.policy", "delete");
+
+/// A data directory whose catalog and partition have version 2. `write_fixture_of_version_2` has made it.
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kafka/journal-version-2.tar.gz");
+
+/// Length of the value that makes a batch as long as Kafka allows.
+const LONGEST_VALUE: usize = 1_048_516;
+
+fn grow(client: &mut Connection, topic: &str, count: i32) -> Result<(), ResponseError> {
+    let topic = create_partitions_request::CreatePartitionsTopic::default().with_name(name(topic)).with_count(count);
+    check(client.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic])).results[0].error_code)
+}
+
+/// Returns the value of a topic's setting.
+fn setting(client: &mut Connection, topic: &str, key: &str) -> Result<String, ResponseError> {
+    let resource = describe_configs_request::DescribeConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(name(topic))
+        .with_configuration_keys(Some(vec![name(key)]));
+    let result = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
+    check(result.error_code).map(|()| result.configs[0].value.as_ref().unwrap().to_string())
+}
+
+/// Deletes the topic `a`, which has records, a producer, offsets and a setting. Creates it again, with one batch.
+fn reuse_shards(cluster: &Cluster) {
+    retry(cluster, |it| it.create_topic("a", 3, ("max.message.bytes", "9000"))).unwrap();
+    retry(cluster, |it| it.produce("a", batch(0..50, 8))).unwrap();
+    retry(cluster, |it| it.commit_in("a", "audit", ("", -1), 17, "")).unwrap();
+    let before = leader(cluster, "a").metadata("a").topics[0].topic_id;
+    assert_eq!(retry(cluster, |it| it.create_topic("b", 1, PLAIN)), Err(ResponseError::InvalidPartitions));
+    delete_topic(cluster, "a");
+    retry(cluster, |it| it.create_topic("a", 3, ("segment.ms", "5"))).unwrap();
+    assert_eq!(retry(cluster, |it| it.offset("a", LATEST)), Ok(0));
+    assert_ne!(leader(cluster, "a").metadata("a").topics[0].topic_id, before);
+    assert_eq!(retry(cluster, |it| it.produce("a", batch(0..1, LONGEST_VALUE))), Ok(0));
+}
+
+fn assert_only_the_new_topic_shows(cluster: &Cluster) {
+    assert!(retry(cluster, |it| it.fetch("a", 0)) == Ok(batch(0..1, LONGEST_VALUE)));
+    assert_eq!(retry(cluster, |it| it.fetch("a", 20)), Err(ResponseError::OffsetOutOfRange));
+    for (query, offset) in [(EARLIEST, 0), (LATEST, 1), (0, 0), (200, -1)] {
+        assert_eq!(retry(cluster, |it| it.offset("a", query)), Ok(offset), "{query}");
+    }
+    assert_eq!(retry(cluster, |it| it.produce("a", batch(0..1, LONGEST_VALUE))), Ok(0), "a duplicate");
+    assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(None));
+    assert_eq!(retry(cluster, |it| setting(it, "a", "segment.ms")).unwrap(), "5");
+}
+
+#[test]
+fn new_topic_shows_nothing_of_a_deleted_one() {
+    let mut cluster = start(&ClusterOptions { lanes: 2, ..shape(3) });
+    reuse_shards(&cluster);
+    assert_only_the_new_topic_shows(&cluster);
+    cluster.kill(leader(&cluster, "a").node).unwrap();
+    assert_only_the_new_topic_shows(&cluster);
+    // More batches than fit between two snapshots.
+    for sequence in 1..300 {
+        retry(&cluster, |it| it.produce("a", batch(sequence..sequence + 1, 4))).unwrap();
+    }
+    restart(&mut cluster);
+    assert_eq!(retry(&cluster, |it| it.offset("a", 200)), Ok(20));
+    assert!(retry(&cluster, |it| it.fetch("a", 20)).unwrap().starts_with(&batch(20..21, 4)));
+}
+
+fn fixture_cluster() -> Cluster {
+    let mut cluster = create(&shape(1));
+    cluster.reconfigure(NodeId(1), |config| config.cluster = "fixture".to_owned()).unwrap();
+    cluster
+}
+
+fn tar(cluster: &Cluster, flags: &str) {
+    let status = Command::new("tar").args([flags, FIXTURE, "node-1"]).current_dir(cluster.directory()).status();
+    assert!(status.unwrap().success());
+}
+
+#[test]
+fn journals_of_version_2_open() {
+    let mut cluster = fixture_cluster();
+    tar(&cluster, "-xzmof");
+    restart(&mut cluster);
+    assert_only_the_new_topic_shows(&cluster);
+}
+
+#[test]
+#[ignore = "later builds must open the file that is committed"]
+fn write_fixture_of_version_2() {
+    assert!(!Path::new(FIXTURE).exists());
+    let mut cluster = fixture_cluster();
+    restart(&mut cluster);
+    leader(&cluster, "quiet");
+    reuse_shards(&cluster);
+    cluster.kill(NodeId(1)).unwrap();
+    tar(&cluster, "-czSf");
+}
+
+#[test]
+fn every_node_changes_topics_and_shows_the_change() {
+    let cluster = start(&shape(3));
+    leader(&cluster, "quiet");
+    for node in cluster.ids() {
+        let mut client = Connection::open(&cluster, node);
+        assert_eq!(client.create_topic("a", 1, PLAIN), Ok(()));
+        assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "-1");
+        assert_eq!(client.alter("a", "retention.ms", Some("5000")), Ok(()));
+        assert_eq!(grow(&mut client, "a", 3), Ok(()));
+        for other in cluster.ids() {
+            let mut other = Connection::open(&cluster, other);
+            assert_eq!(setting(&mut other, "a", "retention.ms").unwrap(), "5000");
+            assert_eq!(other.metadata("a").topics[0].partitions.len(), 3);
+        }
+        assert_eq!([3, 4].map(|count| grow(&mut client, "a", count)), [Err(ResponseError::InvalidPartitions); 2]);
+        assert_eq!(client.delete_topic("a"), Ok(()));
+        assert_eq!(client.delete_topic("a"), Err(ResponseError::UnknownTopicOrPartition));
+    }
+}
+
+#[test]
+fn settings_take_effect_or_are_refused() {
+    let mut cluster = start(&shape(1));
+    let mut client = leader(&cluster, "quiet");
+    assert_eq!(client.alter("orders", "cleanup.policy", Some("compact")), Err(ResponseError::InvalidConfig));
+    assert_eq!(client.alter("orders", "max.message.bytes", Some("1000")), Ok(()));
+    assert_eq!(client.produce("orders", batch(0..1, 1000)), Err(ResponseError::MessageTooLarge));
+    assert_eq!(client.alter("orders", "max.message.bytes", None), Ok(()));
+    assert_eq!(client.produce("orders", batch(0..1, 1000)), Ok(0));
+    assert_eq!(client.delete_topic("orders"), Err(ResponseError::PolicyViolation), "the topic is declared");
+
+    let twice = create_topics_request::CreatableTopic::default().with_name(name("a")).with_num_partitions(1);
+    let created =
+        client.call(7, &CreateTopicsRequest::default().with_topics(vec![twice.with_replication_factor(1); 2]));
+    assert_eq!(
+        Vec::from_iter(created.topics.iter().map(|it| check(it.error_code))),
+        [Err(ResponseError::InvalidRequest)]
+    );
+
+    // The later of a client's and the configuration's retention counts.
+    assert_eq!(client.alter("orders", "retention.ms", Some("5000")), Ok(()));
+    for (declared_ms, expected) in [(0, "5000"), (7000, "7000")] {
+        let declare = |config: &mut Config| config.kafka.topics.get_mut("orders").unwrap().retention_ms = declared_ms;
+        cluster.reconfigure(NodeId(1), declare).unwrap();
+        restart(&mut cluster);
+        assert_eq!(retry(&cluster, |it| setting(it, "orders", "retention.ms")).unwrap(), expected);
+    }
+}
+
+#[test]
+fn topics_are_created_on_first_use_while_shards_are_free() {
+    let tune = |config: &mut Config| {
+        declare_topics(config);
+        (config.kafka.auto_create_topics, config.kafka.shards, config.kafka.default_partitions) = (true, 9, Some(2));
+    };
+    let cluster = start(&ClusterOptions { tune, shards: 9, ..shape(3) });
+    leader(&cluster, "quiet");
+    let first_use = |node, topic: &str| {
+        wait_for(&cluster, "the node answers", || {
+            let request = metadata_request(topic).with_allow_auto_topic_creation(true);
+            let found = Connection::open(&cluster, node).call(12, &request).topics.remove(0);
+            let result = check(found.error_code).map(|()| found.partitions.len());
+            Some(result).filter(|result| *result != Err(ResponseError::LeaderNotAvailable))
+        })
+    };
+    assert_ne!(leader(&cluster, "quiet").metadata("unwanted").topics[0].error_code, 0);
+    for node in cluster.ids() {
+        assert_eq!(first_use(node, &format!("of-{node}")), Ok(2));
+    }
+    assert_eq!(first_use(NodeId(1), "one-more"), Err(ResponseError::UnknownTopicOrPartition));
+}
