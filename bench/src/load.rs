@@ -105,7 +105,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 
 /// Checks that all committed records from `from` on are those of a load, because a release would drop others, too.
 /// Returns the last index that it has checked.
-fn check_unused(
+pub(crate) fn check_unused(
     options: &ClientOptions,
     shard: ShardId,
     from: Index,
@@ -135,7 +135,7 @@ fn check_unused(
 }
 
 /// Measures durable writes beside the node's log. Returns `None` if the log is not in a writable directory here.
-fn disk_floor(config: &Config, interrupt: &Interrupt) -> Option<Histogram<u64>> {
+pub(crate) fn disk_floor(config: &Config, interrupt: &Interrupt) -> Option<Histogram<u64>> {
     let has_log = config.log.device.0.is_empty() && config.data_dir.is_dir();
     let writes = has_log.then(|| floor::majority(&config.data_dir, 1, FLOOR_TIME, interrupt))?;
     writes.ok().filter(|writes| !writes.is_empty())

@@ -20,6 +20,7 @@ mod path;
 mod pauses;
 mod peers;
 mod plot;
+mod report;
 mod restart;
 mod ring;
 mod ring_load;
@@ -48,6 +49,8 @@ enum Command {
     Tasks(tasks::Arguments),
     /// Load on a cluster that runs already, with the cause of its latency
     Load(load::Arguments),
+    /// Report on a cluster that runs already, for publication: hardware, floors, p50 to p99.99 and a plot
+    Report(report::Arguments),
     /// Latency that a commit would have on a rack, leg by leg, beside a bare round trip
     Path(path::Arguments),
     /// Round trip of a frame through a link between two cores, beside a raw socket
@@ -111,6 +114,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
         Command::Commit(arguments) => commit::run(&arguments),
         Command::Tasks(arguments) => tasks::run(&arguments),
         Command::Load(arguments) => load::run(&arguments),
+        Command::Report(arguments) => report::run(&arguments),
         Command::Path(arguments) => path::run(&arguments),
         Command::Link(arguments) => link::run(&arguments),
         Command::Ring(arguments) => ring::run(&arguments),

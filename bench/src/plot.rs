@@ -17,9 +17,14 @@ const COLORS: [&str; 4] = ["#2563eb", "#c2410c", "#15803d", "#7e22ce"];
 /// Returns the shortest latency in microseconds, then latencies that fewer and fewer commits exceed. Two points halve
 /// their number.
 pub(crate) fn exceeded_us(latencies_ns: &Histogram<u64>) -> Vec<f64> {
+    curve(latencies_ns.len(), |part| latencies_ns.value_at_quantile(part) as f64 / 1000.0)
+}
+
+/// Like [`exceeded_us`], for `count` latencies with these quantiles.
+pub(crate) fn curve(count: u64, quantile_us: impl Fn(f64) -> f64) -> Vec<f64> {
     let exceeding = (0..40).map(|step| 0.5_f64.powf(f64::from(step) / 2.0));
-    let counted = exceeding.take_while(|part| part * latencies_ns.len() as f64 >= 1.0);
-    counted.map(|part| latencies_ns.value_at_quantile(1.0 - part) as f64 / 1000.0).collect()
+    let counted = exceeding.take_while(|part| part * count as f64 >= 1.0);
+    counted.map(|part| quantile_us(1.0 - part)).collect()
 }
 
 /// Draws curves of [`exceeded_us`] as SVG, both axes on logarithmic scales.

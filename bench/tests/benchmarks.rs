@@ -254,6 +254,46 @@ fn load_measures_a_running_cluster_and_compares_two_runs() {
 }
 
 #[test]
+fn report_has_hardware_floors_and_quantiles_but_no_address() {
+    let _turn = turn();
+    let (files, within) = (TempDir::new("report"), TempDir::new("report-cluster"));
+    // This benchmark builds the command, which then stands beside it.
+    run(&["commit", "--json", "--nodes", "1", "--seconds", "1"]);
+    let program = std::path::Path::new(env!("CARGO_BIN_EXE_plimsoll-bench")).with_file_name("plimsoll");
+    let options = plimsoll::local::ClusterOptions { tune: plimsoll::local::relax_timeouts, ..Default::default() };
+    let mut cluster = plimsoll::local::Cluster::new(&program, &within.0.join("nodes"), &options).unwrap();
+    cluster.start_all().unwrap();
+    let leader = cluster.await_leaders().unwrap()[0];
+    let (config, out) = (cluster.config_path(leader).display().to_string(), files.0.join("out"));
+    let out_text = out.display().to_string();
+    let report = ["report", "--config", &config, "--shard", "0", "--rate", "200", "--seconds", "1", "--out", &out_text];
+    let written = output(&report);
+    assert!(written.status.success(), "{written:?}");
+    let [page, json, picture] =
+        ["report.md", "report.json", "latency.svg"].map(|name| std::fs::read_to_string(out.join(name)).unwrap());
+    for part in ["| p99.99 |", "| Disk of node 3 |", " and back |", "| Processor |", "| cores |", "all on one machine"]
+    {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+    for private in ["127.0.0.1", &within.0.display().to_string()] {
+        assert!(!page.contains(private) && !json.contains(private), "{private}: {page}{json}");
+    }
+    let json: Value = serde_json::from_str(&json).unwrap();
+    assert!(json["commit"]["us"]["p50"].as_f64().unwrap() > 0.0, "{json}");
+    assert!(json["commit"]["us"]["p99.99"].is_null(), "200 samples have none: {json}");
+    assert_eq!(json["floors"]["link_mean_us"].as_object().unwrap().len(), 2, "{json}");
+    assert_eq!(picture.matches("<polyline").count(), 4, "{picture}");
+    std::fs::remove_dir_all(&out).unwrap();
+
+    let follower = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    cluster.kill(follower).unwrap();
+    let refused = output(&report);
+    let errors = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && errors.contains(&format!("node {follower} does not answer")), "{errors}");
+    std::fs::remove_dir(&out).unwrap();
+}
+
+#[test]
 fn takeover_reports_submits_and_elections() {
     let _turn = turn();
     let report = run(&["takeover", "--batches", "10", "--elections", "2", "--json"]);
