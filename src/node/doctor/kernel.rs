@@ -20,6 +20,7 @@ pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut R
     let limit = getrlimit(Resource::Memlock).current;
     memlock(limit, wanted_bytes(config, built_with(LinkKind::Rdma)), report);
     huge_pages(machine, config.is_some_and(|config| config.links.contains(&LinkKind::Dpdk)), report);
+    buffer_pages(machine, report);
 }
 
 /// Returns the memory that a node's lanes lock: their buffers for the disk, and with RDMA also the receive slots of the
@@ -108,8 +109,6 @@ pub(super) fn huge_pages(machine: &Machine, is_wanted: bool, report: &mut Report
     let reserved = number("HugePages_Total").unwrap_or(0);
     let free = number("HugePages_Free").unwrap_or(0);
     let size_kib = number("Hugepagesize").unwrap_or(2048);
-    let transparent = machine.read("sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
-    let transparent = parse_choice(&transparent).to_owned();
     if reserved > 0 {
         report.ok(topic, format!("{reserved} of {size_kib} KiB reserved, {free} free"));
     } else if is_wanted {
@@ -118,14 +117,21 @@ pub(super) fn huge_pages(machine: &Machine, is_wanted: bool, report: &mut Report
             "none is reserved: DPDK is slower, and cannot drive a card without an IOMMU",
             crate::io::pci::RESERVE_HUGE_PAGES,
         );
-    } else if transparent == "never" {
-        report.suboptimal(
-            topic,
-            "none is reserved, and transparent ones are disabled",
-            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled",
-        );
     } else {
-        let transparent = if transparent.is_empty() { "unknown".to_owned() } else { transparent };
-        report.ok(topic, format!("none is reserved; transparent ones: {transparent}. Only DPDK needs reserved ones"));
+        report.ok(topic, "none is reserved. Only DPDK needs reserved ones");
+    }
+}
+
+/// The lanes' buffers ask for transparent huge pages. Reserved ones do not serve them.
+pub(super) fn buffer_pages(machine: &Machine, report: &mut Report) {
+    let topic = "buffer pages";
+    let setting = machine.read("sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    match parse_choice(&setting) {
+        mode @ ("always" | "madvise") => report.ok(topic, format!("the buffers get huge pages ({mode})")),
+        _ => report.suboptimal(
+            topic,
+            "the buffers have pages of 4 KiB, because transparent huge pages are disabled",
+            "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled",
+        ),
     }
 }

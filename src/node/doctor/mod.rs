@@ -11,10 +11,13 @@ mod network;
 mod processor;
 mod rdma;
 mod security;
+mod sockets;
 mod start;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod topology;
+mod unit;
 
 use core::fmt;
 
@@ -67,8 +70,11 @@ pub fn examine(config: Option<&Config>) -> Report {
     kernel::examine(&machine, config, &mut report);
     processor::examine(&machine, config, &mut report);
     storage::examine(&machine, config, &mut report);
+    sockets::examine(&machine, config, &mut report);
     network::examine(&machine, config, &mut report);
     if let Some(config) = config {
+        topology::examine(&machine, config, &mut report);
+        unit::examine(&machine, config, &mut report);
         security::examine(config, &mut report);
         start::examine(config, &mut report);
     }

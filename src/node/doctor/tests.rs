@@ -192,6 +192,22 @@ fn durable_write_is_rated_by_its_median() {
 }
 
 #[test]
+fn hand_offs_and_polling_are_reported() {
+    let latency =
+        WriteLatency { p50: Duration::from_micros(9), p99: Duration::from_micros(20), count: 9, is_direct: true };
+    let rate = |topic, hand_offs| {
+        let write = LaneWrite { latency, block_bytes: 512, is_polled: true, hand_offs };
+        finding(topic, |report| storage::lane_write("/x", &write, report))
+    };
+    expect(&rate("durable write", Some(0)), Rating::Ok, "512 B on /x: p50 9 us, p99 20 us (9 writes, polled)", "");
+    expect(&rate("hand-off", Some(0)), Rating::Ok, "starts its writes itself", "");
+    expect(&rate("hand-off", Some(8)), Rating::Suboptimal, "8 of 8 writes on /x went to a worker", "raw device");
+    expect(&rate("hand-off", None), Rating::Suboptimal, "without io_uring", "allow io_uring");
+    let unpolled = finding("disk polling", |report| storage::polling("/x", Err("a reason"), report));
+    expect(&unpolled, Rating::Suboptimal, "wait for an interrupt: a reason", "nvme.poll_queues");
+}
+
+#[test]
 fn cores_are_rated_by_isolation() {
     let cpu = "sys/devices/system/cpu";
     let machine = |isolated: &str, nohz: &str| {
@@ -323,35 +339,17 @@ fn kernel_findings_have_advice() {
     };
     expect(&pages("4", "never", true), Rating::Ok, "4 of 2048 KiB reserved, 3 free", "");
     expect(&pages("0", "always [madvise] never", true), Rating::Missing, "without an IOMMU", "vm.nr_hugepages");
-    expect(&pages("0", "always madvise [never]", false), Rating::Suboptimal, "disabled", "madvise");
-    expect(&pages("0", "always [madvise] never", false), Rating::Ok, "transparent ones: madvise", "");
+    expect(&pages("0", "always [madvise] never", false), Rating::Ok, "Only DPDK needs", "");
 }
 
 #[test]
-fn socket_buffers_are_rated_by_size() {
-    let fake = FakeMachine::with(&[
-        ("proc/sys/net/core/rmem_max", "212992"),
-        ("proc/sys/net/core/wmem_max", "8388608"),
-        ("proc/sys/net/core/busy_poll", "0"),
-        ("proc/sys/kernel/osrelease", "6.1.0-13-amd64"),
-        ("sys/class/net/lo/mtu", "65536"),
-        ("sys/class/net/ens5/device/vendor", ""),
-        ("sys/class/net/ens5/napi_defer_hard_irqs", "0"),
-    ]);
-    let mut report = Report::default();
-    network::udp(&fake.machine(), &mut report);
-    network::busy_poll(&fake.machine(), &mut report);
-    expect(one(&report, "UDP receive buffer"), Rating::Suboptimal, "up to 208 KiB", "sysctl net.core.rmem_max=4194304");
-    expect(one(&report, "UDP send buffer"), Rating::Ok, "up to 8192 KiB", "");
-    expect(one(&report, "GSO and GRO"), Rating::Ok, "kernel 6.1 has both", "");
-    expect(one(&report, "busy polling"), Rating::Suboptimal, "busy_poll 0", "/sys/class/net/ens5/napi_defer_hard_irqs");
-    fake.put("sys/class/net/ens5/napi_defer_hard_irqs", "2");
-    fake.put("proc/sys/kernel/osrelease", "4.14.0");
-    let mut report = Report::default();
-    network::udp(&fake.machine(), &mut report);
-    network::busy_poll(&fake.machine(), &mut report);
-    expect(one(&report, "busy polling"), Rating::Ok, "interrupts deferred: yes", "");
-    expect(one(&report, "GSO and GRO"), Rating::Missing, "kernel 4.14", "5.0");
+fn buffers_need_transparent_huge_pages() {
+    let rate = |setting: &str| {
+        let fake = FakeMachine::with(&[("sys/kernel/mm/transparent_hugepage/enabled", setting)]);
+        finding("buffer pages", |report| kernel::buffer_pages(&fake.machine(), report))
+    };
+    expect(&rate("always [madvise] never"), Rating::Ok, "the buffers get huge pages", "");
+    expect(&rate("always madvise [never]"), Rating::Suboptimal, "4 KiB", "echo madvise");
 }
 
 #[test]

@@ -351,6 +351,11 @@ fn wanted_window(longest_bytes: usize) -> usize {
     (WINDOW_BYTES / longest_bytes).clamp(*WINDOW_DATAGRAMS.start(), *WINDOW_DATAGRAMS.end())
 }
 
+/// Returns the value of `net.core.rmem_max` and `wmem_max` with which an unprivileged lane gets its buffers.
+pub(crate) fn buffer_limit_bytes(mtu_bytes: usize, is_v6: bool, peers: usize) -> usize {
+    limit_for(longest_datagram(mtu_bytes, is_v6), peers.max(1))
+}
+
 /// The kernel grants twice its limit.
 fn limit_for(longest_bytes: usize, sharers: usize) -> usize {
     wanted_window(longest_bytes) * charged_bytes(longest_bytes) * sharers / 2

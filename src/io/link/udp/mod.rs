@@ -42,6 +42,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 
 use self::base::UdpBase;
+pub(crate) use self::base::buffer_limit_bytes;
 use self::syscalls::SyscallDriver;
 use crate::address::{Address, Resolution, Resolver};
 use crate::io::Full;

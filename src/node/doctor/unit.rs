@@ -1,0 +1,90 @@
+//! Checks that the installed systemd unit allows what the configuration needs.
+
+use super::Report;
+use super::machine::Machine;
+use crate::node::config::{Config, LinkKind};
+
+const UNIT: &str = "plimsoll.service";
+
+/// The directories with units, by descending priority.
+const DIRECTORIES: [&str; 4] =
+    ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
+
+pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
+    let Some(settings) = read_settings(machine) else { return };
+    let values =
+        |key: &'static str| settings.lines().filter_map(move |line| line.trim().strip_prefix(key)?.strip_prefix('='));
+    let hides_devices = values("PrivateDevices").next_back().is_some_and(|value| matches!(value, "yes" | "true"));
+    // A unit that does not protect the clock, and lists no device, allows all devices.
+    let allows_all = values("DeviceAllow").chain(values("ProtectClock")).next().is_none();
+    let allows = |fits: fn(&str) -> bool| !hides_devices && (allows_all || values("DeviceAllow").any(fits));
+    let uses = |link| config.links.contains(&link);
+    let needs = [
+        ("raw-device", !config.log.device.0.is_empty(), allows(is_disk)),
+        ("busy-poll", config.polls_card(), values("AmbientCapabilities").any(|value| value.contains("CAP_NET_ADMIN"))),
+        ("rdma", uses(LinkKind::Rdma), allows(|device| device.contains("infiniband"))),
+        ("dpdk", uses(LinkKind::Dpdk), allows(|device| device.contains("vfio"))),
+    ];
+    for (name, _, is_met) in needs.into_iter().filter(|(_, is_needed, _)| *is_needed) {
+        if is_met {
+            report.ok("unit", format!("{UNIT} allows {name}"));
+        } else {
+            let directory = format!("/etc/systemd/system/{UNIT}.d");
+            report.missing(
+                "unit",
+                format!("{UNIT} lacks the drop-in {name}.conf"),
+                format!(
+                    "mkdir -p {directory}; ln -s /usr/share/plimsoll/drop-ins/{name}.conf {directory}/; systemctl daemon-reload"
+                ),
+            );
+        }
+    }
+}
+
+fn is_disk(device: &str) -> bool {
+    device.starts_with("block-")
+        || device.starts_with("/dev/") && !device.contains("vfio") && !device.contains("infiniband")
+}
+
+/// Returns the text of the unit and its drop-ins, in the order in which systemd reads them. `None` without a unit.
+fn read_settings(machine: &Machine) -> Option<String> {
+    let find = |name: &str| DIRECTORIES.iter().find_map(|directory| machine.read(format!("{directory}/{name}")));
+    let mut texts = vec![find(UNIT)?];
+    let mut names: Vec<String> = DIRECTORIES.iter().flat_map(|it| machine.list(format!("{it}/{UNIT}.d"))).collect();
+    names.retain(|name| name.ends_with(".conf"));
+    names.sort();
+    texts.extend(names.iter().filter_map(|name| find(&format!("{UNIT}.d/{name}"))));
+    Some(texts.join("\n"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::node::config::DevicePaths;
+    use crate::node::doctor::Rating;
+    use crate::node::doctor::tests::{FakeMachine, expect, finding};
+
+    type Change = fn(&mut Config);
+
+    #[test]
+    fn each_shipped_drop_in_meets_its_need() {
+        let shipped =
+            |name: &str| std::fs::read_to_string(format!("{}/deploy/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let needs: [(&str, Change); 4] = [
+            ("raw-device", |config| config.log.device = DevicePaths(vec!["/dev/nvme0n1".into()])),
+            ("busy-poll", |config| config.cpu.busy_poll = true),
+            ("rdma", |config| config.links = vec![LinkKind::Rdma]),
+            ("dpdk", |config| config.links = vec![LinkKind::Dpdk]),
+        ];
+        let fake = FakeMachine::with(&[("usr/lib/systemd/system/plimsoll.service", &shipped(UNIT))]);
+        for (name, change) in needs {
+            let mut config = Config::example(1, 3);
+            change(&mut config);
+            let rate = || finding("unit", |report| examine(&fake.machine(), &config, report));
+            expect(&rate(), Rating::Missing, &format!("lacks the drop-in {name}.conf"), "ln -s");
+            fake.put(&format!("etc/systemd/system/{UNIT}.d/{name}.conf"), &shipped(&format!("drop-ins/{name}.conf")));
+            expect(&rate(), Rating::Ok, name, "");
+        }
+    }
+}
