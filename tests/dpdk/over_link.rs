@@ -107,7 +107,7 @@ impl LinkEchoClient {
             }
             self.link.flush();
             if self.answered >= reported + 25 {
-                reported = self.answered;
+                reported += 25;
                 print_event(format_args!("answered {reported} bytes={}", self.bytes));
             }
         }
