@@ -153,8 +153,11 @@ pub const JUMP_MAX: u64 = 1 << 40;
 /// Highest valid index. Sums with it do not overflow.
 pub const INDEX_MAX: u64 = 1 << 62;
 
-/// The newest log format version that this build reads. It writes version 1 until a log drops entries.
-pub const LOG_FORMAT_VERSION: u8 = 2;
+/// The newest log format version that this build reads. A log has the oldest version that can hold its records.
+pub const LOG_FORMAT_VERSION: u8 = 3;
+
+/// The first log format version with rewritten entries.
+pub(crate) const REWRITTEN_LOG_VERSION: u8 = 3;
 
 /// Highest epoch in a record. The next number means "never".
 pub const EPOCH_MAX: u32 = u32::MAX - 1;

@@ -15,6 +15,7 @@ use super::lifelines::PeerLifelines;
 use super::outbox::Outbox;
 use super::relay::GatewayRelay;
 use super::repair::LaneRepairs;
+use super::space::SpaceWatch;
 use super::streams::LaneStreams;
 use super::timers::Timers;
 use super::{LaneOptions, Platform};
@@ -35,6 +36,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) clients: Clients,
     pub(super) drain: DrainState,
     pub(super) idle: IdleWatch,
+    pub(super) space: SpaceWatch,
     pub(super) founding: FoundingSearch,
     pub(super) relay: GatewayRelay,
     pub(super) repairs: LaneRepairs,
@@ -91,6 +93,7 @@ impl<P: Platform> Context<P> {
             clients: Clients::default(),
             drain: DrainState::default(),
             idle: IdleWatch::default(),
+            space: SpaceWatch::default(),
             founding: FoundingSearch::default(),
             relay: GatewayRelay::default(),
             repairs: LaneRepairs::default(),

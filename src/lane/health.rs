@@ -122,8 +122,6 @@ pub(super) struct HealthCheck {
     late_time: Duration,
     /// How long the log has been full.
     full_time: Duration,
-    /// The time after which the log knows which of its recovered entries are needed.
-    recovered_at: Option<Time>,
     /// Slowness causes no transfer before this time.
     backoff_until: Time,
     backoff: Duration,
@@ -234,12 +232,7 @@ impl HealthCheck {
         }
         let before = self.impairment;
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
-        if self.has_recovered(cx) && cx.log.is_usage_known() {
-            cx.observer.log_usage(cx.log.usage(), cx.clients.rejected_submits.log_full);
-            if let Some(streams) = &cx.streams {
-                streams.report_log_usage(&cx.log);
-            }
-        }
+        super::space::review(shards, cx);
         report_due_releases(shards, cx);
         if self.impairment != before {
             self.update_fitness(shards);
@@ -257,16 +250,6 @@ impl HealthCheck {
         if why.is_slowness() && has_transferred {
             self.start_backoff(cx.now, &cx.options);
         }
-    }
-
-    /// Whether the log has learned which of its recovered entries are needed. A wrapped log looks full until the first
-    /// turn has applied the commits. With an engine, the streams must be scanned and the checkpoint found, too.
-    fn has_recovered<P: Platform>(&mut self, cx: &Context<P>) -> bool {
-        if self.recovered_at.is_none() && cx.due_streams.is_empty() {
-            let wait = if cx.streams.is_some() { cx.options.election_timeout } else { Duration::ZERO };
-            self.recovered_at = Some(cx.now.plus(wait));
-        }
-        self.recovered_at.is_some_and(|at| cx.now > at)
     }
 
     /// Reports a log that a write has just filled, so that the acknowledgement of that write says so.

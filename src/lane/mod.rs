@@ -18,6 +18,7 @@
 //! | `balance` | which node is to lead which shard |
 //! | `health`, `stall` | whether this node can serve, and when it did not run |
 //! | `idle` | the proof that an idle log's last batches are durable |
+//! | `space` | how much of the log is used, and whether it may rewrite entries |
 //! | `repair` | copies of damaged entries, from the peers and for them |
 //! | `drain` | stopping without losing accepted submits |
 //! | `metrics`, `report` | statistics for operators, and observations about health |
@@ -52,6 +53,7 @@ mod report;
 mod requests;
 mod reserved;
 mod shard;
+mod space;
 mod stall;
 mod streams;
 #[cfg(test)]

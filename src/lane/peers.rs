@@ -30,6 +30,7 @@ impl Peers {
         match event {
             PeerEvent::Up(peer) => {
                 cx.has_new_peers = true;
+                cx.space.on_connected();
                 cx.connected_peers.insert(peer, cx.observer.store_tag(peer));
                 heartbeats::on_connected(shards, cx, peer);
                 catch_up::on_contact(cx, peer, true);

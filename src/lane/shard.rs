@@ -440,7 +440,7 @@ impl Shard {
             commit: self.raft.commit(),
             durable: self.durable,
             elections: self.elections,
-            log_used_permille: cx.log.pinned_permille(self.id),
+            log_used_permille: cx.log_used_permille(self.id),
         }
     }
 

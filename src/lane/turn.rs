@@ -205,8 +205,8 @@ impl<P: Platform> Lane<P> {
 
     /// Processes finished disk operations. Only they make entries and votes durable.
     fn poll_disk(&mut self) -> Result<usize, StopReason> {
-        let work = self.context.log.poll(&mut |event| self.log_events.push(event));
-        self.reclaim_segment();
+        let mut work = self.context.log.poll(&mut |event| self.log_events.push(event));
+        work += usize::from(self.reclaim_segment());
         if !self.log_events.is_empty() {
             self.process_log_events()?;
         }
@@ -351,8 +351,9 @@ impl<P: Platform> Lane<P> {
         self.link.extend_deadlines(stall);
     }
 
-    /// Takes the next step towards overwriting the log's oldest segment, if the log needs it.
-    fn reclaim_segment(&mut self) {
+    /// Takes the next step towards overwriting the log's oldest segment, if the log needs it. Returns whether another
+    /// step is due at once.
+    fn reclaim_segment(&mut self) -> bool {
         let Lane { shards, context: Context { log, streams, .. }, log_events, .. } = self;
         let mut state_of = |id, into: &mut Vec<u8>| {
             if let Some(streams) = streams {
@@ -360,6 +361,7 @@ impl<P: Platform> Lane<P> {
             }
         };
         log.reclaim_segment(&mut state_of, &mut |event| log_events.push(event));
+        log.rewrite_needed(&mut state_of, &mut |event| log_events.push(event))
     }
 
     fn process_log_events(&mut self) -> Result<(), StopReason> {

@@ -20,6 +20,9 @@ pub(super) const WHOLE_LOG: u8 = 1;
 /// Version of a log that overwrites its oldest segments, and of its later batches.
 pub(super) const CIRCULAR_LOG: u8 = 2;
 
+/// Version of a circular log from its first rewritten entry on.
+pub(super) const REWRITTEN_LOG: u8 = crate::limits::REWRITTEN_LOG_VERSION;
+
 /// Smallest block of any disk. Batches begin at multiples of it on every disk.
 pub(super) const BLOCK_BYTES_MIN: usize = 512;
 

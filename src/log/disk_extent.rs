@@ -45,9 +45,13 @@ pub(super) struct DiskExtent {
     pub(super) batch_bytes: u32,
     /// Offset of the next batch that holds entries of this extent, or held superseded ones.
     pub(super) next_batch: Option<NonZeroU32>,
+    /// Length of the entries. An estimate if the extent has lost some.
+    pub(super) entry_bytes: u32,
+    /// Whether the entries were written again, out of the shard's order: see [`super::rewritten`].
+    pub(super) is_rewritten: bool,
 }
 
-const _: () = assert!(size_of::<DiskExtent>() == 40, "the log's docs state the size");
+const _: () = assert!(size_of::<DiskExtent>() == 48, "the log's docs state the size");
 const _: () = assert!(ENTRY_BYTES_MAX <= FETCH_BYTES as usize, "the largest entry fits an extent");
 
 impl DiskExtent {
@@ -61,17 +65,37 @@ impl DiskExtent {
             len_bytes: extent.len_bytes,
             batch_bytes: batch.end.offset - extent.place.offset,
             next_batch: None,
+            entry_bytes: extent.len_bytes,
+            is_rewritten: false,
         }
+    }
+
+    /// Returns the extent without the entries before `first`, which must not be after its last entry. The region stays.
+    pub(super) fn starting_at(self, first: u64) -> DiskExtent {
+        let first = first.max(self.first);
+        DiskExtent { first, ..self.with_count((self.end() - first) as u32) }
+    }
+
+    /// Returns the extent with only its first `count` entries. The region stays.
+    pub(super) fn with_count(self, count: u32) -> DiskExtent {
+        let entry_bytes = (u64::from(self.entry_bytes) * u64::from(count) / u64::from(self.count.max(1))) as u32;
+        DiskExtent { count, entry_bytes, ..self }
+    }
+
+    pub(super) fn last(&self) -> EntryId {
+        EntryId { term: Term(self.term), index: Index(self.end() - 1) }
     }
 
     /// Adds a memory extent from this batch if it continues this extent within the limit. Returns whether it did.
     pub(super) fn try_append(&mut self, batch: &BatchRange, extent: &MemoryExtent) -> bool {
-        let follows = extent.term == self.term
+        let follows = !self.is_rewritten
+            && extent.term == self.term
             && extent.first == self.end()
             && extent.place.segment == self.place.segment
             && extent.end_offset() - self.place.offset <= FETCH_BYTES;
         if follows {
             self.count += u32::from(extent.count);
+            self.entry_bytes += extent.len_bytes;
             self.len_bytes = extent.end_offset() - self.place.offset;
             if self.next_batch.is_none() && self.len_bytes > self.batch_bytes {
                 self.next_batch = NonZeroU32::new(batch.begin.offset);
@@ -97,6 +121,27 @@ impl DiskExtent {
 pub(super) struct ReadRegion<'a> {
     pub(super) begin: LogPosition,
     pub(super) bytes: &'a [u8],
+}
+
+/// Reads the whole entries of an extent from `wanted` on, blocking. Fails if one of them is damaged.
+#[cfg(feature = "node")]
+pub(super) fn read_entries(
+    disk: &mut impl crate::io::SegmentSource,
+    identity: &LogIdentity,
+    (shard, wanted): (ShardId, Index),
+    extent: &DiskExtent,
+) -> Result<Vec<u8>, alloc::string::String> {
+    let block = disk.block_bytes() as u32;
+    let begin = LogPosition { offset: extent.place.offset - extent.place.offset % block, ..extent.place };
+    let segment = crate::io::SegmentId(begin.segment.into());
+    let mut bytes = alloc::vec![0; (extent.end_offset() - begin.offset).next_multiple_of(block) as usize];
+    disk.read_blocking(segment, begin.offset.into(), &mut bytes).map_err(|error| alloc::format!("{error}"))?;
+    let region = ReadRegion { begin, bytes: &bytes };
+    let (found, damage) = region.find(identity, (shard, wanted), &[extent.starting_at(wanted.0)]);
+    if let Some(damage) = damage.first() {
+        return Err(alloc::format!("{}: entry {} of shard {shard}: {damage}", disk.location_of(segment), damage.entry));
+    }
+    Ok(found.iter().flat_map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]).copied().collect())
 }
 
 /// Error: the region does not hold an entry that was written there.

@@ -3,7 +3,7 @@
 //! A log writes a segment's index when its last entry has left memory. The last part of each segment is kept for it.
 //! ```text
 //!  0  crc           u32   CRC32C of bytes 4..len_bytes
-//!  4  magic         u32   "PLI2"
+//!  4  magic         u32   "PLI2"; "PLI3" if the segment's last batch has version 3
 //!  8  len_bytes     u32   of the index
 //! 12  segment       u32
 //! 16  shards        u32   number of shards with something in this segment
@@ -23,7 +23,7 @@ use core::num::NonZeroU32;
 
 use bytemuck::{Pod, Zeroable};
 
-use super::batch::BatchHeader;
+use super::batch::{BatchHeader, REWRITTEN_LOG};
 use super::disk_extent::DiskExtent;
 use super::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
 use super::memory_extent::LogPosition;
@@ -38,7 +38,10 @@ use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId, Term, Vote, Write
 /// Sequence of writes that hold an index. No batch reaches it.
 pub(super) const INDEX_WRITE: WriteSequence = WriteSequence(u64::MAX);
 
-const MAGIC: u32 = u32::from_le_bytes(*b"PLI2");
+/// Bits in [`ExtentRow::bytes_and_flags`].
+const HAS_STATE: u32 = 1;
+const IS_REWRITTEN: u32 = 2;
+const FLAGS: u32 = 7;
 
 /// Part of a segment that is kept for its index: room for 13,000 extents in 64 MiB.
 const SEGMENT_DIVISOR: u64 = 128;
@@ -89,8 +92,14 @@ struct ExtentRow {
     len_bytes: u32,
     batch_bytes: u32,
     next_batch: u32,
-    /// 1 if an entry of this extent or a later one is a part of a stored state that is not released.
-    has_state: u32,
+    /// Length of the entries, a multiple of 8; 0 if it is unknown. Plus [`HAS_STATE`] if an entry of this extent or a
+    /// later one is a part of a stored state that is not released, and [`IS_REWRITTEN`].
+    bytes_and_flags: u32,
+}
+
+/// Returns the magic number of an index. Builds that know no rewritten entries must not trust an index with them.
+fn magic(last: &BatchHeader) -> u32 {
+    u32::from_le_bytes(if last.version >= REWRITTEN_LOG { *b"PLI3" } else { *b"PLI2" })
 }
 
 /// Returns the offset in a segment at which its index begins. Batches end before it.
@@ -222,7 +231,7 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
     };
     let mut count = 0;
     for log in &shards.logs {
-        let extents = log.extents_in(segment);
+        let extents: Vec<&DiskExtent> = log.extents_in(segment).collect();
         let has_vote = log.vote != Vote::default() && log.vote_segment == segment;
         let has_base = log.before.index > Index::ZERO && log.base_segment == segment;
         if extents.is_empty() && !has_vote && !has_base {
@@ -231,9 +240,9 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
         count += 1;
         // Later batches may be lost in a crash, and then earlier versions of later entries come back.
         let (base_payload, base_has_members) = if has_base { log.base_payload() } else { (&[][..], false) };
-        let kept = log.last_through_segment(segment).map_or(log.before.index, |last| last.index);
-        let first = extents.first().map_or(Index(u64::MAX), |extent| Index(extent.first));
-        let members = log.members.between(first, kept);
+        let kept = log.last_through_segment(segment).unwrap_or_default().index.max(log.rewritten_through());
+        let named = extents.iter().flat_map(|extent| log.members.between(Index(extent.first), extent.last().index));
+        let members: Vec<NamedMembers> = named.copied().collect();
         put(bytemuck::bytes_of(&ShardRow {
             shard: log.shard.0,
             extents: extents.len() as u32,
@@ -250,23 +259,15 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
             committed: log.committed.min(kept).0.saturating_sub(log.before.index.0).try_into().unwrap_or(u32::MAX),
         }))?;
         for extent in extents {
-            put(bytemuck::bytes_of(&ExtentRow {
-                first: extent.first,
-                term: extent.term,
-                offset: extent.place.offset,
-                count: extent.count,
-                len_bytes: extent.len_bytes,
-                batch_bytes: extent.batch_bytes,
-                next_batch: extent.next_batch.map_or(0, NonZeroU32::get),
-                has_state: u32::from(log.holds_state() && extent.first <= log.last_state.0),
-            }))?;
+            let has_state = log.holds_state() && extent.first <= log.last_state.0;
+            put(bytemuck::bytes_of(&ExtentRow::new(extent, has_state)))?;
         }
-        put(bytemuck::cast_slice(members))?;
+        put(bytemuck::cast_slice(&members))?;
         put(base_payload)?;
     }
     let mut header = IndexHeader {
         crc: 0,
-        magic: MAGIC,
+        magic: magic(&span.last),
         len_bytes: at as u32,
         segment,
         shards: count,
@@ -297,7 +298,7 @@ impl SegmentIndex {
         let len_bytes = header.len_bytes as usize;
         let room = disk.segment_bytes() - offset;
         // The segment may have been overwritten: then it still holds the index of an earlier one.
-        let is_valid = header.magic == MAGIC && u64::from(header.segment) == segment;
+        let is_valid = header.magic == magic(&header.last) && u64::from(header.segment) == segment;
         if !is_valid || len_bytes < size_of::<IndexHeader>() || header.len_bytes as u64 > room {
             return Ok(None);
         }
@@ -342,6 +343,10 @@ impl SegmentIndex {
 
     /// Adds the segment's content to the shards.
     fn replay(&self, cluster: ClusterId, shards: &mut Shards) -> Result<(), OpenError> {
+        // Earlier releases did not note the length of entries.
+        let entries: u64 = self.rows().flat_map(|(_, extents, ..)| extents).map(|extent| u64::from(extent.count)).sum();
+        let mean_bytes = u64::from(self.header.last.offset) / entries.max(1);
+        shards.begins_late |= self.header.last.version >= REWRITTEN_LOG;
         for (row, extents, members, base_payload) in self.rows() {
             let position = shards.position_of(ShardId(row.shard));
             let log = &mut shards.logs[position];
@@ -362,8 +367,16 @@ impl SegmentIndex {
                 shards.is_restarted |= log.replay_base(cluster, base, content, false);
                 log.base_segment = self.header.segment;
             }
+            let mut last_copy = Index::ZERO;
             for extent in extents {
-                let (has_state, extent) = (extent.has_state > 0, extent.decode(self.header.segment));
+                let has_state = extent.bytes_and_flags & HAS_STATE != 0;
+                let extent = extent.decode(self.header.segment, mean_bytes);
+                if extent.is_rewritten {
+                    last_copy = extent.last().index;
+                    let copies = shards.logs[position].copies.get_or_insert_default();
+                    copies.add_extent(extent, Index(row.last_data), has_state);
+                    continue;
+                }
                 let first = EntryId { term: Term(extent.term), index: Index(extent.first) };
                 shards.replay_entry(position, first, extent.place)?;
                 let log = &mut shards.logs[position];
@@ -375,7 +388,10 @@ impl SegmentIndex {
             }
             let log = &mut shards.logs[position];
             for named in members {
-                log.members.push(Index(named.index), bytemuck::bytes_of(&named.members));
+                match &mut log.copies {
+                    Some(copies) if named.index <= last_copy.0 => copies.members.push(named),
+                    _ => log.members.push(Index(named.index), bytemuck::bytes_of(&named.members)),
+                }
             }
             log.last_data = log.last_data.max(Index(row.last_data));
         }
@@ -406,7 +422,26 @@ impl SegmentIndex {
 }
 
 impl ExtentRow {
-    fn decode(&self, segment: u32) -> DiskExtent {
+    fn new(extent: &DiskExtent, has_state: bool) -> ExtentRow {
+        let flags = if has_state { HAS_STATE } else { 0 } | if extent.is_rewritten { IS_REWRITTEN } else { 0 };
+        ExtentRow {
+            first: extent.first,
+            term: extent.term,
+            offset: extent.place.offset,
+            count: extent.count,
+            len_bytes: extent.len_bytes,
+            batch_bytes: extent.batch_bytes,
+            next_batch: extent.next_batch.map_or(0, NonZeroU32::get),
+            bytes_and_flags: (extent.entry_bytes & !FLAGS) | flags,
+        }
+    }
+
+    /// Assumes entries of `mean_bytes` if the row does not have their length.
+    fn decode(&self, segment: u32, mean_bytes: u64) -> DiskExtent {
+        let entry_bytes = match self.bytes_and_flags & !FLAGS {
+            0 => (mean_bytes * u64::from(self.count)).min(self.len_bytes.into()) as u32,
+            known => known,
+        };
         DiskExtent {
             first: self.first,
             term: self.term,
@@ -415,6 +450,8 @@ impl ExtentRow {
             len_bytes: self.len_bytes,
             batch_bytes: self.batch_bytes,
             next_batch: NonZeroU32::new(self.next_batch),
+            entry_bytes,
+            is_rewritten: self.bytes_and_flags & IS_REWRITTEN != 0,
         }
     }
 }

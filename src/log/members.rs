@@ -85,6 +85,13 @@ impl MembersHistory {
         self.0.drain(..count.saturating_sub(1));
     }
 
+    /// Adds the members of an entry at any index, unless they are known.
+    pub(super) fn insert(&mut self, named: NamedMembers) {
+        if let Err(at) = self.0.binary_search_by_key(&named.index, |known| known.index) {
+            self.0.insert(at, named);
+        }
+    }
+
     /// Replaces what is known of the entries up to `before`.
     pub(super) fn set_beginning(&mut self, before: Index, members: Option<NamedMembers>) {
         self.0.retain(|named| named.index > before.0);

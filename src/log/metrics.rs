@@ -1,19 +1,21 @@
 //! Metrics of a log.
 
 use super::Log;
+use super::needed::GARBAGE_DIVISOR;
 use crate::io::Disk;
 use crate::types::ShardId;
 
 /// Used and allowed length of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogUsage {
-    /// Distance from the oldest segment that is still needed to the next write.
+    /// Length that counts towards the limit. That is the length of the needed entries and a sixteenth more if the log
+    /// can rewrite them. Otherwise it is the distance from the oldest segment that is still needed to the next write.
     pub used_bytes: u64,
     /// Maximum length of the log.
     pub capacity_bytes: u64,
     /// Used length at which leaders reject submits.
     pub limit_bytes: u64,
-    /// A shard that needs the oldest of these segments. `None` if that one is still being written.
+    /// The shard that is best released. `None` if only the newest segment is needed.
     pub pinned_by: Option<ShardId>,
 }
 
@@ -24,6 +26,8 @@ pub struct LogMetrics {
     pub writes: u64,
     /// Length of these writes, in whole blocks.
     pub written_bytes: u64,
+    /// Length of the entries that were written again, to free old segments.
+    pub rewritten_bytes: u64,
     /// Writes in flight: at most [`crate::limits::WRITES_IN_FLIGHT_MAX`], and a few more for votes, which do not wait.
     pub writes_in_flight: usize,
     /// Number of existing segments.
@@ -43,9 +47,24 @@ pub struct LogMetrics {
 impl<D: Disk> Log<D> {
     /// Returns how much of the log is used.
     pub fn usage(&self) -> LogUsage {
-        let capacity_bytes = self.head.total_bytes();
-        let limit_bytes = capacity_bytes - self.head.followers_bytes(capacity_bytes);
-        LogUsage { used_bytes: self.head.used_bytes(), capacity_bytes, limit_bytes, pinned_by: self.pinned_by() }
+        let used_bytes = self.used_bytes();
+        let blamed = self.shards.logs.get(self.needed.blamed).filter(|_| self.can_rewrite());
+        let pinned_by = self.pinned_by().map(|oldest| blamed.map_or(oldest, |log| log.shard));
+        LogUsage {
+            used_bytes,
+            capacity_bytes: self.head.total_bytes(),
+            limit_bytes: self.head.limit_bytes(),
+            pinned_by,
+        }
+    }
+
+    /// Returns [`LogUsage::used_bytes`].
+    pub(super) fn used_bytes(&self) -> u64 {
+        if !self.can_rewrite() || self.is_filled() {
+            return self.head.used_bytes();
+        }
+        let needed_bytes = self.needed.at_most(&self.head);
+        self.head.used_bytes().min(needed_bytes + needed_bytes / (GARBAGE_DIVISOR - 1))
     }
 
     /// Returns whether the search for the oldest needed segment has ended. [`Log::usage`] is too high until then.
@@ -53,16 +72,37 @@ impl<D: Disk> Log<D> {
         self.pinned_by().is_some() || self.head.needed >= self.head.next.segment
     }
 
-    /// Returns the distance in bytes from the oldest segment that this shard needs to the next write. The maximum over
-    /// all shards is [`LogUsage::used_bytes`].
+    /// Returns the shard's part of [`LogUsage::used_bytes`]. The shard that is best released answers for all of it.
     pub fn pinned_bytes(&self, shard: ShardId) -> u64 {
+        let position = self.shards.position_of(shard);
+        if !self.can_rewrite() {
+            self.age_bytes(shard)
+        } else if position == self.needed.blamed {
+            self.used_bytes()
+        } else {
+            self.shards.logs[position].need.bytes.min(self.used_bytes())
+        }
+    }
+
+    /// Returns the distance in bytes from the oldest segment that this shard needs to the next write.
+    fn age_bytes(&self, shard: ShardId) -> u64 {
         let oldest = self.shards.logs[self.shards.position_of(shard)].oldest_needed_segment();
         self.head.bytes_from(oldest.unwrap_or(self.head.next.segment))
     }
 
+    /// Returns the distance from the oldest segment that a shard needs to the next write, in thousandths of the
+    /// capacity. Without a shard, that of the whole log. An engine's checkpoints follow it, so that no rewrite is due.
+    pub(crate) fn age_permille(&self, shard: Option<ShardId>) -> u16 {
+        self.permille(shard.map_or(self.head.used_bytes(), |shard| self.age_bytes(shard)))
+    }
+
+    fn permille(&self, bytes: u64) -> u16 {
+        (bytes / (self.head.total_bytes() / 1000).max(1)).min(1000) as u16
+    }
+
     /// Returns [`Log::pinned_bytes`] in thousandths of the capacity.
     pub fn pinned_permille(&self, shard: ShardId) -> u16 {
-        (self.pinned_bytes(shard) / (self.head.total_bytes() / 1000).max(1)).min(1000) as u16
+        self.permille(self.pinned_bytes(shard))
     }
 
     /// Returns whether a segment is damaged.
@@ -81,6 +121,7 @@ impl<D: Disk> Log<D> {
         LogMetrics {
             writes: head.writes,
             written_bytes: head.written_bytes,
+            rewritten_bytes: self.rewrites.total_bytes,
             writes_in_flight: self.in_flight.len(),
             segments: head.segments(),
             usage: self.usage(),

@@ -11,7 +11,7 @@
 //!
 //! header  0  header_crc    u32  CRC32C of bytes 4..64
 //!         4  magic         u32  "PLMB"
-//!         8  version       u8   of the format: 1, or 2 once the log drops entries
+//!         8  version       u8   of the format: 1; 2 once the log drops entries; 3 once it rewrites entries
 //!         9  block_shift   u8   the block is 1 << block_shift bytes: 9 to 12
 //!        10  lane          u16
 //!        12  node          u32
@@ -35,7 +35,8 @@
 //! a shard's last vote counts.
 //!
 //! *Circular.* A log has a maximum number of segments. Then the oldest one is overwritten, once nobody needs its
-//! entries any more ([`LogOptions::reclaim`]). `log/reclaim.rs` has the steps and their order.
+//! entries any more ([`LogOptions::reclaim`]). `log/reclaim.rs` has the steps and their order. Needed entries
+//! are written again at the head first: see `log/rewrite.rs`.
 //!
 //! *Damage.* A damaged batch gets its bytes back in place: see `log/repair.rs`.
 //!
@@ -44,14 +45,15 @@
 //! are served from there. Older entries are read back, checked, and cached in at most a quarter of the pool.
 //!
 //! The positions of all entries stay in memory, too. Recent entries cost 44 bytes per memory extent: a shard's
-//! consecutive entries in one batch. Older ones cost 40 bytes per disk extent, which covers up to 1 MiB of one segment
-//! and one term. So a log of 1 GiB costs a shard 40 KiB, however short its records are. Spare capacity can double both.
+//! consecutive entries in one batch. Older ones cost 48 bytes per disk extent, which covers up to 1 MiB of one segment
+//! and one term. So a log of 1 GiB costs a shard 48 KiB, however short its records are. Spare capacity can double both.
 //!
 //! # Turns
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
 mod batch;
 mod disk_extent;
+mod error;
 mod gap;
 mod in_flight;
 mod index;
@@ -59,6 +61,7 @@ mod members;
 mod memory_extent;
 mod mend;
 mod metrics;
+mod needed;
 mod non_records;
 mod proof;
 mod read;
@@ -67,6 +70,8 @@ mod recent_batches;
 mod reclaim;
 mod recovery;
 mod repair;
+mod rewrite;
+mod rewritten;
 mod room;
 mod scan;
 mod shards;
@@ -90,6 +95,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+pub use self::error::OpenError;
 pub use self::gap::Gap;
 use self::in_flight::InFlightWrites;
 use self::index::{INDEX_WRITE, IndexQueue};
@@ -97,12 +103,14 @@ use self::index::{INDEX_WRITE, IndexQueue};
 pub(crate) use self::members::MembersHistory;
 pub use self::members::{BaseContent, NamedMembers};
 pub use self::metrics::{LogMetrics, LogUsage};
+use self::needed::NeededBytes;
 use self::read_cache::ReadCache;
 use self::recent_batches::RecentBatches;
 pub use self::reclaim::Reclaim;
 use self::reclaim::ReclaimProgress;
 pub use self::repair::RepairNote;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
+use self::rewrite::Rewrites;
 use self::shards::Shards;
 pub(crate) use self::unreadable::ShardDamage;
 use self::write_head::WriteHead;
@@ -161,36 +169,6 @@ pub struct RecoveredShard {
     pub terms: Vec<EntryId>,
     /// The members that its log names last, if it does.
     pub members: Option<NamedMembers>,
-}
-
-/// Reason why a log does not open. The disk is unchanged.
-#[derive(Clone, Debug)]
-pub enum OpenError {
-    /// The disk failed.
-    Disk(DiskError),
-    /// The log does not belong to this lane.
-    Foreign {
-        /// Description of the log on the disk.
-        found: String,
-        /// Description of the expected log.
-        expected: String,
-    },
-    /// Data that had been durable is no longer readable. This is not a torn tail, so it must not be cut off.
-    Corrupt {
-        /// Segment with the damage.
-        segment: u64,
-        /// Offset of the damage in the segment.
-        offset: u64,
-        /// Description of the damage.
-        what: String,
-    },
-    /// A segment is missing although a later one exists, and the log still needs it.
-    Missing(Gap),
-    /// The log has a format version that this build does not read.
-    Version {
-        /// Version on the disk.
-        found: u16,
-    },
 }
 
 /// Error: the log has no room. Nothing was appended.
@@ -283,34 +261,6 @@ impl fmt::Display for LogIdentity {
     }
 }
 
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Disk(error) => write!(f, "{error}"),
-            OpenError::Foreign { found, expected } => {
-                write!(
-                    f,
-                    "the log does not belong to this lane: found {found}, expected {expected}; check the data \
-                     directory and the log device in the configuration"
-                )
-            }
-            OpenError::Corrupt { segment, offset, what } => {
-                write!(
-                    f,
-                    "the log is corrupt in segment {segment} at byte {offset}: {what}; keep the disk, because it may \
-                     hold acknowledged records, and run `plimsoll log verify` for details"
-                )
-            }
-            OpenError::Missing(gap) => write!(f, "{gap}"),
-            OpenError::Version { found } => {
-                write!(f, "the log has format version {found}; this build reads up to {}", batch::VERSION)
-            }
-        }
-    }
-}
-
-impl core::error::Error for OpenError {}
-
 /// One lane's log over its disk.
 #[derive(Debug)]
 pub struct Log<D> {
@@ -332,6 +282,8 @@ pub struct Log<D> {
     recent: RecentBatches,
     read_cache: ReadCache,
     reclaim: ReclaimProgress,
+    needed: NeededBytes,
+    rewrites: Rewrites,
     indexes: IndexQueue,
     repairs: Repairs,
     events: alloc::collections::VecDeque<DiskEvent>,
@@ -381,6 +333,8 @@ impl<D: Disk> Log<D> {
         let mut log = Log {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             shards: recovered.shards,
+            needed: NeededBytes::new(&head),
+            rewrites: Rewrites::default(),
             head,
             open_batch: None,
             is_submit_delayed: false,
@@ -438,6 +392,7 @@ impl<D: Disk> Log<D> {
         if let Some(durable) = self.in_flight.pop_durable(&self.shards.logs, sink) {
             self.head.durable = durable;
             self.window.on_durable(durable);
+            self.adopt_durable_copies();
         }
         if matches!(self.health, Health::Good) {
             self.resume_writes();

@@ -16,14 +16,14 @@ pub(super) const RUN_BYTES: usize = 2 * size_of::<u64>();
 
 /// Consecutive entries without a record.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct IndexRun {
     first: Index,
     last: Index,
 }
 
 /// Runs of entries without a record, ascending. The first run may reach into entries that the log has dropped.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NonRecords(VecDeque<Run>);
+pub(super) struct NonRecords(VecDeque<IndexRun>);
 
 impl NonRecords {
     /// Adds the entries from `first` to `last`, if they follow all known ones.
@@ -33,8 +33,17 @@ impl NonRecords {
             _ if first > last => {}
             Some(newest) if first <= newest.last => {}
             Some(newest) if first == newest.last.next() => newest.last = last,
-            Some(newest) if is_full => *newest = Run { first, last },
-            _ => self.0.push_back(Run { first, last }),
+            Some(newest) if is_full => *newest = IndexRun { first, last },
+            _ => self.0.push_back(IndexRun { first, last }),
+        }
+    }
+
+    /// Adds runs by their first and last entry, in any order. They may overlap known runs.
+    pub(super) fn merge(&mut self, mut runs: alloc::vec::Vec<(Index, Index)>) {
+        runs.extend(self.0.drain(..).map(|run| (run.first, run.last)));
+        runs.sort_unstable();
+        for (first, last) in runs {
+            self.push(self.0.back().map_or(first, |newest| first.max(newest.last.next())), last);
         }
     }
 
@@ -68,7 +77,7 @@ impl NonRecords {
         if first == 0 || first > last || last > crate::limits::INDEX_MAX {
             return;
         }
-        let mut adopted = Run { first: Index(first), last: Index(last) };
+        let mut adopted = IndexRun { first: Index(first), last: Index(last) };
         while let Some(run) = self.0.pop_front_if(|run| run.first <= adopted.last.next()) {
             adopted.last = adopted.last.max(run.last);
         }

@@ -179,20 +179,11 @@ impl<D: Disk> Log<D> {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         let first = log.released.max(log.before.index).next();
         let extents = if first <= log.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
-        let block = self.head.block as u32;
         for extent in extents.iter().rev().skip_while(|extent| extent.first > log.last_data.0) {
-            let mut begin = extent.place;
-            begin.offset -= begin.offset % block;
-            let mut bytes = alloc::vec![0; (extent.end_offset() - begin.offset).next_multiple_of(block) as usize];
-            self.disk
-                .read_blocking(crate::io::SegmentId(begin.segment.into()), begin.offset.into(), &mut bytes)
-                .ok()?;
-            let region = super::disk_extent::ReadRegion { begin, bytes: &bytes };
-            let (found, damage) = region.find(&self.head.identity, (shard, first), core::slice::from_ref(extent));
-            let pieces = found.iter().map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]);
-            let last = pieces.flat_map(record::records).flatten().filter(|entry| entry.header.begins_record()).last();
-            if last.is_some() || !damage.is_empty() {
-                let last = last.filter(|last| damage.is_empty() && last.header.index >= first.0)?;
+            let identity = &self.head.identity;
+            let entries = super::disk_extent::read_entries(&mut self.disk, identity, (shard, first), extent).ok()?;
+            if let Some(last) = record::records(&entries).flatten().filter(|entry| entry.header.begins_record()).last()
+            {
                 return Some(last.payload.to_vec());
             }
         }

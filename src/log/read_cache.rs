@@ -168,7 +168,8 @@ impl ReadCache {
         let fits_read = |extent: &DiskExtent| {
             extent.place.segment == begin.segment && extent.end_offset() <= begin.offset + FETCH_BYTES
         };
-        let more = on_disk[1..].iter().take_while(|extent| fits_read(extent)).count();
+        // A rewritten extent can lie behind its successor.
+        let more = on_disk.windows(2).take_while(|pair| pair[0].place < pair[1].place && fits_read(&pair[1])).count();
         let disk_extents = &on_disk[..=more];
         let len_bytes = (disk_extents[more].end_offset() - begin.offset).next_multiple_of(block) as usize;
         assert!(len_bytes <= CHUNK_BYTES, "a region and two blocks fit a chunk");

@@ -77,6 +77,17 @@ impl RecentBatches {
         }
     }
 
+    /// Evicts the durable batches in this segment and earlier ones. Returns whether no other batch is left there.
+    pub(super) fn evict_through(&mut self, segment: u32, durable: u64, shards: &mut Shards) -> bool {
+        while let Some(batch) = self.batches.front().filter(|batch| batch.range.begin.segment <= segment) {
+            if batch.sequence > durable {
+                return false;
+            }
+            self.evict(shards);
+        }
+        true
+    }
+
     fn evict(&mut self, shards: &mut Shards) {
         let batch = self.batches.pop_front().expect("there is a batch");
         let region = batch.bytes.chunk_index();

@@ -1,7 +1,7 @@
 //! Overwrites the oldest segment when the log needs room and nobody needs its entries any more.
 //!
-//! Nothing is dropped early unless a segment is damaged, so followers and readers find as much as the disk holds. All
-//! safety rests on this order:
+//! Nothing is dropped early unless a segment is damaged or rewritten ([`super::rewrite`]), so followers and readers find
+//! as much as the disk holds. All safety rests on this order:
 //! 1. Append again what only the oldest segment says: each shard's last vote, and its *base*, which is the last entry
 //!    that it loses. The base carries what the lane must know of the lost entries.
 //! 2. From the batch of the last base on, each header names the next segment as the log's first.
@@ -27,10 +27,10 @@ use crate::limits::RECORD_HEADER_BYTES;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Maximum number of shards whose votes and bases are appended in one turn.
-const COPIES_PER_TURN: usize = 64;
+pub(super) const COPIES_PER_TURN: usize = 64;
 
 /// Bytes of a vote, and of a base with members and without the state of a stream.
-const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + RUN_BYTES;
+pub(super) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + RUN_BYTES;
 
 /// Maximum number of shards that are checked for needed entries in one turn.
 const CHECKS_PER_TURN: usize = 1024;
@@ -59,12 +59,20 @@ pub(super) struct ReclaimProgress {
     last_base: Option<u64>,
 }
 
+impl ReclaimProgress {
+    /// Begins the search for needed entries in the oldest needed segment again.
+    pub(super) fn search_again(&mut self) {
+        (self.pinned_by, self.next_check) = (None, 0);
+    }
+}
+
 impl<D: Disk> Log<D> {
     /// Reports that the shard's entries up to `commit` are committed. Those that [`LogOptions::reclaim`] allows may
     /// then be dropped. They can be read until their segment is overwritten.
     pub fn set_committed(&mut self, shard: ShardId, commit: Index) {
         let position = self.shards.position_of(shard);
         self.shards.logs[position].set_committed(commit, self.head.reclaim);
+        self.needed.is_stale = true;
     }
 
     /// Returns the last index of the shard that the cluster has released, as far as this node knows.
@@ -87,6 +95,9 @@ impl<D: Disk> Log<D> {
     pub fn set_released(&mut self, shard: ShardId, through: Index) {
         let position = self.shards.position_of(shard);
         let log = &mut self.shards.logs[position];
+        if through > log.droppable {
+            self.needed.count_soon();
+        }
         log.released = log.released.max(through);
         log.droppable = log.droppable.max(through);
     }
@@ -123,8 +134,9 @@ impl<D: Disk> Log<D> {
         if through < log.saved {
             log.droppable = log.released;
             self.head.needed = self.head.first as u32;
-            (self.reclaim.pinned_by, self.reclaim.next_check) = (None, 0);
+            self.reclaim.search_again();
         }
+        self.needed.is_stale = true;
         log.saved = through;
         log.droppable = log.droppable.max(through);
     }
@@ -220,6 +232,10 @@ impl<D: Disk> Log<D> {
             if let Some((shard, last)) = pinned_by
                 && logs[*shard].droppable < *last
             {
+                // Rewritten entries stay as they are, and looking them up is slow.
+                if *last > logs[*shard].before.index && *last <= logs[*shard].rewritten_through() {
+                    return;
+                }
                 // The entry may have been superseded since.
                 let now = logs[*shard].last_through_segment(self.head.needed).map_or(Index::ZERO, |last| last.index);
                 *last = now.min(*last);
@@ -258,7 +274,7 @@ impl<D: Disk> Log<D> {
             let log = &mut self.shards.logs[position];
             let has_lost_vote = log.vote != Vote::default() && log.vote_segment <= oldest;
             let has_lost_base = log.before.index > Index::ZERO && log.base_segment <= oldest;
-            let needs_base = has_lost_base || log.last_through_segment(oldest).is_some();
+            let needs_base = has_lost_base || log.has_void_entries() || log.last_through_segment(oldest).is_some();
             state.clear();
             if needs_base {
                 state_of(log.shard, &mut state);

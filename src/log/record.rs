@@ -13,13 +13,15 @@
 //! 56  epoch         u32  from the engine
 //! 60  kind          u8   1 data, 2 no-op, 3 vote, 4 control record, 5 base, 6 release, 7 members
 //! 61  flags         u8   bit 0: more parts of the same record follow; bit 1: not the first part of its record;
-//!                        bit 2: the payload of a base begins with members
+//!                        bit 2: the payload of a base begins with members; bit 3: rewritten entries follow this vote
 //! 62  reserved      u16  0
 //! 64  payload, then zeros to a multiple of 8
 //! ```
 //! Little-endian. A vote is a record outside the shard's order: `term` and `serial` hold the term and the candidate (0:
 //! none), and `index` is 0. `timestamp` is an index that is certainly committed, or 0. A control record describes an
 //! engine's stream; `watermark/control.rs` shows its fields.
+//!
+//! A vote with bit 3 in its flags is a *marker*: the next `session` records are rewritten entries of its shard.
 //!
 //! A base says where a shard's log begins, and is outside the shard's order, too. `term` and `serial` hold term and
 //! index of the entry before the first one, `session` holds the cluster, and `index` is 0. `epoch` is 1 if all earlier
@@ -98,6 +100,9 @@ pub(crate) const STATE_SESSION: u64 = u64::from_le_bytes(*b"\0PLSTATE");
 
 /// Flag: the payload of this base begins with members.
 const FLAG_MEMBERS: u8 = 4;
+
+/// Flag: this vote is followed by rewritten entries of its shard. Its `session` is their number.
+const FLAG_MARKER: u8 = 8;
 
 /// Reason why bytes are not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -335,6 +340,11 @@ impl RecordHeader {
         self.kind != RecordKind::Vote as u8 && self.kind != RecordKind::Base as u8
     }
 
+    /// Returns whether the entry stays until it is released. No-ops, releases and members need no release.
+    pub(super) fn is_data(&self) -> bool {
+        !matches!(self.kind(), Some(RecordKind::Noop | RecordKind::Release | RecordKind::Members))
+    }
+
     /// Returns whether the entry is a part of a stored state: see [`STATE_SESSION`].
     pub(crate) fn is_state_part(&self) -> bool {
         self.session == STATE_SESSION && self.flags == FLAG_MORE && self.kind == RecordKind::Data as u8
@@ -356,6 +366,16 @@ impl RecordHeader {
             payload_crc: payload_crc(&[]),
             ..RecordHeader::default()
         }
+    }
+
+    /// Encodes a copy of a vote that announces this many rewritten entries.
+    pub(super) fn marker(shard: ShardId, vote: Vote, committed: Index, entries: u64) -> RecordHeader {
+        RecordHeader { flags: FLAG_MARKER, session: entries, timestamp: committed.0, ..RecordHeader::vote(shard, vote) }
+    }
+
+    /// Returns the number of rewritten entries that this record announces.
+    pub(crate) fn announced_entries(&self) -> u64 {
+        if self.flags & FLAG_MARKER == 0 { 0 } else { self.session }
     }
 
     /// Decodes the vote. Meaningful only for [`RecordKind::Vote`].
@@ -407,6 +427,7 @@ impl RecordHeader {
         let flags = match kind {
             RecordKind::Data => FLAG_MORE | FLAG_CONTINUES,
             RecordKind::Base => FLAG_MEMBERS,
+            RecordKind::Vote => FLAG_MARKER,
             _ => 0,
         };
         let has_payload = matches!(kind, RecordKind::Data | RecordKind::Base | RecordKind::Members);

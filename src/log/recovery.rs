@@ -25,7 +25,8 @@
 //! acknowledgements follow the contiguous prefix.
 //!
 //! A *circular* log begins with any segment, and its segments hold old data behind the end ([`super::reclaim`]). A
-//! shard's first entry is then any one, and a later base must say which was the last that the shard has lost.
+//! shard's first entry is then any one, and a later base must say which was the last that the shard has lost. Or
+//! copies of the entries before it must exist ([`super::rewritten`]).
 //!
 //! Bytes behind the end are not overwritten at once. They must never become part of the log when new batches are
 //! written before them. Three fields prevent that. Each batch names the checksum of the previous header. Each header is
@@ -40,7 +41,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::batch::BatchHeader;
+use super::batch::{BatchHeader, REWRITTEN_LOG};
 use super::disk_extent::BatchRange;
 use super::gap::Gap;
 use super::index::IndexQueue;
@@ -53,6 +54,7 @@ use super::shards::Shards;
 use super::{LogIdentity, OpenError, RecoveredShard};
 use crate::io::Disk;
 use crate::io::pool::Chunk;
+use crate::limits::INDEX_MAX;
 use crate::types::{ClusterId, Durable, EntryId, FlushProof, Index, Term, WriteSequence};
 
 /// Way in which a log ends.
@@ -91,6 +93,8 @@ pub(super) struct RecoveredLog {
     pub(super) incarnation: u32,
     /// Id of a circular log.
     pub(super) log_id: Option<u32>,
+    /// Format version of the last batch, or 0.
+    pub(super) version: u8,
     /// The log's first segment according to its last batch.
     pub(super) begins_with: u32,
     /// Full segments without an index.
@@ -154,9 +158,26 @@ pub(super) fn recover<D: Disk>(
     if let Some(gap) = Gap::find(disk, begins_with).map_err(OpenError::Disk)? {
         return Err(OpenError::Missing(gap));
     }
-    check_beginnings(&shards, begins_with)?;
+    finish_replay(&mut shards, begins_with)?;
+    if let Some(segment) = shards.logs.iter().filter_map(|log| log.shed_segment).max() {
+        // An index would omit the entries that these segments have lost, and later entries would not follow.
+        indexes.forget_through(segment);
+    }
     let (sequence, previous_crc, log_id) = (last.sequence, last.header_crc, last.log_id());
-    Ok(RecoveredLog { shards, next, sequence, previous_crc, incarnation, log_id, begins_with, indexes, torn, damaged })
+    let version = last.version;
+    Ok(RecoveredLog {
+        shards,
+        next,
+        sequence,
+        previous_crc,
+        incarnation,
+        log_id,
+        version,
+        begins_with,
+        indexes,
+        torn,
+        damaged,
+    })
 }
 
 /// The corrupt batches that recovery has replayed from their restored headers.
@@ -205,8 +226,11 @@ impl MendedBatches {
     }
 }
 
-/// Returns an error if a shard begins later than its base says.
-pub(super) fn check_beginnings(shards: &Shards, begins_with: u32) -> Result<(), OpenError> {
+/// Joins the parts of each shard's log. Returns an error if a shard begins later than its base says.
+pub(super) fn finish_replay(shards: &mut Shards, begins_with: u32) -> Result<(), OpenError> {
+    for log in &mut shards.logs {
+        log.join_copies().map_err(|what| OpenError::Corrupt { segment: u64::from(begins_with), offset: 0, what })?;
+    }
     let Some(log) = shards.logs.iter().find(|log| log.before.index > Index::ZERO && log.before.term == Term(0)) else {
         return Ok(());
     };
@@ -262,6 +286,8 @@ fn replay_records<'a>(
 ) -> Result<(), OpenError> {
     let batch = BatchRange::new(header);
     let mut place = batch.begin.plus(super::batch::HEADER_BYTES);
+    let mut copies_left = 0;
+    shards.begins_late |= header.version >= REWRITTEN_LOG;
     for record in records {
         let corrupt = |what: String| OpenError::Corrupt {
             segment: u64::from(place.segment),
@@ -279,6 +305,7 @@ fn replay_records<'a>(
         let log = &mut shards.logs[position];
         match record.kind() {
             Some(RecordKind::Vote) => {
+                copies_left = record.announced_entries();
                 (log.vote, log.vote_segment) = (record.as_vote(), place.segment);
                 log.committed = log.committed.max(Index(record.timestamp));
             }
@@ -295,6 +322,13 @@ fn replay_records<'a>(
                 log.committed = log.committed.max(Index(record.timestamp));
                 let is_restart = record.epoch != 0;
                 shards.is_restarted |= log.replay_base(ClusterId(cluster), record.as_base(), content, is_restart);
+            }
+            _ if copies_left > 0 && record.index <= INDEX_MAX => {
+                copies_left -= 1;
+                log.copies.get_or_insert_default().add(&record, payload, place, span_bytes as u32);
+                if record.kind() == Some(RecordKind::Release) {
+                    log.released = log.released.max(Index(record.serial));
+                }
             }
             _ => {
                 let id: EntryId = record.id();
@@ -354,7 +388,7 @@ mod tests {
             ),
             (BatchStatus::Orphaned, [Torn, Torn, Corrupt, Corrupt]),
             (BatchStatus::Foreign(other), [Corrupt, Foreign, Corrupt, Foreign]),
-            (BatchStatus::Version(3), [Version; 4]),
+            (BatchStatus::Version(4), [Version; 4]),
         ];
         for (status, verdicts) in table {
             for (case, verdict) in verdicts.into_iter().enumerate() {

@@ -570,9 +570,14 @@ impl<D: Disk> Log<D> {
             let location = self.disk.location_of(SegmentId(batch.segment.into()));
             sink(LogEvent::Repair(RepairNote::Repaired(format!("{location} at byte {}: {what}", batch.offset))));
         }
+        let whole = place.min(begin)..begin.plus(mend::record_end(&batch));
+        if self.repairs.jobs.iter().any(|job| job.place == place && job.stage == RepairStage::Done(0)) {
+            // Other repairs of this batch may wait for a copy that no peer has any more.
+            let others = self.repairs.jobs.iter_mut().filter(|job| whole.contains(&job.place));
+            others.filter(|job| job.stage == RepairStage::Waiting).for_each(|job| job.stage = RepairStage::Due);
+        }
         let job = self.repairs.jobs.iter().find(|job| job.place == place);
         let wanted = job.map_or(&[][..], |job| &job.wanted);
-        let whole = place.min(begin)..begin.plus(mend::record_end(&batch));
         self.read_cache.damaged.forget(whole, |at| wanted.iter().any(|wanted| wanted.place == at));
         true
     }

@@ -16,19 +16,30 @@ impl<D: Disk> Log<D> {
         let span_bytes = record::span_bytes(payload_bytes);
         let laid_bytes = self.laid_bytes(span_bytes as u64);
         if self.head.is_full_for_leaders(laid_bytes) {
-            return Err(NoRoom::Full);
+            return Err(self.full_unless_rewriting());
         }
         if self.head.may_be_full_for_leaders(laid_bytes) {
             return Err(NoRoom::Busy);
         }
-        self.find_placement(span_bytes, Priority::Normal).map(drop)
+        self.room_for_snapshot(payload_bytes)
+    }
+
+    /// Returns the answer for a record that the log has no room for, unless a rewrite frees some.
+    fn full_unless_rewriting(&self) -> NoRoom {
+        if self.rewrites.is_active { NoRoom::Busy } else { NoRoom::Full }
+    }
+
+    /// Returns whether this many more bytes would leave too little room to rewrite the oldest needed segment.
+    fn takes_room_of_rewrite(&self, bytes: usize) -> bool {
+        let kept_bytes = self.rewrites.kept_bytes;
+        kept_bytes > 0 && self.head.rewrite_room_bytes() < self.laid_bytes(kept_bytes + bytes as u64)
     }
 
     /// Returns whether a leader would reject the longest entry. Such a log is no better than any other full log, even
     /// if it accepts some short entries.
     pub(crate) fn is_filled(&self) -> bool {
         let longest_bytes = (ENTRY_BYTES_MAX as u64).min(self.head.segment_bytes / 2);
-        self.head.is_full_for_leaders(self.laid_bytes(longest_bytes))
+        self.head.is_full_for_leaders(self.laid_bytes(longest_bytes)) && !self.rewrites.is_active
     }
 
     /// Returns the length of the open batch with this many more bytes. It may be as long as the followers' whole part.
@@ -41,9 +52,9 @@ impl<D: Disk> Log<D> {
     pub(crate) fn room_in_reserve(&self, payload_bytes: usize) -> Result<(), NoRoom> {
         let span_bytes = record::span_bytes(payload_bytes);
         if self.head.leaves_followers_less(self.laid_bytes(span_bytes as u64), 3) {
-            return Err(NoRoom::Full);
+            return Err(self.full_unless_rewriting());
         }
-        self.find_placement(span_bytes, Priority::Normal).map(drop)
+        self.room_for_snapshot(payload_bytes)
     }
 
     /// Returns whether records from a leader, already checked, can be appended now. A single no-op may use the room
@@ -53,6 +64,9 @@ impl<D: Disk> Log<D> {
         let is_nearly_full = priority == Priority::Normal && self.head.is_nearly_full(records.len() as u64);
         if is_nearly_full && self.is_pinned_by_another(records) {
             return Err(NoRoom::Full);
+        }
+        if priority == Priority::Normal && self.takes_room_of_rewrite(records.len()) {
+            return Err(NoRoom::Busy);
         }
         self.find_placement(records.len(), priority).map(drop)
     }
@@ -73,14 +87,23 @@ impl<D: Disk> Log<D> {
     /// Returns whether a leader can append a snapshot now, which allows a release. It may use the part that leaders
     /// leave to followers.
     pub fn room_for_snapshot(&self, payload_bytes: usize) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(payload_bytes), Priority::Normal).map(drop)
+        let span_bytes = record::span_bytes(payload_bytes);
+        if self.rewrites.is_active && self.takes_room_of_rewrite(span_bytes) {
+            return Err(NoRoom::Busy);
+        }
+        self.find_placement(span_bytes, Priority::Normal).map(drop)
     }
 
     /// Returns whether a leader can append a part of a stored state now, which allows a release. A state is rejected
     /// at its first part unless all `remaining_bytes` fit. It may use half of the part that leaders leave to followers.
     pub(crate) fn room_for_state(&self, payload_bytes: usize, remaining_bytes: u64) -> Result<(), NoRoom> {
-        if self.head.is_nearly_full(self.laid_bytes(remaining_bytes.max(payload_bytes as u64))) {
-            return Err(NoRoom::Full);
+        // Rewrites free the rest while the parts are appended.
+        let freed_bytes = self.head.used_bytes() - self.used_bytes();
+        if self
+            .head
+            .is_nearly_full(self.laid_bytes(remaining_bytes.saturating_sub(freed_bytes).max(payload_bytes as u64)))
+        {
+            return Err(self.full_unless_rewriting());
         }
         self.room_for_snapshot(payload_bytes)
     }

@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::disk_extent::read_entries;
 use super::gap::Gap;
 use super::record::{self, RecordHeader};
 use super::recovery::{self, EndKind};
@@ -80,6 +81,12 @@ impl<D: SegmentSource> SalvagedLog<D> {
         let is_damaged = matches!(end, SalvagedEnd::Damaged(_));
         let begins_with = if is_damaged { u32::MAX } else { scanner.previous.map_or(0, |last| last.first_segment()) };
         drop(scanner);
+        for log in &mut shards.logs {
+            // Copies that are missing may lie behind the damage. The shard then begins with its ordered part.
+            if let (Err(what), false) = (log.join_copies(), is_damaged) {
+                end = SalvagedEnd::Damaged(what);
+            }
+        }
         if let Some(gap) = Gap::find(&disk, begins_with).map_err(|error| error.to_string())? {
             end = SalvagedEnd::Damaged(format!("segment {} is missing ({})", gap.segment.0, gap.location));
         }
@@ -105,9 +112,19 @@ impl<D: SegmentSource> SalvagedLog<D> {
         &mut self,
         mut visit: impl FnMut(&RecordHeader, &[u8]) -> Result<(), String>,
     ) -> Result<(), String> {
+        for log in &self.shards.logs {
+            for extent in log.split_extents().0 {
+                let entries = read_entries(&mut self.disk, &self.identity, (log.shard, Index::ZERO), extent)?;
+                let mut rest = &entries[..];
+                while let Ok((header, span_bytes)) = record::decode_header(rest) {
+                    visit(&header, &rest[..span_bytes])?;
+                    rest = &rest[span_bytes..];
+                }
+            }
+        }
         let memory = self.pool.acquire().expect("reading needs a free chunk");
         let mut scanner = Scanner::new(&mut self.disk, memory, self.identity).map_err(|error| error.to_string())?;
-        let mut visited: Vec<Index> = self.shards.logs.iter().map(|log| log.before.index).collect();
+        let mut visited: Vec<Index> = self.shards.logs.iter().map(ShardLog::rewritten_through).collect();
         for _ in 0..self.batches {
             let ScanStep::Batch(batch) = scanner.step().map_err(|error| error.to_string())? else {
                 return Err("the log has changed between two reads; check the disk, and try again".into());

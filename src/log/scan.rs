@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::LogIdentity;
-use super::batch::{self, BLOCK_BYTES_MIN, BatchHeader, CIRCULAR_LOG, DecodedHeader, HEADER_BYTES};
+use super::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, VERSION};
 use super::index::SegmentIndex;
 use super::record::RecordError;
 use crate::io::pool::Chunk;
@@ -175,7 +175,7 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         let block = self.bytes(here.segment, here.offset, BLOCK_BYTES_MIN)?;
         let header = match BatchHeader::decode(block, &identity, here.segment, here.offset) {
             DecodedHeader::Blank => return Ok(BatchStatus::Blank),
-            DecodedHeader::Version(version) if !is_circular || version > CIRCULAR_LOG.into() => {
+            DecodedHeader::Version(version) if !is_circular || version > VERSION.into() => {
                 return Ok(BatchStatus::Version(version));
             }
             DecodedHeader::Foreign(header) if !is_circular => return Ok(BatchStatus::Foreign(identity.of(&header))),

@@ -1,6 +1,7 @@
 //! Index of the entries' positions. For entries in memory, a shard has memory extents. For others, it has disk extents
 //! of up to a megabyte. Memory extents are merged into disk extents when their batch leaves memory.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,9 +10,11 @@ use super::OpenError;
 use super::disk_extent::{BatchRange, DiskExtent};
 use super::members::{BaseContent, MembersHistory};
 use super::memory_extent::{LogPosition, MemoryExtent};
+use super::needed::ShardNeed;
 use super::non_records::NonRecords;
 use super::reclaim::Reclaim;
-use super::record::{self, RecordHeader, RecordKind};
+use super::record::{self, RecordHeader};
+use super::rewritten::ReplayedCopies;
 use crate::limits::SHARDS_MAX;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
 
@@ -52,11 +55,19 @@ pub(super) struct ShardLog {
     /// The newest base as a record. Empty if the log is whole.
     pub(super) base: Vec<u8>,
     /// The last base that recovery has read.
-    newest_base: EntryId,
-    /// Entries that are only on the disk, ascending by index and position.
-    disk_extents: Vec<DiskExtent>,
-    /// Later entries, which are in memory; ascending, too.
-    memory_extents: VecDeque<MemoryExtent>,
+    pub(super) newest_base: EntryId,
+    /// Rewritten entries that recovery has read. They join the others at its end.
+    pub(super) copies: Option<Box<ReplayedCopies>>,
+    /// The last entry when entries were last truncated. The disk keeps those until other entries replace them.
+    pub(super) truncated_after: Option<EntryId>,
+    /// The last segment that has lost entries of the ordered part, because they were dropped or rewritten.
+    pub(super) shed_segment: Option<u32>,
+    pub(super) need: ShardNeed,
+    /// Entries that are only on the disk, ascending by index. Rewritten extents come first, at any positions. The
+    /// others ascend by position, too.
+    pub(super) disk_extents: Vec<DiskExtent>,
+    /// Later entries, which are in memory; ascending by index and position.
+    pub(super) memory_extents: VecDeque<MemoryExtent>,
     /// Sequence of a batch, and the shard's position in that batch's summaries. Outdated unless that batch is open.
     pub(super) open_batch_shard: (u64, u32),
 }
@@ -82,6 +93,10 @@ impl ShardLog {
             members: MembersHistory::default(),
             base: Vec::new(),
             newest_base: EntryId::default(),
+            copies: None,
+            truncated_after: None,
+            shed_segment: None,
+            need: ShardNeed::default(),
             disk_extents: Vec::new(),
             memory_extents: VecDeque::new(),
             open_batch_shard: (0, 0),
@@ -97,6 +112,7 @@ impl ShardLog {
     fn append(&mut self, id: EntryId, place: LogPosition, len_bytes: u32) -> bool {
         assert!(self.follows(id), "shard {}: {id} does not follow {}", self.shard, self.last);
         self.last = id;
+        self.need.bytes += u64::from(len_bytes);
         let begins = !self.memory_extents.back_mut().is_some_and(|extent| extent.try_append(id, place, len_bytes));
         if begins {
             self.memory_extents.push_back(MemoryExtent::new(id, place, len_bytes));
@@ -141,6 +157,8 @@ impl ShardLog {
         }
         assert!(last >= self.before.index, "shard {}: truncating after {last}, before {}", self.shard, self.before);
         self.last_data = self.last_data.min(last);
+        assert!(last >= self.rewritten_through(), "shard {}: truncating committed entries after {last}", self.shard);
+        self.need.invalidate();
         self.last_state = self.last_state.min(last);
         self.non_records.truncate_after(last);
         self.members.truncate_after(last);
@@ -158,7 +176,7 @@ impl ShardLog {
         while self.disk_extents.pop_if(|extent| extent.first > last.0).is_some() {}
         self.last = self.before;
         if let Some(extent) = self.disk_extents.last_mut() {
-            extent.count = (last.0 + 1 - extent.first) as u32;
+            *extent = extent.with_count((last.0 + 1 - extent.first) as u32);
             self.last = EntryId { term: Term(extent.term), index: last };
         }
         dropped
@@ -199,9 +217,7 @@ impl ShardLog {
         is_restart: bool,
     ) -> bool {
         let replaces = self.replay_beginning(base, is_restart);
-        if base.index >= self.before.index {
-            self.members.set_beginning(base.index, content.members);
-        }
+        self.members.set_beginning(base.index, content.members);
         self.set_base(cluster, base, content.state);
         replaces
     }
@@ -213,7 +229,7 @@ impl ShardLog {
             return true;
         }
         if base.index < self.before.index {
-            // Another base follows: the log has lost later entries since.
+            // The entries in between were rewritten, or another base follows.
             return false;
         }
         if base.index == self.before.index && self.before.term == Term(0) {
@@ -238,11 +254,12 @@ impl ShardLog {
         self.disk_extents.push(extent);
     }
 
-    /// Returns the disk extents in this segment.
-    pub(super) fn extents_in(&self, segment: u32) -> &[DiskExtent] {
-        let begin = self.disk_extents.partition_point(|extent| extent.place.segment < segment);
-        let end = self.disk_extents.partition_point(|extent| extent.place.segment <= segment);
-        &self.disk_extents[begin..end]
+    /// Returns the disk extents in this segment, ascending by index.
+    pub(super) fn extents_in(&self, segment: u32) -> impl Iterator<Item = &DiskExtent> + Clone {
+        let (rewritten, ordered) = self.split_extents();
+        let begin = ordered.partition_point(|extent| extent.place.segment < segment);
+        let end = ordered.partition_point(|extent| extent.place.segment <= segment);
+        rewritten.iter().filter(move |extent| extent.place.segment == segment).chain(&ordered[begin..end])
     }
 
     /// Marks committed entries as no longer needed, as far as `reclaim` allows.
@@ -264,7 +281,7 @@ impl ShardLog {
     /// Notes an appended entry.
     pub(super) fn note_entry(&mut self, header: &RecordHeader) {
         let index = Index(header.index);
-        if matches!(header.kind(), Some(RecordKind::Noop | RecordKind::Release | RecordKind::Members)) {
+        if !header.is_data() {
             return self.non_records.push(index, index);
         }
         self.last_data = index;
@@ -283,6 +300,7 @@ impl ShardLog {
 
     /// Drops all entries. The log then begins after `before`.
     pub(super) fn restart_after(&mut self, before: EntryId) {
+        self.need.invalidate();
         self.disk_extents.clear();
         self.memory_extents.clear();
         (self.before, self.last) = (before, before);
@@ -297,20 +315,22 @@ impl ShardLog {
 
     /// Drops the entries up to `before`, all of which are only on the disk.
     pub(super) fn drop_through(&mut self, before: EntryId) {
-        let count = self.disk_extents.partition_point(|extent| extent.end() <= before.index.next().0);
-        self.disk_extents.drain(..count);
+        self.replace_extents(Index::ZERO, before.index, []);
         self.members.drop_through(before.index);
         self.non_records.drop_through(before.index);
         self.before = before;
     }
 
-    /// Returns the segment of the first entry that may not be dropped, if there is one.
+    /// Returns the oldest segment with an entry that may not be dropped, if there is one.
     pub(super) fn oldest_needed_segment(&self) -> Option<u32> {
         let droppable = self.droppable.max(self.before.index);
-        if droppable < self.last.index { self.segment_of(droppable.next()) } else { None }
+        let rewritten = self.split_extents().0.iter().filter(|extent| extent.last().index > droppable);
+        let first_ordered = droppable.max(self.rewritten_through()).next();
+        let ordered = if first_ordered <= self.last.index { self.segment_of(first_ordered) } else { None };
+        rewritten.map(|extent| extent.place.segment).chain(ordered).min()
     }
 
-    fn segment_of(&self, index: Index) -> Option<u32> {
+    pub(super) fn segment_of(&self, index: Index) -> Option<u32> {
         let on_disk = self.on_disk_from(index).first().map(|extent| extent.place);
         on_disk.or_else(|| self.in_memory_from(index).next().map(|extent| extent.place)).map(|place| place.segment)
     }
@@ -322,14 +342,15 @@ impl ShardLog {
         let (term, end) = if let Some(at) = count.checked_sub(1) {
             (self.memory_extents[at].term, self.memory_extents[at].end())
         } else {
-            let count = self.disk_extents.partition_point(|extent| extent.place.segment <= segment);
-            let extent = &self.disk_extents[count.checked_sub(1)?];
+            let (rewritten, ordered) = self.split_extents();
+            let ordered = &ordered[..ordered.partition_point(|extent| extent.place.segment <= segment)];
+            let extent = ordered.last().or_else(|| rewritten.iter().rfind(|extent| extent.place.segment <= segment))?;
             (extent.term, extent.end())
         };
         Some(EntryId { term: Term(term), index: Index(end - 1) })
     }
 
-    /// Drops the entries in this segment and earlier ones. Returns the last of them.
+    /// Drops the entries in this segment and earlier ones, and all entries before them. Returns the last of them.
     pub(super) fn drop_segment(&mut self, segment: u32) -> Option<EntryId> {
         let before = self.last_through_segment(segment)?;
         while self.memory_extents.pop_front_if(|extent| extent.place.segment <= segment).is_some() {}
@@ -418,7 +439,7 @@ pub(super) struct Shards {
     /// Position and shard of each memory extent, ascending by position. Dropped extents stay in the list until their
     /// batch leaves memory. With this list, evicting a batch does not visit every shard.
     order: VecDeque<(LogPosition, u32)>,
-    /// Whether recovery began after segment 0, so that first entries may be missing.
+    /// Whether first entries may be missing: recovery began after segment 0, or the log has rewritten entries.
     pub(super) begins_late: bool,
     /// First segment of which recovery has replaced entries, and whether a base has replaced a shard's whole log.
     pub(super) replaced_from: Option<u32>,

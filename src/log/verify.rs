@@ -53,7 +53,7 @@ pub struct ShardReport {
     pub entries: u64,
     /// First index. Earlier entries were dropped.
     pub first: Index,
-    /// Number of entries written, including superseded ones.
+    /// Number of entries written, including superseded and rewritten ones.
     pub entries_written: u64,
     /// Last entry.
     pub last: EntryId,
@@ -130,7 +130,7 @@ pub fn verify<D: SegmentSource>(disk: &mut D, pool: &BufferPool, options: &LogOp
     (report.end_segment, report.end_offset, report.end) = (at.segment, at.offset, end);
     if let Some(gap) = Gap::find(disk, begins_with)? {
         report.end = LogEnd::Missing(gap);
-    } else if let Err(error) = recovery::check_beginnings(&tally.shards, begins_with) {
+    } else if let Err(error) = recovery::finish_replay(&mut tally.shards, begins_with) {
         report.end = LogEnd::Corrupt { what: format!("{error}") };
     }
     report.shards = tally.into_reports();

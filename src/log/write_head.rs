@@ -31,6 +31,8 @@ pub(super) enum Priority {
     Normal,
     /// Votes and no-ops. They may use reserved room, and do not wait for writes in flight.
     High,
+    /// Rewritten entries. They may use most of the room for votes, because they free a segment.
+    Rewrite,
     /// Copies of votes and bases. They may use all room, because only they make a full log shorter.
     Copy,
 }
@@ -121,7 +123,7 @@ impl WriteHead {
             needed: first as u32,
             sound_from: 0,
             begins_with: recovered.begins_with,
-            version: if recovered.log_id.is_some() { batch::CIRCULAR_LOG } else { batch::WHOLE_LOG },
+            version: recovered.version.max(batch::WHOLE_LOG),
             reclaim: options.reclaim,
             log_id,
             is_creating: false,
@@ -270,6 +272,7 @@ impl WriteHead {
     pub(super) fn capacity(&self, place: LogPosition, spare_bytes: usize, priority: Priority) -> usize {
         let (segment_reserve, chunk_reserve) = match priority {
             Priority::Normal => (self.reserve_bytes(), CHUNK_RESERVE_BYTES),
+            Priority::Rewrite => (self.rewrite_reserve_bytes(), CHUNK_RESERVE_BYTES),
             Priority::High => (self.copy_reserve_bytes, 0),
             Priority::Copy => (0, 0),
         };
@@ -353,6 +356,29 @@ impl WriteHead {
     /// Returns the bytes kept free at a segment's end until the next segment exists.
     pub(super) fn reserve_bytes(&self) -> u64 {
         VOTE_RESERVE_BYTES.min(self.segment_bytes / 4) + self.copy_reserve_bytes
+    }
+
+    /// Returns the part of [`WriteHead::reserve_bytes`] that rewritten entries leave free.
+    fn rewrite_reserve_bytes(&self) -> u64 {
+        (self.reserve_bytes() - self.copy_reserve_bytes) / 4 + self.copy_reserve_bytes
+    }
+
+    /// Returns how many bytes of rewritten entries fit before the log must drop needed entries.
+    pub(super) fn rewrite_room_bytes(&self) -> u64 {
+        let end = if self.is_out_of_segments() { self.end } else { self.end_max().max(self.end) };
+        let usable_bytes =
+            end.saturating_sub(self.next.segment.into()).saturating_mul(index_offset(self.segment_bytes));
+        usable_bytes.saturating_sub(u64::from(self.next.offset) + self.rewrite_reserve_bytes())
+    }
+
+    /// Returns the used length at which leaders reject records.
+    pub(super) fn limit_bytes(&self) -> u64 {
+        self.total_bytes() - self.followers_bytes(self.total_bytes())
+    }
+
+    /// Gives new batches at least this format version.
+    pub(super) fn require_version(&mut self, version: u8) {
+        self.version = self.version.max(version);
     }
 
     /// Returns the reason why there is no room after `segment`.

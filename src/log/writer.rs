@@ -214,7 +214,7 @@ impl<D: Disk> Log<D> {
     /// A release counts at once, because its leader has checked that the released entries are committed.
     fn append_release(&mut self, position: usize, through: Index) {
         // Older builds do not know releases, and must not mistake them for an incomplete write.
-        self.head.version = batch::CIRCULAR_LOG;
+        self.head.require_version(batch::CIRCULAR_LOG);
         let log = &mut self.shards.logs[position];
         log.released = log.released.max(through);
     }
@@ -222,14 +222,14 @@ impl<D: Disk> Log<D> {
     /// Notes the members that an appended entry names.
     fn append_members(&mut self, position: usize, index: Index, place: LogPosition) {
         // Older builds do not know such entries, and must not mistake them for an incomplete write.
-        self.head.version = batch::CIRCULAR_LOG;
+        self.head.require_version(batch::CIRCULAR_LOG);
         let record = self.batch_bytes_mut(place, record::span_bytes(MEMBERS_BYTES));
         let mut payload = [0; MEMBERS_BYTES];
         payload.copy_from_slice(record::payload_mut(record, MEMBERS_BYTES));
         self.shards.logs[position].members.push(index, &payload);
     }
 
-    /// Appends the shard's base: a new one with high priority, or a copy.
+    /// Appends the shard's base: a new one with high priority, or a copy. A copy also voids truncated entries.
     pub(super) fn append_base(&mut self, position: usize, state: &[u8], priority: Priority) {
         let cluster = ClusterId(self.head.identity.cluster);
         let log = &mut self.shards.logs[position];
@@ -237,13 +237,20 @@ impl<D: Disk> Log<D> {
         let span_bytes = record::span_bytes(payload.len());
         let Some(place) = self.allocate(span_bytes, priority, "a base") else { return };
         // Older builds do not know bases, and must not mistake them for an incomplete write.
-        self.head.version = batch::CIRCULAR_LOG;
+        self.head.require_version(batch::CIRCULAR_LOG);
         let log = &mut self.shards.logs[position];
+        let is_restart = priority == Priority::High || log.has_void_entries();
+        if is_restart {
+            log.truncated_after = None;
+        }
+        if is_restart && priority != Priority::High {
+            self.indexes.note_restarted(self.head.sequence);
+        }
         (log.base_segment, log.noted_commit) = (place.segment, log.committed);
         self.indexes.newest_state = self.open_batch.as_ref().map_or(0, |open| open.sequence);
         let has_members = log.base_payload().1;
         let mut header = record::RecordHeader::base(cluster, log.shard, log.before, has_members, &payload);
-        header.epoch = (priority == Priority::High).into();
+        header.epoch = is_restart.into();
         header.timestamp = log.committed.0;
         record::encode(header, &payload, self.batch_bytes_mut(place, span_bytes));
         self.digest_record(place);
@@ -286,6 +293,8 @@ impl<D: Disk> Log<D> {
         let log = &mut self.shards.logs[position];
         if let Some(segment) = log.truncate_after(last) {
             self.indexes.note_replaced(segment, self.head.sequence);
+            log.truncated_after = Some(log.last);
+            self.needed.is_stale = true;
         }
         let last = log.last;
         self.in_flight.truncate(position, last);
@@ -380,7 +389,8 @@ impl<D: Disk> Log<D> {
                 return Err(head.no_segment_after(next.segment));
             }
         }
-        if self.open_batch.is_some() && priority == Priority::Normal && self.in_flight.len() >= WRITES_IN_FLIGHT_MAX {
+        let may_wait = matches!(priority, Priority::Normal | Priority::Rewrite);
+        if self.open_batch.is_some() && may_wait && self.in_flight.len() >= WRITES_IN_FLIGHT_MAX {
             return Err(NoRoom::Busy);
         }
         let take_chunk = wanted > head.capacity(next, spare_bytes, priority);

@@ -94,10 +94,11 @@ families! {
 
     LogWrites Counter "plimsoll_log_writes_total" "Writes to the log started."
     LogWritten Counter "plimsoll_log_written_bytes_total" "Bytes of the writes to the log, in whole blocks."
+    LogRewritten Counter "plimsoll_log_rewritten_bytes_total" "Bytes of needed entries that were written again, to free old segments."
     LogInFlight Gauge "plimsoll_log_writes_in_flight" "Writes to the log in flight."
     LogSegments Gauge "plimsoll_log_segments" "Segments of the log, full ones included."
-    LogEnd Gauge "plimsoll_log_pinned_bytes" "Distance from the oldest segment that is still needed to the next write."
-    ShardPinned Gauge "plimsoll_shard_pinned_bytes" "Distance from the oldest segment that the shard still needs to the next write."
+    LogEnd Gauge "plimsoll_log_pinned_bytes" "Part of the log that needed entries take, or keep from being overwritten."
+    ShardPinned Gauge "plimsoll_shard_pinned_bytes" "Part of the log that the shard needs. The shard that is best released shows the whole of its lane."
     LogCapacity Gauge "plimsoll_log_capacity_bytes" "Maximum length of the log. A leader leaves an eighth of it unused."
     LogDamaged Gauge "plimsoll_log_damaged" "1 while the log has damage that is neither repaired nor overwritten."
     DiskNoSpace Gauge "plimsoll_disk_no_space" "1 while the filesystem has no space for the log's next segment."

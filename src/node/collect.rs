@@ -147,6 +147,7 @@ fn log(log: &log::LogMetrics, sink: &mut dyn MetricSink) {
     for (family, value) in [
         (Family::LogWrites, log.writes),
         (Family::LogWritten, log.written_bytes),
+        (Family::LogRewritten, log.rewritten_bytes),
         (Family::LogInFlight, log.writes_in_flight as u64),
         (Family::LogSegments, log.segments),
         (Family::LogEnd, log.usage.used_bytes),

@@ -39,6 +39,9 @@ struct HistoryFile {
     /// Hexadecimal; 0 if it is not known.
     founding: String,
     cluster_exists: bool,
+    /// Peers that have read log format 3 when they connected last.
+    #[serde(default)]
+    rewrite_readers: Vec<u32>,
     #[serde(default)]
     run: Vec<RunEntry>,
 }
@@ -74,7 +77,8 @@ impl TimedFounding {
 /// content have another founding, and are rejected.
 pub(super) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
-    let file = HistoryFile { format: FORMAT, founding, cluster_exists: true, run: Vec::new() };
+    let file =
+        HistoryFile { format: FORMAT, founding, cluster_exists: true, rewrite_readers: Vec::new(), run: Vec::new() };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
 }
@@ -95,7 +99,9 @@ impl SharedFounding {
                 return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
             }
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
-            saved = SavedFounding { founding, exists: file.cluster_exists };
+            let known =
+                config.members.iter().map(Member::node_id).filter(|node| file.rewrite_readers.contains(&node.0));
+            saved = SavedFounding { founding, exists: file.cluster_exists, rewrite_readers: known.collect() };
             for entry in &file.run {
                 let incarnation = Incarnation { number: entry.incarnation, run: parse_store(&path, &entry.run)?.0 };
                 records.connected(NodeId(entry.node), parse_store(&path, &entry.store)?, incarnation);
@@ -115,9 +121,11 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(super) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, exists } = self.lock().state.saved;
+        let SavedFounding { founding, exists, rewrite_readers } = self.lock().state.saved;
+        let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
         let founding = hex(founding.map_or(0, FoundingId::get));
-        let mut file = HistoryFile { format: FORMAT, founding, cluster_exists: exists, run: Vec::new() };
+        let mut file =
+            HistoryFile { format: FORMAT, founding, cluster_exists: exists, rewrite_readers, run: Vec::new() };
         for record in &records.0 {
             for seen in &record.seen {
                 let (node, store) = (record.node.0, hex(seen.store.0));

@@ -142,6 +142,7 @@ impl SimClients {
                 as usize;
             let large = env.random.chance(load.large_ppm);
             let len = if large { len + ENTRY_PAYLOAD_BYTES_MAX * env.random.between(1, 2) as usize } else { len };
+            let len = env.record_bytes(shard, len);
             self.submit(env, client, leader, shard, len, acks);
         }
     }
@@ -149,6 +150,7 @@ impl SimClients {
     /// Releases the committed entries of a shard, except for the last `kept` ones.
     fn release(&mut self, env: &mut Environment, client: usize, node: usize, shard: ShardId, kept: u64) {
         let through = Index(env.oracle.committed_index(shard).0.saturating_sub(kept));
+        let Some(through) = env.release_through(shard, through) else { return };
         env.oracle.on_release(shard, through);
         self.request(env, client, node, shard, ClientOperation::Release, |request| {
             Request::Release { request, shard, through }.encode()

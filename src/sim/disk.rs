@@ -377,6 +377,7 @@ impl Disk for SimDisk {
         if self.count_in_flight(|op| matches!(op, DiskOp::Write(_))) >= WRITES_IN_FLIGHT_MAX {
             return Err(Full(write));
         }
+        self.env.borrow_mut().note_rewrite(self.node, &write);
         self.start(DiskOp::Write(write));
         Ok(())
     }

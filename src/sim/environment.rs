@@ -166,6 +166,8 @@ pub(super) struct Environment {
     pub(super) pending_isolation: Option<(usize, u32)>,
     /// All voters that the operator has named for a shard.
     pub(super) requested_voters: Vec<(ShardId, NodeSet)>,
+    /// The bytes that clients have submitted to the quiet shard.
+    pub(super) quiet_bytes: u64,
     hash: u64,
 }
 
@@ -189,6 +191,7 @@ impl Environment {
             calm: false,
             pending_isolation: None,
             requested_voters: Vec::new(),
+            quiet_bytes: 0,
             hash: mix(plan.seed),
             random,
             nodes,

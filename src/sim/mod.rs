@@ -5,6 +5,7 @@
 //! - `net`, `datagrams`, `disk`, `clock` and `client_transport` replace the machine of a lane, and `faults` breaks
 //!   them.
 //! - `rot` flips bits on all disks, and checks their repair.
+//! - `quiet` keeps a shard from being released, so that logs rewrite its entries.
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
 //! - `takeover` runs the production takeover, with an engine beside every node.
 //! - `members` and `founding` are an operator who makes mistakes.
@@ -43,6 +44,7 @@ mod path_history;
 mod phases;
 mod producer;
 mod proofs;
+mod quiet;
 mod rot;
 mod simulator;
 mod takeover;

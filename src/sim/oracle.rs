@@ -145,6 +145,8 @@ pub struct RunCounts {
     pub disk_stops: u64,
     /// Times that a log has dropped its oldest entries.
     pub drops: u64,
+    /// Writes with rewritten entries.
+    pub rewrites: u64,
     /// Times that a log was replaced by the beginning of its leader's.
     pub restarts: u64,
     /// Reads of a log's disk.

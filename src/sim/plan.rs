@@ -238,6 +238,8 @@ pub struct LoadPlan {
     pub large_ppm: u32,
     /// The share of requests that all go to shard 0. The other shards are quiet then, and their logs often empty.
     pub busy_shard_ppm: u32,
+    /// The bytes that clients submit to the last shard, if nobody releases it.
+    pub quiet_bytes: Option<u64>,
     /// The share of requests that read the log.
     pub read_ppm: u32,
     /// The share of linearizable reads.
@@ -310,6 +312,7 @@ impl Plan {
         plan.draw_changes(bounds);
         plan.draw_rot(bounds);
         plan.draw_failover(bounds);
+        plan.draw_quiet_shard();
         plan.apply_bounds(bounds);
         plan
     }
@@ -328,12 +331,14 @@ impl Plan {
         }
     }
 
-    /// Gives some runs small logs that overwrite their oldest entries.
+    /// Gives most runs small logs that overwrite their oldest entries.
     fn draw_laps(&mut self) {
         let random = &mut Random::new(self.seed ^ 0x6c61_7073);
-        if random.chance(300_000) {
+        let is_drawn = random.chance(300_000);
+        if is_drawn || Random::new(self.seed ^ 0x7772_6170).chance(600_000) {
             self.disk.segments_max = Some(random.between(3, 6));
-            self.disk.reclaim = *random.pick(&[Reclaim::Saved, Reclaim::Oldest]);
+            self.disk.reclaim =
+                if is_drawn { *random.pick(&[Reclaim::Saved, Reclaim::Oldest]) } else { Reclaim::Saved };
             // Long records, so that the logs lap within a run. A log without releases fills up, and superseded entries
             // may then take at most the part that leaders leave to followers.
             let longest = if self.disk.reclaim == Reclaim::Saved { 100_000 } else { 400_000 };
@@ -545,6 +550,7 @@ impl LoadPlan {
             bytes_max: random.skewed(24, 4_000),
             large_ppm: if random.chance(60_000) { 3_000 } else { 0 },
             busy_shard_ppm: 0,
+            quiet_bytes: None,
             read_ppm: random.between(0, 100_000) as u32,
             read_index_ppm: random.between(0, 300_000) as u32,
             weak_acks_ppm: if random.chance(300_000) { 200_000 } else { 0 },

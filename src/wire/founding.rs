@@ -15,6 +15,7 @@
 use super::DecodeError;
 use super::frame::{self, FrameKind};
 use super::hello::{Extensions, HelloError};
+use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::types::{FoundingId, NodeId, NodeSet, Term};
 
 /// A node's statement about the cluster that it belongs to.
@@ -70,6 +71,8 @@ pub(crate) struct SavedFounding {
     pub(crate) founding: Option<FoundingId>,
     /// Whether a peer has shown that the cluster exists, or this node has seen a commit.
     pub(crate) exists: bool,
+    /// Peers that have read log format 3 when they connected last.
+    pub(crate) rewrite_readers: NodeSet,
 }
 
 /// A node's knowledge of its cluster's founding. All lanes of the node share it.
@@ -89,6 +92,8 @@ pub struct FoundingState {
     greeted: NodeSet,
     /// Peers whose build knows [`FoundingNote`].
     pub(crate) recipients: NodeSet,
+    /// Peers that have connected to this process, and do not read log format 3.
+    pub(crate) older_formats: NodeSet,
 }
 
 impl FoundingState {
@@ -98,7 +103,7 @@ impl FoundingState {
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        let SavedFounding { founding, exists } = self.saved;
+        let SavedFounding { founding, exists, .. } = self.saved;
         Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival) }
     }
 
@@ -114,7 +119,7 @@ impl FoundingState {
 
     /// Takes the founding that the log or a connected peer names, unless this node has one.
     pub(crate) fn adopt(&mut self, founding: FoundingId) {
-        self.saved = SavedFounding { founding: self.saved.founding.or(Some(founding)), exists: true };
+        self.saved = SavedFounding { founding: self.saved.founding.or(Some(founding)), exists: true, ..self.saved };
     }
 
     /// Implements [`PeerRegistry::review`](super::identity::PeerRegistry::review). Adopts no founding, because the peer
@@ -168,6 +173,13 @@ impl FoundingState {
         if extensions.shape != 0 {
             self.recipients.insert(peer);
         }
+        let (joined, left) = if extensions.versions.format_max >= REWRITTEN_LOG_VERSION {
+            (&mut self.saved.rewrite_readers, &mut self.older_formats)
+        } else {
+            (&mut self.older_formats, &mut self.saved.rewrite_readers)
+        };
+        joined.insert(peer);
+        *left = left.without(peer);
     }
 }
 
@@ -181,7 +193,8 @@ mod tests {
     const PEER: NodeId = NodeId(2);
 
     fn node(founding: u64) -> FoundingState {
-        let saved = SavedFounding { founding: FoundingId::new(founding), exists: founding != 0 };
+        let saved =
+            SavedFounding { founding: FoundingId::new(founding), exists: founding != 0, ..SavedFounding::default() };
         FoundingState::new(saved, NodeSet::from_iter([PEER]))
     }
 
@@ -217,6 +230,19 @@ mod tests {
         assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
         acceptor.connected(PEER, &Extensions::CLIENT);
         assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
+    }
+
+    #[test]
+    fn last_greeting_says_whether_a_peer_reads_rewritten_entries() {
+        let mut state = node(5);
+        for (format_max, reads) in [(3, true), (2, false), (3, true)] {
+            let versions = crate::wire::hello::Versions { format_max, ..Extensions::CLIENT.versions };
+            state.connected(PEER, &Extensions { versions, ..Extensions::CLIENT });
+            assert_eq!(
+                (state.saved.rewrite_readers.contains(PEER), state.older_formats.contains(PEER)),
+                (reads, !reads)
+            );
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! The power is also cut within and after every write of the last reuse of a segment: bases, beginning and tables.
 
 mod repair;
+mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

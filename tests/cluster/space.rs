@@ -1,4 +1,4 @@
-//! Logs that fit their disks.
+//! Logs that fit their disks, and that no quiet shard fills.
 
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::{NodeId, ShardId};
@@ -8,6 +8,7 @@ use crate::survivors::stop_cleanly;
 use crate::{cluster, small, wait_for};
 
 const NODE: NodeId = NodeId(1);
+const QUIET: ShardId = ShardId(0);
 const BUSY: ShardId = ShardId(1);
 const RECORD_BYTES: usize = 64 << 10;
 
@@ -16,7 +17,7 @@ fn options(nodes: u32) -> ClusterOptions {
 }
 
 /// Appends this many MiB to the busy shard, and releases them in steps.
-fn consume(busy: &mut Ledger, cluster: &Cluster, mib: usize) {
+pub(crate) fn consume(busy: &mut Ledger, cluster: &Cluster, mib: usize) {
     for _ in 0..mib / 4 {
         let goal = busy.acknowledged.len() + (4 << 20) / RECORD_BYTES;
         busy.load(8, |busy| !busy.rejected.is_empty() || busy.acknowledged.len() >= goal);
@@ -75,4 +76,26 @@ fn shard_with_records_is_reserved_only_after_their_release() {
     reserve(&mut cluster, 2);
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
+}
+
+#[test]
+fn quiet_shard_fills_no_log_and_reaches_a_node_that_was_away() {
+    let mut cluster = cluster("quiet", &options(3));
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let ids = cluster.ids();
+    let mut quiet = Ledger::with_lengths(&cluster, QUIET.0, |_| RECORD_BYTES);
+    let mut busy = Ledger::with_lengths(&cluster, BUSY.0, |_| RECORD_BYTES);
+    quiet.check(&cluster, &ids);
+    stop_cleanly(&mut cluster, NodeId(3));
+    // More than a whole segment is needed.
+    quiet.load(8, |quiet| quiet.acknowledged.len() >= 150);
+    quiet.await_outcomes();
+    consume(&mut busy, &cluster, 48);
+    cluster.start(NodeId(3)).unwrap();
+    busy.check(&cluster, &ids);
+    cluster.kill(NODE).unwrap();
+    consume(&mut busy, &cluster, 40);
+    cluster.start(NODE).unwrap();
+    assert_eq!(quiet.check(&cluster, &ids), quiet.acknowledged.len());
 }

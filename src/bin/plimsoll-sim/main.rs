@@ -119,6 +119,7 @@ impl Totals {
         all.deaths += one.deaths;
         all.cuts += one.cuts;
         all.drops += one.drops;
+        all.rewrites += one.rewrites;
         all.restarts += one.restarts;
         all.checkpoints += one.checkpoints;
         all.fetched += one.fetched;
@@ -152,9 +153,10 @@ impl Totals {
             ("dead threads of engines", counts.deaths, seconds / 50),
             ("epochs cut after a thread's death", counts.cuts, seconds / 200),
         ];
-        // Three seeds of ten have short logs, and few of those have an engine that must save checkpoints.
+        // Seven seeds of ten have short logs, and few of those have an engine that must save checkpoints.
         let of_short_logs = [
             ("logs that dropped entries", counts.drops, seconds / 10),
+            ("writes with rewritten entries", counts.rewrites, seconds / 20),
             ("logs that began again at their leader's base", counts.restarts, seconds / 500),
             ("saved checkpoints", counts.checkpoints, seconds / 10),
             ("fetched checkpoints", counts.fetched, seconds / 10_000),
@@ -178,6 +180,7 @@ impl Totals {
             deaths,
             cuts,
             drops,
+            rewrites,
             restarts,
             checkpoints,
             fetched,
@@ -198,7 +201,7 @@ impl Totals {
                 "datagrams": datagrams, "repaired": repaired, "sessions": sessions, "replayed": replayed,
                 "dead": dead, "epochs": epochs, "deaths": deaths, "cuts": cuts, "ratio": ratio, "drops": drops, "restarts": restarts,
                 "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
-                "refused": refused, "flips": flips, "repairs": repairs,
+                "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
             });
             println!("{all}");
         } else {
@@ -210,7 +213,7 @@ impl Totals {
                  reads; {datagrams} datagrams, {repaired} retransmitted fragments, {sessions} reconnected sessions; \
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
                  {cuts} epochs cut for them; logs dropped entries {drops} times and began again {restarts} times, \
-                 {checkpoints} checkpoints, {fetched} fetched; {flips} flipped bits, {repairs} repairs; hash {hash}",
+                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs; hash {hash}",
                 self.seeds,
                 self.violations,
                 took.as_secs_f64(),

@@ -22,7 +22,7 @@ use super::shard::Shard;
 use crate::io::Disk;
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::record::{RecordHeader, RecordKind};
-use crate::log::{Log, LogUsage, Reclaim};
+use crate::log::{Log, Reclaim};
 use crate::raft::{Role, Span};
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::epochs::Registry;
@@ -271,8 +271,7 @@ impl LaneStreams {
     /// Requests a newer checkpoint if most of the log is filled with entries that none on this disk covers, or if the
     /// log is damaged.
     pub(super) fn report_log_usage<D: Disk>(&self, log: &Log<D>) {
-        let LogUsage { used_bytes, capacity_bytes, .. } = log.usage();
-        if used_bytes >= capacity_bytes / 4 * 3 || log.is_damaged() {
+        if log.age_permille(None) >= 750 || log.is_damaged() {
             self.table.report_log_filling();
         }
     }

@@ -18,6 +18,7 @@ mod proofs;
 mod releases;
 mod repair;
 mod reserved;
+mod space;
 mod streams;
 mod trio;
 

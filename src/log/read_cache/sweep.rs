@@ -2,7 +2,7 @@
 //!
 //! A sweep finds the entries of every shard in its region. The next sweep continues at the first record that was cut
 //! off, although the disk extents of most shards begin earlier. A sweep reports no damage: it ends there, and the read
-//! for a single shard takes over.
+//! for a single shard takes over. That read also fetches rewritten entries, which are out of order.
 //!
 //! An *offset* here counts bytes from the beginning of segment 0.
 
@@ -135,7 +135,7 @@ impl<D: Disk> Log<D> {
         let id = EntryId { term: Term(extent.term), index };
         let cache = &mut self.read_cache;
         let token = cache.next_token;
-        if cache.sweeps.missed == Some((position, id)) {
+        if extent.is_rewritten || cache.sweeps.missed == Some((position, id)) {
             cache.start(&mut self.disk, &self.pool, position, log, index);
         } else if cache.sweeps.in_flight.is_none() && cache.may_start(position) {
             self.start_sweep(position, id, &extent, wanted_bytes);
@@ -288,5 +288,6 @@ impl Walk<'_> {
 /// Returns whether the record at `place` is a current entry of the shard that is only on the disk.
 fn is_on_disk(log: &ShardLog, id: EntryId, place: LogPosition) -> bool {
     let is_in_log = id.index > log.before.index && id.index <= log.last.index;
-    is_in_log && log.on_disk_from(id.index).first().is_some_and(|extent| extent.contains(id) && extent.place <= place)
+    let is_there = |extent: &DiskExtent| !extent.is_rewritten && extent.contains(id) && extent.place <= place;
+    is_in_log && log.on_disk_from(id.index).first().is_some_and(is_there)
 }

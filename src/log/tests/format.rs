@@ -106,3 +106,25 @@ fn the_same_is_written_as_in_released_versions() {
     check_sample("v1", &write_sample(), V1);
     check_sample("v2", &write_circular_sample(), V2);
 }
+
+/// The files are the segments 3 to 6 of a log that has rewritten entries. One of these segments has them in its index.
+#[test]
+fn files_of_version_3_open() {
+    let path = |segment: u64| alloc::format!("{}/tests/formats/v3/segment-{segment}.bin", env!("CARGO_MANIFEST_DIR"));
+    let (sample, entries) = rewrite::sample();
+    if std::env::var_os("PLIMSOLL_REWRITE_FORMATS").is_some() {
+        for (segment, bytes) in &sample.disk().image.0 {
+            std::fs::write(path(*segment), bytes).unwrap();
+        }
+    }
+    let mut image = Image((3..=6).map(|segment| (segment, std::fs::read(path(segment)).unwrap())).collect());
+    for has_indexes in [true, false] {
+        let (mut log, shards) = open(image.clone(), &BufferPool::new(4)).unwrap();
+        assert_eq!((shards[1].before, *shards[1].last.get(), *shards[1].vote.get()), (id(1, 1), id(1, 6), vote(1, 2)));
+        assert_eq!(log.shards.logs[1].rewritten_through(), Index(5));
+        assert_eq!((log.released(rewrite::QUIET), log.members_index(rewrite::QUIET)), (Index(1), Index(3)));
+        assert_eq!(read_all(&mut log, 4, 1 << 20), entries, "with indexes: {has_indexes}");
+        let at = crate::log::index::index_offset(SEGMENT_BYTES) as usize;
+        image.0.values_mut().for_each(|segment| segment[at..].fill(0));
+    }
+}

@@ -7,6 +7,9 @@ use super::*;
 use crate::log::verify::{LogEnd, verify};
 use crate::types::random::Random;
 
+/// Later seeds rewrite entries, and rarely release those of quiet shards.
+const SEEDS_WITHOUT_REWRITES: u64 = 120;
+
 /// A change of one shard. Its number stands in a payload or a term, so the log shows which changes have survived.
 #[derive(Clone, Debug)]
 enum Change {
@@ -58,6 +61,10 @@ struct LapTest {
     committed: BTreeMap<u32, u64>,
     /// Committed entries by shard and index. This node may not have them.
     committed_entries: BTreeMap<(u32, u64), Entry>,
+    /// Last index of each shard that its log may drop, if entries need a release.
+    released: BTreeMap<u32, u64>,
+    may_rewrite: bool,
+    rewritten_bytes: u64,
     term: u64,
     crashes: u64,
     drops: u64,
@@ -72,9 +79,14 @@ impl LapTest {
     fn new(seed: u64, pools: &[BufferPool; 2]) -> LapTest {
         let mut random = Random::new(seed);
         let shards = *random.pick(&[3, 3, 12, 100]);
+        let shards = if seed > SEEDS_WITHOUT_REWRITES { shards.min(6) } else { shards };
         let options = LogOptions {
             segments_max: random.between(2, 5),
-            reclaim: if random.chance(700_000) { Reclaim::Oldest } else { Reclaim::Saved },
+            reclaim: if random.chance(700_000) && seed <= SEEDS_WITHOUT_REWRITES {
+                Reclaim::Oldest
+            } else {
+                Reclaim::Saved
+            },
             shards: (1..=shards).map(ShardId).collect(),
             ..options()
         };
@@ -93,6 +105,9 @@ impl LapTest {
             durable: 0,
             committed: BTreeMap::new(),
             committed_entries: BTreeMap::new(),
+            released: BTreeMap::new(),
+            may_rewrite: seed > SEEDS_WITHOUT_REWRITES,
+            rewritten_bytes: 0,
             term: 1,
             crashes: 0,
             drops: 0,
@@ -109,6 +124,7 @@ impl LapTest {
             68..84 => self.poll(),
             84..95 => self.commit(),
             95..97 => self.log.evict_durable(),
+            97 if self.may_rewrite && self.random.chance(900_000) => self.poll(),
             97 => self.restart(),
             98 => self.compare(),
             _ => self.crash(),
@@ -193,6 +209,7 @@ impl LapTest {
             self.log.restart_after(ShardId(shard), before, BaseContent { members: None, state: b"state" });
             self.changes.push((shard, Change::Restart(before)));
             self.committed.insert(shard, before.index.0);
+            self.note_released(shard, before.index.0);
         }
     }
 
@@ -204,6 +221,7 @@ impl LapTest {
                 disk.finish(position);
             }
         }
+        self.log.review_space(self.may_rewrite);
         let is_flushed = self.log.is_flushed();
         for event in poll(&mut self.log) {
             assert!(!matches!(event, PollEvent::Failed(_)), "{event:?}");
@@ -216,7 +234,8 @@ impl LapTest {
 
     /// Commits entries. This node need not have them on its disk.
     fn commit(&mut self) {
-        let shard = self.shard();
+        let any = self.random.between(1, self.weights.len() as u64) as u32;
+        let shard = if self.may_rewrite && self.random.chance(500_000) { any } else { self.shard() };
         let mut last = self.log.last(ShardId(shard)).index.0;
         if self.random.chance(500_000) {
             last = last.min(self.model(self.durable)[&shard].last().index.0);
@@ -228,9 +247,17 @@ impl LapTest {
             self.committed_entries.insert((shard, index), entry.clone());
         }
         self.log.set_committed(ShardId(shard), Index(committed));
-        if self.random.chance(500_000) {
-            self.log.set_released(ShardId(shard), Index(committed));
+        let is_quiet = self.may_rewrite && self.weights[shard as usize - 1] < 30;
+        if self.random.chance(if is_quiet { 20_000 } else { 500_000 }) {
+            let through = if is_quiet { committed / 2 } else { committed };
+            self.log.set_released(ShardId(shard), Index(through));
+            self.note_released(shard, through);
         }
+    }
+
+    fn note_released(&mut self, shard: u32, through: u64) {
+        let released = self.released.entry(shard).or_default();
+        *released = through.max(*released);
     }
 
     fn committed_in(&self, shard: u32) -> u64 {
@@ -240,6 +267,7 @@ impl LapTest {
     fn crash(&mut self) {
         let image = self.log.disk_mut().crash(&mut self.random);
         self.crashes += 1;
+        self.rewritten_bytes += self.log.metrics().rewritten_bytes;
         self.pools.swap(0, 1);
         let pool = self.pools[0].clone();
         let mut disk = MemDisk::with(image, 512, SEGMENT_BYTES);
@@ -304,6 +332,9 @@ impl LapTest {
             let first = self.log.first(ShardId(shard));
             let committed = self.committed_in(shard);
             assert!(first.0 <= committed + 1, "shard {shard} begins with {first}, {committed} is committed");
+            let released = self.released.get(&shard).copied().unwrap_or(0);
+            let is_kept = self.options.reclaim == Reclaim::Oldest || first.0 <= released + 1;
+            assert!(is_kept, "shard {shard} begins with {first}, {released} is released");
             let dropped = (first.0 - 1 - expected.before.index.0) as usize;
             assert!(entries == expected.entries[dropped..], "shard {shard}");
         }
@@ -326,4 +357,20 @@ fn log_matches_model_over_many_laps_and_crashes() {
     }
     // A run with few operations would prove little.
     assert!(laps > 50 && crashes > 500 && drops > 300, "{laps} laps, {crashes} crashes, {drops} drops, {full} full");
+}
+
+#[test]
+fn log_that_rewrites_entries_matches_model() {
+    let pools = [BufferPool::new(5), BufferPool::new(5)];
+    let mut rewritten_bytes = 0;
+    for seed in SEEDS_WITHOUT_REWRITES + 1..=SEEDS_WITHOUT_REWRITES + 60 {
+        let mut test = LapTest::new(seed, &pools);
+        let ended = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| {
+            (0..3000).for_each(|_| test.act());
+            test.crash();
+        }));
+        assert!(ended.is_ok(), "seed {seed} fails");
+        rewritten_bytes += test.rewritten_bytes;
+    }
+    assert!(rewritten_bytes > 30 * SEGMENT_BYTES, "only {rewritten_bytes} bytes were rewritten");
 }

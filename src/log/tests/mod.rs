@@ -13,6 +13,7 @@ mod non_records;
 mod proof;
 mod reclaim;
 mod repair;
+mod rewrite;
 mod room;
 mod running;
 
@@ -120,6 +121,7 @@ fn poll(log: &mut Log<MemDisk>) -> Vec<PollEvent> {
     let (mut events, mut reported) = (Vec::new(), Vec::new());
     log.poll(&mut |event| events.push(event));
     log.reclaim_segment(&mut |_, _| {}, &mut |event| events.push(event));
+    log.rewrite_needed(&mut |_, _| {}, &mut |event| events.push(event));
     for event in events {
         reported.push(match event {
             LogEvent::Entries(shard, id) => PollEvent::Entries(shard.0, *id.get()),

@@ -20,7 +20,7 @@ use crate::io::reactor::{Reactor, ReactorKind};
 use crate::io::{Parker as _, durable_file};
 use crate::log::record::{self, RecordKind};
 use crate::log::{BaseContent, Log, LogEvent, NewEntry, NoRoom, OpenError};
-use crate::types::{EntryId, Epoch, LaneId, Members, ShardId, StoreId, Timestamp, Vote};
+use crate::types::{EntryId, Epoch, Index, LaneId, Members, ShardId, StoreId, Timestamp, Vote};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -52,9 +52,17 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
         let mut log = LogWriter::open(config, lane, &devices)?;
+        let open = |shard| BackupReader::open(directory, &verified.backup, shard);
+        // Released entries come first, so that the log can overwrite them without rewriting needed entries.
         for shard in config.shards_of(lane) {
-            let (entries, before, state) = BackupReader::open(directory, &verified.backup, shard)?;
-            log.write_shard(shard, entries, before, &state)?;
+            let released = last_released(open(shard)?.0)?;
+            let (entries, before, state) = open(shard)?;
+            log.write_base(shard, before, &state)?;
+            log.write_entries(shard, entries, released)?;
+        }
+        for shard in config.shards_of(lane) {
+            log.write_entries(shard, open(shard)?.0, Index(u64::MAX))?;
+            log.finish_shard(shard)?;
         }
         log.finish()?;
     }
@@ -62,6 +70,20 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
         restore_checkpoint(&directory.join(CHECKPOINT), config)?;
     }
     Ok(verified)
+}
+
+/// Returns the last index that an entry of a shard releases.
+fn last_released(mut entries: BackupReader) -> Result<Index, String> {
+    let mut released = Index::ZERO;
+    let mut records = Vec::new();
+    loop {
+        entries.next_entries(&mut records)?;
+        if records.is_empty() {
+            return Ok(released);
+        }
+        let releases = record::records(&records).flatten().filter(|it| it.header.kind() == Some(RecordKind::Release));
+        released = releases.fold(released, |highest, release| highest.max(Index(release.header.serial)));
+    }
 }
 
 fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
@@ -127,26 +149,29 @@ impl LogWriter<'_> {
         Ok(LogWriter { config, log, reactor })
     }
 
-    fn write_shard(
-        &mut self,
-        shard: ShardId,
-        mut entries: BackupReader,
-        before: EntryId,
-        state: &[u8],
-    ) -> Result<(), String> {
+    fn write_base(&mut self, shard: ShardId, before: EntryId, state: &[u8]) -> Result<(), String> {
         if before != EntryId::default() {
             self.await_room(|log| log.room_for_base(state.len()))?;
             self.log.restart_after(shard, before, BaseContent { members: None, state });
         }
+        Ok(())
+    }
+
+    /// Appends the entries that the log lacks, in the backup's pieces, until it has the entry `through`.
+    fn write_entries(&mut self, shard: ShardId, mut entries: BackupReader, through: Index) -> Result<(), String> {
         let mut records = Vec::new();
-        loop {
+        while self.log.last(shard).index < through {
             entries.next_entries(&mut records)?;
-            if records.is_empty() {
-                break;
+            let Ok((first, _)) = record::decode_header(&records) else { break };
+            if first.index > self.log.last(shard).index.0 {
+                self.await_room(|log| log.room_for_replicated(&records))?;
+                self.log.append_replicated(shard, &records);
             }
-            self.await_room(|log| log.room_for_replicated(&records))?;
-            self.log.append_replicated(shard, &records);
         }
+        Ok(())
+    }
+
+    fn finish_shard(&mut self, shard: ShardId) -> Result<(), String> {
         // Every node of the new cluster has these entries.
         self.log.set_committed(shard, self.log.last(shard).index);
         if self.log.members(shard).is_some() {
