@@ -96,6 +96,14 @@ impl ListedPort {
         self.state.ends_with("ACTIVE")
     }
 
+    /// Reads the port again, and returns whether it is active and has this GID at the same index.
+    #[cfg(feature = "rdma")]
+    pub(crate) fn still_serves(&self, gid: &ListedGid) -> bool {
+        read(&self.directory.join("state")).is_some_and(|state| state.ends_with("ACTIVE"))
+            && read_gid(&self.directory, gid.index)
+                .is_some_and(|now| (now.address, &now.kind) == (gid.address, &gid.kind))
+    }
+
     /// Returns whether the port's table has a partition key at `index`. The highest bit is only the membership.
     fn has_partition(&self, index: u16) -> bool {
         let key = read(&self.directory.join(format!("pkeys/{index}"))).unwrap_or_default();

@@ -6,7 +6,7 @@ export PLIMSOLL_RDMA=required
 /tests/lib --test-threads 1 io::link::rdma >output 2>&1 || { cat output; exit 1; }
 grep '^test result' output
 # Ignored: the five tests that run below, one that needs two devices (rdma-loss.sh), and a test's child process.
-[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed; 7 ignored.*/\1/p' output)" -ge 31 ]
+[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed; 7 ignored.*/\1/p' output)" -ge 32 ]
 
 alone() {
     "$@" >output 2>&1 && grep -q '^test result: ok. 1 passed' output || { cat output; exit 1; }

@@ -120,7 +120,8 @@ impl RdmaCarrier {
         let psn = self.next_random() as u32 & 0xff_ffff;
         let path = &mut self.paths[at];
         let tag = Tag { path: at as u16, generation: path.generation };
-        path.order = Some(QueuePairOrder { tag, psn, is_sealed: path.is_sealed, offered });
+        let is_retry = path.last_error.is_some() || path.last_rejection.is_some();
+        path.order = Some(QueuePairOrder { tag, psn, is_sealed: path.is_sealed, is_retry, offered });
     }
 
     /// Closes the path because of an error at this end, and notifies the peer.

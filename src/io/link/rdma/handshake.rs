@@ -20,7 +20,7 @@ use crate::wire::rdma_handshake::{AttemptId, HandshakeMessage, PeerAttemptId, Qu
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Time after which an unanswered offer is given up. The responder may itself wait a second for an address.
+/// Least time after which an unanswered offer is given up. The responder may itself wait a second for an address.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Minimum time between two accepted offers: bounds the queue pairs that a peer can make this end create.
@@ -161,7 +161,9 @@ impl PathHandshake {
     pub(super) fn set_up(&mut self, now: Time, fresh: AttemptId, end: QueuePairInfo) -> SetupStep {
         match self.phase {
             PathPhase::Creating => {
-                self.phase = PathPhase::Offered { mine: fresh, end, until: now.plus(ANSWER_TIMEOUT) };
+                // The time grows with each failure. Otherwise every answer of a slow responder would be too late.
+                let until = now.plus(ANSWER_TIMEOUT + 16 * self.backoff);
+                self.phase = PathPhase::Offered { mine: fresh, end, until };
                 SetupStep::Offered(HandshakeMessage::Offer(fresh, end))
             }
             PathPhase::Accepting { theirs } => {
@@ -299,6 +301,21 @@ mod tests {
         assert_eq!(one.poll(at(0)), Some(HandshakeAction::Offer));
         assert_eq!((one.poll(at(9000)), one.next_wake(), one.set_side_channel(Some(2))), (None, Time::NEVER, None));
         assert_eq!((one.fail(at(9000)), one.next_wake()), (None, at(9020)));
+    }
+
+    #[test]
+    fn slow_responder_is_awaited_in_the_end() {
+        let mut one = PathHandshake::new(true);
+        one.set_side_channel(Some(1));
+        let (mut now, mut waited) = (at(0), Duration::ZERO);
+        for attempt in 1..9 {
+            one.poll(now);
+            one.set_up(now, AttemptId(attempt), end(1));
+            waited = one.next_wake().since(now);
+            one.poll(one.next_wake());
+            now = one.next_wake();
+        }
+        assert_eq!(waited, Duration::from_secs(19));
     }
 
     #[test]

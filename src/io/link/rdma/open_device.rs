@@ -9,7 +9,7 @@ use super::verbs::{
     RouteOptions, Tag, VerbError,
 };
 use super::{RdmaError, RdmaOptions};
-use crate::io::link::rdma_ports::{ListedPort, WantedPort, list_ports};
+use crate::io::link::rdma_ports::{ListedGid, ListedPort, WantedPort, list_ports};
 use crate::io::pool::BufferPool;
 use crate::wire::rdma_handshake::QueuePairInfo;
 use crate::wire::seal::{QueuePairKeys, draw_secret};
@@ -33,6 +33,8 @@ pub(super) struct OpenDevice {
     sizes: QueueSizes,
     route: RouteOptions,
     wanted: WantedPort,
+    /// The last choice. Choosing reads hundreds of files for each port of the machine.
+    chosen: Mutex<(ListedPort, ListedGid)>,
     /// The devices that this process may open. In a container, sysfs lists others too.
     accessible: Vec<String>,
 }
@@ -43,6 +45,8 @@ pub(super) struct QueuePairOrder {
     pub(super) tag: Tag,
     pub(super) psn: u32,
     pub(super) is_sealed: bool,
+    /// Whether an earlier queue pair could not be connected, so that another port may be better.
+    pub(super) is_retry: bool,
     /// The peer's queue pair to connect to. `None` if this end offers.
     pub(super) offered: Option<QueuePairInfo>,
 }
@@ -75,6 +79,7 @@ impl OpenDevice {
         let (wanted, accessible) = (options.wanted_port(), verbs::device_names().map_err(refused)?);
         let ports = accessible_ports(&accessible)?;
         let (port, gid) = wanted.choose(&ports).map_err(RdmaError)?;
+        let chosen = Mutex::new((port.clone(), gid.clone()));
         let device = RdmaDevice::open(&port.device).map_err(refused)?;
         let limits = device.limits().map_err(refused)?;
         let port = device.port(port.number, gid).map_err(refused)?;
@@ -114,31 +119,40 @@ impl OpenDevice {
             sizes,
             route: RouteOptions { traffic_class, service_level, pkey_index, timeout },
             wanted,
+            chosen,
             accessible,
         };
         Ok((open, port))
     }
 
-    /// Chooses port and address again. The device does not report every change of MTU or address.
+    /// Chooses port and address again, and queries the port.
     pub(super) fn query_port(&self) -> Result<RdmaPort, SetupError> {
         let ports = accessible_ports(&self.accessible).map_err(SetupError::Failed)?;
         let (port, gid) = self.wanted.choose(&ports).map_err(|why| SetupError::Failed(RdmaError(why)))?;
         if port.device != self.device.name() {
             return Err(SetupError::Moved(port.device.clone()));
         }
+        *lock(&self.chosen) = (port.clone(), gid.clone());
         Ok(self.device.port(port.number, gid)?)
+    }
+
+    /// Queries the chosen port, or chooses again if it is down or has lost its address. The device does not report
+    /// every change of MTU or address.
+    fn query_chosen_port(&self) -> Result<RdmaPort, SetupError> {
+        let (port, gid) = lock(&self.chosen).clone();
+        if port.still_serves(&gid) { Ok(self.device.port(port.number, &gid)?) } else { self.query_port() }
     }
 
     /// Creates a queue pair, and connects it if the peer has offered one. Fails while the port is down, so that no peer
     /// waits for its address.
     pub(super) fn create(&self, order: QueuePairOrder) -> Result<ReadyQueuePair, SetupError> {
-        let port = self.query_port()?;
+        let port = if order.is_retry { self.query_port()? } else { self.query_chosen_port()? };
         if !port.active {
             let (name, number) = (self.device.name(), port.number);
             let why = format!("{name} port {number} is down; check its cable and `rdma link show`");
             return Err(SetupError::Failed(RdmaError(why)));
         }
-        let spare = self.spare().pop();
+        let spare = lock(&self.spare).pop();
         // There is none for an added peer, after a failure, or if the device has not released it.
         let buffers = spare.map_or_else(|| Buffers::new(&self.domain, self.sizes), Ok)?;
         let queue_pair =
@@ -178,12 +192,12 @@ impl OpenDevice {
     /// Destroys a queue pair. The next one reuses its memory if the device has released it.
     pub(super) fn destroy(&self, queue_pair: QueuePair) {
         let buffers = queue_pair.into_buffers();
-        self.spare().extend(buffers);
+        lock(&self.spare).extend(buffers);
     }
+}
 
-    fn spare(&self) -> MutexGuard<'_, Vec<Buffers>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the ports of the devices with these names.
