@@ -42,6 +42,8 @@ for node in 1 2 3; do
         printf 'cluster = "fabric"\nnode = %d\ndata_dir = "data%d"\nlink = ["rdma", "tcp"]\n' "$node" "$node"
         printf '[memory]\nbuffer_mib = 16\n[log]\nsegment_mib = 8\ncapacity_mib = 16\n'
         printf '[raft]\nelection_timeout_ms = 3000\nheartbeat_ms = 300\n'
+        # A lane that blocks arms its completion queue, which is an ioctl on Soft-RoCE.
+        if [ "$node" = 2 ]; then printf '[cpu]\nbusy_poll = true\n'; fi
         printf '[rdma]\nslots = 64\nslot_bytes = 4096\ntraffic_class = 106\n'
         if [ "$node" != 1 ]; then echo 'address = "10.98.0.2"'; fi
         printf '[[member]]\nid = 1\npeer = "10.98.0.1:7101"\nclient = "127.0.0.1:7201"\n'
