@@ -3,14 +3,21 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use super::lookout::Lookout;
 use super::records::{CommittedItem, CommittedRecord, Cursor};
-use super::{Client, ClientError, ClientOptions};
+use super::{Client, ClientError, ClientOptions, Retention};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::client::{BusyReason, Outcome};
 
 const READ_BYTES: u32 = 1 << 20;
 const _: () = assert!(READ_BYTES as usize >= ENTRY_BYTES_MAX, "an answer has room for every entry");
+
+/// Silence of a node after which a reader asks whether the others have more records.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+
+/// The same, if the reader knows that more records are committed.
+const BEHIND_PERIOD: Duration = Duration::from_millis(100);
 
 /// Reads the committed records of one shard, from an index to the end and beyond.
 ///
@@ -38,7 +45,8 @@ pub struct Reader {
     uses_all: bool,
     current: usize,
     /// Errors of the nodes that failed since the last successful read.
-    errors: Vec<ClientError>,
+    errors: Vec<(NodeId, ClientError)>,
+    lookout: Lookout,
     shard: ShardId,
     commit: Index,
     /// Everything up to this index is certainly committed. A node that lacks some of it is behind.
@@ -57,8 +65,9 @@ impl Reader {
         Reader::new(client, vec![node], shard, from)
     }
 
-    /// Creates a reader that may use any node. It switches to the next one when a node fails, sends damaged data, or
-    /// lacks records that [`Reader::confirm`] has found. Fails if no node can be reached, or the shard does not exist.
+    /// Creates a reader that may use any node. It switches to the next one when a node fails or sends damaged data.
+    /// It leaves a node that lacks records of the others after about a second, for example a node that is removed or
+    /// cut off. Fails if no node can be reached, or the shard does not exist.
     pub fn open_any(options: ClientOptions, shard: ShardId, from: Index) -> Result<Reader, ClientError> {
         let client = Client::connect(options)?;
         let mut nodes: Vec<NodeId> = client.options.members.iter().map(|(node, _)| *node).collect();
@@ -72,7 +81,8 @@ impl Reader {
             return Err(ClientError::NoSuchShard { shard, shards: client.shards() });
         }
         let (commit, confirmed, cursor) = (Index::ZERO, Index::ZERO, Cursor::new(shard, from.max(Index(1))));
-        Ok(Reader { client, nodes, uses_all: false, current: 0, errors: Vec::new(), shard, commit, confirmed, cursor })
+        let (errors, lookout) = (Vec::new(), Lookout::default());
+        Ok(Reader { client, nodes, uses_all: false, current: 0, errors, lookout, shard, commit, confirmed, cursor })
     }
 
     /// Requests the current commit index from the shard's leader, which confirms it with a majority.
@@ -80,13 +90,14 @@ impl Reader {
     /// if no leader answers within `timeout`. The reader stays usable without confirmation.
     pub fn confirm(&mut self, timeout: Duration) -> Result<Index, ClientError> {
         let (_, index) = self.client.read_index(self.shard, timeout)?;
-        self.confirmed = self.confirmed.max(index);
+        self.expect(index);
         Ok(index)
     }
 
     /// Returns the next record. `None` if the node's committed records were read and none arrived within `wait`.
     ///
-    /// A reader that starts inside a record in parts begins with the record after it.
+    /// A reader that starts inside a record in parts begins with the record after it. It passes over dropped entries
+    /// that were no records, such as releases.
     ///
     /// # Errors
     /// If the node fails, is silent for about two deadlines ([`ClientOptions::deadline`]), sends damaged data, or lacks
@@ -95,22 +106,8 @@ impl Reader {
     pub fn next_record(&mut self, wait: Duration) -> Result<Option<CommittedRecord<'_>>, ClientError> {
         let until = Instant::now() + wait;
         loop {
-            if self.cursor.is_empty() {
-                let from = self.cursor.position();
-                let is_behind = from <= self.confirmed;
-                let wait = until.saturating_duration_since(Instant::now());
-                match self.fetch(if is_behind { self.client.options.deadline } else { wait }) {
-                    Ok(()) if !self.cursor.is_empty() || self.cursor.position() > from => {}
-                    Ok(()) if is_behind => self.switch_node(self.behind_error())?,
-                    Ok(()) => {
-                        if self.client.is_connected(self.node(), self.shard) {
-                            self.errors.clear();
-                        }
-                        return Ok(None);
-                    }
-                    Err(error) => self.switch_node(error)?,
-                }
-                continue;
+            if self.cursor.is_empty() && !self.fill(until)? {
+                return Ok(None);
             }
             match self.cursor.advance() {
                 Ok(found) => {
@@ -132,7 +129,7 @@ impl Reader {
 
     /// Continues at `from`, for example after [`ClientError::Compacted`].
     pub fn seek(&mut self, from: Index) {
-        self.cursor = Cursor::new(self.shard, from.max(Index(1)));
+        self.cursor.seek(from.max(Index(1)));
     }
 
     /// The node that it currently reads from.
@@ -150,31 +147,124 @@ impl Reader {
         self.cursor.position()
     }
 
-    /// Requests the next records. Waits for them if `wait` is not zero.
-    fn fetch(&mut self, wait: Duration) -> Result<(), ClientError> {
-        let next = self.cursor.position();
-        let wait = (!wait.is_zero()).then_some(wait);
-        if let Some(records) = self.client.read(self.node(), self.shard, next, READ_BYTES, wait)? {
-            self.commit = self.commit.max(records.commit);
-            self.cursor.refill(&records.bytes, records.next.min(records.commit.next()));
-        }
-        Ok(())
+    /// Makes the parts of stored states count as records: see [`CommittedRecord::is_state_part`].
+    pub(crate) fn with_state_parts(mut self) -> Reader {
+        self.cursor.has_state_parts = true;
+        self
     }
 
-    /// Switches to the next node. Fails once every node has failed.
-    fn switch_node(&mut self, error: ClientError) -> Result<(), ClientError> {
-        self.errors.push(error);
+    /// Like [`Reader::confirm`], for an index that the caller knows to be committed.
+    pub(crate) fn expect(&mut self, committed: Index) {
+        self.confirmed = self.confirmed.max(committed);
+    }
+
+    /// Returns the last index that is known to be committed.
+    pub(crate) fn known_commit(&self) -> Index {
+        self.commit.max(self.confirmed)
+    }
+
+    /// Returns the last entry that was read. `None` within a record in parts.
+    pub(crate) fn last_read(&self) -> Option<Index> {
+        (!self.cursor.is_within_record()).then(|| self.position().previous())
+    }
+
+    /// Returns the entries that the present node keeps.
+    pub(crate) fn retention(&mut self) -> Result<Retention, ClientError> {
+        let until = Instant::now() + self.client.options.deadline / 4;
+        self.client.retention(self.node(), self.shard, until)
+    }
+
+    /// Waits until a node sends entries, or lets the reader skip some. Returns false if there are none at `until`. The
+    /// wait for confirmed entries lasts a deadline at each node instead.
+    fn fill(&mut self, until: Instant) -> Result<bool, ClientError> {
+        let (from, deadline) = (self.position(), self.client.options.deadline);
+        let mut asked_at = Instant::now();
+        loop {
+            let (now, is_behind) = (Instant::now(), from <= self.confirmed);
+            let end = if is_behind { asked_at + deadline } else { until };
+            let period = if is_behind { BEHIND_PERIOD } else { IDLE_PERIOD }.min(deadline / 4);
+            let wait = end.saturating_duration_since(now);
+            self.lookout.begin_silence(now);
+            match self.fetch(if self.uses_all { wait.min(period) } else { wait }) {
+                Err(error) => self.switch_node(error)?,
+                Ok(_) if !self.cursor.is_empty() || self.position() > from => {
+                    self.lookout.end_silence();
+                    return Ok(true);
+                }
+                Ok(_) if self.follow_others(period) => {}
+                Ok(false) if Instant::now() < end => continue,
+                Ok(_) if is_behind => self.switch_node(self.behind_error())?,
+                Ok(_) if from <= self.confirmed => {}
+                Ok(_) => {
+                    if self.client.is_connected(self.node(), self.shard) {
+                        self.errors.clear();
+                    }
+                    return Ok(false);
+                }
+            }
+            asked_at = Instant::now();
+        }
+    }
+
+    /// Requests the next records. Waits for them if `wait` is not zero. Returns whether the node has answered.
+    fn fetch(&mut self, wait: Duration) -> Result<bool, ClientError> {
+        let next = self.cursor.position();
+        let wait = (!wait.is_zero()).then_some(wait);
+        let Some(records) = self.client.read(self.node(), self.shard, next, READ_BYTES, wait)? else {
+            return Ok(false);
+        };
+        self.commit = self.commit.max(records.commit);
+        self.cursor.refill(&records.bytes, records.next.min(records.commit.next()));
+        Ok(true)
+    }
+
+    /// Switches to a node that has reported the next entry as committed, if there is one. Returns whether it did.
+    fn follow_others(&mut self, period: Duration) -> bool {
+        self.add_members();
+        let (own, next) = (self.node(), self.position());
+        let others = self.nodes.iter().copied().filter(|node| *node != own);
+        let mut ahead = self.lookout.poll(&mut self.client, self.shard, others, period);
+        ahead.retain(|(node, commit)| *node != own && *commit >= next);
+        if !ahead.is_empty() {
+            // The reader must report an error, and no silence, if those nodes cannot send the entry.
+            self.expect(next);
+        }
+        let best = ahead.into_iter().filter(|(node, _)| !self.has_failed(*node)).max_by_key(|(_, commit)| *commit);
+        let Some(at) = best.and_then(|(best, _)| self.nodes.iter().position(|node| *node == best)) else {
+            return false;
+        };
+        self.current = at;
+        self.lookout.end_silence();
+        true
+    }
+
+    /// Adds the members that the client has learnt of.
+    fn add_members(&mut self) {
         if self.uses_all {
             let members = self.client.options.members.iter().map(|(node, _)| *node);
             let added: Vec<NodeId> = members.filter(|node| !self.nodes.contains(node)).collect();
             self.nodes.extend(added);
         }
-        self.current = (self.current + 1) % self.nodes.len();
-        if self.errors.len() < self.nodes.len() {
+    }
+
+    fn has_failed(&self, node: NodeId) -> bool {
+        self.errors.iter().any(|(failed, _)| *failed == node)
+    }
+
+    /// Switches to the next node that has not failed. Fails once every node has.
+    fn switch_node(&mut self, error: ClientError) -> Result<(), ClientError> {
+        self.errors.push((self.node(), error));
+        self.add_members();
+        self.lookout.end_silence();
+        let count = self.nodes.len();
+        let next = (1..count).map(|step| (self.current + step) % count).find(|at| !self.has_failed(self.nodes[*at]));
+        self.current = next.unwrap_or((self.current + 1) % count);
+        if next.is_some() {
             return Ok(());
         }
-        let is_damaged = self.errors.iter().any(is_damage);
-        match ClientError::combine(core::mem::take(&mut self.errors)) {
+        let errors: Vec<ClientError> = self.errors.drain(..).map(|(_, error)| error).collect();
+        let is_damaged = errors.iter().any(is_damage);
+        match ClientError::combine(errors) {
             error @ (ClientError::AllFailed(_) | ClientError::Rejected { .. }) if is_damaged => {
                 let each = if let ClientError::AllFailed(each) = error { each } else { error.to_string() };
                 Err(ClientError::AllFailed(format!(

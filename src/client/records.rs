@@ -70,13 +70,20 @@ pub(super) struct Cursor {
     bytes: Vec<u8>,
     at: usize,
     parts: Assembler,
+    /// Whether the parts of stored states count as records.
+    pub(super) has_state_parts: bool,
 }
 
 impl Cursor {
     /// Starts at `from`, or at any entry if that is 0. If it is inside a record in parts, starts with the record after
     /// it.
     pub(super) fn new(shard: ShardId, from: Index) -> Cursor {
-        Cursor { shard, next: from, bytes: Vec::new(), at: 0, parts: Assembler::default() }
+        Cursor { shard, next: from, bytes: Vec::new(), at: 0, parts: Assembler::default(), has_state_parts: false }
+    }
+
+    /// Starts again at `from`.
+    pub(super) fn seek(&mut self, from: Index) {
+        *self = Cursor { has_state_parts: self.has_state_parts, ..Cursor::new(self.shard, from) };
     }
 
     pub(super) fn shard(&self) -> ShardId {
@@ -99,7 +106,7 @@ impl Cursor {
     }
 
     /// Sets the next reply: whole records from [`Cursor::position`] on. An empty one skips to `next`, because the
-    /// node's log begins there, and only empty entries of leaders came before.
+    /// node's log begins there, and no record came in between.
     pub(super) fn refill(&mut self, records: &[u8], next: Index) {
         assert!(self.is_empty(), "the last reply is fully read");
         if records.is_empty() {
@@ -123,6 +130,10 @@ impl Cursor {
             self.at += span;
             self.next = Index(header.index).next();
             let payload = at + size_of::<RecordHeader>()..at + size_of::<RecordHeader>() + header.len_bytes as usize;
+            if self.has_state_parts && header.is_state_part() {
+                self.parts = Assembler::default();
+                return Ok(Some(ItemLocation { header, location: PayloadLocation::Entry(payload) }));
+            }
             let assembled = self.parts.push(&record::RecordRef { header, payload: &self.bytes[payload.clone()] });
             let too_long = |RecordTooLong { first }| format!("the record at {first} exceeds the maximum length");
             let location = match assembled.map_err(too_long)? {

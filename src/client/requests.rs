@@ -210,23 +210,31 @@ impl Client {
 
     /// Lets all nodes drop the shard's entries up to `through`, which must be committed. Do that once their effect is
     /// saved elsewhere. A node keeps them until its log needs the space; later reads fail with
-    /// [`ClientError::Compacted`]. Returns the leader that has committed the release.
+    /// [`ClientError::Compacted`]. Returns the leader that has committed the release. It also gives up the stored state
+    /// of a state machine: see [`Client::releases_state`].
     ///
     /// # Errors
     /// If no leader accepts it within `timeout`, `through` is not committed yet, or the cluster serves an engine
     /// (`engine.streams`).
     pub fn release(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<NodeId, ClientError> {
         let ask = |request| Request::Release { request, shard, through };
+        self.repeat_at_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
+            Response::Outcome(wire::Outcome::Committed { .. } | wire::Outcome::Accepted) => Ok(node),
+            answer => Err(unexpected_response(node, answer)),
+        })
+    }
+
+    /// Like [`Client::request_leader`], for a request that may take effect twice. Also repeats it while the leader is
+    /// busy, or does not know the outcome.
+    pub(super) fn repeat_at_leader<T>(
+        &mut self,
+        shard: ShardId,
+        timeout: Duration,
+        mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let until = Instant::now() + timeout;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let answer = self.request_leader(shard, left, |client, node, until| {
-                match client.request(node, shard, until, ask)? {
-                    Response::Outcome(wire::Outcome::Committed { .. } | wire::Outcome::Accepted) => Ok(node),
-                    answer => Err(unexpected_response(node, answer)),
-                }
-            });
-            // A release may be repeated, so an outcome that is unknown does no harm.
+            let answer = self.request_leader(shard, until.saturating_duration_since(Instant::now()), &mut ask);
             let Err(ClientError::Rejected { outcome, .. }) = &answer else { return answer };
             let can_retry =
                 matches!(outcome, SubmitOutcome::Busy(_) | SubmitOutcome::Stopping | SubmitOutcome::Unknown);
@@ -289,12 +297,12 @@ impl Client {
     }
 
     /// Sends a request to one node and waits for its answer.
-    pub(super) fn request(
+    pub(super) fn request<'a>(
         &mut self,
         node: NodeId,
         shard: ShardId,
         until: Instant,
-        make: impl FnOnce(u64) -> Request<'static>,
+        make: impl FnOnce(u64) -> Request<'a>,
     ) -> Result<Response, ClientError> {
         let mut request = None;
         let id = self.send_request(node, shard, until, |id| *request.insert(make(id)))?;
@@ -307,12 +315,12 @@ impl Client {
     }
 
     /// Sends a request as soon as the node's connection is ready.
-    fn send_request(
+    pub(super) fn send_request<'a>(
         &mut self,
         node: NodeId,
         shard: ShardId,
         until: Instant,
-        make: impl FnOnce(u64) -> Request<'static>,
+        make: impl FnOnce(u64) -> Request<'a>,
     ) -> Result<u64, ClientError> {
         let member = self.member_index(node)?;
         if shard.0 >= self.shards {
@@ -343,7 +351,9 @@ impl Client {
         let id = self.next_request;
         self.next_request += 1;
         if let Some(connection) = &mut self.slots[at].connection {
-            connection.push(&connection.dialect.request(make(wire_id(id, 0))), &[]);
+            let request = connection.dialect.request(make(wire_id(id, 0)));
+            let payload = if let Request::Submit(submit) = request { submit.payload.to_vec() } else { Vec::new() };
+            connection.push(&request, &payload);
         }
         self.requests.insert(id, PendingRequest { slot: at, sent_at: now, response: None });
         Ok(id)

@@ -21,7 +21,14 @@ impl Shard {
             Request::Change { change: None, .. } => false,
             _ => true,
         };
-        let mut connected = cx.options.peers.iter().filter(|peer| cx.connected_peers.store_tag(**peer).is_some());
-        needs_entry && self.raft.role() == Role::Leader && connected.any(|peer| cx.observer.is_legacy(*peer))
+        needs_entry && self.raft.role() == Role::Leader && cx.has_legacy_peer()
+    }
+}
+
+impl<P: Platform> Context<P> {
+    /// Whether a peer of the legacy release is connected.
+    pub(super) fn has_legacy_peer(&self) -> bool {
+        let mut connected = self.options.peers.iter().filter(|peer| self.connected_peers.store_tag(**peer).is_some());
+        connected.any(|peer| self.observer.is_legacy(*peer))
     }
 }

@@ -92,7 +92,7 @@ impl Shard {
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
-        report.note(Symptom::IsStream, cx.is_stream(self.id));
+        report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());
         report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
         report.note(Symptom::CommitStalled, samples.waiting > STALLED_INTERVALS && raft.commit() == samples.newer);

@@ -73,6 +73,8 @@ impl StateMachine for KeyValueStore {
     /// `None` for bytes that are no [`KeyWrite`].
     type Answer = Option<Change>;
 
+    const NAME: &'static str = "plimsoll::KeyValueStore";
+
     fn apply(&mut self, _: Index, command: &[u8]) -> Option<Change> {
         let KeyWrite { key, value, expected } = KeyWrite::decode(command)?;
         let before = self.values.get(key).cloned();
@@ -96,11 +98,15 @@ impl StateMachine for KeyValueStore {
     }
 
     fn restore(mut saved: &[u8]) -> Option<KeyValueStore> {
-        let mut values = BTreeMap::new();
+        let mut values = Vec::new();
         while !saved.is_empty() {
-            values.insert(take(&mut saved)??.to_vec(), take(&mut saved)??.to_vec());
+            values.push((take(&mut saved)??.to_vec(), take(&mut saved)??.to_vec()));
         }
-        Some(KeyValueStore { values })
+        Some(KeyValueStore { values: values.into_iter().collect() })
+    }
+
+    fn is_command(record: &[u8]) -> bool {
+        KeyWrite::decode(record).is_some()
     }
 }
 

@@ -37,10 +37,13 @@
 //! # }
 //! ```
 
+mod history;
 mod key_value;
+mod parts;
 mod replicated;
 mod saved;
 mod sessions;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -53,6 +56,9 @@ pub trait StateMachine: Sized {
     /// Result of a command, for the process that sent it.
     type Answer;
 
+    /// Name of this kind of machine. A copy rejects a stored state with another name, so never change it.
+    const NAME: &'static str = "";
+
     /// Applies the command at `index` of the log. Indexes rise, with gaps. The result must depend on nothing but the
     /// state, `index` and `command`: a clock, a random number or the order of a hash map would let the copies differ.
     /// Other clients can append any bytes to the shard, so an invalid command must have a result, too.
@@ -63,4 +69,10 @@ pub trait StateMachine: Sized {
 
     /// Decodes a state. `None` if the bytes are not what [`StateMachine::save`] returns.
     fn restore(saved: &[u8]) -> Option<Self>;
+
+    /// Returns whether a record is a command of this machine. [`Replicated::store`] releases no other record,
+    /// because another program may need it.
+    fn is_command(_record: &[u8]) -> bool {
+        true
+    }
 }

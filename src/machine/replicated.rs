@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::StateMachine;
+use super::history::History;
 use super::saved::{self, SavedState};
 use super::sessions::Sessions;
 use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Submit, SubmitError, SubmitOutcome};
@@ -18,18 +19,34 @@ const ATTEMPTS: u32 = 4;
 /// Time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
+/// A copy that has applied nothing for this long catches up before it submits a command.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+
 /// Copy of a [`StateMachine`] that applies the committed commands of a shard. It starts no thread: each call applies
 /// what it needs. All calls end after about [`ClientOptions::deadline`].
 #[derive(Debug)]
 pub struct Replicated<M> {
-    machine: M,
-    applied: Index,
-    sessions: Sessions,
+    pub(super) machine: M,
+    /// The last record or part that the state covers.
+    pub(super) applied: Index,
+    pub(super) sessions: Sessions,
+    pub(super) history: History,
+    /// Whether the shard had a stored state when this copy last asked.
+    pub(super) is_stored: bool,
+    /// A released index after which this copy has found no complete state.
+    pub(super) stateless_release: Index,
+    /// Whether the history lacks entries, because the state came from a file.
+    pub(super) is_from_file: bool,
+    /// Whether this copy has looked for a stored state.
+    has_begun: bool,
+    /// The last time at which this copy had applied everything that it knew to be committed.
+    current_at: Option<Instant>,
+    file: Option<PathBuf>,
     cluster: ClusterId,
-    shard: ShardId,
-    deadline: Duration,
-    client: Client,
-    reader: Reader,
+    pub(super) shard: ShardId,
+    pub(super) deadline: Duration,
+    pub(super) client: Client,
+    pub(super) reader: Reader,
     /// Number of this copy's last command.
     serial: u64,
 }
@@ -48,7 +65,7 @@ pub enum MachineError {
     Unknown,
     /// The log has dropped commands that this copy lacks.
     Missing { applied: Index, first: Index },
-    /// The file with the state cannot be used.
+    /// A state cannot be saved or restored. `path` is its file, or names the shard that stores it.
     File { path: PathBuf, why: String },
 }
 
@@ -62,7 +79,8 @@ struct Applied<A> {
 
 impl<M: StateMachine> Replicated<M> {
     /// Connects to the cluster. Begins with the state in `file` if that exists, else with `machine`, which must be the
-    /// same in every process.
+    /// same in every process. The first read or command skips to the shard's [stored](Replicated::store) state, if that
+    /// is later.
     ///
     /// # Errors
     /// If no node answers, the shard does not exist, or the file is damaged or belongs to another shard.
@@ -78,48 +96,98 @@ impl<M: StateMachine> Replicated<M> {
             state = load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?;
         }
         let (machine, applied, sessions) = state;
-        let reader = Reader::open_any(options.clone(), shard, applied.next())?;
+        let reader = Reader::open_any(options.clone(), shard, applied.next())?.with_state_parts();
         let client = Client::connect(ClientOptions { deadline: deadline / ATTEMPTS, ..options })?;
-        Ok(Replicated { machine, applied, sessions, cluster, shard, deadline, client, reader, serial: 0 })
+        Ok(Replicated {
+            machine,
+            applied,
+            sessions,
+            history: History::new(applied.next()),
+            is_stored: false,
+            stateless_release: Index::ZERO,
+            is_from_file: applied > Index::ZERO,
+            has_begun: false,
+            current_at: None,
+            file: file.map(Path::to_owned),
+            cluster,
+            shard,
+            deadline,
+            client,
+            reader,
+            serial: 0,
+        })
     }
 
     /// Submits a command, applies everything up to it, and returns its answer. If a leader is lost meanwhile, the
     /// command is submitted again, and still applied only once.
     ///
     /// # Errors
-    /// [`MachineError::Unknown`] if no node answers before the deadline. The command may then still be applied.
+    /// [`MachineError::Unknown`] if the answer cannot be found before the deadline. The command may then still be
+    /// applied. After any other error it is never applied.
     pub fn execute(&mut self, command: &[u8]) -> Result<M::Answer, MachineError> {
-        let until = Instant::now() + self.deadline;
-        self.serial += 1;
-        self.commit(command, until)?;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            match self.apply_record(left.min(self.deadline / ATTEMPTS))? {
-                Some(applied) if (applied.session, applied.serial) == (self.client.session(), self.serial) => {
-                    return Ok(applied.answer);
-                }
-                Some(_) => {}
-                None if left.is_zero() => return Err(MachineError::Unknown),
-                // The node that it reads from may be cut off. The reader then tries another one.
-                None => drop(self.reader.confirm(left)?),
+        // A copy that cannot catch up must find that out before its command takes effect.
+        if self.current_at.is_none_or(|at| at.elapsed() >= STALE_AFTER) {
+            self.read()?;
+        }
+        let index = self.submit(command)?;
+        self.reader.expect(index);
+        self.current_at = None;
+        while self.applied < index {
+            let Ok(Some(applied)) = self.apply_record(Duration::ZERO) else { break };
+            if (applied.session, applied.serial) == (self.client.session(), self.serial) {
+                self.current_at = Some(Instant::now());
+                return Ok(applied.answer);
             }
         }
+        Err(MachineError::Unknown)
     }
 
-    /// Returns the state after everything that was committed before this call, in any process (linearizable).
+    /// Commits a command without applying anything, for a caller that needs no answer. Returns an index up to which
+    /// every copy has applied it, once.
+    ///
+    /// # Errors
+    /// Like [`Replicated::execute`].
+    pub fn submit(&mut self, command: &[u8]) -> Result<Index, MachineError> {
+        self.serial += 1;
+        self.commit(command, Instant::now() + self.deadline)
+    }
+
+    /// Returns the state after everything that was committed before this call, in any process (linearizable). Skips to
+    /// the shard's stored state if the log has dropped commands that this copy lacks.
     ///
     /// # Errors
     /// If no leader confirms what is committed, or no node has all of it.
     pub fn read(&mut self) -> Result<&M, MachineError> {
         let through = self.reader.confirm(self.deadline)?;
-        while self.reader.position() <= through && self.apply_record(Duration::ZERO)?.is_some() {}
+        if let Some(path) = self.file.as_ref().filter(|_| self.is_from_file && self.applied > through) {
+            let why = format!(
+                "it covers entry {}, but the shard ends with {through}; it is from an earlier cluster of this name, so \
+                 begin without it",
+                self.applied
+            );
+            return Err(MachineError::File { path: path.clone(), why });
+        }
+        self.apply_through(through)?;
         Ok(&self.machine)
     }
 
     /// Applies the next command of any process. Returns its index and answer, or `None` if none is committed within
-    /// `wait`.
+    /// `wait`. A copy without any command begins with the shard's stored state.
+    ///
+    /// # Errors
+    /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored
+    /// state.
     pub fn apply_next(&mut self, wait: Duration) -> Result<Option<(Index, M::Answer)>, MachineError> {
-        Ok(self.apply_record(wait)?.map(|applied| (applied.index, applied.answer)))
+        if self.applied == Index::ZERO {
+            self.begin()?;
+        }
+        let applied = match self.apply_record(wait) {
+            Err(MachineError::Missing { applied: Index::ZERO, first }) if self.skip_to_stored(Some(first))? => {
+                self.apply_record(wait)
+            }
+            applied => applied,
+        };
+        Ok(applied?.map(|applied| (applied.index, applied.answer)))
     }
 
     /// Returns the state as this copy knows it. Others may be ahead.
@@ -130,28 +198,64 @@ impl<M: StateMachine> Replicated<M> {
     /// Writes the state to a file, durably. [`Replicated::open`] continues from there.
     pub fn save(&self, path: &Path) -> Result<(), MachineError> {
         let machine = self.machine.save();
-        let state = SavedState { applied: self.applied, sessions: self.sessions.clone(), machine: &machine };
-        durable_file::replace(path, &saved::encode(self.cluster, self.shard, &state))
+        // A node of an earlier release cannot pass over dropped entries that were no records.
+        let applied = self.reader.last_read().map_or(self.applied, |last| last.max(self.applied));
+        let state = SavedState { applied, sessions: self.sessions.clone(), machine: &machine };
+        // Several processes may share the file.
+        let suffix = format!(".{:08x}.new", self.client.session() >> 32);
+        durable_file::replace_through(path, &suffix, &saved::encode(self.cluster, self.shard, &state))
             .map_err(|error| MachineError::File { path: path.to_owned(), why: error.to_string() })
     }
 
     /// Lets the nodes drop the commands that this copy has applied. Save the state first, and keep the file: a new copy
-    /// can begin only with a file that was saved at this point or later.
+    /// can begin only with a file that was saved at this point or later. If the shard has a stored state, stores a new
+    /// one first, so that copies without a file keep working.
     pub fn release(&mut self) -> Result<(), MachineError> {
-        if self.applied > Index::ZERO {
-            self.client.release(self.shard, self.applied, self.deadline)?;
+        let through = self.applied;
+        if through == Index::ZERO {
+            return Ok(());
+        }
+        if self.client.releases_state(self.shard, through, self.deadline)? {
+            return self.store_and_release(through);
+        }
+        self.client.release(self.shard, through, self.deadline)?;
+        Ok(())
+    }
+
+    /// Applies all commands up to this index, which is committed.
+    pub(super) fn apply_through(&mut self, through: Index) -> Result<(), MachineError> {
+        self.reader.expect(through);
+        self.begin()?;
+        while self.reader.position() <= through {
+            match self.apply_record(Duration::ZERO) {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(MachineError::Missing { first, .. }) if self.skip_to_stored(Some(first))? => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.current_at = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Skips to the shard's stored state, once.
+    fn begin(&mut self) -> Result<(), MachineError> {
+        if !self.has_begun {
+            self.skip_to_stored(None)?;
+            self.has_begun = true;
         }
         Ok(())
     }
 
-    /// Submits the last command until it is committed.
-    fn commit(&mut self, command: &[u8], until: Instant) -> Result<(), MachineError> {
+    /// Submits the last command until it is committed. Returns its index.
+    fn commit(&mut self, command: &[u8], until: Instant) -> Result<Index, MachineError> {
         let mut completions: Vec<Completion> = Vec::new();
         let mut is_unknown = false;
         loop {
             let submit =
                 Submit { session: self.client.session(), serial: self.serial, ..Submit::new(self.shard, command) };
-            let request = self.client.submit(submit).map_err(MachineError::Submit)?;
+            let failed = |error| if is_unknown { MachineError::Unknown } else { MachineError::Submit(error) };
+            let request = self.client.submit(submit).map_err(failed)?;
             let outcome = loop {
                 // Outcomes of earlier commands, which were given up, come first.
                 if let Some(done) = completions.drain(..).find(|done| done.request == request) {
@@ -163,8 +267,8 @@ impl<M: StateMachine> Replicated<M> {
                 }
                 self.client.poll(left, &mut completions);
             };
-            if outcome.is_committed() {
-                return Ok(());
+            if let SubmitOutcome::Committed { id, .. } = outcome {
+                return Ok(id.index);
             }
             is_unknown |= outcome.is_unknown();
             let has_no_leader =
@@ -188,7 +292,8 @@ impl<M: StateMachine> Replicated<M> {
             let Some(record) = found.map_err(missing)? else { return Ok(None) };
             let (index, session, serial) = (record.id.index, record.session, record.serial);
             self.applied = index;
-            if self.sessions.admit(session, serial, index) {
+            self.history.note::<M>(&record);
+            if !record.is_state_part() && self.sessions.admit(session, serial, index) {
                 let answer = self.machine.apply(index, record.payload);
                 return Ok(Some(Applied { index, session, serial, answer }));
             }
@@ -214,6 +319,11 @@ impl fmt::Display for MachineError {
         match self {
             MachineError::Client(error) => write!(f, "{error}"),
             MachineError::Submit(error) => write!(f, "{error}"),
+            // The usual advice is a release, which would destroy the state.
+            MachineError::Rejected(SubmitOutcome::LogFull) => write!(
+                f,
+                "rejected: the log is full; `plimsoll status` names the shard that fills it. Or raise log.capacity_mib"
+            ),
             MachineError::Rejected(outcome) => write!(f, "{outcome}"),
             MachineError::Unknown => write!(
                 f,
@@ -221,8 +331,8 @@ impl fmt::Display for MachineError {
             ),
             MachineError::Missing { applied, first } => write!(
                 f,
-                "the log begins with entry {first}, but this state ends with {applied}; begin with a file that was saved \
-                 later"
+                "the log begins with entry {first}, but this state ends with {applied}; begin with a state that was \
+                 saved or stored later"
             ),
             MachineError::File { path, why } => write!(f, "{}: {why}", path.display()),
         }

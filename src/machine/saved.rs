@@ -3,7 +3,7 @@
 //!  0  crc       u32   CRC32C of all bytes from 4 on
 //!  4  magic     u32   "PLMS"
 //!  8  cluster   u64
-//! 16  applied   u64   index of the last command in the state
+//! 16  applied   u64   index of the last entry that the state covers
 //! 24  shard     u32
 //! 28  sessions  u32
 //! 32  each session: id, serial and index of its last command, u64 each
@@ -65,7 +65,10 @@ pub(super) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result
     }
     if (header.cluster, header.shard) != (cluster.0, shard.0) {
         let (of, from) = (ClusterId(header.cluster), header.shard);
-        return Err(format!("it belongs to shard {from} of cluster {of}, not to shard {shard} of {cluster}"));
+        return Err(format!(
+            "it belongs to shard {from} of cluster {of}, not to shard {shard} of {cluster}; after a restore, begin \
+             without the file"
+        ));
     }
     let mut rows = Vec::new();
     for _ in 0..header.sessions {
@@ -73,10 +76,5 @@ pub(super) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result
         rows.push(bytemuck::pod_read_unaligned::<[u64; 3]>(row));
         rest = after;
     }
-    rows.sort_by_key(|[_, _, index]| *index);
-    let mut sessions = Sessions::default();
-    for [session, serial, index] in rows {
-        sessions.admit(session, serial, Index(index));
-    }
-    Ok(SavedState { applied: Index(header.applied), sessions, machine: rest })
+    Ok(SavedState { applied: Index(header.applied), sessions: Sessions::from_rows(&rows), machine: rest })
 }

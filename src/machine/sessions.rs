@@ -26,6 +26,13 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    /// Creates the table from the result of [`Sessions::rows`].
+    pub(super) fn from_rows(rows: &[[u64; 3]]) -> Sessions {
+        let last = rows.iter().map(|&[session, serial, index]| (session, LastCommand { serial, index: Index(index) }));
+        let by_age = rows.iter().map(|&[session, _, index]| (Index(index), session));
+        Sessions { last: last.collect(), by_age: by_age.collect() }
+    }
+
     /// Notes a command. Returns false if it was applied before. Commands without a session always count as new.
     pub(super) fn admit(&mut self, session: u64, serial: u64, index: Index) -> bool {
         if session == 0 {

@@ -1,16 +1,23 @@
-//! State machines on nodes that are killed.
+//! State machines and their readers, on nodes that are killed and logs that wrap around.
 
 #[path = "../../examples/machines/counter.rs"]
 mod counter;
+mod readers;
+mod stored;
 
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
-use plimsoll::local::ClusterOptions;
+use plimsoll::client::{Client, ClientOptions, Submit, SubmitOutcome};
+use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
-use plimsoll::types::ShardId;
+use plimsoll::types::{Index, NodeId, ShardId};
 
 use self::counter::Counter;
-use crate::{cluster, small};
+use crate::{binary, cluster, small, stable, wait_for};
+
+const WAIT: Duration = Duration::from_secs(60);
 
 /// Commands of each copy in a round.
 const COMMANDS: i64 = 300;
@@ -70,4 +77,71 @@ fn saved_state_makes_room_and_starts_new_copies() {
     assert!(matches!(late, MachineError::Missing { .. }), "{late}");
     let mut copy = open(Some(&file)).unwrap();
     assert!(copy.read().unwrap() == store.machine(), "the copies differ");
+}
+
+/// A cluster with two shards in a log of 32 MiB. Tests use shard 0, and [`wrap_around`] uses shard 1.
+fn short_log(nodes: u32) -> ClusterOptions {
+    ClusterOptions { nodes, shards: 2, segment_mib: 8, capacity_mib: 32, ..stable() }
+}
+
+fn start(name: &str, options: &ClusterOptions) -> Cluster {
+    let mut cluster = cluster(name, options);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    cluster
+}
+
+fn restart(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.kill(id).unwrap();
+    }
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+}
+
+fn options(cluster: &Cluster) -> ClientOptions {
+    ClientOptions { deadline: WAIT, ..cluster.client_options() }
+}
+
+/// Submits a record until it is committed. A full log may need a moment to overwrite released entries.
+fn commit(client: &mut Client, submit: Submit<'_>) -> Index {
+    let mut committed = None;
+    wait_for("the record commits", || {
+        client.submit(submit).unwrap();
+        let mut completions = Vec::new();
+        while client.poll(WAIT, &mut completions) == 0 {}
+        if let SubmitOutcome::Committed { id, .. } = completions[0].outcome {
+            committed = Some(id.index);
+        }
+        committed.is_some()
+    });
+    committed.unwrap()
+}
+
+/// Writes and releases more than a whole log in shard 1.
+fn wrap_around(cluster: &Cluster) {
+    let mut client = Client::connect(options(cluster)).unwrap();
+    for _ in 0..44 {
+        let index = commit(&mut client, Submit::new(ShardId(1), &[b'x'; 1_000_000]));
+        client.release(ShardId(1), index, WAIT).unwrap();
+    }
+}
+
+/// Returns the first entry of shard 0 that a node has.
+fn first_entry(cluster: &Cluster, node: NodeId) -> Index {
+    Client::connect(options(cluster)).unwrap().base(node, ShardId(0)).unwrap().next
+}
+
+/// Runs a command on node 1's configuration, which must exit with `code`. Returns its output and its errors.
+#[track_caller]
+fn run(cluster: &Cluster, code: i32, arguments: &str) -> (String, String) {
+    let mut command = Command::new(binary());
+    command.args(arguments.split(' ')).arg("--config").arg(cluster.config_path(NodeId(1)));
+    if !arguments.starts_with("restore") && !arguments.starts_with("backup") {
+        command.args(["--timeout", "60"]);
+    }
+    let output = command.current_dir(cluster.directory()).output().unwrap();
+    let [printed, errors] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+    assert_eq!(output.status.code(), Some(code), "{arguments}: {printed}{errors}");
+    (printed, errors)
 }

@@ -21,6 +21,8 @@ pub(crate) enum Command {
         key: String,
     },
     /// Set the value of a key. Exit code 1: the key does not have the expected value
+    ///
+    /// Exit code 0: written. 2: not written. 1 also stands for a write without an answer, which says "no answer".
     Put {
         #[command(flatten)]
         store: StoreArgs,
@@ -64,6 +66,13 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Store the state in the shard now, and release the writes before it
+    ///
+    /// The other commands do that by themselves, whenever enough writes have followed the last state.
+    Store {
+        #[command(flatten)]
+        store: StoreArgs,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -73,8 +82,7 @@ pub(crate) struct StoreArgs {
     /// Shard that holds the commands, and nothing else
     #[arg(long, default_value_t = 0)]
     shard: u32,
-    /// File that keeps the state, so that the next command reads only what is new [default: none; each command reads
-    /// the whole log]
+    /// File that keeps a copy of the state [default: none; the shard keeps the state]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 }
@@ -101,42 +109,59 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     | Command::Put { store, .. }
     | Command::Delete { store, .. }
     | Command::List { store, .. }
-    | Command::Watch { store, .. }) = command;
+    | Command::Watch { store, .. }
+    | Command::Store { store }) = command;
     let (options, file) = (store.target.options()?, store.state.as_deref());
     let mut store =
         Replicated::open(options, ShardId(store.shard), KeyValueStore::default(), file).map_err(CommandError::new)?;
+    // Everything that can fail with exit code 2 comes before a write.
+    store.read().map_err(CommandError::new)?;
+    let is_write = matches!(command, Command::Put { .. } | Command::Delete { .. });
+    if let Some(path) = file.filter(|path| !path.exists()) {
+        store.save(path).map_err(CommandError::new)?;
+    }
+    // A full log accepts a write only after a new state has made room.
+    let stored_before = if is_write { store.store_if_due() } else { Ok(false) };
     let result = match command {
-        Command::Get { key, .. } => get(&mut store, key),
+        Command::Get { key, .. } => Ok(get(store.machine(), key)),
         Command::Put { key, value, condition, .. } => write(&mut store, key, Some(value), condition),
         Command::Delete { key, condition, .. } => write(&mut store, key, None, condition),
-        Command::List { prefix, json, .. } => list(&mut store, prefix.as_deref().unwrap_or_default(), *json),
+        Command::List { prefix, json, .. } => Ok(list(store.machine(), prefix.as_deref().unwrap_or_default(), *json)),
         Command::Watch { key, count, json, .. } => watch(&mut store, key.as_deref(), *count, *json),
+        Command::Store { .. } => store.store().map(|()| CommandResult::Passed).map_err(CommandError::new),
     };
-    if let Some(path) = file {
-        store.save(path).map_err(CommandError::new)?;
+    // A command that only reads is not at fault, and stays quiet.
+    if result.is_ok()
+        && !matches!(command, Command::Store { .. })
+        && let Err(error) = stored_before.and_then(|_| store.store_if_due())
+        && is_write
+    {
+        print_error(&format!("warning: {error}"));
+    }
+    if let Some(Err(error)) = file.map(|path| store.save(path)) {
+        print_error(&format!("warning: the file keeps an earlier state: {error}"));
     }
     result
 }
 
-fn get(store: &mut Replicated<KeyValueStore>, key: &str) -> Result<CommandResult, CommandError> {
-    let Some(value) = store.read().map_err(CommandError::new)?.get(key.as_bytes()) else {
+fn get(store: &KeyValueStore, key: &str) -> CommandResult {
+    let Some(value) = store.get(key.as_bytes()) else {
         print_error(&format!("key {key} does not exist"));
-        return Ok(CommandResult::Failed);
+        return CommandResult::Failed;
     };
     print_line(&String::from_utf8_lossy(value));
-    Ok(CommandResult::Passed)
+    CommandResult::Passed
 }
 
-fn list(store: &mut Replicated<KeyValueStore>, prefix: &str, as_json: bool) -> Result<CommandResult, CommandError> {
-    let entries = store.read().map_err(CommandError::new)?.iter();
-    for (key, value) in entries.filter(|(key, _)| key.starts_with(prefix.as_bytes())) {
+fn list(store: &KeyValueStore, prefix: &str, as_json: bool) -> CommandResult {
+    for (key, value) in store.iter().filter(|(key, _)| key.starts_with(prefix.as_bytes())) {
         if as_json {
             print_line(&entry_json(json!({}), key, Some(value)));
         } else {
             print_line(&format!("{} {}", word(key, false), word(value, true)));
         }
     }
-    Ok(CommandResult::Passed)
+    CommandResult::Passed
 }
 
 fn entry_json(mut object: Value, key: &[u8], value: Option<&[u8]>) -> String {
@@ -164,13 +189,24 @@ fn write(
 ) -> Result<CommandResult, CommandError> {
     let value = value.map(String::as_bytes);
     let command = KeyWrite { key: key.as_bytes(), value, expected: condition.expected() }.encode();
-    let change = match store.execute(&command) {
+    // Without a condition, the commit alone proves the write.
+    let answer = match condition.expected() {
+        None => store.submit(&command).map(|_| None),
+        Some(_) => store.execute(&command),
+    };
+    let change = match answer {
+        Ok(Some(change)) => change,
+        Ok(None) => {
+            // The file and the stored state are valid without this write, so an error changes nothing.
+            let _ = store.read();
+            return Ok(CommandResult::Passed);
+        }
         // It ran, but nobody knows the result.
         Err(MachineError::Unknown) => {
             print_error(&MachineError::Unknown.to_string());
             return Ok(CommandResult::Failed);
         }
-        change => change.map_err(CommandError::new)?.ok_or(CommandError("the write is invalid".to_owned()))?,
+        Err(error) => return Err(CommandError::new(error)),
     };
     if change.is_written {
         return Ok(CommandResult::Passed);
@@ -189,7 +225,6 @@ fn watch(
     as_json: bool,
 ) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    store.read().map_err(CommandError::new)?;
     let mut printed = 0;
     while !interrupt.is_set() && count.is_none_or(|count| printed < count) {
         let applied = store.apply_next(Duration::from_millis(100)).map_err(CommandError::new)?;

@@ -7,6 +7,7 @@ use super::{NodeOverview, Overview};
 use crate::client::ClientError;
 use crate::health::{Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess};
 use crate::types::{Index, NodeId, NodeSet, ShardId};
+use crate::wire::client::Symptom;
 
 /// One kind of problem of a cluster, for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +101,7 @@ impl Overview {
             let nodes = self.nodes.iter().filter(|node| occurrence.nodes.contains(node.node));
             match problem {
                 Problem::Unreachable => lines.extend(nodes.filter_map(NodeOverview::describe_silence)),
-                Problem::LogFilling => lines.extend(nodes.filter_map(NodeOverview::describe_log_usage)),
+                Problem::LogFilling => lines.extend(nodes.filter_map(|node| self.describe_log_usage(node))),
                 Problem::FallbackLink => lines.extend(nodes.map(|node| self.describe_fallback(node.node))),
                 Problem::CertificateExpires => lines.extend(nodes.map(NodeOverview::describe_expiry)),
                 _ => lines.extend(problem.describe(occurrence)),
@@ -116,6 +117,29 @@ impl Overview {
         let name = reports.next().map(|(_, report)| report.preferred_link).unwrap_or_default();
         let name: String = name.into_iter().filter(u8::is_ascii_alphanumeric).map(char::from).collect();
         format!("node {node} {}", Problem::FallbackLink.text().replacen("link", &format!("link {name}"), 1))
+    }
+
+    fn describe_log_usage(&self, node: &NodeOverview) -> Option<String> {
+        let status = node.oldest_shard().filter(|status| status.log_used_permille >= LOG_USED_NOTICE)?;
+        let shard = status.shard;
+        let holds_state = self.reports.get(&(node.node, shard)).is_some_and(|report| report.has(Symptom::HoldsState));
+        let advice = if holds_state {
+            format!(
+                "A state machine needs the entries of shard {shard}: let it store its state again, with `plimsoll kv store \
+                 --shard {shard}` or `Replicated::store`"
+            )
+        } else {
+            format!(
+                "Let it drop old entries of shard {shard}: by a checkpoint of the engine, or with `plimsoll release` once \
+                 no reader needs them"
+            )
+        };
+        Some(format!(
+            "node {} uses {} % of its log; leaders reject submits from 87 % on, or earlier in a short log. {advice}. Or \
+             raise log.capacity_mib",
+            node.node,
+            status.log_used_permille / 10,
+        ))
     }
 }
 
@@ -133,17 +157,6 @@ impl NodeOverview {
     fn describe_silence(&self) -> Option<String> {
         let (node, error) = (format!("node {} ", self.node), self.first_error()?.to_string());
         Some(format!("{node}{}: {}", Problem::Unreachable.text(), error.strip_prefix(&node).unwrap_or(&error)))
-    }
-
-    fn describe_log_usage(&self) -> Option<String> {
-        let status = self.oldest_shard().filter(|status| status.log_used_permille >= LOG_USED_NOTICE)?;
-        Some(format!(
-            "node {} uses {} % of its log; leaders reject submits from 87 % on, or earlier in a short log. Let it drop old \
-             entries of shard {}: by a checkpoint of the engine, or with `plimsoll release`. Or raise log.capacity_mib",
-            self.node,
-            status.log_used_permille / 10,
-            status.shard
-        ))
     }
 
     fn describe_expiry(&self) -> String {

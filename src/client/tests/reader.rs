@@ -30,7 +30,8 @@ pub(super) fn entry_of(header: RecordHeader, payload: &[u8]) -> Vec<u8> {
 /// Answers reads from these entries, two at a time.
 fn serve_reads(mut end: FakeConnection, entries: Vec<Vec<u8>>) {
     while let Some(asked) = end.next_or_closed() {
-        let ReceivedRequest::Read { request, from, .. } = asked else { panic!("{asked:?}") };
+        // A reader asks for the status if its own node is slow.
+        let ReceivedRequest::Read { request, from, .. } = asked else { continue };
         let commit = Index(entries.len() as u64);
         let batch: Vec<&Vec<u8>> = entries.iter().skip(from.0 as usize - 1).take(2).collect();
         let next = Index(from.0 + batch.len() as u64);

@@ -4,7 +4,8 @@
 //! 0 checksum  u64  CRC32C of the rest
 //! 8 the fields of `HealthReport` in their order, a u64 each
 //! ```
-//! Later builds may append fields and define more symptoms. Readers ignore both.
+//! Later builds may append fields and define more symptoms. Readers ignore both. The fields from `released` on are 0
+//! if they are missing.
 
 use alloc::vec::Vec;
 
@@ -37,8 +38,8 @@ pub(crate) enum Symptom {
     CommitStalled = 7,
     /// The shard holds a state machine's stored state that is not released.
     HoldsState = 16,
-    /// The shard is a stream of an engine, and accepts neither releases nor stored states.
-    IsStream = 17,
+    /// The shard accepts stored states: it is no stream of an engine, and has no legacy member.
+    AcceptsStates = 17,
 }
 
 /// Observations of one node about a shard. They contain no judgement.
@@ -103,7 +104,13 @@ impl HealthReport {
         if u64::from_le_bytes(*checksum) != u64::from(crc32c(fields)) {
             return Err(DecodeError::Checksum);
         }
-        fields.get(..size_of::<HealthReport>()).map(bytemuck::pod_read_unaligned).ok_or(DecodeError::Truncated)
+        if fields.len() < core::mem::offset_of!(HealthReport, released) {
+            return Err(DecodeError::Truncated);
+        }
+        let mut report = HealthReport::default();
+        let len_bytes = fields.len().min(size_of::<HealthReport>());
+        bytemuck::bytes_of_mut(&mut report)[..len_bytes].copy_from_slice(&fields[..len_bytes]);
+        Ok(report)
     }
 }
 
@@ -124,6 +131,12 @@ mod tests {
         let found = HealthReport::decode(&with_checksum(&[bytemuck::bytes_of(&sent), &[9; 8]].concat())).unwrap();
         assert_eq!(found, sent);
         assert!(found.has(Symptom::LogDamaged) && !found.has(Symptom::LogFull));
+    }
+
+    #[test]
+    fn report_of_an_earlier_build_is_decoded() {
+        let sent = HealthReport { stalled: NodeSet(2), ..HealthReport::default() };
+        assert_eq!(HealthReport::decode(&with_checksum(&bytemuck::bytes_of(&sent)[..88])), Ok(sent));
     }
 
     #[test]

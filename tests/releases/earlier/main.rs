@@ -17,6 +17,7 @@ mod kafka;
 mod ledger;
 #[path = "../../loop_device/mod.rs"]
 mod loop_device;
+mod machines;
 #[path = "../../cluster/operator.rs"]
 mod operator;
 mod reports;

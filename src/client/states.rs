@@ -1,0 +1,103 @@
+//! Requests about the state that a state machine stores in its shard.
+
+use core::time::Duration;
+use std::time::Instant;
+
+use super::requests::{Response, unexpected_response};
+use super::{Client, ClientError, CommittedRecord, SubmitOutcome};
+use crate::log::record::{STATE_SESSION, payload_crc};
+use crate::raft::Role;
+use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Timestamp};
+use crate::wire::client::{Outcome, Request, ShardStatus, SubmitRequest, Symptom};
+
+/// The entries that a node keeps of a shard. The default is that of a node that knows no stored states.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retention {
+    /// Whether the node accepts the parts of a state as a leader.
+    pub(crate) accepts_states: bool,
+    /// Whether a part of a state follows the released entries.
+    pub(crate) holds_state: bool,
+    /// The last released index.
+    pub(crate) released: Index,
+}
+
+impl CommittedRecord<'_> {
+    /// Returns whether this is a part of a stored state, from a reader that has asked for them.
+    pub(crate) fn is_state_part(&self) -> bool {
+        self.session == STATE_SESSION
+    }
+}
+
+impl Client {
+    /// Returns whether a [release](Client::release) up to `through` would give up the state that a state machine has
+    /// stored in the shard, or commands after it. Fails if no leader answers within `timeout`.
+    pub fn releases_state(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<bool, ClientError> {
+        let retention = self.leader_retention(shard, timeout)?;
+        Ok(retention.holds_state && through > retention.released)
+    }
+
+    /// Returns the entries that the shard's leader keeps.
+    pub(crate) fn leader_retention(&mut self, shard: ShardId, timeout: Duration) -> Result<Retention, ClientError> {
+        self.request_leader(shard, timeout, |client, node, until| {
+            client.leader_status(node, shard, until)?;
+            client.retention(node, shard, until)
+        })
+    }
+
+    /// Returns the entries that a node keeps.
+    pub(super) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
+        if !self.is_connected(node, shard) {
+            self.status(node, shard, until.saturating_duration_since(Instant::now()))?;
+        }
+        let report = self.health(node, shard, until.saturating_duration_since(Instant::now()))?;
+        Ok(report.map_or_else(Retention::default, |report| Retention {
+            accepts_states: report.has(Symptom::AcceptsStates),
+            holds_state: report.has(Symptom::HoldsState),
+            released: Index(report.released),
+        }))
+    }
+
+    /// Commits a part of a state, and returns its index. The log may then hold the part more than once.
+    /// `remaining_bytes` is the length of this part and all later ones.
+    pub(crate) fn store_part(
+        &mut self,
+        shard: ShardId,
+        part: &[u8],
+        remaining_bytes: u64,
+        timeout: Duration,
+    ) -> Result<Index, ClientError> {
+        self.repeat_at_leader(shard, timeout, |client, node, until| {
+            // An older leader would append the part as a record. Only the process that leads this term accepts it.
+            let term = client.leader_status(node, shard, until)?.term;
+            if !client.retention(node, shard, until)?.accepts_states {
+                return Err(ClientError::Rejected { node, outcome: SubmitOutcome::Invalid });
+            }
+            let submit = SubmitRequest {
+                request: 0,
+                shard,
+                acks: Acks::Quorum,
+                timestamp: Timestamp(0),
+                epoch: Epoch(0),
+                session: STATE_SESSION,
+                serial: remaining_bytes,
+                payload_crc: payload_crc(part),
+                more_bytes: 0,
+                term,
+                payload: part.into(),
+            };
+            match client.request(node, shard, until, |request| Request::Submit(SubmitRequest { request, ..submit }))? {
+                Response::Outcome(Outcome::Committed { id, .. }) => Ok(id.index),
+                answer => Err(unexpected_response(node, answer)),
+            }
+        })
+    }
+
+    /// Returns the status of a node. Fails like a request for the leader if the node does not lead.
+    fn leader_status(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<ShardStatus, ClientError> {
+        let status = self.status(node, shard, until.saturating_duration_since(Instant::now()))?;
+        if status.role != Role::Leader {
+            return Err(ClientError::Rejected { node, outcome: SubmitOutcome::NotLeader { leader: status.leader } });
+        }
+        Ok(status)
+    }
+}
