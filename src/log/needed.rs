@@ -10,7 +10,7 @@ use crate::io::Disk;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::types::Index;
 
-/// A log rewrites entries only while this part of its limit is garbage. That bounds the share of rewrites in its writes.
+/// A log rewrites entries only while this part of its limit is garbage. That bounds their share of its writes.
 pub(super) const GARBAGE_DIVISOR: u64 = 16;
 
 /// Number of counts while a segment is written.

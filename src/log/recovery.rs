@@ -159,10 +159,7 @@ pub(super) fn recover<D: Disk>(
         return Err(OpenError::Missing(gap));
     }
     finish_replay(&mut shards, begins_with)?;
-    if let Some(segment) = shards.logs.iter().filter_map(|log| log.shed_segment).max() {
-        // An index would omit the entries that these segments have lost, and later entries would not follow.
-        indexes.forget_through(segment);
-    }
+    forget_shed_segments(&shards, &mut indexes);
     let (sequence, previous_crc, log_id) = (last.sequence, last.header_crc, last.log_id());
     let version = last.version;
     Ok(RecoveredLog {
@@ -178,6 +175,13 @@ pub(super) fn recover<D: Disk>(
         torn,
         damaged,
     })
+}
+
+/// Writes no index for segments that have lost entries. It would omit them, and later entries would not follow.
+fn forget_shed_segments(shards: &Shards, indexes: &mut IndexQueue) {
+    if let Some(segment) = shards.logs.iter().filter_map(|log| log.shed_segment).max() {
+        indexes.forget_through(segment);
+    }
 }
 
 /// The corrupt batches that recovery has replayed from their restored headers.
