@@ -122,8 +122,8 @@ fn merge(running: &Config, loaded: &Config) -> Result<Config, ConfigError> {
     }
     for peer in &loaded.dpdk.peers {
         match merged.dpdk.peers.iter_mut().find(|known| known.id == peer.id) {
-            Some(known) => known.clone_from(peer),
-            None => merged.dpdk.peers.push(peer.clone()),
+            Some(known) => *known = *peer,
+            None => merged.dpdk.peers.push(*peer),
         }
     }
     if merged.own_member() != running.own_member() {

@@ -129,10 +129,6 @@ fn legacy_reply(reply: Reply<'_>) -> Reply<'_> {
         Reply::Outcome { request, outcome: Outcome::Compacted { .. } | Outcome::Forbidden } => {
             Reply::Outcome { request, outcome: Outcome::Invalid }
         }
-        // A legacy reader cannot pass over dropped entries. It would take this reply for the end of the log.
-        Reply::Records { request, next, commit, records: [] } if next <= commit => {
-            Reply::Outcome { request, outcome: Outcome::Invalid }
-        }
         Reply::Status { request, status } => {
             Reply::Status { request, status: ShardStatus { log_used_permille: 0, ..status } }
         }
