@@ -59,6 +59,7 @@ fn node_that_is_cut_off_sends_its_clients_elsewhere() {
     assert_eq!(client.produce("orders", batch(0..1, 8)), Err(ResponseError::NotLeaderOrFollower));
     await_listed(&cluster, &others);
     create_topic(&cluster, "later", 1);
+    wait_for(&cluster, "the node gives up", || ask(&cluster, lost.0, "orders").filter(|it| brokers(it) == others));
 
     let response = client.metadata("later");
     assert_eq!(check(response.topics[0].error_code), Err(ResponseError::LeaderNotAvailable));

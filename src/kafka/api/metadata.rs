@@ -80,11 +80,14 @@ impl<'a> Directions<'a> {
     /// Returns the id, host and port of each broker. Call it after the leaders are named.
     fn brokers(&self) -> impl Iterator<Item = (BrokerId, StrBytes, i32)> + use<> {
         let (own, members) = (self.broker.options.node, self.broker.members());
-        // Clients forget the brokers that a response lacks, and a lost node cannot know which ones are alive.
-        let listed = if self.is_lost && !members.without(own).is_empty() {
+        let (view, now) = (self.broker.cluster.view.borrow(), Instant::now());
+        // Clients forget the brokers that a response lacks, so only a node in touch with the others leaves one out.
+        let listed = if self.broker.cluster.is_cut_off() && !members.without(own).is_empty() {
             members.without(own)
+        } else if self.is_lost || !view.hears_majority(now) {
+            members
         } else {
-            members.intersection(self.broker.cluster.view.borrow().live(Instant::now()))
+            members.intersection(view.live(now))
         };
         let listed = listed.union(self.leaders);
         let addresses = (self.broker.options.brokers)().into_iter().filter(move |(node, _)| listed.contains(*node));

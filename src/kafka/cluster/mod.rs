@@ -145,8 +145,9 @@ impl GatewayCluster {
         }
     }
 
+    /// Returns whether this node has lost the majority. Beats alone do not tell: a busy gateway sends them late.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.view.borrow().is_cut_off(Instant::now())
+        self.catalog.journal.leader().is_none() && !self.view.borrow().hears_majority(Instant::now())
     }
 
     /// Returns whether the last [`GatewayCluster::catch_up`] has succeeded. Only then may this node deny a topic.
@@ -163,7 +164,11 @@ impl GatewayCluster {
     }
 
     async fn await_current_catalog(&self) {
-        while self.controller.borrow().is_none() {
+        loop {
+            let is_controller = self.controller.borrow().is_some();
+            if is_controller && self.catalog.journal.shard.confirm_leadership().await.is_ok() {
+                return;
+            }
             if let Some(index) = self.current_catalog_index().await {
                 tokio::select! {
                     () = self.catalog.await_applied(index) => return,

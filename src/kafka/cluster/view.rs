@@ -87,9 +87,9 @@ impl ClusterView {
         heard.map(|(peer, _)| *peer).chain([self.node]).collect()
     }
 
-    pub(in crate::kafka) fn is_cut_off(&self, now: Instant) -> bool {
+    pub(in crate::kafka) fn hears_majority(&self, now: Instant) -> bool {
         let voters = self.survey.voters;
-        self.live(now).intersection(voters).len() < voters.majority()
+        self.live(now).intersection(voters).len() >= voters.majority()
     }
 
     /// Returns the live members that have the entries of this leader.
@@ -150,9 +150,9 @@ mod tests {
         let (mut view, start) = view(&[2, 3], &[2, 3]);
         assert_eq!(view.live(start), set(&[1, 2, 3]));
         let later = start + SILENCE_MIN;
-        assert!(view.is_cut_off(later));
+        assert!(!view.hears_majority(later));
         view.note_beat(NodeId(2), Beat::default(), later);
-        assert_eq!((view.live(later), view.is_cut_off(later)), (set(&[1, 2]), false));
+        assert_eq!((view.live(later), view.hears_majority(later)), (set(&[1, 2]), true));
     }
 
     #[test]

@@ -240,7 +240,7 @@ impl ShardClient {
     }
 
     /// Fails unless a majority confirms that this node leads the shard.
-    pub(super) async fn confirm_leadership(&self) -> KafkaResult<()> {
+    pub(in crate::kafka) async fn confirm_leadership(&self) -> KafkaResult<()> {
         match self.ring.call(|request| Request::ReadIndex { request, shard: self.id }, &[]).await {
             LaneReply::ReadIndex => Ok(()),
             other => Err(other.error()),

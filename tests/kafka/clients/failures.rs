@@ -32,14 +32,15 @@ impl SteadyClients {
 
     /// Waits until each client has produced and consumed new records in every partition.
     fn await_progress(&mut self, cluster: &Cluster, event: &str) {
-        let began = Instant::now();
+        let (began, mut times) = (Instant::now(), Vec::new());
         for (program, _) in &mut self.0 {
             program.write("\n");
         }
         for (_, lines) in &mut self.0 {
             assert_eq!(lines.next().as_deref(), Some("ok"), "after {event}{}", cluster.all_log_tails());
+            times.push(began.elapsed());
         }
-        println!("the clients go on {:.1?} after {event}", began.elapsed());
+        println!("after {event}, librdkafka and then Java have gone on within {times:.1?}");
     }
 
     fn finish(self) {
