@@ -81,6 +81,8 @@ fn paused_nodes_keep_their_leader_and_replace_a_dead_one() {
         (plan.leader_fault_ppm, plan.leader_isolation_ppm, plan.disk.spike_ppm) = (0, 0, 0);
         // Only the default is calm: `raft.suspect_after_ms` asks to replace a leader after a short pause.
         plan.suspect_after_ns = None;
+        // A leader whose log is full transfers its shards.
+        plan.disk.segments_max = None;
         let timeout_ns = plan.election_ns;
         let mut simulator = Simulator::new(plan, false);
         simulator.run_until(20 * timeout_ns, |_| false);
