@@ -54,6 +54,9 @@ enum GatewayMessage {
 /// The catalog's index after a change, or an error's code and message.
 type ControllerAnswer = Result<u64, (i16, String)>;
 
+/// Passes a change of topics to the controller, with the channel for its result.
+type ControllerQueue = mpsc::UnboundedSender<(TopicRequest, oneshot::Sender<TopicResult>)>;
+
 pub(super) struct GatewayCluster {
     pub(super) view: RefCell<ClusterView>,
     /// Notified again and again while this node is cut off from the majority.
@@ -67,7 +70,7 @@ pub(super) struct GatewayCluster {
     /// The result of the last [`GatewayCluster::catch_up`].
     was_current: Cell<bool>,
     /// Takes changes of topics while this node is the controller.
-    controller: RefCell<Option<mpsc::UnboundedSender<(TopicRequest, oneshot::Sender<TopicResult>)>>>,
+    controller: RefCell<Option<ControllerQueue>>,
     /// This gateway's requests that wait for the controller, by id.
     awaited: RefCell<HashMap<u64, oneshot::Sender<ControllerAnswer>>>,
     /// The last requests of other gateways, with their answers.
