@@ -82,19 +82,28 @@ fn backup_restores_topics_offsets_and_groups() {
 fn retention_fills_the_log_instead_of_losing_records() {
     let mut cluster = start(&shape(1));
     retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();
-    produce(&cluster, "kept", 0..1);
-    let mut client = leader(&cluster, "orders");
-    let rejection = |at| Some((at, client.produce("orders", batch(at..at + 1, LONG)).err()?));
+    let mut client = leader(&cluster, "kept");
+    let rejection = |at| Some((at, client.produce("kept", batch(at..at + 1, LONG)).err()?));
     let (rejected, error) = (0..LAP).find_map(rejection).unwrap();
     assert!(error == ResponseError::KafkaStorageError && error.is_retriable() && rejected > LAP / 2);
     restart(&mut cluster);
-    assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
+    assert!(retry(&cluster, |it| it.fetch("kept", 0)).unwrap().starts_with(&batch(0..1, LONG)));
 
     let shorter = TopicConfig { partitions: 1, retention_ms: 200, ..TopicConfig::default() };
     cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("kept".to_owned(), shorter))).unwrap();
     restart(&mut cluster);
-    produce(&cluster, "orders", rejected..rejected + 1);
-    produce(&cluster, "kept", 1..2 * LAP);
+    produce(&cluster, "orders", 0..1);
+    produce(&cluster, "kept", rejected..2 * LAP);
+}
+
+#[test]
+fn one_retained_record_does_not_fill_the_log() {
+    let mut cluster = start(&shape(1));
+    retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();
+    produce(&cluster, "kept", 0..1);
+    produce(&cluster, "orders", 0..2 * LAP);
+    restart(&mut cluster);
+    assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
 }
 
 /// Regression: the follower got the retained record first. The old records behind it filled its log.
