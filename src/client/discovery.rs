@@ -30,6 +30,14 @@ impl ClientOptions {
         if self.members.iter().all(|(node, _)| *node != UNKNOWN_NODE) {
             return Ok(self);
         }
+        self.with_reported_members()
+    }
+
+    /// Adds the members that a node reports, such as those that have joined since these options were written.
+    ///
+    /// # Errors
+    /// If no member answers within [`ClientOptions::deadline`].
+    pub fn with_reported_members(self) -> Result<ClientOptions, ClientError> {
         let until = Instant::now() + self.deadline;
         let mut client = Client::connect_to_members(self.clone(), None)?;
         let has_asked = client.slots.iter().any(|slot| slot.knows_terms());

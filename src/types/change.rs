@@ -62,7 +62,7 @@ impl ChangeStatus {
                 if status.strangers.contains(node) {
                     write!(f, "has a new data directory and does not count; run `plimsoll members replace {node}`")?;
                 } else {
-                    write!(f, "does not answer the leader; start it, or see its log")?;
+                    write!(f, "does not answer the leader; start it, check its `member.peer`, or see its log")?;
                 }
             }
             Ok(())

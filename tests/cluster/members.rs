@@ -50,6 +50,8 @@ fn grow_from_one(name: &str, options: &ClusterOptions) {
     let (ids, first) = (cluster.ids(), NodeId(2));
     let whole = cluster.config(first).clone();
     cluster.reconfigure(first, |config| config.members.retain(|member| member.id == 2)).unwrap();
+    let outdated = cluster.directory().join("outdated.toml");
+    fs::copy(cluster.config_path(first), &outdated).unwrap();
     cluster.start(first).unwrap();
     let mut client = None;
     crate::wait_for("node 2 serves", || {
@@ -71,7 +73,9 @@ fn grow_from_one(name: &str, options: &ClusterOptions) {
         cluster.reconfigure(id, |config| config.join = true).unwrap();
         cluster.start(id).unwrap();
     }
-    set_voters(cluster.config_path(first), &["1", "2", "3"]);
+    set_voters(&outdated, &["1", "2", "3"]);
+    let mut read = Command::new(binary());
+    assert_done(&read.args(["read", "--stale", "--node", "3", "--config"]).arg(&outdated).output().unwrap());
     if options.admin {
         let page = metrics::get(&cluster, first, "/metrics").2;
         assert!(page.contains("peer=\"1\"") && page.contains("peer=\"3\""), "{page}");

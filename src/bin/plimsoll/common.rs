@@ -63,6 +63,13 @@ impl ClusterArgs {
         Ok(options.discover()?)
     }
 
+    /// Returns options that also know these nodes, if the cluster has gained them since the client's file was written.
+    pub(crate) fn options_with(&self, nodes: &[u32]) -> Result<ClientOptions, CommandError> {
+        let options = self.options()?;
+        let is_complete = nodes.iter().all(|node| options.members.iter().any(|(known, _)| known.0 == *node));
+        Ok(if is_complete { options } else { options.with_reported_members()? })
+    }
+
     pub(crate) fn connect(&self) -> Result<(Client, ClientOptions), CommandError> {
         let options = self.options()?;
         Ok((Client::connect(options.clone())?, options))

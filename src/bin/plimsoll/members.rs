@@ -129,8 +129,9 @@ impl Change {
     fn connect(arguments: &WaitArguments) -> Result<Change, CommandError> {
         let explain_at = Some(Instant::now() + SILENT_WAIT);
         let until = Instant::now() + Duration::from_secs(arguments.within);
-        let (mut client, options) = arguments.target.connect()?;
-        // With the answer, the client also knows the members that this configuration lacks.
+        let options = arguments.target.options()?.with_reported_members()?;
+        let mut client = Client::connect(options.clone())?;
+        // Waits for a leader, so that the nodes' versions are known.
         let _ = client.members(ShardId(0), options.deadline);
         Ok(Change {
             client,

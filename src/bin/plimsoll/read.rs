@@ -55,7 +55,7 @@ enum OutputFormat {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    let options = arguments.target.options()?;
+    let options = arguments.target.options_with(arguments.node.as_slice())?;
     let (shard, mut next) = (ShardId(arguments.shard), Index(arguments.from.unwrap_or(1)));
     let mut reader = match arguments.node {
         Some(node) => Reader::open(options.clone(), NodeId(node), shard, next)?,

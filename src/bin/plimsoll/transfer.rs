@@ -31,7 +31,8 @@ pub(crate) struct Arguments {
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
-    let (mut client, options) = arguments.target.connect()?;
+    let options = arguments.target.options_with(arguments.to.or(arguments.all_from).as_slice())?;
+    let mut client = Client::connect(options.clone())?;
     if let (Some(shard), Some(to)) = (arguments.shard, arguments.to) {
         return transfer(&mut client, ShardId(shard), NodeId(to), options.deadline);
     }
