@@ -48,7 +48,7 @@ impl<D: Disk> Log<D> {
     /// Returns how much of the log is used.
     pub fn usage(&self) -> LogUsage {
         let used_bytes = self.used_bytes();
-        let blamed = self.shards.logs.get(self.needed.blamed).filter(|_| self.can_rewrite());
+        let blamed = self.shards.logs.get(self.needed.blamed).filter(|_| self.blames_by_need());
         let pinned_by = self.pinned_by().map(|oldest| blamed.map_or(oldest, |log| log.shard));
         LogUsage {
             used_bytes,
@@ -75,13 +75,21 @@ impl<D: Disk> Log<D> {
     /// Returns the shard's part of [`LogUsage::used_bytes`]. The shard that is best released answers for all of it.
     pub fn pinned_bytes(&self, shard: ShardId) -> u64 {
         let position = self.shards.position_of(shard);
-        if !self.can_rewrite() {
+        if !self.blames_by_need() {
             self.age_bytes(shard)
         } else if position == self.needed.blamed {
             self.used_bytes()
         } else {
             self.shards.logs[position].need.bytes.min(self.used_bytes())
         }
+    }
+
+    /// Returns whether releasing the blamed shard frees the log, whichever other shards have older entries. If its own
+    /// entries block the rewrite of the oldest segment, the release also ends that.
+    fn blames_by_need(&self) -> bool {
+        let blamed = self.shards.logs.get(self.needed.blamed);
+        let holds_oldest = || blamed.is_some_and(|log| log.oldest_needed_segment() == Some(self.head.needed));
+        self.can_rewrite() || self.rewrites.is_allowed && holds_oldest()
     }
 
     /// Returns the distance in bytes from the oldest segment that this shard needs to the next write.

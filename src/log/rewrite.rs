@@ -37,7 +37,7 @@ const PATIENT_REVIEWS: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Rewrites {
-    is_allowed: bool,
+    pub(super) is_allowed: bool,
     /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
     pub(super) is_active: bool,
     /// Whether a rewrite is due, but impossible.

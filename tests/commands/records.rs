@@ -109,6 +109,22 @@ fn follow_prints_later_records_until_stopped() {
 }
 
 #[test]
+fn status_of_a_full_log_names_the_shard_that_fills_it() {
+    let (_cluster, config) =
+        cluster("filled", &ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: 64, ..small(1) });
+    let input = std::path::Path::new(&config).with_file_name("input");
+    let append = |shard: &str, len_bytes: usize| {
+        std::fs::write(&input, vec![b'x'; len_bytes]).unwrap();
+        let arguments = ["append", "--config", &config, "--shard", shard, "--record-bytes", "20000", "--input"];
+        plimsoll(&arguments).arg(&input).output().unwrap().status.success()
+    };
+    assert!(append("1", 10));
+    assert!(!append("0", 64 << 20));
+    let (status, _) = output_texts(&run(&["status", "--config", &config]));
+    assert!(status.contains("Let it drop old entries of shard 0: "), "{status}");
+}
+
+#[test]
 fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() {
     let (cluster, config) =
         cluster("release", &ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: 72, ..small(1) });
