@@ -329,6 +329,11 @@ impl fmt::Display for MachineError {
                 f,
                 "no answer before the deadline; the command may be applied or not: read the state, then decide"
             ),
+            MachineError::Missing { applied: Index::ZERO, first } => write!(
+                f,
+                "the shard has no stored state, and its log begins with entry {first}; check that it is the machine's \
+                 shard, or begin with a state that was saved or stored later"
+            ),
             MachineError::Missing { applied, first } => write!(
                 f,
                 "the log begins with entry {first}, but this state ends with {applied}; begin with a state that was \

@@ -140,6 +140,8 @@ fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() 
     let status = run_expecting(0, &["status", "--config", &config]);
     assert!(status.contains(advice), "{status}");
 
+    let beyond = run_failing(&["release", "--config", &config, "--shard", "1", "--through", "9999"]);
+    assert!(beyond.contains("shard 1 ends with 257"), "{beyond}");
     run_expecting(0, &["release", "--config", &config, "--shard", "1", "--through", "257"]);
     run_expecting(0, &["release", "--config", &config, "--shard", "0", "--through", "641"]);
     append("0", 32);

@@ -46,6 +46,11 @@ fn print_report(report: &Report, is_configured: bool) {
         print_line(&format!("NOT MET          {unmet}"));
     }
     if is_configured && report.unmet.is_empty() {
-        print_line("this machine has everything that the configuration needs");
+        let mut missing = report.findings.iter().filter(|finding| finding.standing.to_string() == "missing");
+        if missing.any(|finding| finding.topic.starts_with("RDMA") || finding.topic.starts_with("DPDK")) {
+            print_line("the node can start, but cannot use every link of `link`; see the lines with \"missing\"");
+        } else {
+            print_line("this machine has everything that the configuration needs");
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use plimsoll::client::{Client, ClientOptions};
+use plimsoll::client::{Client, ClientError, ClientOptions, SubmitOutcome};
 use plimsoll::log::record::{self, RecordKind};
 use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
 use plimsoll::types::{Index, ShardId};
@@ -37,12 +37,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let (mut client, options) = arguments.target.connect()?;
     let (shard, through) = (ShardId(arguments.shard), Index(arguments.through));
     if arguments.force || !release_store(&mut client, &options, shard, through)? {
-        client.release(shard, through, options.deadline)?;
+        let released = client.release(shard, through, options.deadline);
+        if let Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, .. }) = released
+            && let Ok((_, commit)) = client.read_index(shard, options.deadline)
+        {
+            check_end(shard, through, commit)?;
+        }
+        released?;
     }
     print_line(&format!(
         "released shard {shard} up to entry {through}; each node drops it when its log needs the space"
     ));
     Ok(CommandResult::Passed)
+}
+
+fn check_end(shard: ShardId, through: Index, commit: Index) -> Result<(), CommandError> {
+    if through > commit {
+        return Err(CommandError(format!("--through {through}: shard {shard} ends with {commit}; give at most that")));
+    }
+    Ok(())
 }
 
 /// Releases the entries of a key-value store, after storing its state behind them. Returns false, and does nothing, if
@@ -58,9 +71,7 @@ fn release_store(
         return Ok(false);
     }
     let (_, commit) = client.read_index(shard, options.deadline)?;
-    if through > commit {
-        return Err(CommandError(format!("--through {through}: shard {shard} ends with {commit}; give at most that")));
-    }
+    check_end(shard, through, commit)?;
     let stored = Replicated::open(options.clone(), shard, KeyValueStore::default(), None).and_then(|mut store| {
         let is_possible = releases_state || store.can_store()?;
         if is_possible { store.store_and_release(through).map(|()| true) } else { Ok(false) }
