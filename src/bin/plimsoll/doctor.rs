@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use plimsoll::node::config::Config;
-use plimsoll::node::doctor::{Report, examine};
+use plimsoll::node::doctor::{Rating, Report, examine};
 
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
@@ -46,7 +46,7 @@ fn print_report(report: &Report, is_configured: bool) {
         print_line(&format!("NOT MET          {unmet}"));
     }
     if is_configured && report.unmet.is_empty() {
-        let mut missing = report.findings.iter().filter(|finding| finding.standing.to_string() == "missing");
+        let mut missing = report.findings.iter().filter(|finding| finding.standing == Rating::Missing);
         if missing.any(|finding| finding.topic.starts_with("RDMA") || finding.topic.starts_with("DPDK")) {
             print_line("the node can start, but cannot use every link of `link`; see the lines with \"missing\"");
         } else {

@@ -131,7 +131,7 @@ impl Change {
         let until = Instant::now() + Duration::from_secs(arguments.within);
         let options = arguments.target.options()?.with_reported_members()?;
         let mut client = Client::connect(options.clone())?;
-        // Waits for a leader, so that the nodes' versions are known.
+        // The leader may report further members.
         let _ = client.members(ShardId(0), options.deadline);
         Ok(Change {
             client,
