@@ -45,7 +45,7 @@ impl History {
             }
             return;
         }
-        match Part::decode(M::NAME, record.payload).map(|part| part.state_bytes()) {
+        match Part::decode(M::kind_name(), record.payload).map(|part| part.state_bytes()) {
             Ok(Some(state_bytes)) => (self.tail_bytes, self.state_bytes) = (0, state_bytes),
             Ok(None) => (self.tail_bytes, self.markers) = (0, [self.markers[1], index]),
             Err(_) => self.last_foreign = self.last_foreign.max(index),

@@ -73,7 +73,9 @@ impl StateMachine for KeyValueStore {
     /// `None` for bytes that are no [`KeyWrite`].
     type Answer = Option<Change>;
 
-    const NAME: &'static str = "plimsoll::KeyValueStore";
+    fn kind_name() -> &'static str {
+        "plimsoll::KeyValueStore"
+    }
 
     fn apply(&mut self, _: Index, command: &[u8]) -> Option<Change> {
         let KeyWrite { key, value, expected } = KeyWrite::decode(command)?;

@@ -56,8 +56,10 @@ pub trait StateMachine: Sized {
     /// Result of a command, for the process that sent it.
     type Answer;
 
-    /// Name of this kind of machine. A copy rejects a stored state with another name, so never change it.
-    const NAME: &'static str = "";
+    /// Returns the name of this kind of machine. A copy rejects a stored state with another name, so never change it.
+    fn kind_name() -> &'static str {
+        ""
+    }
 
     /// Applies the command at `index` of the log. Indexes rise, with gaps. The result must depend on nothing but the
     /// state, `index` and `command`: a clock, a random number or the order of a hash map would let the copies differ.

@@ -1,7 +1,7 @@
 //! The parts in which a state is stored in its shard.
 //! ```text
 //!  0  version    u32   1
-//!  4  machine    u32   CRC32C of `StateMachine::NAME`
+//!  4  machine    u32   CRC32C of `StateMachine::kind_name`
 //!  8  marker     u64   index of the state's marker; 0 in the marker itself
 //! 16  offset     u64   of this part's bytes in the state
 //! 24  len_bytes  u64   of the whole state; 0 in the marker

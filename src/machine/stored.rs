@@ -112,7 +112,7 @@ impl<M: StateMachine> Replicated<M> {
 
     /// Commits a marker, and applies all commands before it. Returns its index.
     fn begin_state(&mut self) -> Result<Index, MachineError> {
-        let marker = self.store_part(&parts::marker(M::NAME), 0)?;
+        let marker = self.store_part(&parts::marker(M::kind_name()), 0)?;
         self.apply_through(marker)?;
         Ok(marker)
     }
@@ -125,7 +125,7 @@ impl<M: StateMachine> Replicated<M> {
         }
         let state = SavedState { applied: self.applied, sessions: self.sessions.clone(), machine: &machine };
         let state = saved::encode(ANY_CLUSTER, self.shard, &state);
-        for (part, remaining_bytes) in parts::split(M::NAME, marker, &state) {
+        for (part, remaining_bytes) in parts::split(M::kind_name(), marker, &state) {
             self.store_part(&part, remaining_bytes)?;
         }
         self.client.release(self.shard, through.min(marker.previous()), self.deadline)?;
@@ -250,7 +250,7 @@ impl<M: StateMachine> Replicated<M> {
             };
             history.note::<M>(&record);
             if record.is_state_part() {
-                let part = Part::decode(M::NAME, record.payload).map_err(|why| unusable(self.shard, why))?;
+                let part = Part::decode(M::kind_name(), record.payload).map_err(|why| unusable(self.shard, why))?;
                 if let Some(bytes) = states.push(&part) {
                     return Ok(Some(FoundState { bytes, last_record, last_part: record.id.index }));
                 }

@@ -94,7 +94,6 @@ families! {
 
     LogWrites Counter "plimsoll_log_writes_total" "Writes to the log started."
     LogWritten Counter "plimsoll_log_written_bytes_total" "Bytes of the writes to the log, in whole blocks."
-    LogRewritten Counter "plimsoll_log_rewritten_bytes_total" "Bytes of needed entries that were written again, to free old segments."
     LogInFlight Gauge "plimsoll_log_writes_in_flight" "Writes to the log in flight."
     LogSegments Gauge "plimsoll_log_segments" "Segments of the log, full ones included."
     LogEnd Gauge "plimsoll_log_pinned_bytes" "Part of the log that needed entries take, or keep from being overwritten."

@@ -28,8 +28,9 @@ pub struct LaneMetrics {
     cells: OnceLock<MetricCells>,
     /// The lane never waits for this lock.
     verdict: Mutex<LaneVerdict>,
-    /// Repairs of the log. [`Family`] has no variant for them, because programs may match all its variants.
+    /// Counters for which [`Family`] has no variant, because programs may match all its variants.
     log_repairs: AtomicU64,
+    log_rewritten_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -98,6 +99,11 @@ impl LaneMetrics {
         self.log_repairs.load(Ordering::Relaxed)
     }
 
+    /// The bytes that the log has rewritten, as of the last update.
+    pub(super) fn log_rewritten_bytes(&self) -> u64 {
+        self.log_rewritten_bytes.load(Ordering::Relaxed)
+    }
+
     /// The last value of a family that the lane has only one of.
     pub(super) fn value(&self, family: Family) -> Option<u64> {
         self.samples().find(|sample| sample.family == family).map(|sample| sample.value)
@@ -139,9 +145,10 @@ impl LaneMetricsWriter {
         }
     }
 
-    /// Sets the number of repairs of the log for the next update.
-    pub(crate) fn set_log_repairs(&mut self, count: u64) {
-        self.metrics.log_repairs.store(count, Ordering::Relaxed);
+    /// Sets the log's number of repairs and its rewritten bytes for the next update.
+    pub(crate) fn set_log_counters(&mut self, repairs: u64, rewritten_bytes: u64) {
+        self.metrics.log_repairs.store(repairs, Ordering::Relaxed);
+        self.metrics.log_rewritten_bytes.store(rewritten_bytes, Ordering::Relaxed);
     }
 
     /// Publishes an update, with one plain store per value. Does not allocate or make system calls, unless `walk` does.

@@ -72,15 +72,24 @@ impl MetricRegistry {
         }
         samples.extend(self.lanes.iter().flat_map(|lane| lane.metrics.samples()));
         let verdicts: Vec<_> = self.lanes.iter().map(|lane| lane.metrics.verdict()).collect();
-        render(samples) + &self.log_repairs() + &health::render(&verdicts, self.ready().is_ok())
+        let repairs = self.lane_counter(
+            "plimsoll_log_repairs_total",
+            "Damaged entries and headers that the lane has restored in its log.",
+            LaneMetrics::log_repairs,
+        );
+        let rewritten = self.lane_counter(
+            "plimsoll_log_rewritten_bytes_total",
+            "Bytes of needed entries that were written again, to free old segments.",
+            LaneMetrics::log_rewritten_bytes,
+        );
+        render(samples) + &repairs + &rewritten + &health::render(&verdicts, self.ready().is_ok())
     }
 
-    fn log_repairs(&self) -> String {
-        let name = "plimsoll_log_repairs_total";
-        let help = "Damaged entries and headers that the lane has restored in its log.";
+    /// Renders a counter that has no [`Family`].
+    fn lane_counter(&self, name: &str, help: &str, value: fn(&LaneMetrics) -> u64) -> String {
         let mut text = format!("# HELP {name} {help}\n# TYPE {name} counter\n");
         for (number, lane) in self.lanes.iter().enumerate() {
-            text += &format!("{name}{{lane=\"{number}\"}} {}\n", lane.metrics.log_repairs());
+            text += &format!("{name}{{lane=\"{number}\"}} {}\n", value(&lane.metrics));
         }
         text
     }

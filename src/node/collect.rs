@@ -147,7 +147,6 @@ fn log(log: &log::LogMetrics, sink: &mut dyn MetricSink) {
     for (family, value) in [
         (Family::LogWrites, log.writes),
         (Family::LogWritten, log.written_bytes),
-        (Family::LogRewritten, log.rewritten_bytes),
         (Family::LogInFlight, log.writes_in_flight as u64),
         (Family::LogSegments, log.segments),
         (Family::LogEnd, log.usage.used_bytes),
@@ -178,7 +177,7 @@ fn clients(clients: &ClientMux, sink: &mut dyn MetricSink) {
 
 fn links(links: &Links, sink: &mut dyn MetricSink) {
     use crate::io::link::failover::FailoverMember as _;
-    let preferred = links.fallback().get().preferred;
+    let preferred = links.fallback().load().preferred;
     let lacks_preferred = links.links().iter().all(|link| link.name() != preferred);
     for peer in links.peers() {
         let active = links.active_link(peer);

@@ -283,7 +283,7 @@ impl LaneBuilder {
                 && metrics_writer.is_requested()
             {
                 metrics_writer.set_verdict(collect::verdict(lane, &roster.config, registry.records.founding.rival()));
-                metrics_writer.set_log_repairs(lane.repairs_written());
+                metrics_writer.set_log_counters(lane.repairs_written(), lane.log_metrics().rewritten_bytes);
                 metrics_writer.publish(|sink| collect::lane(lane, self.config.shards, sink));
             }
             scrubber.report_to(lane);
@@ -341,7 +341,7 @@ impl LaneBuilder {
         let mut logger =
             EventLogger::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
         logger.rejected = Rc::clone(&registry.rejected);
-        logger.fallback = Rc::clone(links.fallback());
+        logger.fallback = Arc::clone(links.fallback());
         logger
     }
 

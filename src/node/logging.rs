@@ -3,8 +3,11 @@
 use core::cell::Cell;
 use core::fmt;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
+
+use crossbeam_utils::atomic::AtomicCell;
 
 use super::identity::SharedPeerRecords;
 use super::lane::LaneEvent;
@@ -39,7 +42,7 @@ pub(super) struct EventLogger {
     /// Peers whose last greeting this lane has rejected. The lane's links write it.
     pub(super) rejected: Rc<Cell<NodeSet>>,
     /// Updated by the links of the lane.
-    pub(super) fallback: Rc<Cell<LinkFallback>>,
+    pub(super) fallback: Arc<AtomicCell<LinkFallback>>,
     log_usage: LogUsageMonitor,
     peers: SharedPeerRecords,
     event_sender: Sender<LaneEvent>,
@@ -86,7 +89,7 @@ impl EventLogger {
             changes: Cell::default(),
             malformed_frames: 0,
             rejected: Rc::default(),
-            fallback: Rc::default(),
+            fallback: Arc::default(),
             log_usage: LogUsageMonitor::default(),
             peers,
             event_sender,
@@ -172,7 +175,7 @@ impl Observer for EventLogger {
     }
 
     fn link_fallback(&self) -> LinkFallback {
-        self.fallback.get()
+        self.fallback.load()
     }
 
     fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {

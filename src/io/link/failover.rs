@@ -4,10 +4,11 @@
 //! flight on the failed link. Frames from a peer are accepted over any link. A recovered link must stay up for a while
 //! before it is preferred again, because every switch can lose frames.
 
-use std::cell::Cell;
 use std::fmt;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
+
+use crossbeam_utils::atomic::AtomicCell;
 
 use super::Reporter;
 use crate::io::{Full, LinkFallback, PeerEvent, PeerTransport};
@@ -48,7 +49,7 @@ pub struct FailoverLink<C> {
     changes: Reporter,
     /// When the next recovered link may be preferred again.
     failback_at: Time,
-    fallback: Rc<Cell<LinkFallback>>,
+    fallback: Arc<AtomicCell<LinkFallback>>,
 }
 
 #[derive(Debug)]
@@ -80,7 +81,7 @@ impl<C: FailoverMember> FailoverLink<C> {
         assert!(reaches || peers.is_empty(), "no link carries frames to the peers");
         let preferred = links.first().map_or("", FailoverMember::name);
         FailoverLink {
-            fallback: Rc::new(Cell::new(LinkFallback { preferred, ..LinkFallback::default() })),
+            fallback: Arc::new(AtomicCell::new(LinkFallback { preferred, ..LinkFallback::default() })),
             links,
             peers,
             notices: Reporter::default(),
@@ -90,13 +91,13 @@ impl<C: FailoverMember> FailoverLink<C> {
     }
 
     /// Names the preferred link. It need not be among the links, because a machine may lack it.
-    pub fn preferring(self, preferred: &'static str) -> FailoverLink<C> {
-        self.fallback.set(LinkFallback { preferred, ..self.fallback.get() });
+    pub(crate) fn preferring(self, preferred: &'static str) -> FailoverLink<C> {
+        self.fallback.store(LinkFallback { preferred, ..self.fallback.load() });
         self
     }
 
     /// Returns the peers that do not get their frames over the preferred link. The cell follows every change.
-    pub fn fallback(&self) -> &Rc<Cell<LinkFallback>> {
+    pub(crate) fn fallback(&self) -> &Arc<AtomicCell<LinkFallback>> {
         &self.fallback
     }
 
@@ -202,9 +203,9 @@ impl<C: FailoverMember> PeerTransport for FailoverLink<C> {
 
 impl<C: FailoverMember> FailoverLink<C> {
     fn update_fallback(&self) {
-        let preferred = self.fallback.get().preferred;
+        let preferred = self.fallback.load().preferred;
         let peers = self.peers().filter(|peer| self.active_link(*peer).is_some_and(|name| name != preferred));
-        self.fallback.set(LinkFallback { preferred, peers: peers.collect() });
+        self.fallback.store(LinkFallback { preferred, peers: peers.collect() });
     }
 
     fn select_links(&mut self, now: Time) {
@@ -392,7 +393,7 @@ mod tests {
 
     #[test]
     fn peer_on_another_link_than_the_preferred_one_is_reported() {
-        let is_reported = |choice: &FailoverLink<Fake>| choice.fallback().get().peers.contains(PEER);
+        let is_reported = |choice: &FailoverLink<Fake>| choice.fallback().load().peers.contains(PEER);
         let mut choice = two();
         poll(&mut choice, 0, Some((1, true, false)));
         assert!(is_reported(&choice));
