@@ -35,7 +35,8 @@ fn parse(directory: &Path, text: &str) -> Result<ClientOptions, ConfigError> {
     let table = toml::parse(text).map_err(|what| invalid("", what))?;
     let keys = table.get_ref();
     let has_node_keys = keys.keys().any(|key| !["cluster", "security"].contains(&&**key.get_ref()));
-    if keys.contains_key("node") || has_node_keys && !keys.contains_key("members") {
+    let lacks_only_members = keys.contains_key("cluster") && !has_node_keys;
+    if keys.contains_key("node") || !(keys.contains_key("members") || lacks_only_members) {
         return Ok(Config::from_toml_in(directory, text)?.client_options());
     }
     let file: ClientFile = toml::convert(text, table).map_err(|what| invalid("", what))?;
