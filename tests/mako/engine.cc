@@ -20,10 +20,14 @@ namespace {
 using plimsoll::mako::Status;
 using plimsoll::mako::Unreplayed;
 
+std::mutex &output_mutex() {
+    static std::mutex mutex;
+    return mutex;
+}
+
 template <typename... Words>
 void say(const Words &...words) {
-    static std::mutex mutex;
-    const std::lock_guard<std::mutex> lock(mutex);
+    const std::lock_guard<std::mutex> lock(output_mutex());
     ((std::cout << words << ' '), ...) << std::endl;
 }
 
