@@ -188,6 +188,8 @@ impl GatewayCluster {
     async fn current_catalog_index(&self) -> Option<Index> {
         let status = self.catalog.journal.shard.status().await.ok()?;
         let leader = status.leader.filter(|leader| *leader != self.node && status.last.term == status.term)?;
+        // A leader that has connected since the last survey would pass for a node that sends no beats.
+        self.survey().await.ok()?;
         // The last entry may be a change that is committed, while the notice of that is still on its way.
         Some(self.view.borrow().catalog_index(leader, Instant::now())?.max(status.last.index))
     }
