@@ -10,7 +10,7 @@ use crate::raft::Role;
 use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Timestamp};
 use crate::wire::client::{Outcome, Request, ShardStatus, SubmitRequest, Symptom};
 
-/// The entries that a node keeps of a shard. The default is that of a node that knows no stored states.
+/// The entries that a node keeps of a shard. The default describes a node that knows no stored states.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retention {
     /// Whether the node accepts the parts of a state as a leader.

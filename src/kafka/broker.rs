@@ -125,7 +125,7 @@ impl Broker {
         self.coordinator.borrow().clone().ok_or(ResponseError::NotCoordinator)
     }
 
-    /// Returns the nodes that hold every partition: those of the configuration, until the log names any.
+    /// Returns the nodes that hold every partition: the configured nodes, until the log names any.
     pub(super) fn members(&self) -> NodeSet {
         let members = self.cluster.view.borrow().members();
         if members.is_empty() { (self.options.brokers)().into_keys().collect() } else { members }

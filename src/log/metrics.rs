@@ -99,7 +99,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the distance from the oldest segment that a shard needs to the next write, in thousandths of the
-    /// capacity. Without a shard, that of the whole log. An engine's checkpoints follow it, so that no rewrite is due.
+    /// capacity. Without a shard, measures the whole log. An engine's checkpoints follow it, so no rewrite is due.
     pub(crate) fn age_permille(&self, shard: Option<ShardId>) -> u16 {
         self.permille(shard.map_or(self.head.used_bytes(), |shard| self.age_bytes(shard)))
     }

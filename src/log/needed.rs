@@ -55,15 +55,15 @@ pub(super) struct NeededBytes {
     pub(super) blamed: usize,
     /// Whether the count may have changed by something other than an append.
     pub(super) is_stale: bool,
-    /// Written bytes at the count, and those at which the next count is due.
+    /// Written bytes at the count, and the written bytes at which the next count is due.
     counted_at: u64,
     due_at: u64,
     /// Bytes written since the count that add no needed entry to it.
     known_bytes: u64,
     /// Garbage that has arisen since the budget was last renewed.
     new_garbage_bytes: u64,
-    /// Bytes that may be rewritten. It ends a rewrite that gains nothing, such as that of long entries which leave the
-    /// end of every segment unused.
+    /// Bytes that may be rewritten. It ends a rewrite that gains nothing, such as a rewrite of long entries which leave
+    /// the end of every segment unused.
     budget_bytes: u64,
 }
 

@@ -71,7 +71,7 @@ impl NonRecords {
         (last_record < before).then(|| bytemuck::cast([last_record.next().0, before.0]))
     }
 
-    /// Adds the run in the state of a base. Ignores any other state: that of an engine's stream is longer.
+    /// Adds the run in the state of a base. Ignores any other state: the state of an engine's stream is longer.
     pub(super) fn adopt(&mut self, state: &[u8]) {
         let Ok([first, last]) = bytemuck::try_pod_read_unaligned::<[u64; 2]>(state) else { return };
         if first == 0 || first > last || last > crate::limits::INDEX_MAX {

@@ -71,7 +71,7 @@ impl<D: Disk> Log<D> {
         self.find_placement(records.len(), priority).map(drop)
     }
 
-    /// Returns whether the log drops nothing until another shard than that of these records commits more. The last room
+    /// Returns whether the log drops nothing until a shard other than the records' shard commits more. The last room
     /// is for that shard. Other shards may have a majority without this node, and would fill it.
     fn is_pinned_by_another(&self, records: &[u8]) -> bool {
         let is_same =

@@ -110,7 +110,7 @@ impl Overview {
         lines
     }
 
-    /// Names the preferred link of the node itself if it does not use that link, or else that of a peer.
+    /// Names the node's own preferred link if the node does not use it, or else a peer's preferred link.
     fn describe_fallback(&self, node: NodeId) -> String {
         let own = self.reports.iter().filter(|((from, _), report)| *from == node && !report.fallback.is_empty());
         let mut reports = own.chain(self.reports.iter().filter(|(_, report)| report.fallback.contains(node)));

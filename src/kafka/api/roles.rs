@@ -28,7 +28,7 @@ pub(super) fn cluster_operations(access: &Access) -> i32 {
     DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | allowed_if(is_admin(access), CREATE)
 }
 
-/// `shards`: those of the topic's partitions that producers write.
+/// `shards` are the shards of the topic's partitions that producers write.
 pub(super) fn topic_operations(access: &Access, shards: &[u32]) -> i32 {
     let writes = allowed_if(shards.iter().any(|shard| access.may_write(ShardId(*shard))), WRITE);
     READ | DESCRIBE | DESCRIBE_CONFIGS | writes | allowed_if(is_admin(access), CREATE | DELETE | ALTER | ALTER_CONFIGS)

@@ -252,7 +252,7 @@ impl ConsumerGroup {
         Ok(JoinAnswer::Joined(joined))
     }
 
-    /// Checks a member that joins, in Kafka's order. Returns its position, or that of its predecessor.
+    /// Checks a member that joins, in Kafka's order. Returns its position, or its predecessor's position.
     fn check_join(&self, protocol_type: &str, stored: &StoredMember) -> KafkaResult<Option<usize>> {
         if !SESSION_TIMEOUTS_MS.contains(&stored.session_timeout_ms) {
             return Err(ResponseError::InvalidSessionTimeout);

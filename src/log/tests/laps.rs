@@ -7,7 +7,7 @@ use super::*;
 use crate::log::verify::{LogEnd, verify};
 use crate::types::random::Random;
 
-/// Later seeds rewrite entries, and rarely release those of quiet shards.
+/// Later seeds rewrite entries, and rarely release the entries of quiet shards.
 const SEEDS_WITHOUT_REWRITES: u64 = 120;
 
 /// A change of one shard. Its number stands in a payload or a term, so the log shows which changes have survived.
