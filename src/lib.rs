@@ -123,6 +123,8 @@ mod client {
 mod compat;
 #[cfg(feature = "client")]
 mod config;
+#[cfg(feature = "node")]
+pub mod disk;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod engine;
 #[cfg(feature = "node")]
@@ -134,16 +136,22 @@ pub mod io;
 pub mod kafka;
 pub mod lane;
 pub mod limits;
+pub mod link;
 #[cfg(feature = "node")]
 pub mod local;
 pub mod log;
+#[cfg(feature = "client")]
+pub mod logging;
 #[cfg(feature = "client")]
 pub mod machine;
 #[cfg(feature = "node")]
 pub mod metrics;
 #[cfg(feature = "node")]
 pub mod node;
+#[cfg(feature = "client")]
+pub mod os;
 pub mod raft;
+pub mod ring;
 #[cfg(feature = "client")]
 pub mod security;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
@@ -155,4 +163,4 @@ pub mod types;
 pub mod watermark;
 pub mod wire;
 
-pub use self::compat::names::root::*;
+pub use self::compat::paths::root::*;

@@ -9,6 +9,7 @@ mod histogram;
 mod members;
 mod printable;
 pub mod random;
+pub(crate) mod rate_limiter;
 mod shared;
 
 use core::fmt;

@@ -11,13 +11,13 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::{Duration, Instant};
 
 use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
-use plimsoll::io::datagram::{self, DatagramLink};
-use plimsoll::io::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
-use plimsoll::io::link::udp::{self, UdpCarrier};
-use plimsoll::io::reactor::{Reactor, ReactorKind};
 use plimsoll::io::{Parker, PeerEvent, PeerTransport};
+use plimsoll::link::datagram::{self, DatagramLink};
+use plimsoll::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
+use plimsoll::link::udp::{self, UdpCarrier};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Node;
+use plimsoll::os::reactor::{Reactor, ReactorKind};
 use plimsoll::types::{ClusterId, LaneId, NodeId, ShardId, StoreId, Time};
 use plimsoll::wire::frame::{FrameBuilder, FrameKind, ROW_BYTES};
 
@@ -257,7 +257,7 @@ fn a_frame_over_udp_allocates_nothing() {
 #[cfg(feature = "dpdk")]
 #[test]
 fn a_frame_over_dpdk_allocates_nothing() {
-    use plimsoll::io::link::dpdk::{DpdkCarrier, DpdkDevice, DpdkOptions, DpdkPortOptions};
+    use plimsoll::link::dpdk::{DpdkCarrier, DpdkDevice, DpdkOptions, DpdkPortOptions};
     let directory = std::env::temp_dir().join(format!("plimsoll-allocations-{}", std::process::id()));
     std::fs::create_dir(&directory).unwrap();
     let vdev = |number: u32, role: &str, socket: &str| {

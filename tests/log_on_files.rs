@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use loop_device::LoopDevice;
 
+use plimsoll::disk::device::{ClaimedDevice, DeviceContents, LogOwner};
+use plimsoll::disk::{DiskBackend, DiskLocation, DiskOptions, FileDisk};
 use plimsoll::io::Parker;
-use plimsoll::io::disk::device::{ClaimedDevice, DeviceContents, LogOwner};
-use plimsoll::io::disk::{DiskBackend, DiskLocation, DiskOptions, FileDisk};
 use plimsoll::io::pool::BufferPool;
-use plimsoll::io::reactor::{Reactor, ReactorKind};
 use plimsoll::log::record::{self, RecordKind};
 use plimsoll::log::{Log, LogEvent, LogOptions, NewEntry, NoRoom, Reclaim};
+use plimsoll::os::reactor::{Reactor, ReactorKind};
 use plimsoll::types::{ClusterId, EntryId, Epoch, Index, LaneId, NodeId, ShardId, StoreId, Term, Timestamp};
 
 const ENTRIES: u64 = 1500;

@@ -13,9 +13,9 @@ use clap::Args;
 use crossbeam_utils::CachePadded;
 use hdrhistogram::Histogram;
 use plimsoll::client::ring::{AttachOptions, Attachment};
-use plimsoll::io::ring::{EngineEnd, LaneEnd, RingRegion, RingSizes, pair};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Node;
+use plimsoll::ring::{EngineEnd, LaneEnd, RingRegion, RingSizes, pair};
 use plimsoll::types::{Acks, Epoch, NodeId, ShardId, Timestamp};
 use serde_json::{Value, json};
 

@@ -114,7 +114,7 @@ impl LookupThread {
         let (requests, incoming) = channel::<Box<str>>();
         let (sender, results) = channel();
         std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-            crate::io::affinity::use_all_cores();
+            crate::os::affinity::use_all_cores();
             for name in incoming {
                 let found = lookup(&name);
                 if sender.send((name, found)).is_err() {

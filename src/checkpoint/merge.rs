@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Checkpoint, CheckpointStore, FETCHED, MANIFEST, Manifest, REPLICA, sync_file};
-use crate::io::durable_file;
+use crate::os::durable_file;
 use crate::types::ShardId;
 
 /// The result of [`CheckpointStore::adopt`].

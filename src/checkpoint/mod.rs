@@ -31,8 +31,8 @@ use rustix::io::Errno;
 
 pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
-use crate::io::durable_file;
-use crate::io::flock::LockedFile;
+use crate::os::durable_file;
+use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
 use crate::watermark::replay::ReplayQueue;
 

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use crate::io::durable_file;
 use crate::node::Config;
+use crate::os::durable_file;
 
 const IDENTITY: &str = "identity.toml";
 const PEERS: &str = "peers.toml";

@@ -1,6 +1,14 @@
 //! Everything that keeps programs, nodes and files of the first release (55a4f9f) working. Comments call that release
 //! *legacy*. Other modules only call into this one, and nothing here changes how two later builds work together.
 
+/// Defines deprecated aliases of types, each as `Legacy = path of the current type`.
+macro_rules! aliases {
+    ($($legacy:ident $(<$lifetime:lifetime>)? = $($path:ident)::+;)*) => {$(
+        #[deprecated(note = "use the type that this alias names")]
+        pub type $legacy $(<$lifetime>)? = crate::$($path)::+ $(<$lifetime>)?;
+    )*};
+}
+
 #[cfg(feature = "node")]
 pub(crate) mod config;
 #[cfg(feature = "node")]
@@ -8,6 +16,7 @@ pub(crate) mod directory;
 #[cfg(feature = "node")]
 pub(crate) mod metrics;
 pub(crate) mod names;
+pub(crate) mod paths;
 #[cfg(all(test, feature = "node"))]
 mod tests;
 pub(crate) mod wire;

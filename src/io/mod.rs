@@ -4,25 +4,7 @@
 //!
 //! Nothing here is awaited. A lane polls, and each poll returns how much it found.
 
-#[cfg(feature = "client")]
-pub(crate) mod affinity;
-#[cfg(feature = "node")]
-pub mod clock;
-pub mod datagram;
-#[cfg(feature = "node")]
-pub mod disk;
-#[cfg(feature = "client")]
-pub(crate) mod durable_file;
-#[cfg(feature = "client")]
-pub(crate) mod flock;
-#[cfg(feature = "client")]
-pub mod link;
-#[cfg(feature = "node")]
-pub(crate) mod pci;
 pub mod pool;
-#[cfg(feature = "client")]
-pub mod reactor;
-pub mod ring;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,6 +12,7 @@ use core::fmt;
 use core::time::Duration;
 
 use self::pool::{Chunk, Slice};
+pub use crate::compat::paths::io::*;
 use crate::types::{Access, FlushProof, NodeId, NodeSet, SharedBytes, Time, WriteSequence};
 
 /// Clock that never goes back.

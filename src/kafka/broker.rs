@@ -23,7 +23,7 @@ use super::store::ring::{LaneRing, ShardClient};
 use super::store::stream::StreamPartition;
 use super::store::{PartitionReader, QueueBudget};
 use super::{GatewayOptions, KafkaResult};
-use crate::io::link::Reporter;
+use crate::logging::Reporter;
 use crate::types::{NodeId, NodeSet, ShardId, Term, Time};
 
 /// Requests that read logs at the same time. It bounds the memory of incomplete responses.

@@ -47,7 +47,7 @@ pub(crate) use self::metrics::GatewayMetrics;
 pub(crate) use self::store::catalog::check_topic_name;
 use self::store::ring::LaneRing;
 use crate::address::Address;
-use crate::io::ring::attach::AttachPoint;
+use crate::ring::attach::AttachPoint;
 use crate::types::{Access, LaneId, NodeId};
 use crate::watermark::table::WatermarkTable;
 

@@ -10,7 +10,7 @@ use super::history::History;
 use super::saved::{self, SavedState};
 use super::sessions::Sessions;
 use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Submit, SubmitError, SubmitOutcome};
-use crate::io::durable_file;
+use crate::os::durable_file;
 use crate::types::{ClusterId, Index, ShardId};
 
 /// Number of times that a command is submitted within a deadline if no node answers.

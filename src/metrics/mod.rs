@@ -41,6 +41,5 @@ pub use self::families::{Family, MetricSink};
 pub(crate) use self::health::LaneVerdict;
 pub use self::lane_metrics::{LaneMetrics, LaneMetricsWriter};
 pub use self::registry::{LANE_TIMEOUT, MetricRegistry, REFRESH_INTERVAL};
-pub(crate) use self::server::avoid_cores;
 pub use self::server::{Server, ServerLimits};
 pub use self::socket::HttpsConfig;

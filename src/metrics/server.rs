@@ -19,6 +19,7 @@ use super::http::{self, Endpoint, HttpError};
 use super::registry::MetricRegistry;
 use super::socket::{HttpSocket, HttpsConfig};
 use super::text;
+use crate::os::affinity::avoid_cores;
 
 /// Bounds on the resources that clients can use.
 #[derive(Clone, Copy, Debug)]
@@ -90,17 +91,6 @@ impl Drop for Server {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
-    }
-}
-
-/// Keeps this thread off the given cores, if there are others. Has no effect where the system does not allow it.
-pub(crate) fn avoid_cores(cores: &[usize]) {
-    let Ok(mut allowed) = rustix::thread::sched_getaffinity(None) else { return };
-    for &core in cores.iter().filter(|core| **core < rustix::thread::CpuSet::MAX_CPU) {
-        allowed.unset(core);
-    }
-    if allowed.count() > 0 {
-        let _ = rustix::thread::sched_setaffinity(None, &allowed);
     }
 }
 

@@ -23,11 +23,11 @@ use rustix::net::{
     SocketType,
 };
 
-use super::logging::{Level, log};
-use crate::io::ring::attach::AttachPoint;
-use crate::io::ring::transport::{AttachGuard, RingUser};
-use crate::io::ring::{LaneEnd, RingSizes, shared};
 use crate::limits::ATTACHMENTS_MAX;
+use crate::logging::{Level, log};
+use crate::ring::attach::AttachPoint;
+use crate::ring::transport::{AttachGuard, RingUser};
+use crate::ring::{LaneEnd, RingSizes, shared};
 use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, encode_reply};
 
 /// Time limit for the hello of a new connection.

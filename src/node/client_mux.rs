@@ -1,8 +1,8 @@
 //! The clients of a lane, over TCP and over rings, as one transport.
 
-use crate::io::link::tcp::TcpClientTransport;
-use crate::io::ring::transport::RingClientTransport;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
+use crate::link::tcp::TcpClientTransport;
+use crate::ring::transport::RingClientTransport;
 use crate::types::Time;
 
 /// Client transport over TCP and rings. Public for `plimsoll-bench path`.

@@ -10,10 +10,9 @@ use super::host_metrics;
 use super::links::{AnyLink, Links};
 use super::logging::EventLogger;
 use crate::health::{ShardEvidence, Verdict, Witness, assess};
-use crate::io::datagram;
-use crate::io::link::{self, udp};
 use crate::lane::metrics::ShardMetrics;
 use crate::lane::{Impairment, Lane, Platform};
+use crate::link::{self, datagram, udp};
 use crate::log;
 use crate::metrics::{Family, LaneVerdict, MetricSink};
 use crate::raft::Role;
@@ -101,7 +100,7 @@ pub(super) fn node(
 ) {
     let version = env!("CARGO_PKG_VERSION");
     sink.put(Family::NodeInfo, &[("cluster", &cluster), ("node", &node), ("version", &version)], 1);
-    sink.put(Family::LinesDropped, &[], link::dropped_lines());
+    sink.put(Family::LinesDropped, &[], crate::logging::dropped_lines());
     host_metrics::collect(sink);
     if let Some(validity) = validity {
         sink.put(Family::CertificateValidity, &[], u64::try_from(validity.as_nanos()).unwrap_or(u64::MAX));
@@ -176,7 +175,7 @@ fn clients(clients: &ClientMux, sink: &mut dyn MetricSink) {
 }
 
 fn links(links: &Links, sink: &mut dyn MetricSink) {
-    use crate::io::link::failover::FailoverMember as _;
+    use crate::link::failover::FailoverMember as _;
     let preferred = links.fallback().load().preferred;
     let lacks_preferred = links.links().iter().all(|link| link.name() != preferred);
     for peer in links.peers() {

@@ -4,13 +4,12 @@ use std::os::fd::{AsFd, RawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::attach_server;
 use super::config::Config;
-use super::handshakes;
-use super::logging::{Level, log};
-use crate::io::disk::OPEN_SEGMENTS_MAX;
-use crate::io::link::tcp::HANDSHAKES_MAX;
+use super::{attach_server, handshakes};
+use crate::disk::OPEN_SEGMENTS_MAX;
 use crate::limits::CLIENTS_MAX;
+use crate::link::tcp::HANDSHAKES_MAX;
+use crate::logging::{Level, log};
 use crate::metrics;
 
 /// Descriptors of one lane besides its log and its connections: reactor, wakers, listeners, locks.

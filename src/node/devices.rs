@@ -18,9 +18,9 @@ use super::StartError;
 use super::config::Config;
 use super::identity::{self, DataDirState};
 use super::running::RunningNode;
+use crate::disk::DiskLocation;
+use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::io::DiskError;
-use crate::io::disk::DiskLocation;
-use crate::io::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::types::{LaneId, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +167,7 @@ fn choose_action(
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::io::disk::device::Superblock;
+    use crate::disk::device::Superblock;
     use crate::types::{ClusterId, NodeId};
 
     const SEGMENT: u64 = 8 << 20;

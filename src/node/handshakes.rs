@@ -19,13 +19,13 @@ use rustix::fs::Timespec;
 
 use super::config::Config;
 use super::credentials::{Security, SharedSecurity};
-use super::logging::{Level, log};
 use crate::address::{Resolution, Resolver};
-use crate::io::datagram::DatagramSession;
-use crate::io::link::tcp::{
+use crate::link::datagram::DatagramSession;
+use crate::link::tcp::{
     self, ConnectionSource, DatagramPort, DialRequest, HandshakeResult, SecurePort, SecuredConnection,
 };
-use crate::metrics::avoid_cores;
+use crate::logging::{Level, log};
+use crate::os::affinity::avoid_cores;
 use crate::security::Handshake;
 use crate::types::NodeId;
 use crate::wire::hello::{Greeting, HelloError};

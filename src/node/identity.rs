@@ -30,8 +30,8 @@ use super::StartError;
 use super::config::{Config, MemberRole, lane_directory, parse};
 use super::founding::SharedFounding;
 use crate::compat::directory;
-use crate::io::durable_file;
-use crate::io::flock::LockedFile;
+use crate::os::durable_file;
+use crate::os::flock::LockedFile;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::wire::settings::ClusterSettings;
@@ -237,7 +237,7 @@ impl DataDir {
         if !marker.exists()
             && let Err(error) = durable_file::replace(&self.path.join(OLDER_COPY), b"")
         {
-            super::logging::log_info(format_args!("cannot write {}: {error}", marker.display()));
+            crate::logging::log_info(format_args!("cannot write {}: {error}", marker.display()));
         }
     }
 
@@ -325,7 +325,7 @@ pub(super) fn lost_log(path: &Path, lanes: u16) -> Option<LaneId> {
     let has_segment = |lane| {
         let entries = fs::read_dir(lane_directory(path, lane)).into_iter().flatten().flatten();
         let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.any(|name| crate::io::disk::parse_segment_name(&name).is_some())
+        names.any(|name| crate::disk::parse_segment_name(&name).is_some())
     };
     (0..lanes).map(LaneId).find(|&lane| path.join(COMPLETE).exists() && !has_segment(lane))
 }
@@ -434,10 +434,10 @@ fn format(config: &Config, path: &Path) -> Result<StoreId, StartError> {
     // With a wrong configuration the node seems to have lost everything. This line explains it.
     let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let place = place.display();
-    super::logging::log_info(format_args!("made a new data directory, without any record: {place}"));
+    crate::logging::log_info(format_args!("made a new data directory, without any record: {place}"));
     if config.join {
         let how = "name this node in `plimsoll members set`, or in `plimsoll members replace` after a lost disk";
-        super::logging::log_info(format_args!("waiting for the log of cluster {}: {how}", config.cluster));
+        crate::logging::log_info(format_args!("waiting for the log of cluster {}: {how}", config.cluster));
     }
     Ok(store)
 }

@@ -17,7 +17,7 @@ use super::{AttachPoint, Config, StartError, bind_tcp, descriptors};
 use crate::address::Address;
 use crate::config::read_text;
 use crate::kafka::{Authenticator, Gateway, GatewayOptions};
-use crate::metrics;
+use crate::os::affinity::avoid_cores;
 use crate::security::SecurityError;
 use crate::types::{Access, NodeId};
 use crate::watermark::table::WatermarkTable;
@@ -62,7 +62,7 @@ pub(super) fn start(
         metrics: Arc::default(),
     };
     let cores = config.cpu.cores.clone();
-    Gateway::start(options, listener, attach_point, move || metrics::avoid_cores(&cores)).map_err(StartError::Kafka)
+    Gateway::start(options, listener, attach_point, move || avoid_cores(&cores)).map_err(StartError::Kafka)
 }
 
 /// Hashes of the users' passwords. The time to compare hashes reveals nothing of a password.

@@ -18,24 +18,25 @@ use super::credentials::SharedSecurity;
 use super::identity::SharedPeerRecords;
 use super::lifelines::Lifelines;
 use super::links::{self, Links, PeerSockets};
-use super::logging::{EventLogger, Level, log, log_info};
+use super::logging::EventLogger;
 use super::members::AlignerHandle;
 use super::memory::MemoryBudget;
 use super::roster::{Roster, RosterView, changed_members};
 use super::scrubber::Scrubber;
 use super::{NodeError, StartError, collect, descriptors, identity};
-use crate::io::clock::LaneClock;
-use crate::io::disk;
-use crate::io::link::tcp::{self, ConnectionSource, TcpClientTransport};
+use crate::disk;
 use crate::io::pool::BufferPool;
-use crate::io::reactor::Reactor;
-use crate::io::ring::transport::{AttachQueue, RingClientTransport};
 use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
 use crate::limits::CLIENTS_MAX;
+use crate::link::tcp::{self, ConnectionSource, TcpClientTransport};
 use crate::log::{Log, LogOptions, OpenError, RecoveredShard};
+use crate::logging::{Level, log, log_info};
 use crate::metrics::{LaneMetrics, LaneMetricsWriter};
+use crate::os::clock::LaneClock;
+use crate::os::reactor::Reactor;
 use crate::raft::COMMIT_NOTICE;
+use crate::ring::transport::{AttachQueue, RingClientTransport};
 use crate::types::{Incarnation, LaneId, Members, NodeId, NodeSet, ShardId, StoreId};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
@@ -267,7 +268,7 @@ impl LaneBuilder {
         mut metrics_writer: Option<LaneMetricsWriter>,
     ) -> Result<(), NodeError> {
         if self.config.cpu.busy_poll {
-            super::heap::reserve();
+            crate::os::heap::reserve();
         }
         let mut roster = RosterView::new(Arc::clone(&self.roster), Arc::clone(&self.config));
         let stopped = lane.run(|lane| {
@@ -384,7 +385,7 @@ impl LaneBuilder {
     }
 
     fn pin(&self) {
-        if let Err(error) = super::time_slice::request_short() {
+        if let Err(error) = crate::os::time_slice::request_short() {
             log_info(format_args!("lane {}: short time slices are not available: {error}", self.lane));
         }
         let Some(core) = self.config.core_of(self.lane) else { return };

@@ -10,19 +10,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::config::{Config, LinkKind, Member};
-use super::logging::{Level, log, log_info};
 use crate::address::{Address, set_address};
-use crate::io::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
-#[cfg(feature = "dpdk")]
-use crate::io::link::dpdk::DpdkCarrier;
-use crate::io::link::failover::{FailoverLink, FailoverMember};
-#[cfg(feature = "rdma")]
-use crate::io::link::rdma::{self, RdmaCarrier};
-use crate::io::link::tcp::{self, ConnectionSource, DatagramPort, TcpLink};
-use crate::io::link::udp::{self, UdpCarrier};
 use crate::io::pool::BufferPool;
-use crate::io::reactor::Reactor;
 use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::link::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
+#[cfg(feature = "dpdk")]
+use crate::link::dpdk::DpdkCarrier;
+use crate::link::failover::{FailoverLink, FailoverMember};
+#[cfg(feature = "rdma")]
+use crate::link::rdma::{self, RdmaCarrier};
+use crate::link::tcp::{self, ConnectionSource, DatagramPort, TcpLink};
+use crate::link::udp::{self, UdpCarrier};
+use crate::logging::{Level, log, log_info};
+use crate::os::reactor::Reactor;
 use crate::types::{LaneId, NodeId, Time};
 use crate::wire::datagram::MAGIC;
 use crate::wire::identity::{Identity, PeerRegistry};

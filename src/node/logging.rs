@@ -13,23 +13,14 @@ use super::identity::SharedPeerRecords;
 use super::lane::LaneEvent;
 use super::log_usage::LogUsageMonitor;
 use super::members::AlignerHandle;
-use crate::io::DiskError;
-use crate::io::LinkFallback;
-use crate::io::link;
-pub(super) use crate::io::link::log;
-pub use crate::io::link::{Level, LogSink, log_info, set_log_sink};
+use crate::io::{DiskError, LinkFallback};
 use crate::lane::{Impairment, Observer};
 use crate::log::{LogUsage, RepairNote};
+use crate::logging::{Level, log, log_info};
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
 use crate::types::{Incarnation, LaneId, NodeId, NodeSet, ShardId};
 use crate::wire::founding::FoundingState;
-
-/// Logs an error as the last line of a process. Returns when it is written, or after [`link::FLUSH_BOUND`].
-pub fn log_fatal(message: fmt::Arguments<'_>) {
-    log(Level::Error, message);
-    link::flush_log();
-}
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 #[derive(Debug)]

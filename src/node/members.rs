@@ -9,9 +9,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::config::Config;
-use super::logging::{Level, log, log_info};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::io::affinity::use_all_cores;
+use crate::logging::{Level, log, log_info};
+use crate::os::affinity::use_all_cores;
 use crate::raft::Role;
 use crate::types::{ChangeStatus, MemberChange, NodeId, Refusal, ShardId};
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::logging::log_info;
 use crate::limits::{CLIENT_MEMORY_BYTES_MAX, CLIENT_MEMORY_BYTES_MIN, RING_MEMORY_BYTES_MAX};
+use crate::logging::log_info;
 
 /// Clients and rings each get at most this fraction of the node's memory.
 const MEMORY_FRACTION: usize = 8;

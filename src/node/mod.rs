@@ -38,7 +38,6 @@ mod dial;
 pub mod doctor;
 mod founding;
 mod handshakes;
-mod heap;
 mod host_metrics;
 mod identity;
 mod kafka;
@@ -60,7 +59,6 @@ pub mod survivor;
 mod takeover;
 #[cfg(test)]
 mod tests;
-mod time_slice;
 pub mod verify;
 
 use std::fmt;
@@ -84,7 +82,6 @@ use self::handshakes::Handshakes;
 use self::identity::DataDir;
 use self::lane::LaneSockets;
 use self::links::PeerSockets;
-pub use self::logging::{Level, LogSink, log_fatal, log_info, set_log_sink};
 use self::memory::MemoryBudget;
 use self::overview::OverviewFeed;
 pub use self::roster::MemberLoader;
@@ -94,14 +91,14 @@ use self::supervisor::Supervisor;
 use crate::address::Address;
 pub use crate::compat::names::node::top::*;
 use crate::io::DiskError;
-use crate::io::affinity::{CoreReservation, OffLaneCores, avoid_lane_cores};
-use crate::io::link;
-use crate::io::link::tcp::ConnectionSource;
-pub use crate::io::ring::attach::{AttachError, AttachPoint};
-use crate::io::ring::transport::AttachQueue;
 use crate::kafka::GatewayMetrics;
+use crate::link::tcp::ConnectionSource;
+pub use crate::logging::{Level, LogSink, log_fatal, log_info, set_log_sink};
 use crate::metrics;
 use crate::metrics::{LaneMetrics, MetricRegistry};
+use crate::os::affinity::{CoreReservation, OffLaneCores, avoid_lane_cores};
+pub use crate::ring::attach::{AttachError, AttachPoint};
+use crate::ring::transport::AttachQueue;
 use crate::security::SecurityError;
 use crate::types::{LaneId, StoreId};
 use crate::watermark::table::WatermarkTable;
@@ -193,13 +190,13 @@ impl Node {
         let cores = CoreReservation::new(&config.cpu.cores);
         // Every thread that the start creates inherits this.
         let _off_lane_cores = OffLaneCores::new();
-        link::start_log_writer(|| {});
+        crate::logging::start_log_writer(|| {});
         Node::start_threads(Arc::new(config), may_format, cores)
     }
 
     fn start_threads(config: Arc<Config>, may_format: bool, cores: CoreReservation) -> Result<Node, StartError> {
         for warning in &config.warnings {
-            link::log(link::Level::Warning, format_args!("configuration: {warning}"));
+            crate::logging::log(crate::logging::Level::Warning, format_args!("configuration: {warning}"));
         }
         let security = SharedSecurity::load(&config).map_err(StartError::Security)?;
         let (sockets, handshakes) = listen_on_all_lanes(&config, security.as_ref())?;
@@ -429,7 +426,7 @@ fn warn_of_loopback(config: &Config, clients: &TcpListener) {
         && address.ip().is_loopback()
         && others_are_elsewhere
     {
-        logging::log_info(format_args!(
+        crate::logging::log_info(format_args!(
             "{name} resolves to {address}, where no other machine reaches this node; correct /etc/hosts, or \
              configure an IP address"
         ));

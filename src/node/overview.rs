@@ -10,7 +10,7 @@ use super::config::Config;
 use crate::client::diagnosis::Diagnosis;
 use crate::client::overview::{NodeActivity, Overview};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::io::affinity::use_all_cores;
+use crate::os::affinity::use_all_cores;
 use crate::types::NodeId;
 
 /// Interval between two overviews.

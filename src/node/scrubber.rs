@@ -13,14 +13,14 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 
 use super::config::LogConfig;
-use super::logging::{Level, log};
-use crate::io::affinity::use_all_cores;
-use crate::io::disk::SegmentReader;
+use crate::disk::SegmentReader;
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentId};
 use crate::lane::{Lane, Platform};
 use crate::log::LogOptions;
 use crate::log::decay::{Decay, scrub};
+use crate::logging::{Level, log};
+use crate::os::affinity::use_all_cores;
 
 /// Bytes that are read in a second by default. A log of 4 GiB takes 17 minutes.
 pub(super) const BYTES_PER_SECOND: f64 = (4 << 20) as f64;

@@ -18,14 +18,13 @@ use super::devices::LogDevices;
 use super::handshakes::Handshakes;
 use super::identity::DataDir;
 use super::lane::{LaneBuilder, LaneEvent, LaneSockets};
-use super::logging::{Level, log};
 use super::roster::Roster;
 use super::{NodeError, StartError, Stopper};
-use crate::io::affinity::CoreReservation;
-use crate::io::link::flush_log;
-use crate::io::ring::transport::AttachQueue;
 use crate::kafka::Gateway;
+use crate::logging::{Level, flush_log, log};
 use crate::metrics::LaneMetrics;
+use crate::os::affinity::CoreReservation;
+use crate::ring::transport::AttachQueue;
 use crate::types::{LaneId, Members};
 use crate::watermark::table::WatermarkTable;
 

@@ -12,14 +12,14 @@ use serde::Deserialize;
 use super::config::{cluster_id, lane_directory, parse};
 use super::identity::lost_log;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
-use crate::io::disk::device::{ClaimedDevice, DeviceContents, LaneRegion};
-use crate::io::disk::{parse_segment_name, segment_path};
-use crate::io::flock::LockedFile;
+use crate::disk::device::{ClaimedDevice, DeviceContents, LaneRegion};
+use crate::disk::{parse_segment_name, segment_path};
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::verify::{LogReport, verify};
 use crate::log::{LogOptions, Reclaim};
+use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, NodeId};
 
 /// The required fields of a data directory's identity.

@@ -9,12 +9,12 @@ use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::net::{NetEvent, node_id, node_index};
 use super::plan::DatagramPlan;
 use super::trace::TraceEvent;
-use crate::io::datagram::{
+use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::limits::FRAME_BYTES_MAX;
+use crate::link::datagram::{
     Carrier, CarrierEvent, DatagramCounters, DatagramLink, DatagramOptions, DatagramSession, DialledPeer, KeyExchange,
     LinkNotice, SealedCarrier,
 };
-use crate::io::{Full, PeerEvent, PeerTransport};
-use crate::limits::FRAME_BYTES_MAX;
 use crate::types::random::mix;
 use crate::types::{ClusterId, LaneId, NodeId, Time, crc32c};
 use crate::wire::hello::HelloError;

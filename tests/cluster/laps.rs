@@ -3,8 +3,8 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use plimsoll::disk::segment_path;
 use plimsoll::io::SegmentId;
-use plimsoll::io::disk::segment_path;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::types::{NodeId, ShardId};

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use plimsoll::client::Reader;
+use plimsoll::disk::segment_path;
 use plimsoll::io::SegmentId;
-use plimsoll::io::disk::segment_path;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
 

@@ -11,9 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use plimsoll::io::Clock;
-use plimsoll::io::clock::LaneClock;
-use plimsoll::io::datagram::{Carrier, CarrierEvent};
-use plimsoll::io::link::dpdk::{DpdkCarrier, DpdkCounters, DpdkDevice, DpdkNetwork, DpdkOptions, DpdkPortOptions};
+use plimsoll::link::datagram::{Carrier, CarrierEvent};
+use plimsoll::link::dpdk::{DpdkCarrier, DpdkCounters, DpdkDevice, DpdkNetwork, DpdkOptions, DpdkPortOptions};
+use plimsoll::os::clock::LaneClock;
 use plimsoll::types::Time;
 use plimsoll::wire::ethernet::DropReason;
 

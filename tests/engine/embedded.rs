@@ -1,8 +1,8 @@
 //! The engine and the node share one process.
 
 use plimsoll::client::ring::Attachment;
-use plimsoll::io::ring::RingSizes;
 use plimsoll::node::{AttachError, Node};
+use plimsoll::ring::RingSizes;
 use plimsoll::types::{Acks, Epoch, Term, Timestamp};
 use plimsoll::wire::attach::AttachRejection;
 use plimsoll::wire::client::{Outcome, Reply};

@@ -27,16 +27,16 @@ const LANE_CODE: &[&str] = &[
 /// Functions in those paths that no running lane calls.
 const BESIDE_LANES: &[&str] = &[
     // Before a log is opened.
-    "src/io/disk/await_writers.rs::await_writers_within",
-    "src/io/disk/device/mod.rs::retry_while_busy",
+    "src/disk/await_writers.rs::await_writers_within",
+    "src/disk/device/mod.rs::retry_while_busy",
     // In `plimsoll doctor`.
-    "src/io/disk/lane_write.rs::count_hand_offs",
+    "src/disk/lane_write.rs::count_hand_offs",
     // On threads of their own.
-    "src/io/disk/segment_worker.rs::await_retry",
-    "src/io/disk/segment_worker.rs::wait",
-    "src/io/link/dpdk/host/mod.rs::monitor_links",
+    "src/disk/segment_worker.rs::await_retry",
+    "src/disk/segment_worker.rs::wait",
+    "src/link/dpdk/host/mod.rs::monitor_links",
     // When the process ends.
-    "src/io/link/report.rs::flush",
+    "src/logging/mod.rs::flush",
 ];
 
 /// Returns the functions of this file that sleep, as `path::name`, each with the line of the call.

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
-use plimsoll::io::clock::LaneClock;
-use plimsoll::io::datagram::{self, DatagramCounters, DatagramLink};
-use plimsoll::io::link::udp::{self, UdpCarrier};
-use plimsoll::io::reactor::{self, Reactor};
 use plimsoll::io::{Clock, Parker, PeerEvent, PeerTransport};
 use plimsoll::limits::FRAME_HEADER_BYTES;
+use plimsoll::link::datagram::{self, DatagramCounters, DatagramLink};
+use plimsoll::link::udp::{self, UdpCarrier};
+use plimsoll::os::clock::LaneClock;
+use plimsoll::os::reactor::{self, Reactor};
 use plimsoll::types::NodeId;
 use plimsoll::wire::datagram::MAGIC;
 use plimsoll::wire::frame::{FrameBuilder, FrameKind, ROW_BYTES};

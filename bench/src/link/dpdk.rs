@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use plimsoll::io::datagram::{self, DatagramLink};
-use plimsoll::io::link::dpdk::{DpdkCarrier, DpdkDevice, DpdkOptions, DpdkPortOptions};
-use plimsoll::io::reactor::{self, Reactor};
+use plimsoll::link::datagram::{self, DatagramLink};
+use plimsoll::link::dpdk::{DpdkCarrier, DpdkDevice, DpdkOptions, DpdkPortOptions};
+use plimsoll::os::reactor::{self, Reactor};
 use plimsoll::types::NodeId;
 
 use super::endpoint::LinkEndpoint;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use plimsoll::io::clock::LaneClock;
-use plimsoll::io::reactor::Reactor;
 use plimsoll::io::{Clock, Full, Parker, PeerEvent, PeerTransport};
 use plimsoll::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
+use plimsoll::os::clock::LaneClock;
+use plimsoll::os::reactor::Reactor;
 use plimsoll::types::NodeId;
 use plimsoll::wire::frame::{FrameBuilder, FrameKind, ROW_BYTES};
 

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use plimsoll::io::PeerTransport;
-use plimsoll::io::datagram::{self, DatagramLink};
-use plimsoll::io::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
-use plimsoll::io::link::udp::{self, UdpCarrier};
-use plimsoll::io::reactor::{self, Reactor};
+use plimsoll::link::datagram::{self, DatagramLink};
+use plimsoll::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
+use plimsoll::link::udp::{self, UdpCarrier};
+use plimsoll::os::reactor::{self, Reactor};
 use plimsoll::types::{ClusterId, LaneId, NodeId, StoreId};
 use serde_json::{Value, json};
 

@@ -7,14 +7,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use plimsoll::io::datagram::{Carrier, DatagramLink, DatagramOptions};
-#[cfg(feature = "dpdk")]
-use plimsoll::io::link::dpdk::DpdkCarrier;
-use plimsoll::io::link::failover::FailoverMember;
-use plimsoll::io::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
-use plimsoll::io::link::udp::{UdpCarrier, UdpOptions};
-use plimsoll::io::reactor::Reactor;
 use plimsoll::io::{Full, PeerEvent, PeerTransport};
+use plimsoll::link::datagram::{Carrier, DatagramLink, DatagramOptions};
+#[cfg(feature = "dpdk")]
+use plimsoll::link::dpdk::DpdkCarrier;
+use plimsoll::link::failover::FailoverMember;
+use plimsoll::link::tcp::{ConnectionSource, Identity, TcpLink, TcpLinkOptions};
+use plimsoll::link::udp::{UdpCarrier, UdpOptions};
+use plimsoll::os::reactor::Reactor;
 use plimsoll::types::{NodeId, Time};
 use plimsoll::wire::datagram::MAGIC;
 use plimsoll::wire::identity::PeerRecords;

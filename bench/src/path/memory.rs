@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use plimsoll::io::Full;
-use plimsoll::io::datagram::{Carrier, CarrierEvent};
+use plimsoll::link::datagram::{Carrier, CarrierEvent};
 use plimsoll::types::{NodeId, Time};
 
 use super::rack::NODES;

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
-use plimsoll::io::disk::write_latency::measure_writes_in;
+use plimsoll::disk::write_latency::measure_writes_in;
 use plimsoll::limits::ATTACHMENTS_MAX;
 use plimsoll::local::Cluster;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, histogram, print_line, record};

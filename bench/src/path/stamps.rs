@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use plimsoll::io::clock::LaneClock;
-use plimsoll::io::disk::FileDisk;
-use plimsoll::io::disk::null::NullDisk;
-use plimsoll::io::link::failover::FailoverLink;
+use plimsoll::disk::FileDisk;
+use plimsoll::disk::null::NullDisk;
 use plimsoll::io::{
     ClientEvent, ClientId, ClientTransport, Clock, Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Flow, Full,
     PeerEvent, PeerTransport, SegmentId, SegmentSource,
 };
+use plimsoll::link::failover::FailoverLink;
 use plimsoll::node::client_mux::ClientMux;
+use plimsoll::os::clock::LaneClock;
 use plimsoll::types::{FlushProof, NodeId, Time, WriteSequence};
 
 use super::links::AnyLink;

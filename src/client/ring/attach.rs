@@ -14,11 +14,11 @@ use rustix::net::{
 };
 
 use super::AttachOptions;
-use crate::io::reactor::Waker;
-use crate::io::ring::attach::{AttachError, AttachPoint, AttachedRings};
-use crate::io::ring::doorbell::Doorbell;
-use crate::io::ring::transport::AttachGuard;
-use crate::io::ring::{EngineEnd, shared};
+use crate::os::reactor::Waker;
+use crate::ring::attach::{AttachError, AttachPoint, AttachedRings};
+use crate::ring::doorbell::Doorbell;
+use crate::ring::transport::AttachGuard;
+use crate::ring::{EngineEnd, shared};
 use crate::wire::attach::{AttachHello, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::wait::{self, ThreadWaker, WakeSignal};
 use super::{Attachment, RingError};
 use crate::client::RequestId;
-use crate::io::ring::attach::AttachError;
+use crate::ring::attach::AttachError;
 use crate::types::{ShardId, Stamp};
 use crate::wire::client::Request;
 

@@ -9,7 +9,7 @@ use super::tail::TailReader;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
 use crate::client::records::CommittedItem;
-use crate::io::ring::attach::AttachError;
+use crate::ring::attach::AttachError;
 use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;

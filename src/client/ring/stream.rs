@@ -8,8 +8,8 @@ use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use super::{Attachment, RingError};
 use crate::client::RequestId;
 use crate::client::records::CommittedItem;
-use crate::io::ring::attach::AttachError;
 use crate::raft::Role;
+use crate::ring::attach::AttachError;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term};
 use crate::wire::client::{Outcome, Reply, StreamStatus};
 

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::io::reactor::{Reactor, ReactorKind};
-use crate::io::ring::transport::RingClientTransport;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, RING_MEMORY_BYTES_MAX};
+use crate::os::reactor::{Reactor, ReactorKind};
+use crate::ring::transport::RingClientTransport;
 use crate::types::Time;
 
 const CLUSTER: ClusterId = ClusterId(7);

@@ -13,8 +13,8 @@ use rustix::thread::futex;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::Attachment;
-use crate::io::ring::EngineEnd;
-use crate::io::ring::wake::{self, EngineWaker};
+use crate::ring::EngineEnd;
+use crate::ring::wake::{self, EngineWaker};
 
 /// Maximum sleep before a thread checks whether the node still runs.
 pub(super) const LIVENESS_PERIOD: Duration = Duration::from_millis(20);

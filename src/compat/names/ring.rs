@@ -8,7 +8,7 @@ use core::ops::{Deref, DerefMut};
 use super::client::Item;
 use crate::client::RequestId;
 use crate::client::ring::{Attachment, EngineStream, ReadError, Reservation, RingError, StreamEvent, StreamRole};
-use crate::io::ring::attach::AttachError;
+use crate::ring::attach::AttachError;
 use crate::types::{Index, Stamp};
 use crate::wire::client::{Outcome, StreamRequest};
 

@@ -28,7 +28,7 @@ use super::streams::{CLAIM, StreamSet};
 use super::{Engine, SubmitFate, SubmitRefusal};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, Replica, ThreadWaker};
-use crate::io::link::{Level, log};
+use crate::logging::{Level, log};
 use crate::types::{Acks, Epoch, NodeId, ShardId, Stamp, Time};
 use crate::wire::client::{Outcome, Reply};
 
@@ -412,7 +412,7 @@ impl SharedTakeover {
 
 fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>, String> {
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(|| {
-        crate::io::affinity::avoid_lane_cores();
+        crate::os::affinity::avoid_lane_cores();
         run()
     });
     spawned.map_err(|error| format!("cannot start the thread {name}: {error}"))

@@ -7,8 +7,8 @@ use std::time::Instant;
 use super::TakeoverError;
 use crate::client::ClientOptions;
 use crate::client::ring::{AttachOptions, Attachment, RingSizes};
-use crate::io::ring::attach::{AttachError, AttachPoint};
 use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN};
+use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
 use crate::wire::attach::AttachRejection;
 

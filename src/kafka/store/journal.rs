@@ -27,10 +27,10 @@ use tokio::time::sleep;
 
 use super::queue::{QueuedWrite, WriteQueue};
 use super::ring::{LogEntry, ShardClient};
-use crate::io::link::{Level, log};
 use crate::kafka::{KafkaResult, wall_clock_ms};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::RecordKind;
+use crate::logging::{Level, log};
 use crate::raft::Role;
 use crate::types::{Acks, Index, NodeId, Term};
 use crate::wire::client::{SNAPSHOT_SERIAL, StreamStatus};

@@ -16,12 +16,12 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::spawn_local;
 
-use crate::io::link::{Level, log};
-use crate::io::ring::attach::{AttachPoint, AttachedRings};
-use crate::io::ring::transport::{REQUEST_ROW_BYTES, RingUser};
-use crate::io::ring::{RingSizes, wake};
 use crate::kafka::KafkaResult;
 use crate::log::record::{self, RecordHeader};
+use crate::logging::{Level, log};
+use crate::ring::attach::{AttachPoint, AttachedRings};
+use crate::ring::transport::{REQUEST_ROW_BYTES, RingUser};
+use crate::ring::{RingSizes, wake};
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
 use crate::wire::client::{
     Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply,

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
 use crate::checkpoint::{Adoption, Checkpoint, CheckpointStore, MANIFEST, Manifest};
-use crate::io::durable_file;
 use crate::limits::SHARDS_MAX;
 use crate::node::credentials::SharedSecurity;
 use crate::node::dial;
 use crate::node::roster::Roster;
+use crate::os::durable_file;
 use crate::security::FrameSocket;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::checkpoint::{PieceRequest, decode_reply};

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use crate::checkpoint::{Checkpoint, CheckpointStore};
-use crate::node::logging::{Level, log};
+use crate::logging::{Level, log};
 use crate::node::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
 
 /// A damaged checkpoint, and the description of its damage.

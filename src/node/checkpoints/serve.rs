@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::fetch::invalid;
 use crate::checkpoint::{CheckpointStore, MANIFEST};
-use crate::io::link::tcp::SecuredConnection;
 use crate::limits::VOTERS_MAX;
+use crate::link::tcp::SecuredConnection;
 use crate::security::FrameSocket;
 use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, encode_reply};
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError, LinkKind, check_range, invalid};
 use crate::config::units::Unit;
-use crate::io::affinity::available_cores;
+use crate::os::affinity::available_cores;
 
 /// The cores of the lanes, and their behaviour when idle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -120,8 +120,8 @@ impl DpdkConfig {
 
     /// Returns the options of the link.
     #[cfg(feature = "dpdk")]
-    pub fn link_options(&self, lanes: u16) -> crate::io::link::dpdk::DpdkOptions {
-        use crate::io::link::dpdk::{DpdkDevice, DpdkOptions, DpdkPortOptions};
+    pub fn link_options(&self, lanes: u16) -> crate::link::dpdk::DpdkOptions {
+        use crate::link::dpdk::{DpdkDevice, DpdkOptions, DpdkPortOptions};
         let port = |port: &DpdkPortConfig| DpdkPortOptions {
             device: match (&port.name, port.id) {
                 (Some(name), _) => DpdkDevice::Name(name.clone()),
@@ -138,10 +138,10 @@ impl DpdkConfig {
 
     /// Returns the network of each port, for the link.
     #[cfg(feature = "dpdk")]
-    pub(crate) fn link_networks(&self) -> Vec<crate::io::link::dpdk::DpdkNetwork> {
+    pub(crate) fn link_networks(&self) -> Vec<crate::link::dpdk::DpdkNetwork> {
         let dscp = self.dscp;
         let networks = (0..self.ports.len()).map(|at| self.network(at));
-        networks.map(|it| crate::io::link::dpdk::DpdkNetwork { gateway: it.gateway, vlan: it.vlan, dscp }).collect()
+        networks.map(|it| crate::link::dpdk::DpdkNetwork { gateway: it.gateway, vlan: it.vlan, dscp }).collect()
     }
 
     fn network(&self, port: usize) -> DpdkNetworkConfig {

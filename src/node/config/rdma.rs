@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError, check_range, invalid, is_default};
 use crate::address::Host;
-use crate::io::link::rdma_ports::WantedPort;
+use crate::link::rdma_ports::WantedPort;
 
 /// Default of [`RdmaConfig::timeout`]: 34 ms.
 const TIMEOUT: u8 = 13;

@@ -2,8 +2,8 @@
 
 use super::Report;
 use super::machine::Machine;
-use crate::io::pci::{self, SHARING_DRIVERS, USER_DRIVERS};
 use crate::node::config::dpdk::DpdkConfig;
+use crate::os::pci::{self, SHARING_DRIVERS, USER_DRIVERS};
 
 const PORTS: &str = "DPDK ports";
 
@@ -22,7 +22,7 @@ pub(super) enum DpdkLibrary {
 /// Reports what DPDK needs. Returns whether the link is available.
 pub(super) fn examine(machine: &Machine, config: Option<&DpdkConfig>, report: &mut Report) -> bool {
     #[cfg(feature = "dpdk")]
-    let found = match crate::io::link::dpdk::load() {
+    let found = match crate::link::dpdk::load() {
         Ok(version) => DpdkLibrary::Loaded(version),
         Err(error) => DpdkLibrary::Missing(error.to_string()),
     };

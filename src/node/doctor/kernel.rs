@@ -5,9 +5,9 @@ use rustix::process::{Resource, getrlimit};
 use super::Report;
 use super::machine::{Machine, parse_choice};
 use super::network::built_with;
-use crate::io::disk::{BACKEND_VARIABLE, DiskBackend};
-use crate::io::reactor::probe::{Features, probe};
+use crate::disk::{BACKEND_VARIABLE, DiskBackend};
 use crate::node::config::{Config, LinkKind, MemoryConfig};
+use crate::os::reactor::probe::{Features, probe};
 
 const MIB: u64 = 1 << 20;
 
@@ -115,7 +115,7 @@ pub(super) fn huge_pages(machine: &Machine, is_wanted: bool, report: &mut Report
         report.missing(
             topic,
             "none is reserved: DPDK is slower, and cannot drive a card without an IOMMU",
-            crate::io::pci::RESERVE_HUGE_PAGES,
+            crate::os::pci::RESERVE_HUGE_PAGES,
         );
     } else {
         report.ok(topic, "none is reserved. Only DPDK needs reserved ones");

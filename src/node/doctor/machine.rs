@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-pub(super) use crate::io::affinity::parse_list;
+pub(super) use crate::os::affinity::parse_list;
 
 /// A machine, as described by its files. Tests use another root directory.
 #[derive(Clone, Debug)]

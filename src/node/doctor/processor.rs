@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Report;
 use super::machine::{Machine, parse_list};
-use crate::io::clock::LaneClock;
 use crate::node::config::Config;
+use crate::os::clock::LaneClock;
 
 /// Maximum time to leave a sleep state, in microseconds. Longer ones exceed a flush of a fast disk.
 const WAKE_MAX_US: u64 = 10;

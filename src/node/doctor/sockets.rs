@@ -6,7 +6,7 @@ use std::net::ToSocketAddrs as _;
 use super::Report;
 use super::machine::{Machine, parse_list};
 use super::topology::peer_cards;
-use crate::io::link::udp::buffer_limit_bytes;
+use crate::link::udp::buffer_limit_bytes;
 use crate::node::config::{Config, LinkKind, UdpConfig};
 
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::Report;
 use super::machine::{Machine, parse_choice};
-use crate::io::disk::device::{ClaimedDevice, DeviceContents, is_in_use};
-use crate::io::disk::geometry::DeviceGeometry;
-use crate::io::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
-use crate::io::disk::write_latency::WriteLatency;
-use crate::io::disk::{BACKEND_VARIABLE, DiskBackend};
+use crate::disk::device::{ClaimedDevice, DeviceContents, is_in_use};
+use crate::disk::geometry::DeviceGeometry;
+use crate::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
+use crate::disk::write_latency::WriteLatency;
+use crate::disk::{BACKEND_VARIABLE, DiskBackend};
 use crate::node::config::Config;
 
 const LASTING: Duration = Duration::from_millis(800);

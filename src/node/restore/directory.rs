@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use crate::backup::VerifiedBackup;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
-use crate::io::durable_file;
-use crate::io::flock::LockedFile;
 use crate::limits::LANES_MAX;
 use crate::node::config::{Config, lane_directory};
 use crate::node::identity::{self, COMPLETE, RESTORING};
 use crate::node::{StartError, founding};
+use crate::os::durable_file;
+use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, StoreId};
 
 /// Directory of the checkpoint while it is copied.

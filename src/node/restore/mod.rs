@@ -14,12 +14,13 @@ use super::devices::{ClaimedDevices, LogDevices};
 use super::lane::log_options;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
-use crate::io::disk::{DiskBackend, DiskOptions, FileDisk};
+use crate::disk::{DiskBackend, DiskOptions, FileDisk};
+use crate::io::Parker as _;
 use crate::io::pool::BufferPool;
-use crate::io::reactor::{Reactor, ReactorKind};
-use crate::io::{Parker as _, durable_file};
 use crate::log::record::{self, RecordKind};
 use crate::log::{BaseContent, Log, LogEvent, NewEntry, NoRoom, OpenError};
+use crate::os::durable_file;
+use crate::os::reactor::{Reactor, ReactorKind};
 use crate::types::{EntryId, Epoch, Index, LaneId, Members, ShardId, StoreId, Timestamp, Vote};
 
 impl Node {

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::io::datagram::{Carrier, CarrierEvent, DatagramLink, DatagramOptions};
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
+use crate::link::datagram::{Carrier, CarrierEvent, DatagramLink, DatagramOptions};
 use crate::types::random::Random;
 use crate::types::{ClusterId, LaneId, NodeId, StoreId, Time, crc32c, crc32c_append};
 use crate::wire::datagram::{

@@ -5,7 +5,7 @@ set -e
 device=/dev/nvme0n1
 
 # Runs every test of the disk on the device, and on files.
-PLIMSOLL_TEST_DEVICE=$device /tests/lib --test-threads 1 io::disk:: >output 2>&1 || { cat output; exit 1; }
+PLIMSOLL_TEST_DEVICE=$device /tests/lib --test-threads 1 disk:: >output 2>&1 || { cat output; exit 1; }
 grep '^test result' output
 [ "$(sed -n 's/^test result: ok. \([0-9]*\) passed.*/\1/p' output)" -ge 40 ]
 

@@ -4,7 +4,7 @@
 set -e
 . /guest/rxe-pair
 export PLIMSOLL_RDMA=required PLIMSOLL_RDMA_DEVICES=rxe1,rxe2
-flow=io::link::rdma::tests::flow
+flow=link::rdma::tests::flow
 
 run() {
     echo "$*"
@@ -13,7 +13,7 @@ run() {
     grep '^test result' output
     [ "$(sed -n 's/^test result: ok. \([0-9]*\) passed.*/\1/p' output)" -ge 5 ]
 }
-faults=io::link::rdma::tests::faults
+faults=link::rdma::tests::faults
 /tests/lib --ignored --exact $faults::after_another_mtu_below_a_path_comes_back >output 2>&1 || { cat output; exit 1; }
 grep '^test result' output
 grep -q '^test result: ok. 1 passed' output

@@ -3,7 +3,7 @@
 set -e
 . /guest/rxe
 export PLIMSOLL_RDMA=required
-/tests/lib --test-threads 1 io::link::rdma >output 2>&1 || { cat output; exit 1; }
+/tests/lib --test-threads 1 link::rdma >output 2>&1 || { cat output; exit 1; }
 grep '^test result' output
 # Ignored: the five tests that run below, one that needs two devices (rdma-loss.sh), and a test's child process.
 [ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed; 7 ignored.*/\1/p' output)" -ge 32 ]
@@ -11,7 +11,7 @@ grep '^test result' output
 alone() {
     "$@" >output 2>&1 && grep -q '^test result: ok. 1 passed' output || { cat output; exit 1; }
 }
-faults=io::link::rdma::tests::faults
+faults=link::rdma::tests::faults
 alone /tests/lib --ignored --exact $faults::a_device_that_disappears_is_found_again
 alone /tests/lib --ignored --exact $faults::a_port_that_goes_down_is_told_and_comes_back
 alone /tests/lib --ignored --exact $faults::after_another_address_a_path_comes_back

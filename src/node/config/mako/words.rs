@@ -2,7 +2,7 @@
 
 /// Translates the log lines of this process from now on.
 pub(crate) fn translate_log(partitions: u32) {
-    crate::io::link::translate_log(Box::new(move |line| translate(line, partitions)));
+    crate::logging::translate_log(Box::new(move |line| translate(line, partitions)));
 }
 
 /// Translates a message of a node with this number of partitions. The shard after them has the preferred leader.

@@ -3,7 +3,7 @@
 use super::Report;
 use super::machine::Machine;
 use super::network::built_with;
-use crate::io::link::rdma_ports::{ListedGid, ListedPort, list_ports};
+use crate::link::rdma_ports::{ListedGid, ListedPort, list_ports};
 use crate::node::config::{Config, LinkKind};
 
 #[cfg(test)]

@@ -1,0 +1,14 @@
+//! Services of Linux that the rest of the crate shares: cores, clocks, waiting, and files.
+
+pub(crate) mod affinity;
+#[cfg(feature = "node")]
+pub mod clock;
+pub(crate) mod durable_file;
+pub(crate) mod flock;
+#[cfg(feature = "node")]
+pub(crate) mod heap;
+#[cfg(feature = "node")]
+pub(crate) mod pci;
+pub mod reactor;
+#[cfg(feature = "node")]
+pub(crate) mod time_slice;

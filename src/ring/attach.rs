@@ -1,0 +1,187 @@
+//! [`AttachPoint`]: attaches the threads of an engine to the lanes of a node. Threads of the node's own process use it
+//! directly, others through the node's socket.
+
+use core::fmt;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::transport::{AttachGuard, AttachQueue, RingUser, SessionLock};
+use super::{EngineEnd, LaneEnd, RingRegion, RingSizes};
+use crate::os::reactor::Waker;
+use crate::types::{ClusterId, ShardId};
+use crate::wire::attach::AttachRejection;
+
+/// Attaches threads to the lanes of one node. Cheap to clone. It may outlive the node, and then rejects attachments.
+#[derive(Clone)]
+pub struct AttachPoint {
+    queues: Arc<Vec<AttachQueue>>,
+    cluster: ClusterId,
+    shards: u32,
+    ring_bytes_max: usize,
+    checkpoints: PathBuf,
+    session_table: Arc<Mutex<SessionTable>>,
+}
+
+/// The attached sessions and the memory of their rings.
+#[derive(Debug, Default)]
+struct SessionTable {
+    sessions: BTreeSet<(ShardId, u64)>,
+    ring_bytes: usize,
+}
+
+/// An attachment of a thread in the node's own process.
+#[derive(Debug)]
+pub struct AttachedRings {
+    /// The engine's end of the rings.
+    pub end: EngineEnd,
+    /// Waker of the lane.
+    pub waker: Waker,
+    /// Keeps the thread attached until it is dropped.
+    pub guard: AttachGuard,
+}
+
+/// Reason why a thread was not attached.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the names of the fields say what they hold")]
+pub enum AttachError {
+    /// The node rejected the attachment.
+    Rejected(AttachRejection),
+    /// The node is unreachable, or a system call failed.
+    System { action: String, error: io::Error },
+}
+
+/// Reserves a session's place at a shard and the memory of its rings.
+#[derive(Debug)]
+struct HeldSession {
+    session_table: Arc<Mutex<SessionTable>>,
+    key: (ShardId, u64),
+    ring_bytes: usize,
+}
+
+impl SessionLock for HeldSession {}
+
+impl Drop for HeldSession {
+    fn drop(&mut self) {
+        let mut table = self.session_table.lock().unwrap_or_else(PoisonError::into_inner);
+        table.sessions.remove(&self.key);
+        table.ring_bytes -= self.ring_bytes;
+    }
+}
+
+impl AttachPoint {
+    /// `ring_bytes_max` bounds the memory of all rings together. Public for `plimsoll-bench path`.
+    #[doc(hidden)]
+    pub fn new(
+        cluster: ClusterId,
+        shards: u32,
+        queues: Vec<AttachQueue>,
+        ring_bytes_max: usize,
+        checkpoints: PathBuf,
+    ) -> AttachPoint {
+        let (queues, session_table) = (Arc::new(queues), Arc::default());
+        AttachPoint { queues, cluster, shards, ring_bytes_max, checkpoints, session_table }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_one_lane(queue: AttachQueue, cluster: ClusterId) -> AttachPoint {
+        let checkpoints = std::env::temp_dir();
+        AttachPoint::new(cluster, 1, vec![queue], crate::limits::RING_MEMORY_BYTES_MAX, checkpoints)
+    }
+
+    /// Returns the id of the node's cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Returns the directory with the node's checkpoints.
+    pub fn checkpoints(&self) -> &Path {
+        &self.checkpoints
+    }
+
+    pub(crate) fn lanes(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Attaches a thread of this process to the lane of `shard`.
+    pub fn attach(&self, shard: ShardId, session: u64, sizes: RingSizes) -> Result<AttachedRings, AttachError> {
+        self.attach_as(RingUser::Engine, shard, session, sizes)
+    }
+
+    pub(crate) fn attach_as(
+        &self,
+        user: RingUser,
+        shard: ShardId,
+        session: u64,
+        sizes: RingSizes,
+    ) -> Result<AttachedRings, AttachError> {
+        let lock = self.lock_session(shard, session, sizes).map_err(AttachError::Rejected)?;
+        let (end, lane_end) = super::pair(RingRegion::allocate(sizes));
+        let name = format!("session {session:#x} at shard {shard}, in this process");
+        let guard = self.enqueue(shard, lane_end, user, name, lock).map_err(AttachError::Rejected)?;
+        Ok(AttachedRings { end, waker: self.queue(shard).waker().clone(), guard })
+    }
+
+    /// Reserves the session's place at the shard and the memory for its rings.
+    pub(crate) fn lock_session(
+        &self,
+        shard: ShardId,
+        session: u64,
+        sizes: RingSizes,
+    ) -> Result<Box<dyn SessionLock>, AttachRejection> {
+        if shard.0 >= self.shards {
+            return Err(AttachRejection::Shard { shards: self.shards });
+        }
+        if session == 0 {
+            return Err(AttachRejection::Session);
+        }
+        if !sizes.are_valid() {
+            return Err(AttachRejection::Sizes);
+        }
+        let (key, ring_bytes) = ((shard, session), RingRegion::bytes_for(sizes));
+        let mut table = self.session_table.lock().unwrap_or_else(PoisonError::into_inner);
+        if table.sessions.contains(&key) {
+            return Err(AttachRejection::Held);
+        }
+        if table.ring_bytes + ring_bytes > self.ring_bytes_max {
+            let mib = |bytes: usize| (bytes >> 20) as u32;
+            return Err(AttachRejection::Memory { used_mib: mib(table.ring_bytes), max_mib: mib(self.ring_bytes_max) });
+        }
+        table.sessions.insert(key);
+        table.ring_bytes += ring_bytes;
+        Ok(Box::new(HeldSession { session_table: Arc::clone(&self.session_table), key, ring_bytes }))
+    }
+
+    pub(crate) fn enqueue(
+        &self,
+        shard: ShardId,
+        end: LaneEnd,
+        user: RingUser,
+        name: String,
+        lock: Box<dyn SessionLock>,
+    ) -> Result<AttachGuard, AttachRejection> {
+        self.queue(shard).attach(end, user, name, lock).ok_or(AttachRejection::Stopping)
+    }
+
+    pub(crate) fn queue(&self, shard: ShardId) -> &AttachQueue {
+        &self.queues[usize::from(shard.lane(self.queues.len() as u16).0)]
+    }
+}
+
+impl fmt::Debug for AttachPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AttachPoint").field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for AttachError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AttachError::Rejected(refusal) => write!(f, "the node rejects the attachment: {refusal}"),
+            AttachError::System { action, error } => write!(f, "{action}: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for AttachError {}
