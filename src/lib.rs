@@ -8,7 +8,7 @@
 //! use std::time::Duration;
 //!
 //! use plimsoll::client::{Client, Submit};
-//! use plimsoll::node::Config;
+//! use plimsoll::config::Config;
 //! use plimsoll::types::ShardId;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -121,10 +121,12 @@ mod client {
     pub(crate) mod submitter;
 }
 mod compat;
-#[cfg(feature = "client")]
-mod config;
+#[cfg(feature = "node")]
+pub mod config;
 #[cfg(feature = "node")]
 pub mod disk;
+#[cfg(feature = "node")]
+pub mod doctor;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod engine;
 #[cfg(feature = "node")]

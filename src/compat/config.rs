@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
 use super::directory;
-use crate::config::toml::convert;
-use crate::node::Config;
+use crate::config::Config;
+use crate::config::reader::toml::convert;
 
 /// Keys of `[log]` without an effect, each with the reason.
 const REMOVED_KEYS: [(&str, &str); 2] = [
@@ -16,7 +16,7 @@ const REMOVED_KEYS: [(&str, &str); 2] = [
 
 /// Parses a configuration, with a warning for each key that is gone.
 pub(crate) fn parse(text: &str) -> Result<Config, String> {
-    let mut table = crate::config::toml::parse(text)?;
+    let mut table = crate::config::reader::toml::parse(text)?;
     if table.get_ref().contains_key("members") && !table.get_ref().contains_key("node") {
         return Err("is the file of a client; give the file of a node".to_owned());
     }

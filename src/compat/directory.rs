@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use crate::node::Config;
+use crate::config::Config;
 use crate::os::durable_file;
 
 const IDENTITY: &str = "identity.toml";

@@ -40,3 +40,8 @@ pub(crate) mod link {
         FLUSH_BOUND, Level, LogSink, Reporter, dropped_lines, flush_log, log, log_info, set_log_sink, start_log_writer,
     };
 }
+
+#[cfg(feature = "node")]
+pub(crate) mod node {
+    pub use crate::{config, doctor};
+}

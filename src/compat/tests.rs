@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{config, directory, metrics};
+use crate::config::Config;
 use crate::local::Cluster;
-use crate::node::Config;
 
 const CONFIG: &str = r#"
 cluster = "00000000000000aa"

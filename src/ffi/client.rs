@@ -12,7 +12,7 @@ use super::call_error::CallError;
 use super::stream::parse_acks;
 use super::types::{Completion, Stamp};
 use crate::client::{self, Client, ClientError, ClientOptions, RequestId, Submit, SubmitError, SubmitOutcome};
-use crate::node::config::load_client;
+use crate::config::load_client;
 use crate::security::Credentials;
 use crate::types::{self, ShardId};
 

@@ -11,9 +11,9 @@ use super::barrier::{OutParam, ffi_call, path, reference, slice, text, write_tex
 use super::call_error::CallError;
 use super::node::NodeHandle;
 use crate::client::{Client, Submit};
-use crate::node::config::Reclaim;
-use crate::node::config::mako::{ConversionOptions, MakoConfig, runs, words};
-use crate::node::{Config, log_info};
+use crate::config::mako::{ConversionOptions, MakoConfig, words};
+use crate::config::{Config, Reclaim};
+use crate::node::{log_info, mako_runs};
 use crate::types::ShardId;
 
 /// Mako's configuration files. Read-only; any thread may use the handle.
@@ -252,7 +252,7 @@ pub unsafe extern "C" fn plimsoll_mako_node_open(
                 config.data_dir.display()
             ));
         }
-        if let Some(first) = runs::first_release_log(&config, &data_dir) {
+        if let Some(first) = mako_runs::first_release_log(&config, &data_dir) {
             log_info(format_args!(
                 "{} has the log of an earlier release, which this run does not apply; to apply it, run that release",
                 first.display()
@@ -307,7 +307,7 @@ fn open_run(
     if handle.mako.hosts.is_empty() {
         log_info(format_args!("Mako's files have no section host, so all processes must run on this machine"));
     }
-    let start = runs::begin(&config, root, &earlier_cluster)?;
+    let start = mako_runs::begin(&config, root, &earlier_cluster)?;
     for note in &start.notes {
         log_info(format_args!("{note}"));
     }
@@ -328,7 +328,7 @@ pub unsafe extern "C" fn plimsoll_mako_run_record_end(
         // SAFETY: as above.
         let (process, root) = unsafe { run.names()? };
         let (_, config, _) = handle.node_in_run(run, process, root)?;
-        runs::record_end(&config.data_dir, has_ended).map_err(|error| {
+        mako_runs::record_end(&config.data_dir, has_ended).map_err(|error| {
             CallError::with_message(Status::DataDir, &format!("{}: {error}", config.data_dir.display()))
         })
     })

@@ -8,8 +8,9 @@ use super::Status;
 use super::barrier::{OutArray, OutParam, ffi_call, path, reference, text};
 use super::call_error::CallError;
 use super::types::{Stamp, StreamStamp};
+use crate::config::Config;
 use crate::engine::TakeoverOptions;
-use crate::node::{AttachPoint, Config, Node};
+use crate::node::{AttachPoint, Node};
 use crate::watermark::table::WatermarkTable;
 
 /// A node in this process.

@@ -11,7 +11,7 @@ use super::events::EventQueue;
 use super::node::NodeHandle;
 use super::types::{Stamp, StreamOptions};
 use crate::client::ring::{AttachOptions, Attachment, EngineStream};
-use crate::node::config::cluster_id;
+use crate::config::cluster_id;
 use crate::types::{Acks, ClusterId, Epoch, ShardId, Timestamp};
 
 /// A thread's stream: the log of one shard, and the node's reports about it. One thread at a time may use it; it may

@@ -10,8 +10,8 @@ use super::call_error::CallError;
 use super::engine::{EngineCallbacks, ForeignEngine, is_in_callback};
 use super::node::NodeHandle;
 use super::types::Stamp;
+use crate::config::Config;
 use crate::engine::{self, SubmitRefusal, Takeover, TakeoverError};
-use crate::node::Config;
 use crate::types::{self, Epoch, NodeId, ShardId, Timestamp};
 
 /// The most parts that plimsoll_takeover_try_submit joins.

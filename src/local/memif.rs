@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::node::config::dpdk::{DpdkConfig, DpdkPeerConfig, DpdkPortConfig, InterfaceAddress};
+use crate::config::dpdk::{DpdkConfig, DpdkPeerConfig, DpdkPortConfig, InterfaceAddress};
 
 /// The DPDK configuration of node `id`. The name `cluster` keeps the interfaces of concurrent clusters apart.
 pub(super) fn memif_config(cluster: &str, id: u32, nodes: u32) -> DpdkConfig {
@@ -38,7 +38,7 @@ fn address(low: u32, high: u32, node: u32) -> Ipv4Addr {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::node::Config;
+    use crate::config::Config;
 
     /// Regression: a cluster of one node was rejected because it had no ports, which it does not need.
     #[test]

@@ -16,9 +16,8 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use crate::client::{Client, ClientOptions};
 pub use crate::compat::names::node::local::*;
-use crate::node::Config;
+use crate::config::{Config, DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
 use crate::node::authority::Authority;
-use crate::node::config::{DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
 use crate::raft::Role;
 use crate::security::Credentials;
 use crate::types::{LaneId, NodeId, ShardId};

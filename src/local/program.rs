@@ -13,9 +13,8 @@ use serde_json::{Value, json};
 
 use super::{Cluster, ClusterOptions};
 use crate::client::ClientError;
-use crate::config::units::Unit;
-use crate::node::Config;
-use crate::node::config::LinkKind;
+use crate::config::reader::units::Unit;
+use crate::config::{Config, LinkKind};
 
 /// The result of a job that ran to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::config::pem;
-use crate::security::{CertificateRole, Credentials, Roles, SecurityError};
+use crate::security::{CertificateRole, Credentials, Roles, SecurityError, pem};
 
 /// Returns the DNS names in a certificate, then its common name. Empty if it cannot be read.
-pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
     let mut names = Vec::new();
     if let Ok(Some(alternatives)) = parsed.subject_alternative_name() {
@@ -27,7 +26,7 @@ pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
 }
 
 /// Returns whether the certificate in a file has this name or IP address.
-pub(super) fn has_name(path: &Path, name: &str) -> bool {
+pub(crate) fn has_name(path: &Path, name: &str) -> bool {
     let Ok(chain) = pem::read_certificates(path) else { return false };
     let host = ParsedCertificate::try_from(&chain[0]).ok().zip(ServerName::try_from(name).ok());
     host.is_some_and(|(parsed, host)| rustls::client::verify_server_name(&parsed, &host).is_ok())
@@ -35,7 +34,7 @@ pub(super) fn has_name(path: &Path, name: &str) -> bool {
 }
 
 /// Checks that peers with the same authorities and roles accept a node's certificate.
-pub(super) fn check_own(credentials: &Credentials, roles: &Roles) -> Result<(), SecurityError> {
+pub(crate) fn check_own(credentials: &Credentials, roles: &Roles) -> Result<(), SecurityError> {
     credentials.check_trust(true, UnixTime::now())?;
     let names = pem::read_certificates(&credentials.certificate).map(|chain| names(&chain[0])).unwrap_or_default();
     match roles.of(names.iter().map(String::as_str)) {
@@ -49,13 +48,13 @@ pub(super) fn check_own(credentials: &Credentials, roles: &Roles) -> Result<(), 
 }
 
 /// Returns when the first of the certificates expires: the own one, or that of an authority.
-pub(super) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
+pub(crate) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
     let files = credentials.authorities.iter().chain([&credentials.certificate]);
     files.filter_map(|path| expiry_in(path)).min()
 }
 
 /// Returns when the first certificate of a file expires.
-pub(super) fn expiry_in(path: &Path) -> Option<SystemTime> {
+pub(crate) fn expiry_in(path: &Path) -> Option<SystemTime> {
     expiry(&pem::read_certificates(path).ok()?[0])
 }
 

@@ -5,10 +5,10 @@ use core::fmt::Display;
 use core::time::Duration;
 
 use super::client_mux::ClientMux;
-use super::config::{Config, Member};
 use super::host_metrics;
 use super::links::{AnyLink, Links};
 use super::logging::EventLogger;
+use crate::config::{Config, Member};
 use crate::health::{ShardEvidence, Verdict, Witness, assess};
 use crate::lane::metrics::ShardMetrics;
 use crate::lane::{Impairment, Lane, Platform};

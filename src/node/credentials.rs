@@ -10,8 +10,8 @@ use rustix::fs::Timespec;
 use rustls::pki_types::CertificateDer;
 
 use super::certificate;
-use super::config::{AdminAccess, Config};
 use super::kafka::Passwords;
+use crate::config::{AdminAccess, Config};
 use crate::link::tcp::Principal;
 use crate::logging::{Level, log};
 use crate::metrics::HttpsConfig;
@@ -139,8 +139,8 @@ impl Security {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::config::SecurityConfig;
     use crate::node::authority::Authority;
-    use crate::node::config::SecurityConfig;
 
     /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
     #[test]

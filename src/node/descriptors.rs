@@ -4,8 +4,8 @@ use std::os::fd::{AsFd, RawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::config::Config;
 use super::{attach_server, handshakes};
+use crate::config::Config;
 use crate::disk::OPEN_SEGMENTS_MAX;
 use crate::limits::CLIENTS_MAX;
 use crate::link::tcp::HANDSHAKES_MAX;

@@ -15,9 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::StartError;
-use super::config::Config;
 use super::identity::{self, DataDirState};
 use super::running::RunningNode;
+use crate::config::Config;
 use crate::disk::DiskLocation;
 use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::io::DiskError;

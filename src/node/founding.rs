@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::StartError;
-use super::config::{Config, Member};
 use super::identity::{hex, parse_store, read_toml};
 use super::lane::LaneEvent;
+use crate::config::{Config, Member};
 use crate::logging::{Level, log};
 use crate::os::durable_file;
 use crate::types::random::mix;

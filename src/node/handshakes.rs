@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fs::Timespec;
 
-use super::config::Config;
 use super::credentials::{Security, SharedSecurity};
 use crate::address::{Resolution, Resolver};
+use crate::config::Config;
 use crate::link::datagram::DatagramSession;
 use crate::link::tcp::{
     self, ConnectionSource, DatagramPort, DialRequest, HandshakeResult, SecurePort, SecuredConnection,
@@ -469,8 +469,8 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
+    use crate::config::SecurityConfig;
     use crate::node::authority::Authority;
-    use crate::node::config::SecurityConfig;
 
     /// A thread's state with one port, and the lane's end of the port. Plain connections are accepted, too.
     fn handshakes(name: &str) -> (HandshakeLoop, SecurePort) {

@@ -27,9 +27,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::StartError;
-use super::config::{Config, MemberRole, lane_directory, parse};
 use super::founding::SharedFounding;
 use crate::compat::directory;
+use crate::config::{Config, MemberRole, lane_directory, parse};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};

@@ -13,7 +13,6 @@ use crossbeam_utils::CachePadded;
 
 use super::checkpoints::ConnectionSender;
 use super::client_mux::ClientMux;
-use super::config::{Config, Member, Spin};
 use super::credentials::SharedSecurity;
 use super::identity::SharedPeerRecords;
 use super::lifelines::Lifelines;
@@ -24,6 +23,7 @@ use super::memory::MemoryBudget;
 use super::roster::{Roster, RosterView, changed_members};
 use super::scrubber::Scrubber;
 use super::{NodeError, StartError, collect, descriptors, identity};
+use crate::config::{Config, Member, Spin};
 use crate::disk;
 use crate::io::pool::BufferPool;
 use crate::io::{PeerTransport, SegmentSource as _};

@@ -9,8 +9,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::config::{Config, LinkKind, Member};
 use crate::address::{Address, set_address};
+use crate::config::{Config, LinkKind, Member};
 use crate::io::pool::BufferPool;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::link::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};

@@ -8,8 +8,8 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use super::config::Config;
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::config::Config;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::use_all_cores;
 use crate::raft::Role;

@@ -25,17 +25,15 @@
 
 pub mod attach_server;
 pub mod authority;
-mod certificate;
+pub(crate) mod certificate;
 mod checkpoints;
 #[doc(hidden)]
 pub mod client_mux;
 mod collect;
-pub mod config;
 mod credentials;
 mod descriptors;
 mod devices;
 mod dial;
-pub mod doctor;
 mod founding;
 mod handshakes;
 mod host_metrics;
@@ -46,6 +44,7 @@ mod lifelines;
 mod links;
 mod log_usage;
 mod logging;
+pub(crate) mod mako_runs;
 mod members;
 mod memory;
 mod overview;
@@ -59,6 +58,7 @@ pub mod survivor;
 mod takeover;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trial;
 pub mod verify;
 
 use std::fmt;
@@ -75,7 +75,6 @@ use crossbeam_utils::CachePadded;
 
 use self::attach_server::AttachListener;
 use self::checkpoints::CheckpointThreads;
-pub use self::config::{Config, ConfigError};
 use self::credentials::SharedSecurity;
 use self::devices::ClaimedDevices;
 use self::handshakes::Handshakes;
@@ -90,6 +89,8 @@ use self::running::{IpProtocol, RunningNode};
 use self::supervisor::Supervisor;
 use crate::address::Address;
 pub use crate::compat::names::node::top::*;
+pub use crate::compat::paths::node::*;
+pub use crate::config::{Config, ConfigError};
 use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;
 use crate::link::tcp::ConnectionSource;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::config::Config;
 use crate::client::diagnosis::Diagnosis;
 use crate::client::overview::{NodeActivity, Overview};
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::config::Config;
 use crate::os::affinity::use_all_cores;
 use crate::types::NodeId;
 

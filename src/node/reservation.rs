@@ -3,7 +3,7 @@
 use std::io;
 
 use super::StartError;
-use super::config::Config;
+use crate::config::Config;
 use crate::io::Disk;
 use crate::log::Log;
 use crate::types::LaneId;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crossbeam_utils::CachePadded;
 
 use super::Stopper;
-use super::config::{Config, ConfigError, Member, invalid};
 use crate::address::Address;
+use crate::config::{Config, ConfigError, Member, invalid};
 use crate::types::{LaneId, NodeId};
 
 /// The configuration of the node's start, with the addresses that were loaded since.

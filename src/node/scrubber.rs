@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use super::config::LogConfig;
+use crate::config::LogConfig;
 use crate::disk::SegmentReader;
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentId};

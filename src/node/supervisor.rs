@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use super::attach_server::AttachServer;
 use super::checkpoints::{CheckpointThreads, ConnectionSender};
-use super::config::Config;
 use super::credentials::SharedSecurity;
 use super::devices::LogDevices;
 use super::handshakes::Handshakes;
@@ -20,6 +19,7 @@ use super::identity::DataDir;
 use super::lane::{LaneBuilder, LaneEvent, LaneSockets};
 use super::roster::Roster;
 use super::{NodeError, StartError, Stopper};
+use crate::config::Config;
 use crate::kafka::Gateway;
 use crate::logging::{Level, flush_log, log};
 use crate::metrics::LaneMetrics;

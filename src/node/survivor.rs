@@ -7,10 +7,10 @@ use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use super::config::Config;
 use super::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
 use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::config::Config;
 use crate::io::pool::BufferPool;
 use crate::log::salvage::{SalvagedEnd, SalvagedLog, SalvagedShard};
 use crate::log::{LogOptions, Reclaim, record};

@@ -1,7 +1,7 @@
 //! The options for the takeover of an engine beside a node.
 
-use super::config::{MemberRole, invalid};
-use super::{Config, ConfigError, Node};
+use super::Node;
+use crate::config::{Config, ConfigError, MemberRole, invalid};
 use crate::engine::{NodeTarget, TakeoverOptions};
 use crate::log::Reclaim;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketType};
 
-use super::config::{Member, MemberRole};
 use super::identity::DataDir;
 use super::*;
 use crate::client::ring::{AttachOptions, Attachment, RingError};
+use crate::config::{Member, MemberRole};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RING_BYTES_MIN};
 use crate::types::{Acks, Epoch, NodeId, ShardId, Timestamp};
 use crate::wire::attach::{AttachHello, AttachRejection, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};

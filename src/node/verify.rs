@@ -9,9 +9,9 @@ use std::sync::Arc;
 use rustix::fs::FlockOperation;
 use serde::Deserialize;
 
-use super::config::{cluster_id, lane_directory, parse};
 use super::identity::lost_log;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::config::{cluster_id, lane_directory, parse};
 use crate::disk::device::{ClaimedDevice, DeviceContents, LaneRegion};
 use crate::disk::{parse_segment_name, segment_path};
 use crate::io::pool::BufferPool;

@@ -10,5 +10,6 @@ pub(crate) mod heap;
 #[cfg(feature = "node")]
 pub(crate) mod pci;
 pub mod reactor;
+pub(crate) mod text_file;
 #[cfg(feature = "node")]
 pub(crate) mod time_slice;

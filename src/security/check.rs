@@ -6,8 +6,7 @@ use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error};
 
-use super::{Credentials, NodeVerifier, SecurityError, in_file, provider};
-use crate::config::pem;
+use super::{Credentials, NodeVerifier, SecurityError, in_file, pem, provider};
 
 impl Credentials {
     /// Checks that the files load, and that the authorities accept the certificate from a client now.

@@ -7,6 +7,7 @@
 
 mod check;
 mod handshake;
+pub(crate) mod pem;
 mod roles;
 mod socket;
 
@@ -26,7 +27,6 @@ use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 pub use self::handshake::Handshake;
 pub use self::roles::{CertificateRole, Roles};
 pub use self::socket::FrameSocket;
-use crate::config::pem;
 
 /// Time before an expiry from which on it is reported.
 pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);

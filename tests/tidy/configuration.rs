@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use plimsoll::node::Config;
+use plimsoll::config::Config;
 
 use crate::source::root;
 

@@ -6,9 +6,9 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 
 use crate::client::ClientOptions;
+use crate::config::{Config, ConfigError, DevicePaths, Member};
 use crate::local::Cluster;
-use crate::node::config::{DevicePaths, Member};
-use crate::node::{AttachPoint, Config, ConfigError, Node};
+use crate::node::{AttachPoint, Node};
 use crate::types::{LaneId, NodeId};
 use crate::watermark::table::WatermarkTable;
 
@@ -20,7 +20,7 @@ pub(crate) mod top {
 
 pub(crate) mod config {
     // An alias would lack the constructor of the tuple struct.
-    pub use crate::node::config::DevicePaths as Devices;
+    pub use crate::config::DevicePaths as Devices;
     aliases! {
         Admin = node::config::AdminConfig;
         Cpu = node::config::CpuConfig;
@@ -39,7 +39,7 @@ pub(crate) mod local {
     }
 
     #[deprecated(note = "use `local::relax_timeouts`")]
-    pub fn be_patient(config: &mut crate::node::Config) {
+    pub fn be_patient(config: &mut crate::config::Config) {
         crate::local::relax_timeouts(config);
     }
 }

@@ -16,8 +16,7 @@ use rustls::pki_types::UnixTime;
 
 use self::signer::FileKey;
 use super::certificate;
-use crate::config::pem;
-use crate::security::{Credentials, EXPIRY_NOTICE};
+use crate::security::{Credentials, EXPIRY_NOTICE, pem};
 
 /// Years for which new certificates are valid.
 const VALID_YEARS: i32 = 10;

@@ -267,10 +267,10 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::node::Config;
+    use crate::config::Config;
+    use crate::config::{RoleConfig, SecurityConfig};
     use crate::node::authority::Authority;
     use crate::node::checkpoints::tests::identity;
-    use crate::node::config::{RoleConfig, SecurityConfig};
     use crate::node::dial::PEER_TIMEOUT;
 
     /// Certificates of one authority, and node 1 with its own. Only `node1.books` and `node2.books` are nodes.

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
 use self::scrub::DamageReport;
-use super::config::Config;
 use super::credentials::SharedSecurity;
 use super::roster::Roster;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::config::Config;
 use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::avoid_cores;

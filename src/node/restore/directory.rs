@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use crate::backup::VerifiedBackup;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::config::{Config, lane_directory};
 use crate::limits::LANES_MAX;
-use crate::node::config::{Config, lane_directory};
 use crate::node::identity::{self, COMPLETE, RESTORING};
 use crate::node::{StartError, founding};
 use crate::os::durable_file;

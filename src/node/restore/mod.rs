@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
 use super::Node;
-use super::config::{Config, MemberRole};
 use super::devices::{ClaimedDevices, LogDevices};
 use super::lane::log_options;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
+use crate::config::{Config, MemberRole};
 use crate::disk::{DiskBackend, DiskOptions, FileDisk};
 use crate::io::Parker as _;
 use crate::io::pool::BufferPool;

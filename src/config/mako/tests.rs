@@ -2,11 +2,11 @@
 use super::*;
 use crate::types::NodeId;
 
-const ONE: &str = include_str!("../../../../tests/mako/one.yml");
+const ONE: &str = include_str!("../../../tests/mako/one.yml");
 const SIX: [&str; 3] = [
-    include_str!("../../../../tests/mako/six-partitions.yml"),
-    include_str!("../../../../tests/mako/processes.yml"),
-    include_str!("../../../../tests/mako/mode.yml"),
+    include_str!("../../../tests/mako/six-partitions.yml"),
+    include_str!("../../../tests/mako/processes.yml"),
+    include_str!("../../../tests/mako/mode.yml"),
 ];
 
 fn read(texts: &[&str]) -> Result<MakoConfig, ConfigError> {

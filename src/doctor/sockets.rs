@@ -6,8 +6,8 @@ use std::net::ToSocketAddrs as _;
 use super::Report;
 use super::machine::{Machine, parse_list};
 use super::topology::peer_cards;
+use crate::config::{Config, LinkKind, UdpConfig};
 use crate::link::udp::buffer_limit_bytes;
-use crate::node::config::{Config, LinkKind, UdpConfig};
 
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
     if config.is_none_or(|config| config.links.contains(&LinkKind::Udp)) {
@@ -118,9 +118,9 @@ fn interrupts(machine: &Machine, cards: &[String], cores: &[usize], report: &mut
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::doctor::Rating;
+    use crate::doctor::tests::{FakeMachine, expect, finding, one};
     use crate::limits::{UDP_MTU_BYTES_MIN, VOTERS_MAX};
-    use crate::node::doctor::Rating;
-    use crate::node::doctor::tests::{FakeMachine, expect, finding, one};
 
     #[test]
     fn socket_buffers_are_rated_by_what_the_node_requests() {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn shipped_limit_suffices_for_every_cluster() {
-        let settings = include_str!("../../../deploy/90-plimsoll.conf");
+        let settings = include_str!("../../deploy/90-plimsoll.conf");
         let needed = (UDP_MTU_BYTES_MIN..=65_536).map(|mtu| buffer_limit_bytes(mtu, false, VOTERS_MAX - 1)).max();
         for name in ["net.core.rmem_max = ", "net.core.wmem_max = "] {
             let shipped = settings.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());

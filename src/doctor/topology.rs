@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::Report;
 use super::machine::{Machine, parse_list};
-use crate::node::config::{Config, LinkKind};
+use crate::config::{Config, LinkKind};
 use crate::types::LaneId;
 
 const MEMORY_NODES: &str = "sys/devices/system/node";
@@ -169,8 +169,8 @@ fn cores_of(machine: &Machine, node: u64) -> BTreeSet<usize> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::node::doctor::Rating;
-    use crate::node::doctor::tests::{FakeMachine, expect};
+    use crate::doctor::Rating;
+    use crate::doctor::tests::{FakeMachine, expect};
 
     fn link(fake: &FakeMachine, path: &str, target: &str) {
         let (path, target) = (fake.machine().path(path), fake.machine().path(target));

@@ -12,7 +12,6 @@
 //! above. Several files are combined as in the engine: lists of sites are appended, other sections are merged by key.
 //! If one process has all locales, it becomes a cluster of one node. Without `host`, all processes are on this machine.
 
-pub(crate) mod runs;
 #[cfg(test)]
 mod tests;
 pub(crate) mod words;
@@ -23,9 +22,10 @@ use std::path::{Path, PathBuf};
 
 use saphyr::{Mapping, Scalar, Yaml};
 
+use super::reader::yaml;
 use super::{Config, ConfigError, Member, MemberRole, in_file, invalid};
 use crate::address::Address;
-use crate::config::{read_text, yaml};
+use crate::os::text_file::read_text;
 
 /// Distance from a site's port to its control port.
 pub const CONTROL_PORT_OFFSET: u16 = 10_000;

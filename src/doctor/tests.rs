@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::machine::{parse_choice, parse_list};
 use super::*;
+use crate::config::LinkKind;
 use crate::disk::lane_write::LaneWrite;
 use crate::disk::write_latency::WriteLatency;
-use crate::node::config::LinkKind;
 use crate::os::reactor::probe::{Features, probe};
 
 /// Files that describe a machine. Dropping it removes them.

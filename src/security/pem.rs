@@ -6,7 +6,7 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 
-use super::{read_bytes, to_plain_text};
+use crate::os::text_file::{read_bytes, to_plain_text};
 
 enum Contents {
     Der(Vec<u8>),

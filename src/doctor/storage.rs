@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use super::Report;
 use super::machine::{Machine, parse_choice};
+use crate::config::Config;
 use crate::disk::device::{ClaimedDevice, DeviceContents, is_in_use};
 use crate::disk::geometry::DeviceGeometry;
 use crate::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
 use crate::disk::write_latency::WriteLatency;
 use crate::disk::{BACKEND_VARIABLE, DiskBackend};
-use crate::node::config::Config;
 
 const LASTING: Duration = Duration::from_millis(800);
 

@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::machine::Machine;
-use crate::node::config::{Config, LinkKind};
+use crate::config::{Config, LinkKind};
 
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
     let is_used = |link| config.is_none_or(|config| config.links.contains(&link));

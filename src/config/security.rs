@@ -97,7 +97,7 @@ impl SecurityConfig {
         self.is_enabled().then_some(Credentials { authorities: ca, certificate, key })
     }
 
-    pub(in crate::node) fn roles(&self) -> Roles {
+    pub(crate) fn roles(&self) -> Roles {
         let role = |role: &RoleConfig| match role {
             RoleConfig::Node => CertificateRole::Node,
             RoleConfig::Operator => CertificateRole::Operator,
@@ -111,7 +111,7 @@ impl SecurityConfig {
     }
 
     /// Checks an address that the node listens on. Plain connections are only for private networks.
-    pub(in crate::node) fn check_exposure(&self, address: IpAddr) -> Result<(), ConfigError> {
+    pub(crate) fn check_exposure(&self, address: IpAddr) -> Result<(), ConfigError> {
         if self.is_enabled() && self.required || self.insecure || is_private(address) {
             return Ok(());
         }

@@ -5,8 +5,8 @@ use rustix::process::{Resource, getrlimit};
 use super::Report;
 use super::machine::{Machine, parse_choice};
 use super::network::built_with;
+use crate::config::{Config, LinkKind, MemoryConfig};
 use crate::disk::{BACKEND_VARIABLE, DiskBackend};
-use crate::node::config::{Config, LinkKind, MemoryConfig};
 use crate::os::reactor::probe::{Features, probe};
 
 const MIB: u64 = 1 << 20;

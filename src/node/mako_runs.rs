@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use crate::compat::directory::identity_file;
-use crate::node::config::{Config, cluster_id};
+use crate::config::{Config, cluster_id};
 use crate::node::identity::{hex, lock, read_toml};
 use crate::node::{StartError, founding};
 

@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::machine::Machine;
-use crate::node::config::{Config, LinkKind};
+use crate::config::{Config, LinkKind};
 
 const UNIT: &str = "plimsoll.service";
 
@@ -61,9 +61,9 @@ fn read_settings(machine: &Machine) -> Option<String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::node::config::DevicePaths;
-    use crate::node::doctor::Rating;
-    use crate::node::doctor::tests::{FakeMachine, expect, finding};
+    use crate::config::DevicePaths;
+    use crate::doctor::Rating;
+    use crate::doctor::tests::{FakeMachine, expect, finding};
 
     type Change = fn(&mut Config);
 

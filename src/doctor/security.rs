@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use super::Report;
+use crate::config::Config;
 use crate::node::certificate;
-use crate::node::config::Config;
 use crate::security::EXPIRY_NOTICE;
 
 pub(super) fn examine(config: &Config, report: &mut Report) {

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::reader::toml;
 use super::{Config, ConfigError, in_file, invalid, read};
 use crate::client::ClientOptions;
-use crate::config::{resolve_path, toml};
+use crate::os::text_file::resolve_path;
 use crate::security::Credentials;
 
 #[derive(Deserialize)]

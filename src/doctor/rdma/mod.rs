@@ -3,8 +3,8 @@
 use super::Report;
 use super::machine::Machine;
 use super::network::built_with;
+use crate::config::{Config, LinkKind};
 use crate::link::rdma_ports::{ListedGid, ListedPort, list_ports};
-use crate::node::config::{Config, LinkKind};
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,6 @@ mod processor;
 mod rdma;
 mod security;
 mod sockets;
-mod start;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -25,6 +24,7 @@ use serde::Serialize;
 
 use self::machine::Machine;
 use super::config::Config;
+use crate::node::trial::check_start;
 
 /// Rating of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -76,7 +76,7 @@ pub fn examine(config: Option<&Config>) -> Report {
         topology::examine(&machine, config, &mut report);
         unit::examine(&machine, config, &mut report);
         security::examine(config, &mut report);
-        start::examine(config, &mut report);
+        report.unmet.extend(check_start(config).iter().map(ToString::to_string));
     }
     report
 }

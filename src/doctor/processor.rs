@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Report;
 use super::machine::{Machine, parse_list};
-use crate::node::config::Config;
+use crate::config::Config;
 use crate::os::clock::LaneClock;
 
 /// Maximum time to leave a sleep state, in microseconds. Longer ones exceed a flush of a fast disk.

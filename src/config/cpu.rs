@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::reader::units::Unit;
 use super::{Config, ConfigError, LinkKind, check_range, invalid};
-use crate::config::units::Unit;
 use crate::os::affinity::available_cores;
 
 /// The cores of the lanes, and their behaviour when idle.
@@ -48,7 +48,7 @@ impl TryFrom<toml::Value> for Spin {
 impl Config {
     /// Whether lanes poll the network card through their sockets. Beside RDMA or DPDK, TCP does not: the lane would do
     /// the kernel's work for all other traffic of that card.
-    pub(in crate::node) fn polls_card(&self) -> bool {
+    pub(crate) fn polls_card(&self) -> bool {
         self.cpu.busy_poll
             && self.members.len() > 1
             && matches!(self.links.first(), Some(LinkKind::Tcp | LinkKind::Udp))

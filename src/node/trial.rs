@@ -6,22 +6,23 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::Report;
-use crate::node::attach_server::AttachListener;
-use crate::node::credentials::SharedSecurity;
-use crate::node::devices::ClaimedDevices;
-use crate::node::identity::DataDir;
-use crate::node::running::RunningNode;
-use crate::node::{Config, StartError, kafka, listen, listen_for_admin};
+use super::attach_server::AttachListener;
+use super::credentials::SharedSecurity;
+use super::devices::ClaimedDevices;
+use super::identity::DataDir;
+use super::running::RunningNode;
+use super::{StartError, kafka, listen, listen_for_admin};
+use crate::config::Config;
 use crate::types::LaneId;
 
 /// The directory that systemd creates for the packaged unit, as long as that runs.
 const RUNTIME_DIRECTORY: &str = "/run/plimsoll";
 
-pub(super) fn examine(config: &Config, report: &mut Report) {
+/// Returns the reasons why a node with this configuration would not start.
+pub(crate) fn check_start(config: &Config) -> Vec<StartError> {
     // The other checks rely on valid values.
     if let Err(error) = config.check() {
-        return report.unmet.push(error.to_string());
+        return vec![StartError::Config(error)];
     }
     let running = RunningNode::find(&config.data_dir);
     let running = running.as_ref();
@@ -32,7 +33,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
         ClaimedDevices::check(config, running),
         DataDir::check(config),
     ];
-    report.unmet.extend(results.into_iter().filter_map(Result::err).map(|error| error.to_string()));
+    results.into_iter().filter_map(Result::err).collect()
 }
 
 /// Binds all sockets at the same time, as the node does, and closes them again.

@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::machine::Machine;
-use crate::node::config::dpdk::DpdkConfig;
+use crate::config::dpdk::DpdkConfig;
 use crate::os::pci::{self, SHARING_DRIVERS, USER_DRIVERS};
 
 const PORTS: &str = "DPDK ports";
@@ -106,7 +106,7 @@ mod tests {
     use super::super::Rating;
     use super::super::tests::{FakeMachine, expect, finding};
     use super::*;
-    use crate::node::config::dpdk::{DpdkPortConfig, InterfaceAddress};
+    use crate::config::dpdk::{DpdkPortConfig, InterfaceAddress};
 
     const CARD: &str = "0000:01:00.0";
     const DEVICE: &str = "sys/bus/pci/devices/0000:01:00.0";

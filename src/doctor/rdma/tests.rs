@@ -4,7 +4,7 @@
 use super::super::tests::{FakeMachine, expect, finding, one};
 use super::super::{Finding, Rating};
 use super::*;
-use crate::node::config::RdmaConfig;
+use crate::config::RdmaConfig;
 
 const UNSET: &str = "0000:0000:0000:0000:0000:0000:0000:0000";
 
