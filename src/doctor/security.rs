@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use super::Report;
 use crate::config::Config;
-use crate::node::certificate;
+use crate::node::tls::certificate;
 use crate::security::EXPIRY_NOTICE;
 
 pub(super) fn examine(config: &Config, report: &mut Report) {

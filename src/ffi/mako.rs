@@ -13,7 +13,8 @@ use super::node::NodeHandle;
 use crate::client::{Client, Submit};
 use crate::config::mako::{ConversionOptions, MakoConfig, words};
 use crate::config::{Config, Reclaim};
-use crate::node::{log_info, mako_runs};
+use crate::node::log_info;
+use crate::node::store::mako_runs;
 use crate::types::ShardId;
 
 /// Mako's configuration files. Read-only; any thread may use the handle.

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 use crate::client::{Client, ClientOptions};
 pub use crate::compat::names::node::local::*;
 use crate::config::{Config, DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
-use crate::node::authority::Authority;
+use crate::node::tls::authority::Authority;
 use crate::raft::Role;
 use crate::security::Credentials;
 use crate::types::{LaneId, NodeId, ShardId};

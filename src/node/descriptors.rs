@@ -4,7 +4,8 @@ use std::os::fd::{AsFd, RawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::{attach_server, handshakes};
+use super::attach_server;
+use super::tls::handshakes;
 use crate::config::Config;
 use crate::disk::OPEN_SEGMENTS_MAX;
 use crate::limits::CLIENTS_MAX;

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
-use super::credentials::SharedSecurity;
+use super::descriptors;
+use super::error::StartError;
+use super::listen::bind_tcp;
 use super::roster::Roster;
-use super::running::RunningNode;
-use super::{AttachPoint, StartError, bind_tcp, descriptors};
+use super::store::running::RunningNode;
+use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::config::Config;
 use crate::kafka::{Authenticator, Gateway, GatewayOptions};
 use crate::os::affinity::avoid_cores;
-use crate::os::text_file::read_text;
-use crate::security::SecurityError;
+use crate::ring::attach::AttachPoint;
 use crate::types::{Access, NodeId};
 use crate::watermark::table::WatermarkTable;
 
@@ -64,30 +64,6 @@ pub(super) fn start(
     };
     let cores = config.cpu.cores.clone();
     Gateway::start(options, listener, attach_point, move || avoid_cores(&cores)).map_err(StartError::Kafka)
-}
-
-/// Hashes of the users' passwords. The time to compare hashes reveals nothing of a password.
-#[derive(Default)]
-pub(super) struct Passwords(BTreeMap<String, [ring::digest::Digest; 2]>);
-
-impl Passwords {
-    /// Reads the first line of each user's file. It counts with and without the spaces around it.
-    pub(super) fn load(files: &BTreeMap<String, PathBuf>) -> Result<Passwords, SecurityError> {
-        let load = |(user, path): (&String, &PathBuf)| {
-            let failed = |why| SecurityError(format!("{}: {why}; write the password of {user} there", path.display()));
-            let text = read_text(path).map_err(|what| SecurityError(format!("{}: {what}", path.display())))?;
-            let password = text.lines().next().filter(|line| !line.trim().is_empty());
-            let password = password.ok_or_else(|| failed("the first line is empty".to_owned()))?;
-            Ok((user.clone(), [password, password.trim()].map(|form| digest(&SHA256, form.as_bytes()))))
-        };
-        files.iter().map(load).collect::<Result<_, _>>().map(Passwords)
-    }
-}
-
-impl std::fmt::Debug for Passwords {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
-    }
 }
 
 impl Authenticator for SharedSecurity {

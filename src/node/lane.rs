@@ -13,16 +13,20 @@ use crossbeam_utils::CachePadded;
 
 use super::checkpoints::ConnectionSender;
 use super::client_mux::ClientMux;
-use super::credentials::SharedSecurity;
-use super::identity::SharedPeerRecords;
+use super::descriptors;
+use super::error::{NodeError, StartError};
+use super::event::LaneEvent;
 use super::lifelines::Lifelines;
 use super::links::{self, Links, PeerSockets};
-use super::logging::EventLogger;
 use super::members::AlignerHandle;
 use super::memory::MemoryBudget;
+use super::observe::collect;
+use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
-use super::scrubber::Scrubber;
-use super::{NodeError, StartError, collect, descriptors, identity};
+use super::store::identity;
+use super::store::identity::SharedPeerRecords;
+use super::store::scrubber::Scrubber;
+use super::tls::credentials::SharedSecurity;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
 use crate::io::pool::BufferPool;
@@ -36,7 +40,7 @@ use crate::metrics::{LaneMetrics, LaneMetricsWriter};
 use crate::os::clock::LaneClock;
 use crate::os::reactor::Reactor;
 use crate::raft::COMMIT_NOTICE;
-use crate::ring::transport::{AttachQueue, RingClientTransport};
+use crate::ring::transport::RingClientTransport;
 use crate::types::{Incarnation, LaneId, Members, NodeId, NodeSet, ShardId, StoreId};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
@@ -81,20 +85,6 @@ pub(super) struct LaneBuilder {
 pub(super) struct LaneSockets {
     pub(super) peers: PeerSockets,
     pub(super) clients: ConnectionSource,
-}
-
-/// Event from a lane to its node. The last one is [`LaneEvent::StartFailed`] or [`LaneEvent::Stopped`].
-#[derive(Debug)]
-pub(super) enum LaneEvent {
-    /// The lane runs. Engines attach through this queue, which also wakes the lane.
-    Ready(LaneId, AttachQueue),
-    StartFailed(Box<StartError>),
-    /// The known data directories of the peers have changed, or the knowledge of the cluster's founding.
-    PeersChanged,
-    /// A peer has rejected this node's data directory as an older copy.
-    RejectedAsOlder,
-    /// After a panic, the lane's connections and rings are dropped too, so its clients and engines see the end.
-    Stopped(LaneId, Result<(), NodeError>),
 }
 
 /// Checks the data directories of the peers at each greeting of a lane, and sends them this node's incarnation.
@@ -229,7 +219,7 @@ impl LaneBuilder {
         let (reader, log_options) = (disk.reader(), log_options(&self.config, self.lane, self.segments_max));
         let has_peers = self.config.members.len() > 1;
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers).map_err(log_failed)?;
-        super::reservation::check(&self.config, self.lane, &mut log.0)?;
+        super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }
@@ -336,11 +326,11 @@ impl LaneBuilder {
         })
     }
 
-    fn logger(&self, registry: &LanePeerRegistry, links: &Links) -> EventLogger {
+    fn logger(&self, registry: &LanePeerRegistry, links: &Links) -> LaneObserver {
         let has_first_shard = self.lane == ShardId(0).lane(self.config.lanes);
         let aligner = has_first_shard.then(|| AlignerHandle::start(&self.config)).flatten();
         let mut logger =
-            EventLogger::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
+            LaneObserver::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
         logger.rejected = Rc::clone(&registry.rejected);
         logger.fallback = Arc::clone(links.fallback());
         logger
@@ -498,7 +488,7 @@ impl Platform for Production {
     type ClientTransport = ClientMux;
     type Clock = LaneClock;
     type Parker = Reactor;
-    type Observer = EventLogger;
+    type Observer = LaneObserver;
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ impl LinkBuilder<'_> {
             slot_bytes: config.slot_bytes as usize,
             may_seal: self.config.security.is_enabled(),
             spin: self.spin,
-            ..rdma::RdmaOptions::new(self.identity.node, self.lane, peers.clone(), super::identity::random_u64())
+            ..rdma::RdmaOptions::new(self.identity.node, self.lane, peers.clone(), super::store::identity::random_u64())
         };
         let carrier = RdmaCarrier::new(options, self.pool, self.reactor.clone()).map_err(io::Error::other)?;
         let peers = peers.into_iter().map(|peer| (peer, peer)).collect();
@@ -237,7 +237,7 @@ impl LinkBuilder<'_> {
     }
 
     fn datagram_options<A>(&self, peers: Vec<(NodeId, A)>) -> datagram::DatagramOptions<A> {
-        let [low, high] = [(); 2].map(|()| u128::from(super::identity::random_u64()));
+        let [low, high] = [(); 2].map(|()| u128::from(super::store::identity::random_u64()));
         let seed = high << 64 | low;
         datagram::DatagramOptions {
             // A silent link is left before followers miss their leader.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crossbeam_utils::CachePadded;
 
-use super::Stopper;
+use super::stopper::Stopper;
 use crate::address::Address;
 use crate::config::{Config, ConfigError, Member, invalid};
 use crate::types::{LaneId, NodeId};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketType};
 
-use super::identity::DataDir;
+use super::store::identity::DataDir;
 use super::*;
 use crate::client::ring::{AttachOptions, Attachment, RingError};
 use crate::config::{Member, MemberRole};

@@ -7,11 +7,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::attach_server::AttachListener;
-use super::credentials::SharedSecurity;
-use super::devices::ClaimedDevices;
-use super::identity::DataDir;
-use super::running::RunningNode;
-use super::{StartError, kafka, listen, listen_for_admin};
+use super::error::StartError;
+use super::kafka;
+use super::listen::{listen, listen_for_admin};
+use super::store::devices::ClaimedDevices;
+use super::store::identity::DataDir;
+use super::store::running::RunningNode;
+use super::tls::credentials::SharedSecurity;
 use crate::config::Config;
 use crate::types::LaneId;
 

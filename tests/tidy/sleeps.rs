@@ -16,7 +16,7 @@ const LANE_CODE: &[&str] = &[
     "src/node/client_mux.rs",
     "src/node/lane.rs",
     "src/node/links.rs",
-    "src/node/logging.rs",
+    "src/node/observe/observer.rs",
     "src/raft/",
     "src/security/",
     "src/types",

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use crate::address::{Address, set_address};
 use crate::checkpoint::{Adoption, Checkpoint, CheckpointStore, MANIFEST, Manifest};
 use crate::limits::SHARDS_MAX;
-use crate::node::credentials::SharedSecurity;
-use crate::node::dial;
 use crate::node::roster::Roster;
+use crate::node::tls::credentials::SharedSecurity;
+use crate::node::tls::dial;
 use crate::os::durable_file;
 use crate::security::FrameSocket;
 use crate::types::{Index, NodeId, ShardId};
@@ -269,9 +269,9 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::config::{RoleConfig, SecurityConfig};
-    use crate::node::authority::Authority;
     use crate::node::checkpoints::tests::identity;
-    use crate::node::dial::PEER_TIMEOUT;
+    use crate::node::tls::authority::Authority;
+    use crate::node::tls::dial::PEER_TIMEOUT;
 
     /// Certificates of one authority, and node 1 with its own. Only `node1.books` and `node2.books` are nodes.
     struct Certificates(PathBuf);

@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
 use self::scrub::DamageReport;
-use super::credentials::SharedSecurity;
 use super::roster::Roster;
+use super::tls::credentials::SharedSecurity;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::link::tcp::SecuredConnection;

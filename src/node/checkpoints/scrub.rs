@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::logging::{Level, log};
-use crate::node::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
+use crate::node::store::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
 
 /// A damaged checkpoint, and the description of its damage.
 pub(super) type DamageReport = (PathBuf, io::Error);

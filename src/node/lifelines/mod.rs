@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt;
 
 use self::holder::SocketHolder;
-use super::credentials::SharedSecurity;
-use super::dial;
 use super::roster::Roster;
+use super::tls::credentials::SharedSecurity;
+use super::tls::dial;
 use crate::address::Address;
 use crate::logging::log_info;
 use crate::os::affinity::use_all_cores;

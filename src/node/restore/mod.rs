@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
 use super::Node;
-use super::devices::{ClaimedDevices, LogDevices};
 use super::lane::log_options;
+use super::store::devices::{ClaimedDevices, LogDevices};
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::config::{Config, MemberRole};

@@ -32,7 +32,7 @@ use crate::wire::hello::{Greeting, HelloError};
 use crate::wire::seal::DatagramKeys;
 
 /// Handshakes that may be in progress at once.
-pub(super) const HANDSHAKES_MAX: usize = 256;
+pub(crate) const HANDSHAKES_MAX: usize = 256;
 
 /// Time limit for a handshake, connecting included.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Handles the handshakes of all lanes. Dropping it ends the thread.
 #[derive(Debug)]
-pub(super) struct Handshakes {
+pub(crate) struct Handshakes {
     wake: Arc<OwnedFd>,
     is_stopping: Arc<AtomicBool>,
     dialler: Sender<DialRequest>,
@@ -109,7 +109,7 @@ enum HandshakeStage {
 }
 
 impl Handshakes {
-    pub(super) fn new() -> io::Result<Handshakes> {
+    pub(crate) fn new() -> io::Result<Handshakes> {
         let (dialler, requests) = channel();
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (is_stopping, requests) = (Arc::default(), Some(requests));
@@ -117,7 +117,7 @@ impl Handshakes {
     }
 
     /// Takes over a listener. Returns the lane's end.
-    pub(super) fn secure(&mut self, source: ConnectionSource, is_for_peers: bool) -> io::Result<ConnectionSource> {
+    pub(crate) fn secure(&mut self, source: ConnectionSource, is_for_peers: bool) -> io::Result<ConnectionSource> {
         let ConnectionSource::Listener(listener) = source else { return Ok(source) };
         listener.set_nonblocking(true)?;
         let (results, finished) = channel();
@@ -136,7 +136,7 @@ impl Handshakes {
     }
 
     /// Lets the port of this source agree on keys for datagrams, too. Returns the lane's end, without peers.
-    pub(super) fn datagram_port(&mut self, source: &ConnectionSource, accepts_plain: bool) -> Option<DatagramPort> {
+    pub(crate) fn datagram_port(&mut self, source: &ConnectionSource, accepts_plain: bool) -> Option<DatagramPort> {
         let ConnectionSource::Secured(port) = source else { return None };
         let (sender, sessions) = channel();
         self.ports[port.number].datagrams = Some(sender);
@@ -145,7 +145,7 @@ impl Handshakes {
     }
 
     /// Starts the thread.
-    pub(super) fn start(&mut self, config: &Config, security: SharedSecurity) -> io::Result<()> {
+    pub(crate) fn start(&mut self, config: &Config, security: SharedSecurity) -> io::Result<()> {
         let handshakes = self.create_loop(security);
         let cores = config.cpu.cores.clone();
         let thread = std::thread::Builder::new().name("handshakes".to_owned()).spawn(move || {
@@ -470,7 +470,7 @@ mod tests {
 
     use super::*;
     use crate::config::SecurityConfig;
-    use crate::node::authority::Authority;
+    use crate::node::tls::authority::Authority;
 
     /// A thread's state with one port, and the lane's end of the port. Plain connections are accepted, too.
     fn handshakes(name: &str) -> (HandshakeLoop, SecurePort) {

@@ -14,13 +14,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::StartError;
 use super::identity::{self, DataDirState};
 use super::running::RunningNode;
 use crate::config::Config;
 use crate::disk::DiskLocation;
 use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::io::DiskError;
+use crate::node::error::StartError;
 use crate::types::{LaneId, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,26 +30,26 @@ enum DeviceAction {
 }
 
 /// The devices of a configuration, locked and inspected but unchanged. Empty if the logs are files.
-pub(super) struct ClaimedDevices(Vec<(ClaimedDevice, DeviceAction)>);
+pub(crate) struct ClaimedDevices(Vec<(ClaimedDevice, DeviceAction)>);
 
 #[derive(Clone, Debug)]
-pub(super) struct LogDevices(Vec<Arc<BlockDevice>>);
+pub(crate) struct LogDevices(Vec<Arc<BlockDevice>>);
 
 impl ClaimedDevices {
     /// Claims all devices. Fails if a device cannot be used, or holds something else.
-    pub(super) fn claim(config: &Config, may_format: bool) -> Result<ClaimedDevices, StartError> {
+    pub(crate) fn claim(config: &Config, may_format: bool) -> Result<ClaimedDevices, StartError> {
         ClaimedDevices::claim_by(config, |_| may_format, ClaimedDevice::new)
     }
 
     /// Like [`ClaimedDevices::claim`]. Also formats devices that an unfinished restore has given to `store`.
-    pub(super) fn claim_again(config: &Config, may_format: bool, store: StoreId) -> Result<ClaimedDevices, StartError> {
+    pub(crate) fn claim_again(config: &Config, may_format: bool, store: StoreId) -> Result<ClaimedDevices, StartError> {
         let may_format =
             |held: &DeviceContents| may_format || matches!(held, DeviceContents::Log(log) if log.owner.store == store);
         ClaimedDevices::claim_by(config, may_format, ClaimedDevice::new)
     }
 
     /// Fails as [`ClaimedDevices::claim`] would once the `running` node has stopped.
-    pub(super) fn check(config: &Config, running: Option<&RunningNode>) -> Result<(), StartError> {
+    pub(crate) fn check(config: &Config, running: Option<&RunningNode>) -> Result<(), StartError> {
         let open = |path: &Path| match running {
             Some(node) if node.holds(path) => ClaimedDevice::peek(path),
             _ => ClaimedDevice::new(path),
@@ -87,7 +87,7 @@ impl ClaimedDevices {
     }
 
     /// Opens or formats the devices for the data directory with the id `store`.
-    pub(super) fn open(self, config: &Config, store: StoreId) -> Result<LogDevices, StartError> {
+    pub(crate) fn open(self, config: &Config, store: StoreId) -> Result<LogDevices, StartError> {
         let mut devices = Vec::new();
         for (at, (claim, action)) in self.0.into_iter().enumerate() {
             let device = match action {
@@ -105,7 +105,7 @@ impl ClaimedDevices {
 
 impl LogDevices {
     /// Returns the location of a lane's log, on a device or in files, and its maximum number of segments.
-    pub(super) fn locate_log(&self, config: &Config, lane: LaneId) -> (DiskLocation, u64) {
+    pub(crate) fn locate_log(&self, config: &Config, lane: LaneId) -> (DiskLocation, u64) {
         let device = if self.0.len() == 1 { self.0.first() } else { self.0.get(usize::from(lane.0)) };
         let Some(device) = device else {
             let segments = config.log.segments_max().expect("a log in files has a capacity");

@@ -33,18 +33,18 @@ struct IdentityHeader {
 }
 
 /// A data directory on which no node can start while this value exists.
-pub(super) struct StoppedDirectory {
+pub(crate) struct StoppedDirectory {
     path: PathBuf,
     identity: IdentityHeader,
     _lock: LockedFile,
 }
 
 /// The log of one lane, and its owner.
-pub(super) struct ReadOnlyLog {
-    pub(super) cluster: ClusterId,
-    pub(super) node: NodeId,
-    pub(super) lane: LaneId,
-    pub(super) disk: ReadOnlyDisk,
+pub(crate) struct ReadOnlyLog {
+    pub(crate) cluster: ClusterId,
+    pub(crate) node: NodeId,
+    pub(crate) lane: LaneId,
+    pub(crate) disk: ReadOnlyDisk,
 }
 
 /// The result of reading a checkpoint.
@@ -88,7 +88,7 @@ pub fn verify_checkpoints(directory: &Path) -> Result<Vec<CheckpointReport>, Str
 
 impl StoppedDirectory {
     /// Fails if the directory is in use, or is not a data directory.
-    pub(super) fn open(directory: &Path) -> Result<StoppedDirectory, String> {
+    pub(crate) fn open(directory: &Path) -> Result<StoppedDirectory, String> {
         let path = directory.join("identity.toml");
         let text =
             fs::read_to_string(&path).map_err(|error| format!("{}: not a data directory: {error}", path.display()))?;
@@ -97,7 +97,7 @@ impl StoppedDirectory {
     }
 
     /// Fails if the directory has another number of shards than a configuration.
-    pub(super) fn check_shards(&self, shards: u32) -> Result<(), String> {
+    pub(crate) fn check_shards(&self, shards: u32) -> Result<(), String> {
         let found = self.identity.shards;
         if found == shards {
             return Ok(());
@@ -105,12 +105,12 @@ impl StoppedDirectory {
         Err(format!("{} has {found} shards, but the configuration says shards = {shards}", self.path.display()))
     }
 
-    pub(super) fn checkpoints(&self) -> CheckpointStore {
+    pub(crate) fn checkpoints(&self) -> CheckpointStore {
         CheckpointStore::new(self.path.join("checkpoints"))
     }
 
     /// Returns the log of each lane. `device_advice` says what to do if the logs are on a block device.
-    pub(super) fn logs(&self, device_advice: &str) -> Result<Vec<ReadOnlyLog>, String> {
+    pub(crate) fn logs(&self, device_advice: &str) -> Result<Vec<ReadOnlyLog>, String> {
         let IdentityHeader { cluster, node, lanes, segment_mib, .. } = &self.identity;
         let lost = lost_log(&self.path, *lanes);
         let mut logs = Vec::new();
@@ -131,7 +131,7 @@ impl StoppedDirectory {
 }
 
 /// Returns the log of each lane on a block device. No node can use the device while one of them exists.
-pub(super) fn open_device(path: &Path) -> Result<Vec<ReadOnlyLog>, String> {
+pub(crate) fn open_device(path: &Path) -> Result<Vec<ReadOnlyLog>, String> {
     let claim = ClaimedDevice::read_only(path).map_err(|error| error.to_string())?;
     match claim.contents() {
         DeviceContents::Log(_) => {}
@@ -151,7 +151,7 @@ pub(super) fn open_device(path: &Path) -> Result<Vec<ReadOnlyLog>, String> {
 
 impl ReadOnlyLog {
     /// Returns options that identify the log. They name no shards.
-    pub(super) fn options(&self) -> LogOptions {
+    pub(crate) fn options(&self) -> LogOptions {
         LogOptions {
             cluster: self.cluster,
             node: self.node,
@@ -180,7 +180,7 @@ fn lock_shared(directory: &Path) -> Result<LockedFile, String> {
     Ok(LockedFile::new(file))
 }
 
-pub(super) enum ReadOnlyDisk {
+pub(crate) enum ReadOnlyDisk {
     Files { directory: PathBuf, segment_bytes: u64 },
     Device(LaneRegion),
 }

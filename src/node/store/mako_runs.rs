@@ -14,10 +14,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::files::{hex, read_toml};
+use super::founding;
+use super::identity::lock;
 use crate::compat::directory::identity_file;
 use crate::config::{Config, cluster_id};
-use crate::node::identity::{hex, lock, read_toml};
-use crate::node::{StartError, founding};
+use crate::node::error::StartError;
 
 const ENDED: &str = "ended";
 

@@ -23,13 +23,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_utils::CachePadded;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::StartError;
+use super::files::{hex, if_exists, parse_store, read_toml};
 use super::founding::SharedFounding;
 use crate::compat::directory;
-use crate::config::{Config, MemberRole, lane_directory, parse};
+use crate::config::{Config, MemberRole, lane_directory};
+use crate::node::error::StartError;
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
@@ -39,7 +39,7 @@ use crate::wire::settings::ClusterSettings;
 const FORMAT: u32 = 1;
 
 /// File that marks a directory whose lanes all had a log.
-pub(super) const COMPLETE: &str = "complete";
+pub(crate) const COMPLETE: &str = "complete";
 
 /// File that marks a directory that a peer has rejected as an older copy.
 const OLDER_COPY: &str = "older-copy";
@@ -49,33 +49,33 @@ const RUNNING_STEP: u32 = 64;
 
 /// A data directory, locked by this process.
 #[derive(Debug)]
-pub(super) struct DataDir {
+pub(crate) struct DataDir {
     path: PathBuf,
-    pub(super) store: StoreId,
+    pub(crate) store: StoreId,
     /// The current run on the directory, with the number at its start.
-    pub(super) incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     /// The present number of the directory, for the lane that sends it to the peers.
-    pub(super) number: Arc<CachePadded<AtomicU32>>,
-    pub(super) peers: SharedPeerRecords,
+    pub(crate) number: Arc<CachePadded<AtomicU32>>,
+    pub(crate) peers: SharedPeerRecords,
     /// The voters with which the cluster began. Empty if this node has joined it later.
-    pub(super) first_voters: Vec<NodeId>,
+    pub(crate) first_voters: Vec<NodeId>,
     /// The learners with which the cluster began.
-    pub(super) first_learners: Vec<NodeId>,
+    pub(crate) first_learners: Vec<NodeId>,
     /// Checksum of the backup with which the cluster began; 0: none.
-    pub(super) backup: u16,
+    pub(crate) backup: u16,
     _lock: LockedFile,
 }
 
 /// The known data directories of the peers, behind a lock that is held only for a look-up. Lanes check them at each
 /// greeting; the supervisor saves changes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedPeerRecords {
+pub(crate) struct SharedPeerRecords {
     records: Arc<Mutex<PeerRecords>>,
-    pub(super) founding: SharedFounding,
+    pub(crate) founding: SharedFounding,
 }
 
 impl SharedPeerRecords {
-    pub(super) fn lock(&self) -> MutexGuard<'_, PeerRecords> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, PeerRecords> {
         // No operation leaves the records half changed.
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,15 +83,15 @@ impl SharedPeerRecords {
 
 /// State of a data directory that is not locked yet.
 #[derive(Debug)]
-pub(super) struct DataDirState {
+pub(crate) struct DataDirState {
     /// The store id, if the directory is formatted.
-    pub(super) store: Option<StoreId>,
+    pub(crate) store: Option<StoreId>,
     /// Whether every lane has created its log.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 /// Inspects the data directory of a configuration.
-pub(super) fn inspect(config: &Config) -> Result<DataDirState, StartError> {
+pub(crate) fn inspect(config: &Config) -> Result<DataDirState, StartError> {
     let path = &config.data_dir;
     let found = read_identity(path)?;
     let store = found.map(|found| parse_store(path, &found.store)).transpose()?;
@@ -147,7 +147,7 @@ struct PeerEntry {
 
 impl DataDir {
     /// Checks that a node with this configuration may use its data directory. Changes nothing, and takes no lock.
-    pub(super) fn check(config: &Config) -> Result<(), StartError> {
+    pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         let path = &config.data_dir;
         let Some(found) = read_identity(path)? else { return check_empty(path) };
         found.check_config(config, path)?;
@@ -156,7 +156,7 @@ impl DataDir {
     }
 
     /// Opens the data directory of a configuration. Formats it if it is empty or missing.
-    pub(super) fn open(config: &Config) -> Result<DataDir, StartError> {
+    pub(crate) fn open(config: &Config) -> Result<DataDir, StartError> {
         let path = config.data_dir.clone();
         DataDir::check(config)?;
         fs::create_dir_all(&path).map_err(|error| StartError::data_dir(&path, "cannot create it", error))?;
@@ -199,7 +199,7 @@ impl DataDir {
     }
 
     /// Returns this node's identity on one lane, for its greetings.
-    pub(super) fn identity(&self, config: &Config, lane: LaneId) -> Identity {
+    pub(crate) fn identity(&self, config: &Config, lane: LaneId) -> Identity {
         Identity {
             cluster: config.cluster_id(),
             node: config.node_id(),
@@ -213,7 +213,7 @@ impl DataDir {
     }
 
     /// Records that every lane has a log.
-    pub(super) fn mark_complete(&self) -> Result<(), StartError> {
+    pub(crate) fn mark_complete(&self) -> Result<(), StartError> {
         if self.path.join(COMPLETE).exists() {
             return Ok(());
         }
@@ -222,7 +222,7 @@ impl DataDir {
     }
 
     /// Raises the number of the directory, so that peers can tell copies made until now from the directory itself.
-    pub(super) fn raise_incarnation(&self) -> Result<(), StartError> {
+    pub(crate) fn raise_incarnation(&self) -> Result<(), StartError> {
         // A run that no peer has accepted makes no promises. An older copy must not become the newest one by waiting.
         if self.peers.lock().0.iter().any(|record| record.current.is_some()) {
             self.number.store(increment_incarnation(&self.path, RUNNING_STEP)?, Ordering::Relaxed);
@@ -232,7 +232,7 @@ impl DataDir {
 
     /// Stops raising the number, because a peer knows a newer one. Otherwise this older copy would soon seem the
     /// newest.
-    pub(super) fn freeze_incarnation(&self) {
+    pub(crate) fn freeze_incarnation(&self) {
         let marker = self.path.join(OLDER_COPY);
         if !marker.exists()
             && let Err(error) = durable_file::replace(&self.path.join(OLDER_COPY), b"")
@@ -242,7 +242,7 @@ impl DataDir {
     }
 
     /// Saves the data directories of the peers, and the founding of the cluster.
-    pub(super) fn write_peers(&self) -> io::Result<()> {
+    pub(crate) fn write_peers(&self) -> io::Result<()> {
         let records = self.peers.lock().clone();
         self.peers.founding.save(&self.path, &records)?;
         let entry = |(node, pinned): (NodeId, StoreIncarnation)| {
@@ -260,10 +260,10 @@ impl DataDir {
 }
 
 /// File that marks a directory that is being made from a backup.
-pub(super) const RESTORING: &str = "restoring";
+pub(crate) const RESTORING: &str = "restoring";
 
 /// Writes the identity of a directory that was restored from a backup with this checksum.
-pub(super) fn write_restored(config: &Config, store: StoreId, backup: u16) -> Result<(), StartError> {
+pub(crate) fn write_restored(config: &Config, store: StoreId, backup: u16) -> Result<(), StartError> {
     write_identity(&config.data_dir, &IdentityFile { backup, ..IdentityFile::of(config, store) })
 }
 
@@ -321,7 +321,7 @@ impl IdentityFile {
 
 /// Returns the first lane whose log has existed and is missing. That log held votes and records that this node had
 /// promised to keep. With a new one, it could vote twice in a term and help to commit without the earlier records.
-pub(super) fn lost_log(path: &Path, lanes: u16) -> Option<LaneId> {
+pub(crate) fn lost_log(path: &Path, lanes: u16) -> Option<LaneId> {
     let has_segment = |lane| {
         let entries = fs::read_dir(lane_directory(path, lane)).into_iter().flatten().flatten();
         let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -332,22 +332,6 @@ pub(super) fn lost_log(path: &Path, lanes: u16) -> Option<LaneId> {
 
 fn read_identity(path: &Path) -> Result<Option<IdentityFile>, StartError> {
     read_toml(&directory::identity_file(path))
-}
-
-/// Returns `None` instead of an error if there is no such file or directory.
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Returns the contents of a file, or `None` if there is no such file.
-pub(super) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, StartError> {
-    let text = if_exists(fs::read_to_string(file));
-    let text = text.map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
-    let parsed = text.map(|text| parse(&text)).transpose();
-    parsed.map_err(|what| StartError::data_dir(file, "it is damaged", io::Error::other(what)))
 }
 
 fn read_peers(path: &Path) -> Result<PeerRecords, StartError> {
@@ -386,7 +370,7 @@ fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
 }
 
 /// Rejects a directory that is not empty and has no identity.
-pub(super) fn check_empty(path: &Path) -> Result<(), StartError> {
+pub(crate) fn check_empty(path: &Path) -> Result<(), StartError> {
     if path.join(RESTORING).exists() {
         let reason = "it is not empty: a restore has not finished there; run `plimsoll restore` again".to_owned();
         return Err(StartError::DataDirMismatch { path: path.to_owned(), reason });
@@ -407,7 +391,7 @@ pub(super) fn check_empty(path: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-pub(super) fn lock(path: &Path) -> Result<LockedFile, StartError> {
+pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
     let file = path.join("lock");
     let failed = |error| StartError::data_dir(&file, "cannot lock it", error);
     let mut lock =
@@ -448,23 +432,13 @@ fn write_identity(path: &Path, identity: &IdentityFile) -> Result<(), StartError
         .map_err(|error| StartError::data_dir(path, "cannot write identity.toml", error))
 }
 
-pub(super) fn parse_store(file: &Path, text: &str) -> Result<StoreId, StartError> {
-    u64::from_str_radix(text, 16)
-        .map(StoreId)
-        .map_err(|error| StartError::data_dir(file, "a store id is not a hexadecimal number", io::Error::other(error)))
-}
-
 /// Draws the id of a new data directory.
-pub(super) fn new_store(joins: bool) -> StoreId {
+pub(crate) fn new_store(joins: bool) -> StoreId {
     if joins { StoreId::joining((random_u64() >> 32) as u32 | 1) } else { StoreId(random_u64() | 2) }
 }
 
-pub(super) fn hex(number: u64) -> String {
-    format!("{number:016x}")
-}
-
 /// Returns a random number other than 0, from the source that seeds the standard library's hash maps.
-pub(super) fn random_u64() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish().max(1)
 }
 

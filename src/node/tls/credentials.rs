@@ -10,7 +10,7 @@ use rustix::fs::Timespec;
 use rustls::pki_types::CertificateDer;
 
 use super::certificate;
-use super::kafka::Passwords;
+use super::passwords::Passwords;
 use crate::config::{AdminAccess, Config};
 use crate::link::tcp::Principal;
 use crate::logging::{Level, log};
@@ -21,30 +21,30 @@ use crate::wire::seal::FrameKeys;
 
 /// The identity of this node and the roles of others, shared with the thread. Replaced while the node runs.
 #[derive(Clone, Debug)]
-pub(super) struct SharedSecurity(Arc<Mutex<Arc<Security>>>);
+pub(crate) struct SharedSecurity(Arc<Mutex<Arc<Security>>>);
 
 #[derive(Debug)]
-pub(super) struct Security {
-    pub(super) identity: TlsIdentity,
-    pub(super) roles: Roles,
-    pub(super) passwords: Passwords,
-    pub(super) accepts_plain: bool,
+pub(crate) struct Security {
+    pub(crate) identity: TlsIdentity,
+    pub(crate) roles: Roles,
+    pub(crate) passwords: Passwords,
+    pub(crate) accepts_plain: bool,
     expiry: Option<SystemTime>,
 }
 
 impl SharedSecurity {
     /// Loads the files of the configuration. Returns `None` if connections are plain.
-    pub(super) fn load(config: &Config) -> Result<Option<SharedSecurity>, SecurityError> {
+    pub(crate) fn load(config: &Config) -> Result<Option<SharedSecurity>, SecurityError> {
         let found = Security::load(config)?;
         Ok(found.map(|security| SharedSecurity(Arc::new(Mutex::new(Arc::new(security))))))
     }
 
-    pub(super) fn get(&self) -> Arc<Security> {
+    pub(crate) fn get(&self) -> Arc<Security> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the configuration of HTTPS, or `None` for HTTP. Every role may read metrics.
-    pub(super) fn https(&self, access: AdminAccess) -> Option<HttpsConfig> {
+    pub(crate) fn https(&self, access: AdminAccess) -> Option<HttpsConfig> {
         let tls_of = match access {
             AdminAccess::Certificate => TlsIdentity::https,
             AdminAccess::Tls => TlsIdentity::open_https,
@@ -60,7 +60,7 @@ impl SharedSecurity {
     /// Loads the files again. Established connections continue. After an error everything stays as it is.
     ///
     /// `security.required` changes only with a restart, which also checks the own addresses and applies to datagrams.
-    pub(super) fn reload(&self, config: &Config) -> Result<(), SecurityError> {
+    pub(crate) fn reload(&self, config: &Config) -> Result<(), SecurityError> {
         if let Some(security) = Security::load(config)? {
             let security = Security { accepts_plain: self.get().accepts_plain, ..security };
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(security);
@@ -88,7 +88,7 @@ impl Security {
     }
 
     /// Secures a connection with a node over a blocking socket. The time limit applies to the whole handshake.
-    pub(super) fn dial(&self, socket: &TcpStream, timeout: Duration) -> io::Result<FrameKeys> {
+    pub(crate) fn dial(&self, socket: &TcpStream, timeout: Duration) -> io::Result<FrameKeys> {
         let deadline = Instant::now() + timeout;
         let mut handshake = self.identity.dial();
         socket.set_nonblocking(true)?;
@@ -110,7 +110,7 @@ impl Security {
 
     /// Returns the holder of a certificate, and the requests that it may make. Fails if it lacks a role, or must be a
     /// node and is none.
-    pub(super) fn access(
+    pub(crate) fn access(
         &self,
         certificate: Option<&CertificateDer<'_>>,
         must_be_node: bool,
@@ -130,7 +130,7 @@ impl Security {
     }
 
     /// Returns for how long all certificates are valid.
-    pub(super) fn time_left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.expiry.map_or(Duration::ZERO, |expiry| expiry.duration_since(SystemTime::now()).unwrap_or_default())
     }
 }
@@ -140,7 +140,7 @@ impl Security {
 mod tests {
     use super::*;
     use crate::config::SecurityConfig;
-    use crate::node::authority::Authority;
+    use crate::node::tls::authority::Authority;
 
     /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
     #[test]

@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Takes overviews of the cluster while somebody looks at them, on a thread of its own.
 #[derive(Clone, Debug)]
-pub(super) struct OverviewFeed {
+pub(crate) struct OverviewFeed {
     cluster: Arc<str>,
     node: NodeId,
     options: ClientOptions,
@@ -42,14 +42,14 @@ struct FeedState {
 }
 
 impl OverviewFeed {
-    pub(super) fn new(config: &Config) -> OverviewFeed {
+    pub(crate) fn new(config: &Config) -> OverviewFeed {
         let options = ClientOptions { deadline: REQUEST_TIMEOUT, ..config.client_options() };
         let cluster = Arc::from(config.cluster.as_str());
         OverviewFeed { cluster, node: config.node_id(), options, state: Arc::default() }
     }
 
     /// Returns the newest overview as JSON, or `null` if there is none yet.
-    pub(super) fn newest(&self) -> String {
+    pub(crate) fn newest(&self) -> String {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.requested_at = Some(Instant::now());
         if !state.is_running {

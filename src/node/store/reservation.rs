@@ -2,10 +2,10 @@
 
 use std::io;
 
-use super::StartError;
 use crate::config::Config;
 use crate::io::Disk;
 use crate::log::Log;
+use crate::node::error::StartError;
 use crate::types::LaneId;
 
 /// The beginning of every record of the gateway, without its version.
@@ -13,7 +13,7 @@ const GATEWAY_PREFIX: &[u8] = b"kafka\0\0";
 
 /// Checks the reserved shards of a lane, right after its log was opened. A shard that the gateway has written last is
 /// the gateway's already.
-pub(super) fn check(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> Result<(), StartError> {
+pub(crate) fn check(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> Result<(), StartError> {
     for shard in config.shards_of(lane).filter(|shard| *shard >= config.first_reserved_shard()) {
         if log.read_last_record(shard).is_some_and(|payload| !payload.starts_with(GATEWAY_PREFIX)) {
             return Err(StartError::Kafka(io::Error::other(format!(

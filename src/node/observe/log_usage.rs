@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 
 /// Decides when to warn about the log of one lane.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LogUsageMonitor {
+pub(crate) struct LogUsageMonitor {
     /// The used bytes at the beginning of the previous and of the current period.
     samples: [Option<(Instant, u64)>; 2],
     last_warning: Option<Warning>,
@@ -33,7 +33,7 @@ struct Warning {
 impl LogUsageMonitor {
     /// Returns a warning if one is due: at each threshold once, and from the second one on in every period in which the
     /// log grew or rejected submits. `rejected` is the number of submits that the lane has rejected because of it.
-    pub(super) fn observe(&mut self, now: Instant, usage: LogUsage, rejected: u64) -> Option<String> {
+    pub(crate) fn observe(&mut self, now: Instant, usage: LogUsage, rejected: u64) -> Option<String> {
         let LogUsage { used_bytes, capacity_bytes, limit_bytes, pinned_by } = usage;
         if self.samples[1].is_none_or(|(since, _)| now.duration_since(since) >= PERIOD) {
             self.samples = [self.samples[1], Some((now, used_bytes))];

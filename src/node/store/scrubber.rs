@@ -23,10 +23,10 @@ use crate::logging::{Level, log};
 use crate::os::affinity::use_all_cores;
 
 /// Bytes that are read in a second by default. A log of 4 GiB takes 17 minutes.
-pub(super) const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
+pub(crate) const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 
 /// Time between the end of one search and the next, by default.
-pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Time after which damage must still be there. Writes in flight have then finished.
 const CONFIRM_DELAY: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ enum DamagePlace {
 
 /// Searches one lane's log. Dropping it ends its thread.
 #[derive(Debug)]
-pub(super) struct Scrubber {
+pub(crate) struct Scrubber {
     /// Dropping it stops the search.
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -80,7 +80,7 @@ impl DamageSender {
 
 impl Scrubber {
     /// Starts the search. Without a thread for it, the log is used unchecked.
-    pub(super) fn start(reader: SegmentReader, options: LogOptions, config: &LogConfig) -> Scrubber {
+    pub(crate) fn start(reader: SegmentReader, options: LogOptions, config: &LogConfig) -> Scrubber {
         let (stop, stopped) = channel();
         let (sender, found) = channel();
         let has_found = Arc::default();
@@ -104,7 +104,7 @@ impl Scrubber {
     }
 
     /// Passes the damage that was found since the last call to the lane.
-    pub(super) fn report_to(&self, lane: &mut Lane<impl Platform>) {
+    pub(crate) fn report_to(&self, lane: &mut Lane<impl Platform>) {
         // Called in every turn, so it writes only if there is something.
         if !self.has_found.load(Ordering::Relaxed) || !self.has_found.swap(false, Ordering::Acquire) {
             return;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The protocol of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum IpProtocol {
+pub(crate) enum IpProtocol {
     Tcp,
     Udp,
 }
@@ -17,7 +17,7 @@ const LISTENING: &str = "0A";
 
 /// The process that holds the lock of a data directory.
 #[derive(Debug)]
-pub(super) struct RunningNode {
+pub(crate) struct RunningNode {
     /// The targets of its descriptors. `None` if this user may not see them: it may then hold anything.
     files: Option<Vec<PathBuf>>,
     /// Its bound ports, without those that [`RunningNode::take_port`] has returned.
@@ -26,7 +26,7 @@ pub(super) struct RunningNode {
 
 impl RunningNode {
     /// Finds the process by the id in the directory's lock file. Takes no lock, which would keep a node from starting.
-    pub(super) fn find(data_dir: &Path) -> Option<RunningNode> {
+    pub(crate) fn find(data_dir: &Path) -> Option<RunningNode> {
         let lock = data_dir.join("lock").canonicalize().ok()?;
         let process: u32 = fs::read_to_string(&lock).ok()?.trim().parse().ok()?;
         let files: Vec<PathBuf> = match open_files(process) {
@@ -40,12 +40,12 @@ impl RunningNode {
     }
 
     /// Returns whether the node has this file or device open.
-    pub(super) fn holds(&self, path: &Path) -> bool {
+    pub(crate) fn holds(&self, path: &Path) -> bool {
         self.files.as_ref().is_none_or(|files| path.canonicalize().is_ok_and(|path| files.contains(&path)))
     }
 
     /// Returns whether the node has bound this port. Each of its sockets counts for one call.
-    pub(super) fn take_port(&self, protocol: IpProtocol, port: u16) -> bool {
+    pub(crate) fn take_port(&self, protocol: IpProtocol, port: u16) -> bool {
         let mut ports = self.ports.borrow_mut();
         let at = ports.iter().position(|bound| *bound == (protocol, port));
         at.map(|at| ports.swap_remove(at)).is_some() || self.files.is_none()

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::StartError;
-use super::identity::{hex, parse_store, read_toml};
-use super::lane::LaneEvent;
+use super::files::{hex, parse_store, read_toml};
 use crate::config::{Config, Member};
 use crate::logging::{Level, log};
+use crate::node::error::StartError;
+use crate::node::event::LaneEvent;
 use crate::os::durable_file;
 use crate::types::random::mix;
 use crate::types::{FoundingId, Incarnation, NodeId, NodeSet};
@@ -22,7 +22,7 @@ use crate::wire::founding::{FoundingState, Origin, SavedFounding};
 use crate::wire::hello::HelloError;
 use crate::wire::identity::PeerRecords;
 
-pub(super) const FILE: &str = "history.toml";
+pub(crate) const FILE: &str = "history.toml";
 
 const FORMAT: u32 = 1;
 
@@ -57,7 +57,7 @@ struct RunEntry {
 
 /// The node's [`FoundingState`], behind a lock that is held only for a look-up.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedFounding(Arc<Mutex<TimedFounding>>);
+pub(crate) struct SharedFounding(Arc<Mutex<TimedFounding>>);
 
 #[derive(Debug, Default)]
 struct TimedFounding {
@@ -75,7 +75,7 @@ impl TimedFounding {
 
 /// Writes the file of a directory that is restored from a backup with this digest. Nodes from a backup with another
 /// content have another founding, and are rejected.
-pub(super) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
+pub(crate) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
     let file =
         HistoryFile { format: FORMAT, founding, cluster_exists: true, rewrite_readers: Vec::new(), run: Vec::new() };
@@ -86,7 +86,7 @@ pub(super) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
 impl SharedFounding {
     /// Reads the file of a data directory, and adds its runs to `records`. `restored` is the checksum of the settings
     /// if the directory was restored from a backup.
-    pub(super) fn load(
+    pub(crate) fn load(
         config: &Config,
         restored: Option<u32>,
         records: &mut PeerRecords,
@@ -120,7 +120,7 @@ impl SharedFounding {
     }
 
     /// Writes the file of a data directory.
-    pub(super) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
+    pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
         let SavedFounding { founding, exists, rewrite_readers } = self.lock().state.saved;
         let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
         let founding = hex(founding.map_or(0, FoundingId::get));
@@ -147,7 +147,7 @@ impl SharedFounding {
     }
 
     /// Changes the state, and has the supervisor save it if necessary.
-    pub(super) fn update<T>(&self, events: &Sender<LaneEvent>, change: impl FnOnce(&mut FoundingState) -> T) -> T {
+    pub(crate) fn update<T>(&self, events: &Sender<LaneEvent>, change: impl FnOnce(&mut FoundingState) -> T) -> T {
         let state = &mut self.lock().state;
         let before = state.saved;
         let result = change(state);
@@ -159,25 +159,25 @@ impl SharedFounding {
     }
 
     /// Records that a greeting with a peer has failed, at this end or the other.
-    pub(super) fn note_rejection(&self, error: HelloError) {
+    pub(crate) fn note_rejection(&self, error: HelloError) {
         if matches!(error, HelloError::Founding { .. }) {
             self.lock().rival_seen_at = Some(Instant::now());
         }
     }
 
     /// Returns the origin for a greeting.
-    pub(super) fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> Origin {
         let founding = self.lock();
         Origin { rival: founding.recent_rival().map(|(_, rival)| rival), ..founding.state.origin() }
     }
 
     /// Returns the peer that has recently greeted with another founding. New clients refuse this node meanwhile.
-    pub(super) fn rival(&self) -> Option<NodeId> {
+    pub(crate) fn rival(&self) -> Option<NodeId> {
         self.lock().recent_rival().map(|(peer, _)| peer)
     }
 
     /// Implements [`Observer::may_found`](crate::lane::Observer::may_found).
-    pub(super) fn may_found(&self) -> bool {
+    pub(crate) fn may_found(&self) -> bool {
         let founding = &mut *self.lock();
         if founding.state.may_found() {
             let has_waited = founding.started_at.is_none_or(|started_at| started_at.elapsed() >= FOUNDING_DELAY);

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use crossbeam_utils::atomic::AtomicCell;
 
-use super::identity::SharedPeerRecords;
-use super::lane::LaneEvent;
 use super::log_usage::LogUsageMonitor;
-use super::members::AlignerHandle;
 use crate::io::{DiskError, LinkFallback};
 use crate::lane::{Impairment, Observer};
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
+use crate::node::event::LaneEvent;
+use crate::node::members::AlignerHandle;
+use crate::node::store::identity::SharedPeerRecords;
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
 use crate::types::{Incarnation, LaneId, NodeId, NodeSet, ShardId};
@@ -24,16 +24,16 @@ use crate::wire::founding::FoundingState;
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 #[derive(Debug)]
-pub(super) struct EventLogger {
+pub(crate) struct LaneObserver {
     node: NodeId,
     lane: LaneId,
     changes: Cell<RoleChanges>,
     /// Number of malformed frames. Beyond [`MALFORMED_LINES_MAX`] they are counted but not logged.
-    pub(super) malformed_frames: u64,
+    pub(crate) malformed_frames: u64,
     /// Peers whose last greeting this lane has rejected. The lane's links write it.
-    pub(super) rejected: Rc<Cell<NodeSet>>,
+    pub(crate) rejected: Rc<Cell<NodeSet>>,
     /// Updated by the links of the lane.
-    pub(super) fallback: Arc<AtomicCell<LinkFallback>>,
+    pub(crate) fallback: Arc<AtomicCell<LinkFallback>>,
     log_usage: LogUsageMonitor,
     peers: SharedPeerRecords,
     event_sender: Sender<LaneEvent>,
@@ -66,15 +66,15 @@ impl RoleChanges {
     }
 }
 
-impl EventLogger {
-    pub(super) fn new(
+impl LaneObserver {
+    pub(crate) fn new(
         node: NodeId,
         lane: LaneId,
         peers: SharedPeerRecords,
         event_sender: Sender<LaneEvent>,
         aligner: Option<AlignerHandle>,
-    ) -> EventLogger {
-        EventLogger {
+    ) -> LaneObserver {
+        LaneObserver {
             node,
             lane,
             changes: Cell::default(),
@@ -90,7 +90,7 @@ impl EventLogger {
 
     /// Logs the summary of role changes when its period has ended. Called in every turn.
     #[inline]
-    pub(super) fn summarise(&self) {
+    pub(crate) fn summarise(&self) {
         if self.changes.get().unreported() > 0 {
             self.end_period(Instant::now());
         }
@@ -139,7 +139,7 @@ impl EventLogger {
     }
 }
 
-impl Observer for EventLogger {
+impl Observer for LaneObserver {
     fn role_changed(&mut self, shard: ShardId, change: RoleChange) {
         self.log_change(Instant::now(), shard, change);
         if shard == ShardId(0)
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn excess_role_changes_are_counted_by_kind() {
-        let mut lines = EventLogger::new(NodeId(1), LaneId(0), SharedPeerRecords::default(), channel().0, None);
+        let mut lines = LaneObserver::new(NodeId(1), LaneId(0), SharedPeerRecords::default(), channel().0, None);
         let begun = Instant::now();
         for number in 0..1000 {
             let (role, leader) = match number % 4 {

@@ -10,7 +10,7 @@ use crate::metrics::{Family, MetricSink};
 const TICK_NS: u64 = 10_000_000;
 
 /// Collects what the kernel reports. Reads files, so it must not run on a lane's thread.
-pub(super) fn collect(sink: &mut dyn MetricSink) {
+pub(crate) fn collect(sink: &mut dyn MetricSink) {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     sink.put(Family::Clock, &[], u64::try_from(clock.as_nanos()).unwrap_or(u64::MAX));
     for (lane, waited_ns) in core_waits() {

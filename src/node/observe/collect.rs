@@ -4,10 +4,8 @@
 use core::fmt::Display;
 use core::time::Duration;
 
-use super::client_mux::ClientMux;
 use super::host_metrics;
-use super::links::{AnyLink, Links};
-use super::logging::EventLogger;
+use super::observer::LaneObserver;
 use crate::config::{Config, Member};
 use crate::health::{ShardEvidence, Verdict, Witness, assess};
 use crate::lane::metrics::ShardMetrics;
@@ -15,6 +13,8 @@ use crate::lane::{Impairment, Lane, Platform};
 use crate::link::{self, datagram, udp};
 use crate::log;
 use crate::metrics::{Family, LaneVerdict, MetricSink};
+use crate::node::client_mux::ClientMux;
+use crate::node::links::{AnyLink, Links};
 use crate::raft::Role;
 use crate::types::{Histogram, NodeId};
 use crate::watermark::table::WatermarkTable;
@@ -24,8 +24,8 @@ use crate::wire::client::RecordStage;
 const SHARD_METRICS_MAX: u32 = 1024;
 
 /// Collects all metrics of a lane, in a cluster with `shards` shards.
-pub(super) fn lane(
-    lane: &Lane<impl Platform<PeerTransport = Links, ClientTransport = ClientMux, Observer = EventLogger>>,
+pub(crate) fn lane(
+    lane: &Lane<impl Platform<PeerTransport = Links, ClientTransport = ClientMux, Observer = LaneObserver>>,
     shards: u32,
     sink: &mut dyn MetricSink,
 ) {
@@ -62,7 +62,7 @@ pub(super) fn lane(
 }
 
 /// Judges the shards of a lane by its own observations. `rival` is a peer that runs another founding.
-pub(super) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option<NodeId>) -> LaneVerdict {
+pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option<NodeId>) -> LaneVerdict {
     let foreign = rival.into_iter().collect();
     let node = config.node_id();
     let nodes = config.members.iter().map(Member::node_id).collect();
@@ -91,7 +91,7 @@ fn latencies_of(stage: RecordStage, latencies: &Histogram, sink: &mut dyn Metric
 }
 
 /// Collects the metrics that belong to no lane.
-pub(super) fn node(
+pub(crate) fn node(
     cluster: &str,
     node: NodeId,
     validity: Option<Duration>,

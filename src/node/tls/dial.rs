@@ -10,10 +10,10 @@ use crate::security::FrameSocket;
 use crate::wire::hello::{Greeting, Hello, Welcome};
 
 /// Time that a peer has for each answer. A node that stops waits no longer.
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to a peer. With `security`, seals the connection.
-pub(super) fn connect(address: &Address, security: Option<&SharedSecurity>) -> io::Result<FrameSocket> {
+pub(crate) fn connect(address: &Address, security: Option<&SharedSecurity>) -> io::Result<FrameSocket> {
     let socket = connect_plain(address)?;
     let Some(security) = security.map(SharedSecurity::get) else { return Ok(FrameSocket::new(socket, None)) };
     match security.dial(&socket, PEER_TIMEOUT) {
@@ -34,7 +34,7 @@ fn connect_plain(address: &Address) -> io::Result<TcpStream> {
 }
 
 /// Sends the hello, and returns the peer's welcome. The caller checks it.
-pub(super) fn greet(socket: &mut FrameSocket, hello: Hello) -> io::Result<Welcome> {
+pub(crate) fn greet(socket: &mut FrameSocket, hello: Hello) -> io::Result<Welcome> {
     socket.send(&Greeting::Hello(hello).encode(), &[])?;
     let mut frame = Vec::new();
     socket.receive(&mut frame)?;

@@ -1,0 +1,36 @@
+//! Reads the small files of a data directory, and writes their numbers.
+
+use std::path::Path;
+use std::{fs, io};
+
+use serde::de::DeserializeOwned;
+
+use crate::config::parse;
+use crate::node::error::StartError;
+use crate::types::StoreId;
+
+/// Returns `None` instead of an error if there is no such file or directory.
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the contents of a file, or `None` if there is no such file.
+pub(crate) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, StartError> {
+    let text = if_exists(fs::read_to_string(file));
+    let text = text.map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
+    let parsed = text.map(|text| parse(&text)).transpose();
+    parsed.map_err(|what| StartError::data_dir(file, "it is damaged", io::Error::other(what)))
+}
+
+pub(crate) fn parse_store(file: &Path, text: &str) -> Result<StoreId, StartError> {
+    u64::from_str_radix(text, 16)
+        .map(StoreId)
+        .map_err(|error| StartError::data_dir(file, "a store id is not a hexadecimal number", io::Error::other(error)))
+}
+
+pub(crate) fn hex(number: u64) -> String {
+    format!("{number:016x}")
+}
