@@ -4,9 +4,9 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::large_records::{RecordAssembly, RecordParts};
 use super::metrics::RejectedSubmits;
 use super::shard::AcceptedSubmit;
+use super::shard::large_records::{RecordAssembly, RecordParts};
 use crate::io::{ClientId, ClientTransport};
 use crate::types::{Access, Index, Time};
 use crate::wire::client::{Outcome, Reply, Request};

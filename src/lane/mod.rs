@@ -26,46 +26,29 @@
 //!
 //! A lane reaches its environment only through [`Platform`], so the simulator runs the same code.
 
-mod addresses;
-mod balance;
-mod catch_up;
 mod clients;
 mod context;
 mod drain;
-mod founding;
-mod health;
-mod heartbeats;
 mod idle;
 mod inspect;
-mod large_records;
 mod latencies;
-mod legacy;
-mod lifelines;
-mod members;
 pub mod metrics;
 mod outbox;
 mod pacer;
-mod peers;
-mod reads;
 mod relay;
-mod repair;
-mod report;
 mod requests;
-mod reserved;
 mod shard;
 mod space;
 mod stall;
-mod streams;
 #[cfg(test)]
 mod tests;
 mod timers;
 pub mod turn;
-mod watchers;
 
 use alloc::vec::Vec;
 
 pub use self::drain::{DRAIN_BOUND, DrainSummary};
-pub use self::health::Impairment;
+pub use self::shard::health::Impairment;
 pub use self::turn::{Lane, StopReason, Turn};
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
 use crate::log::{LogUsage, RepairNote};

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::LaneOptions;
-use super::catch_up::Pass;
+use super::shard::catch_up::Pass;
 use crate::io::{Disk, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::log::Log;
@@ -153,7 +153,7 @@ pub(super) struct ShardEntries<'a, D> {
     pub(super) gate: Gate,
 }
 
-/// Holds back the entries for followers that may have to catch up: see [`super::catch_up`].
+/// Holds back the entries for followers that may have to catch up: see [`super::shard::catch_up`].
 pub(super) struct Gate {
     pub(super) commit: Index,
     pub(super) lagging: NodeSet,

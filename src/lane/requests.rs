@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use super::Platform;
 use super::clients::ClientRef;
 use super::context::Context;
-use super::large_records::{self, RecordAssembly};
-use super::reads::{LogRead, ReadContent};
+use super::shard::large_records::{self, RecordAssembly};
+use super::shard::reads::{LogRead, ReadContent};
 use super::shard::{Shard, position_of};
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
@@ -63,7 +63,7 @@ impl Requests {
                     waiting.for_each(|shard| cx.active.insert(shard.position));
                     (0, Admission::Done, 0)
                 }
-                ClientEvent::Lifeline(id, event) => return super::lifelines::on_event(shards, cx, id, event),
+                ClientEvent::Lifeline(id, event) => return super::shard::lifelines::on_event(shards, cx, id, event),
                 ClientEvent::EvictIdle(client) => {
                     return if cx.clients.send_go_away_if_idle(client) { Flow::Continue } else { Flow::Retry };
                 }
@@ -247,7 +247,7 @@ fn on_request<P: Platform>(
             Err(outcome) => cx.clients.answer(client, request, outcome),
         },
         Request::Leadership { request, after, .. } => shard.watch(cx, client, request, after),
-        Request::Founding { request, .. } => super::founding::on_request(cx, client, request),
+        Request::Founding { request, .. } => super::shard::founding::on_request(cx, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
             let outcome = shard.set_target(cx, voters, learners);
             cx.clients.answer(client, request, outcome);

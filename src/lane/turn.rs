@@ -1,4 +1,4 @@
-//! The turn of a lane: the loop body of a pinned core. Read this page first, then `shard.rs`.
+//! The turn of a lane: the loop body of a pinned core. Read this page first, then `shard/mod.rs`.
 //!
 //! A turn polls four inputs. It delivers the results of each input before it polls the next one.
 //! ```text
@@ -25,19 +25,16 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::catch_up;
 use super::context::Context;
 use super::drain::{self, DrainSummary};
-use super::founding;
-use super::health::{HealthCheck, Impairment};
-use super::heartbeats;
 use super::metrics::TurnStats;
-use super::peers::Peers;
-use super::repair::{self, LaneRepairs};
 use super::requests::Requests;
-use super::shard::{Shard, position_of};
+use super::shard::health::{HealthCheck, Impairment};
+use super::shard::peers::Peers;
+use super::shard::repair::{self, LaneRepairs};
+use super::shard::streams::{self, LaneStreams};
+use super::shard::{Shard, catch_up, founding, heartbeats, position_of};
 use super::stall::{LATE_MIN, StallDetector};
-use super::streams::{self, LaneStreams};
 use super::{LaneOptions, Observer, Platform};
 use crate::io::{ClientTransport, Clock, DiskError, Parker, PeerTransport, SegmentId};
 use crate::log::{Log, LogEvent, RecoveredShard};

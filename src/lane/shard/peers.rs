@@ -2,15 +2,12 @@
 
 use alloc::vec::Vec;
 
-use super::catch_up;
-use super::context::Context;
-use super::heartbeats;
 use super::reserved::{CatchUp, cut_append};
-use super::shard::{Shard, position_of};
 use super::streams::LaneStreams;
-use super::{Observer, Platform};
-use super::{founding, repair};
+use super::{Shard, catch_up, founding, heartbeats, position_of, repair};
 use crate::io::{PeerEvent, PeerTransport};
+use crate::lane::context::Context;
+use crate::lane::{Observer, Platform};
 use crate::log::record;
 use crate::raft::{AppendPlan, Input, Message};
 use crate::types::{Index, NodeId, ShardId};
@@ -19,14 +16,14 @@ use crate::wire::founding::FoundingNote;
 use crate::wire::repair::RepairMessage;
 
 #[derive(Default)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     /// Rejected appends of this turn. Only after its poll can the link tell whether their entries are still in transit.
     rejections: Vec<(NodeId, ShardId, Message)>,
     catch_up: CatchUp,
 }
 
 impl Peers {
-    pub(super) fn on_event<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, event: PeerEvent<'_>) {
+    pub(crate) fn on_event<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, event: PeerEvent<'_>) {
         match event {
             PeerEvent::Up(peer) => {
                 cx.has_new_peers = true;
@@ -59,7 +56,7 @@ impl Peers {
                     (_, Ok(note)) => founding::on_note(cx, from, note),
                     _ => match (RepairMessage::decode(bytes), wire::relay::decode(bytes)) {
                         (Ok(message), _) => repair::on_message(cx, from, message),
-                        (_, Ok(message)) => super::relay::on_message(cx, from, message),
+                        (_, Ok(message)) => crate::lane::relay::on_message(cx, from, message),
                         _ => cx.observer.malformed_frame(from, &malformed),
                     },
                 },
@@ -109,7 +106,7 @@ impl Peers {
 
     /// Processes the rejected appends of this turn. Over datagrams a short frame can overtake a long one, so the
     /// entries that a follower lacks may still be in transit.
-    pub(super) fn process_rejections<P: Platform>(
+    pub(crate) fn process_rejections<P: Platform>(
         &mut self,
         shards: &mut [Shard],
         cx: &mut Context<P>,
@@ -129,7 +126,7 @@ impl Peers {
     }
 
     /// Pins the connected peers after a commit or a granted vote, because they may have contributed to it.
-    pub(super) fn pin<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
+    pub(crate) fn pin<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
         if cx.has_new_peers && cx.have_peers_promised {
             link.pin_peers();
             founding::advance(shards, cx, link);

@@ -3,17 +3,17 @@
 
 use alloc::vec::Vec;
 
-use super::Platform;
-use super::clients::ClientRef;
-use super::context::Context;
-use super::shard::Shard;
+use super::Shard;
+use crate::lane::Platform;
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
 use crate::raft::Role;
 use crate::types::Term;
 use crate::wire::client::Reply;
 
 /// The waiting requests of one shard, at most one for each client. They do not keep an idle client connected.
 #[derive(Default)]
-pub(super) struct Watchers {
+pub(crate) struct Watchers {
     waiting: Vec<Watcher>,
     /// The last term in which this node has led and committed an entry.
     announced: Term,
@@ -26,7 +26,7 @@ struct Watcher {
 }
 
 impl Watchers {
-    pub(super) fn remove_client(&mut self, client: Option<ClientRef>) {
+    pub(crate) fn remove_client(&mut self, client: Option<ClientRef>) {
         self.waiting.retain(|watcher| Some(watcher.client) != client);
     }
 }
@@ -34,7 +34,7 @@ impl Watchers {
 impl Shard {
     /// Answers with the shard's status as soon as this node leads in a term after `after`. Replaces the client's
     /// earlier request.
-    pub(super) fn watch<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64, after: Term) {
+    pub(crate) fn watch<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64, after: Term) {
         self.watchers.remove_client(Some(client));
         let term = self.raft.term();
         if self.raft.role() == Role::Leader && self.watchers.announced == term && term > after {
@@ -46,7 +46,7 @@ impl Shard {
     }
 
     /// Answers the waiting clients at a leader's first commit. Its log then shows what became of their earlier submits.
-    pub(super) fn announce_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn announce_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
         let term = self.raft.term();
         let is_new = self.watchers.announced != term && self.raft.role() == Role::Leader;
         if !is_new || self.raft.term_at(self.raft.commit()) != Some(term) {

@@ -7,12 +7,12 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::context::Context;
 use super::health::{HealthCheck, Impairment};
 use super::reads::LogRead;
-use super::shard::{Shard, position_of};
-use super::{Lane, Observer, Platform};
+use super::{Shard, position_of};
 use crate::io::{ClientTransport, PeerTransport};
+use crate::lane::context::Context;
+use crate::lane::{Lane, Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::ShardDamage;
 use crate::raft::{Fitness, Input, Role, Span};
@@ -43,7 +43,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// The state of a lane's repairs.
 #[derive(Default)]
-pub(super) struct LaneRepairs {
+pub(crate) struct LaneRepairs {
     next_tick: Time,
     /// Requests of peers whose entries are being read.
     requests: Vec<(NodeId, ShardId, EntryId)>,
@@ -63,14 +63,14 @@ struct ImpairedShard {
 
 impl LaneRepairs {
     /// Returns when the lane must run for its repairs, even if nothing arrives.
-    pub(super) fn next_wake<P: Platform>(cx: &Context<P>) -> Time {
+    pub(crate) fn next_wake<P: Platform>(cx: &Context<P>) -> Time {
         if cx.log.has_repairs() || !cx.repairs.impaired.is_empty() { cx.repairs.next_tick } else { Time::NEVER }
     }
 }
 
 /// Handles a peer's message.
 #[cold]
-pub(super) fn on_message<P: Platform>(cx: &mut Context<P>, from: NodeId, message: RepairMessage<'_>) {
+pub(crate) fn on_message<P: Platform>(cx: &mut Context<P>, from: NodeId, message: RepairMessage<'_>) {
     let requests = &mut cx.repairs.requests;
     match message {
         RepairMessage::Copy(record) => cx.log.offer_copy(from, record),
@@ -84,7 +84,7 @@ pub(super) fn on_message<P: Platform>(cx: &mut Context<P>, from: NodeId, message
 
 /// Takes the steps that are due.
 #[inline]
-pub(super) fn poll<P: Platform>(
+pub(crate) fn poll<P: Platform>(
     shards: &mut [Shard],
     cx: &mut Context<P>,
     link: &mut P::PeerTransport,
@@ -190,7 +190,7 @@ impl Shard {
 
     /// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.
     #[cold]
-    pub(super) fn answer_unreadable<P: Platform>(
+    pub(crate) fn answer_unreadable<P: Platform>(
         &self,
         cx: &mut Context<P>,
         read: LogRead,
@@ -210,7 +210,7 @@ impl Shard {
 
     /// Returns whether a read of this entry should fail, because it has waited too long for a repair. An attached
     /// client cannot turn to another node, so it waits as long as a member that is away may have a copy.
-    pub(super) fn is_repair_overdue<P: Platform>(&self, cx: &Context<P>, index: Index, is_attached: bool) -> bool {
+    pub(crate) fn is_repair_overdue<P: Platform>(&self, cx: &Context<P>, index: Index, is_attached: bool) -> bool {
         let Some(ticks) = cx.log.unreadable_ticks(self.id, index) else { return false };
         if !is_attached {
             return ticks >= OVERDUE_TICKS;

@@ -1,10 +1,10 @@
 //! Clients that subscribe to the status of a stream.
 
-use super::super::Platform;
-use super::super::clients::{ClientRef, Clients};
-use super::super::context::Context;
-use super::super::shard::Shard;
 use super::LaneStreams;
+use crate::lane::Platform;
+use crate::lane::clients::{ClientRef, Clients};
+use crate::lane::context::Context;
+use crate::lane::shard::Shard;
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::wire::client::{Reply, StreamStatus};
 

@@ -2,11 +2,11 @@
 
 use alloc::collections::BTreeSet;
 
-use super::super::Platform;
-use super::super::clients::ClientRef;
-use super::super::context::Context;
-use super::super::shard::{AcceptedSubmit, Shard};
 use super::LaneStreams;
+use crate::lane::Platform;
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
+use crate::lane::shard::{AcceptedSubmit, Shard};
 use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::NewEntry;
 use crate::log::record::{self, RecordKind};

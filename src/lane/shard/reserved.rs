@@ -11,11 +11,11 @@
 use core::ops::Range;
 use core::time::Duration;
 
-use super::clients::ClientRef;
-use super::context::Context;
+use super::Shard;
 use super::heartbeats::RestState;
-use super::shard::Shard;
-use super::{Lane, Platform};
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
+use crate::lane::{Lane, Platform};
 use crate::log::{NoRoom, record};
 use crate::raft::{Message, Role};
 use crate::types::{Index, ShardId, Time};
@@ -32,7 +32,7 @@ const CATCH_UP_EXTENSIONS: u32 = 4;
 
 /// A follower's knowledge of its leader.
 #[derive(Default)]
-pub(super) struct LeaderContact {
+pub(crate) struct LeaderContact {
     heard_at: Option<Time>,
     /// Time of the last heartbeat. Only heartbeats say what is released.
     heartbeat_at: Option<Time>,
@@ -41,7 +41,7 @@ pub(super) struct LeaderContact {
 
 impl LeaderContact {
     /// Notes the last heartbeat of the lane that has stood for the shard's own.
-    pub(super) fn note_heartbeat(&mut self, at: Time) {
+    pub(crate) fn note_heartbeat(&mut self, at: Time) {
         self.heard_at = Some(at);
         self.heartbeat_at = Some(at);
     }
@@ -49,7 +49,7 @@ impl LeaderContact {
 
 /// The period in which a lane expects old entries that it has missed as a follower.
 #[derive(Default)]
-pub(super) struct CatchUp {
+pub(crate) struct CatchUp {
     until: Time,
     extensions_left: u32,
 }
@@ -57,7 +57,7 @@ pub(super) struct CatchUp {
 impl CatchUp {
     /// Notes a message for the shard at `position`. Returns how many entries of an append the shard accepts, if the
     /// others must wait for older entries of other shards.
-    pub(super) fn limit_append<P: Platform>(
+    pub(crate) fn limit_append<P: Platform>(
         &mut self,
         shards: &mut [Shard],
         position: usize,
@@ -108,7 +108,7 @@ impl CatchUp {
 }
 
 /// Cuts a checked append after `limit` entries. The leader sends the rest again, like a lost append.
-pub(super) fn cut_append(mut message: Message, records: &[u8], limit: u32) -> (Message, &[u8]) {
+pub(crate) fn cut_append(mut message: Message, records: &[u8], limit: u32) -> (Message, &[u8]) {
     if let Message::Append { count, .. } = &mut message {
         *count = limit;
     }
@@ -126,22 +126,22 @@ impl<P: Platform> Lane<P> {
 }
 
 impl<P: Platform> Context<P> {
-    pub(super) fn is_reserved(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
         self.reserved.contains(&shard.0)
     }
 
     /// Whether the shard holds the gateway's catalog. Operators change that to free a full log.
-    pub(super) fn is_catalog(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_catalog(&self, shard: ShardId) -> bool {
         self.is_reserved(shard) && shard.0 + 1 == self.reserved.end
     }
 
     /// Whether the shard is a stream of an engine, or may become one.
-    pub(super) fn is_stream(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_stream(&self, shard: ShardId) -> bool {
         self.streams.is_some() && !self.is_reserved(shard)
     }
 
     /// Whether the request would change a reserved shard, and its client is not the gateway.
-    pub(super) fn violates_reservation(&self, client: ClientRef, request: &Request<'_>) -> bool {
+    pub(crate) fn violates_reservation(&self, client: ClientRef, request: &Request<'_>) -> bool {
         match *request {
             Request::Stream { command: StreamRequest::Register(shard), .. }
             | Request::Submit(SubmitRequest { shard, .. })
@@ -151,7 +151,7 @@ impl<P: Platform> Context<P> {
     }
 
     /// Whether the log accepts this record in this turn.
-    pub(super) fn room_for_record(&self, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
+    pub(crate) fn room_for_record(&self, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
         if self.is_reserved(submit.shard) && submit.serial == SNAPSHOT_SERIAL {
             self.log.room_for_snapshot(submit.payload.len())
         } else if self.is_catalog(submit.shard) {
@@ -166,7 +166,7 @@ impl<P: Platform> Context<P> {
 
 impl Shard {
     /// Whether the gateway must release old entries of this shard.
-    pub(super) fn is_release_due<P: Platform>(&self, cx: &Context<P>) -> bool {
+    pub(crate) fn is_release_due<P: Platform>(&self, cx: &Context<P>) -> bool {
         // A follower that catches up gets quiet shards first. Their entries are older in its log than in this one.
         let may_fill_follower = || self.raft.has_impaired_follower(cx.now) && !cx.log.is_filled();
         cx.is_reserved(self.id)
@@ -176,7 +176,7 @@ impl Shard {
 }
 
 /// Reports to the gateway which shards need a release. Writes of other shards change that.
-pub(super) fn report_due_releases<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+pub(crate) fn report_due_releases<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     let first = shards.partition_point(|shard| !cx.is_reserved(shard.id));
     shards[first..].iter_mut().for_each(|shard| shard.report_leadership(cx));
 }

@@ -6,16 +6,16 @@
 
 use alloc::vec::Vec;
 
-use super::Platform;
-use super::context::Context;
-use super::shard::Shard;
+use super::Shard;
 use crate::io::{ClientId, Flow, LifelineEvent};
+use crate::lane::Platform;
+use crate::lane::context::Context;
 use crate::raft::Input;
 use crate::types::NodeId;
 
 /// The open lifelines of the peers' newest processes.
 #[derive(Default)]
-pub(super) struct PeerLifelines(Vec<PeerLifeline>);
+pub(crate) struct PeerLifelines(Vec<PeerLifeline>);
 
 struct PeerLifeline {
     id: ClientId,
@@ -25,7 +25,7 @@ struct PeerLifeline {
 
 impl PeerLifelines {
     /// Whether the peer holds a lifeline, so that the end of its process would be reported.
-    pub(super) fn is_held_by(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_held_by(&self, peer: NodeId) -> bool {
         self.0.iter().any(|lifeline| lifeline.peer == peer)
     }
 
@@ -44,7 +44,7 @@ impl PeerLifelines {
 
 /// Handles an event of a lifeline. Returns [`Flow::Retry`] to reject the lifeline of a node that is no peer.
 #[cold]
-pub(super) fn on_event<P: Platform>(
+pub(crate) fn on_event<P: Platform>(
     shards: &mut [Shard],
     cx: &mut Context<P>,
     id: ClientId,
@@ -69,14 +69,14 @@ pub(super) fn on_event<P: Platform>(
 
 impl Shard {
     /// Handles a link that the peer's system has closed. A leader with an open lifeline lives, and keeps its role.
-    pub(super) fn on_link_closed<P: Platform>(&mut self, cx: &mut Context<P>, peer: NodeId) {
+    pub(crate) fn on_link_closed<P: Platform>(&mut self, cx: &mut Context<P>, peer: NodeId) {
         if self.raft.leader() != Some(peer) || !cx.lifelines.is_held_by(peer) {
             self.step(cx, Input::PeerDown(peer), &[]);
         }
     }
 }
 
-impl<P: Platform> super::Lane<P> {
+impl<P: Platform> crate::lane::Lane<P> {
     /// Makes followers give up a leader after this silence, which must exceed the heartbeat interval.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn suspect_leaders_after(&mut self, silence: core::time::Duration) {

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use super::context::Context;
-use super::shard::Shard;
-use super::{Lane, Observer, Platform};
+use super::Shard;
+use crate::lane::context::Context;
+use crate::lane::{Lane, Observer, Platform};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::NoRoom;
 use crate::raft::{Fitness, Raft};
@@ -12,14 +12,14 @@ use crate::types::{Index, NodeId, NodeSet};
 use crate::wire::client::{HealthReport, ShardStatus, Symptom};
 
 /// Shortest interval between two samples of the commit index. A longer election timeout replaces it.
-pub(super) const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub(crate) const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Intervals for which entries must have waited without any commit before the shard counts as stalled.
 const STALLED_INTERVALS: u8 = 3;
 
 /// Recent commit indexes of a shard. They tell a follower that is behind from one whose entries are in transit.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct CommitSamples {
+pub(crate) struct CommitSamples {
     older: Index,
     newer: Index,
     /// Number of samples in a row that found the same commit index, and entries after it.
@@ -28,7 +28,7 @@ pub(super) struct CommitSamples {
 
 impl CommitSamples {
     /// Records the commit index. Called once per interval.
-    pub(super) fn sample(&mut self, raft: &Raft) {
+    pub(crate) fn sample(&mut self, raft: &Raft) {
         let commit = raft.commit();
         let before = if commit == self.newer { self.waiting } else { 0 };
         let is_waiting = raft.leader().is_some() && raft.last().index > commit;
@@ -37,19 +37,19 @@ impl CommitSamples {
     }
 
     /// Records the commit index of a shard that begins to rest, and so is not sampled.
-    pub(super) fn settle(&mut self, raft: &Raft) {
+    pub(crate) fn settle(&mut self, raft: &Raft) {
         *self = CommitSamples { older: raft.commit(), newer: raft.commit(), waiting: 0 };
     }
 }
 
 impl Shard {
     /// As leader, returns the followers that lack entries which were committed a second ago, or earlier.
-    pub(super) fn followers_behind(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn followers_behind(&self) -> impl Iterator<Item = NodeId> {
         self.raft.followers().filter(|(_, durable, _)| *durable < self.commit_samples.older).map(|(node, ..)| node)
     }
 
     /// Returns this node's observations about the shard. Allocates nothing.
-    pub(super) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
+    pub(crate) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
         let Shard { raft, commit_samples: samples, .. } = self;
         let members = raft.members();
         let peers = cx.options.peers.iter().copied();

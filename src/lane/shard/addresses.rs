@@ -2,11 +2,11 @@
 
 use alloc::string::String;
 
-use super::clients::ClientRef;
-use super::context::Context;
+use super::Shard;
 use super::reads::{LogRead, ReadContent};
-use super::shard::Shard;
-use super::{Lane, Platform};
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
+use crate::lane::{Lane, Platform};
 use crate::types::NodeId;
 use crate::wire::client::UNMATCHED_REQUEST;
 
@@ -25,7 +25,7 @@ impl<P: Platform> Lane<P> {
         cx.log.expect_peers();
     }
 
-    /// Replaces [`super::LaneOptions::addresses`], and sends the list to the clients that follow it.
+    /// Replaces [`crate::lane::LaneOptions::addresses`], and sends the list to the clients that follow it.
     pub fn set_addresses(&mut self, list: String) {
         let cx = &mut self.context;
         cx.options.addresses = list;
@@ -38,7 +38,7 @@ impl<P: Platform> Lane<P> {
 
 impl Shard {
     /// Answers a request for the members' addresses. With [`UNMATCHED_REQUEST`], the client also gets later lists.
-    pub(super) fn report_addresses<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    pub(crate) fn report_addresses<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
         if let Some(slot) = cx.clients.slot(client) {
             slot.follows_addresses |= request == UNMATCHED_REQUEST;
         }

@@ -3,12 +3,12 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::Platform;
-use super::clients::{ClientRef, Clients, has_share};
-use super::context::Context;
-use super::shard::Shard;
+use super::Shard;
 use super::streams::last_dropped;
 use crate::io::ClientTransport;
+use crate::lane::Platform;
+use crate::lane::clients::{ClientRef, Clients, has_share};
+use crate::lane::context::Context;
 use crate::limits::{APPEND_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX};
 use crate::raft::{Effects, Input, ReadId, Span};
 use crate::types::{Index, NodeId};
@@ -22,7 +22,7 @@ const READS_PER_TURN: usize = 4;
 const FEW_REQUESTS: usize = 8;
 
 #[derive(Default)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     /// Reads that can be answered as soon as the disk and their client are ready.
     ready: Vec<LogRead>,
     awaiting_commit: Vec<LogRead>,
@@ -31,18 +31,18 @@ pub(super) struct Reads {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LogRead {
-    pub(super) client: ClientRef,
-    pub(super) request: u64,
-    pub(super) from: Index,
-    pub(super) bytes_max: usize,
+pub(crate) struct LogRead {
+    pub(crate) client: ClientRef,
+    pub(crate) request: u64,
+    pub(crate) from: Index,
+    pub(crate) bytes_max: usize,
     /// Whether to wait for a record if there is none.
-    pub(super) wait: bool,
-    pub(super) content: ReadContent,
+    pub(crate) wait: bool,
+    pub(crate) content: ReadContent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadContent {
+pub(crate) enum ReadContent {
     Records,
     /// The shard's base.
     Base,
@@ -64,35 +64,35 @@ struct ReadIndexRequest {
 
 impl LogRead {
     /// A read of everything that `content` has.
-    pub(super) fn whole(client: ClientRef, request: u64, content: ReadContent) -> LogRead {
+    pub(crate) fn whole(client: ClientRef, request: u64, content: ReadContent) -> LogRead {
         LogRead { client, request, from: Index::ZERO, bytes_max: 0, wait: false, content }
     }
 }
 
 impl Reads {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ready.len() + self.awaiting_commit.len() + self.indexes.len()
     }
 
     /// Whether a read waits for the disk, or for its client to take earlier replies.
-    pub(super) fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Drops all reads of the log without an answer. Their clients retry on other nodes.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.ready.clear();
         self.awaiting_commit.clear();
     }
 
     /// Drops the log reads of a disconnected client.
-    pub(super) fn remove_client(&mut self, client: Option<ClientRef>) {
+    pub(crate) fn remove_client(&mut self, client: Option<ClientRef>) {
         self.ready.retain(|read| Some(read.client) != client);
         self.awaiting_commit.retain(|read| Some(read.client) != client);
     }
 
     /// Answers the read index requests that the protocol has decided, mostly in order, so the search is short.
-    pub(super) fn answer_indexes(&mut self, effects: &mut Effects, clients: &mut Clients, leader: Option<NodeId>) {
+    pub(crate) fn answer_indexes(&mut self, effects: &mut Effects, clients: &mut Clients, leader: Option<NodeId>) {
         if effects.reads_ready.is_empty() && effects.reads_rejected.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ impl Reads {
 
 impl Shard {
     /// Requests an index for a linearizable read from the protocol.
-    pub(super) fn read_index<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    pub(crate) fn read_index<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
         if !has_share(cx.clients.pending_requests(client), self.reads.indexes.len(), READ_INDEXES_WAITING_MAX) {
             return cx.clients.answer(client, request, Outcome::Busy(BusyReason::Reads));
         }
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Accepts a read. It is answered at the end of this turn or of a later one.
-    pub(super) fn read<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) {
+    pub(crate) fn read<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) {
         let is_early = read.wait && read.from > self.applied;
         let reads = if is_early { &mut self.reads.awaiting_commit } else { &mut self.reads.ready };
         if reads.len() >= READS_WAITING_MAX && !evict_read(reads, &mut cx.clients, read.client) {
@@ -142,7 +142,7 @@ impl Shard {
     }
 
     /// Answers reads in order of arrival, at most one per client. Returns how many were answered.
-    pub(super) fn serve_reads<P: Platform>(
+    pub(crate) fn serve_reads<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
         transport: &mut P::ClientTransport,

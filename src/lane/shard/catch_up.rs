@@ -7,16 +7,16 @@
 //! |---|---|
 //! | commits depend on the peer | [`WINDOW_BYTES`] |
 //! | the log has grown: the peer gets half as much again, so it gains under any load | [`WINDOW_BYTES`] |
-//! | the [pacer](super::pacer) allows it, or the lane is idle | [`SPARE_WINDOW_BYTES`] |
+//! | the [pacer](crate::lane::pacer) allows it, or the lane is idle | [`SPARE_WINDOW_BYTES`] |
 //!
 //! A shard leaves this order if its clients wait for the peer and it lacks little, or if it would block the order.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::context::{Context, ShardSet};
-use super::shard::Shard;
-use super::{LaneOptions, Platform};
+use super::Shard;
+use crate::lane::context::{Context, ShardSet};
+use crate::lane::{LaneOptions, Platform};
 use crate::limits::{APPEND_BYTES_MAX, PEER_OUTGOING_BYTES_MAX};
 use crate::raft::{Backlog, Intake};
 use crate::types::{Index, NodeId, NodeSet, Time};
@@ -44,15 +44,15 @@ const READ_RETRY: Duration = Duration::from_millis(1);
 
 /// Permission to send a shard's entries to a peer outside of the usual flow.
 #[derive(Clone, Copy)]
-pub(super) struct Pass {
-    pub(super) to: NodeId,
+pub(crate) struct Pass {
+    pub(crate) to: NodeId,
     /// The offset in the log before which entries must begin. `None` allows all entries, and reads for this shard.
-    pub(super) end: Option<u64>,
+    pub(crate) end: Option<u64>,
 }
 
-pub(super) struct CatchUps {
+pub(crate) struct CatchUps {
     peers: Vec<PeerCatchUp>,
-    pub(super) lagging: NodeSet,
+    pub(crate) lagging: NodeSet,
     /// The shards with unsent entries that the last survey found.
     queue: Vec<Queued>,
 }
@@ -100,12 +100,12 @@ enum RoundCause {
 }
 
 impl CatchUps {
-    pub(super) fn new(options: &LaneOptions, shards: usize) -> CatchUps {
+    pub(crate) fn new(options: &LaneOptions, shards: usize) -> CatchUps {
         let peers = options.peers.iter().map(|id| PeerCatchUp::new(*id, shards)).collect();
         CatchUps { peers, lagging: NodeSet::default(), queue: Vec::new() }
     }
 
-    pub(super) fn add_peer(&mut self, id: NodeId, shards: usize) {
+    pub(crate) fn add_peer(&mut self, id: NodeId, shards: usize) {
         self.peers.push(PeerCatchUp::new(id, shards));
     }
 
@@ -131,7 +131,7 @@ impl PeerCatchUp {
 }
 
 /// Notes a frame of a peer, or a new connection to it.
-pub(super) fn on_contact<P: Platform>(cx: &mut Context<P>, from: NodeId, is_new: bool) {
+pub(crate) fn on_contact<P: Platform>(cx: &mut Context<P>, from: NodeId, is_new: bool) {
     let Some(slot) = cx.catch_ups.slot_of(from) else { return };
     let peer = &mut cx.catch_ups.peers[slot];
     let absence = ABSENCE_HEARTBEATS * cx.options.heartbeat;
@@ -145,7 +145,7 @@ pub(super) fn on_contact<P: Platform>(cx: &mut Context<P>, from: NodeId, is_new:
 }
 
 /// Notes that a read of the log has ended.
-pub(super) fn on_fetched<P: Platform>(cx: &mut Context<P>) {
+pub(crate) fn on_fetched<P: Platform>(cx: &mut Context<P>) {
     for peer in cx.catch_ups.lagging.iter() {
         if let Some(slot) = cx.catch_ups.slot_of(peer) {
             look_now(cx, slot);
@@ -161,7 +161,7 @@ fn look_now<P: Platform>(cx: &mut Context<P>, slot: usize) {
 impl Shard {
     /// Sends or queues the entries for a follower that lags, or that lacks committed entries.
     #[cold]
-    pub(super) fn catch_up<P: Platform>(&mut self, cx: &mut Context<P>, to: NodeId) {
+    pub(crate) fn catch_up<P: Platform>(&mut self, cx: &mut Context<P>, to: NodeId) {
         let Some(slot) = cx.catch_ups.slot_of(to) else { return };
         let Some(Backlog { unsent: Some(index), intake, .. }) = self.raft.backlog(to, cx.now) else { return };
         let lagging = cx.catch_ups.lagging;
@@ -196,7 +196,7 @@ impl Shard {
 }
 
 /// Starts at most one round for each lagging peer.
-pub(super) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     for peer in cx.catch_ups.lagging.iter() {
         let Some(slot) = cx.catch_ups.slot_of(peer) else { continue };
         if cx.now >= cx.catch_ups.peers[slot].look_at {

@@ -4,11 +4,11 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::Platform;
-use super::clients::ClientRef;
-use super::context::Context;
-use super::requests::Admission;
-use super::shard::{AcceptedSubmit, Shard, entry_of, position_of};
+use super::{AcceptedSubmit, Shard, entry_of, position_of};
+use crate::lane::Platform;
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
+use crate::lane::requests::Admission;
 use crate::limits::{ASSEMBLY_BYTES_MAX, BATCH_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, NoRoom};
@@ -19,7 +19,7 @@ use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
 const NO_MEMORY: Outcome = Outcome::Busy(BusyReason::LargeRecords);
 
 /// A record whose parts a client is sending.
-pub(super) enum RecordAssembly {
+pub(crate) enum RecordAssembly {
     Receiving(Box<RecordParts>),
     /// The record was rejected. Its other parts are skipped.
     Rejected {
@@ -27,7 +27,7 @@ pub(super) enum RecordAssembly {
     },
 }
 
-pub(super) struct RecordParts {
+pub(crate) struct RecordParts {
     request: u64,
     acks: Acks,
     /// The fields that all parts share. `id`, `flags` and `payload_crc` are each part's own.
@@ -39,15 +39,15 @@ pub(super) struct RecordParts {
 }
 
 /// A complete record whose parts are being appended.
-pub(super) struct LargeRecord {
-    pub(super) client: ClientRef,
+pub(crate) struct LargeRecord {
+    pub(crate) client: ClientRef,
     parts: Box<RecordParts>,
     appended_parts: usize,
     appended_bytes: usize,
 }
 
 /// Processes a submit that is part of a large record, or that follows an unfinished one.
-pub(super) fn submit_part<P: Platform>(
+pub(crate) fn submit_part<P: Platform>(
     shards: &mut [Shard],
     at: usize,
     cx: &mut Context<P>,
@@ -175,7 +175,7 @@ fn make_room<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, len_bytes: 
 }
 
 /// Appends the next parts of all complete records, at most one batch per shard. Returns how many parts.
-pub(super) fn append_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) -> usize {
+pub(crate) fn append_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) -> usize {
     let (mut appended, mut from) = (0, 0);
     while let Some(at) = cx.large_records.next(from) {
         appended += shards[at].append_parts(cx);
@@ -224,7 +224,7 @@ impl Shard {
     }
 
     /// Rejects an unfinished record after a change of leader. Its last part is in no log, so it stays incomplete.
-    pub(super) fn abandon_large_record<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
+    pub(crate) fn abandon_large_record<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
         if let Some(record) = self.large_record.take() {
             cx.large_records.remove(self.position);
             self.reject_large_record(cx, &record, Outcome::NotLeader { leader });
@@ -277,11 +277,11 @@ impl RecordParts {
         Stamp::new(self.entry.epoch, self.entry.timestamp)
     }
 
-    pub(super) fn request(&self) -> u64 {
+    pub(crate) fn request(&self) -> u64 {
         self.request
     }
 
-    pub(super) fn len_bytes(&self) -> usize {
+    pub(crate) fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 

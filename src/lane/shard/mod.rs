@@ -7,24 +7,42 @@
 //! step        the disk and the followers confirm it; a majority commits it
 //! apply       the client gets its outcome
 //! ```
-//! Records longer than an entry come in parts: see [`super::large_records`].
+//! Records longer than an entry come in parts: see [`self::large_records`].
+
+pub(super) mod addresses;
+pub(super) mod balance;
+pub(super) mod catch_up;
+pub(super) mod founding;
+pub(super) mod health;
+pub(super) mod heartbeats;
+pub(super) mod large_records;
+pub(super) mod legacy;
+pub(super) mod lifelines;
+pub(super) mod members;
+pub(super) mod peers;
+pub(super) mod reads;
+pub(super) mod repair;
+pub(super) mod report;
+pub(super) mod reserved;
+pub(super) mod streams;
+pub(super) mod watchers;
 
 use alloc::collections::VecDeque;
 
-use super::balance::LeaderBalance;
-use super::catch_up::Pass;
+use self::balance::LeaderBalance;
+use self::catch_up::Pass;
+use self::health::TransferAttempts;
+use self::heartbeats::{Rest, RestState};
+use self::large_records::LargeRecord;
+use self::reads::Reads;
+use self::report::CommitSamples;
+use self::reserved::LeaderContact;
+use self::streams::ShardStream;
+use self::watchers::Watchers;
 use super::clients::{ClientRef, has_share};
 use super::context::Context;
-use super::health::TransferAttempts;
-use super::heartbeats::{Rest, RestState};
-use super::large_records::LargeRecord;
 use super::outbox::{AppendSpan, Gate, ShardEntries};
-use super::reads::Reads;
-use super::report::CommitSamples;
 use super::requests::Admission;
-use super::reserved::LeaderContact;
-use super::streams::ShardStream;
-use super::watchers::Watchers;
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
@@ -294,7 +312,7 @@ impl Shard {
         }
         if let Some(id) = cx.effects.noop.take() {
             // By committing its first entry, a leader commits those of earlier terms.
-            let session = super::founding::number_of_noop(cx.options.seed, self.id, id);
+            let session = self::founding::number_of_noop(cx.options.seed, self.id, id);
             cx.log.append(NewEntry { session, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
         }
         self.send_messages(cx, &[]);

@@ -16,10 +16,10 @@ use core::time::Duration;
 
 use self::leader::StreamLeader;
 use self::subscribers::Subscriber;
-use super::Platform;
-use super::context::{Context, ShardSet};
-use super::shard::Shard;
+use super::Shard;
 use crate::io::Disk;
+use crate::lane::Platform;
+use crate::lane::context::{Context, ShardSet};
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::record::{RecordHeader, RecordKind};
 use crate::log::{Log, Reclaim};
@@ -34,8 +34,8 @@ const HEADERS_PER_TURN: u64 = 4096;
 
 const TABLE_POLL_PERIOD: Duration = Duration::from_millis(5);
 
-pub(super) struct LaneStreams {
-    pub(super) table: Arc<WatermarkTable>,
+pub(crate) struct LaneStreams {
+    pub(crate) table: Arc<WatermarkTable>,
     /// The table's version when it was last read.
     table_version: u64,
     /// Registrations and closed epochs. Maintained by the lane of the registry shard.
@@ -58,7 +58,7 @@ pub(super) struct LaneStreams {
 }
 
 #[derive(Default)]
-pub(super) struct ShardStream {
+pub(crate) struct ShardStream {
     position: StreamPosition,
     /// The last committed entry that was scanned. After a restart, the commit index may be behind it for a while.
     scanned: Index,
@@ -73,7 +73,7 @@ pub(super) struct ShardStream {
 }
 
 impl LaneStreams {
-    pub(super) fn new(table: Arc<WatermarkTable>, shards: usize) -> LaneStreams {
+    pub(crate) fn new(table: Arc<WatermarkTable>, shards: usize) -> LaneStreams {
         LaneStreams {
             table,
             table_version: 0,
@@ -90,19 +90,19 @@ impl LaneStreams {
     }
 
     /// Whether [`update`] has work although no shard is active.
-    pub(super) fn is_due<P: Platform>(&self, cx: &Context<P>) -> bool {
+    pub(crate) fn is_due<P: Platform>(&self, cx: &Context<P>) -> bool {
         let has_changed = self.table.version() != self.table_version;
         has_changed || self.closing || !cx.due_streams.is_empty() || cx.now >= self.next_poll
     }
 
-    pub(super) fn next_wake(&self) -> Time {
+    pub(crate) fn next_wake(&self) -> Time {
         self.next_poll
     }
 }
 
 impl ShardStream {
     /// Handles a change of leadership. `last` is a new leader's first entry.
-    pub(super) fn role_changed(&mut self, role: Role, last: Index) {
+    pub(crate) fn role_changed(&mut self, role: Role, last: Index) {
         self.leader = (role == Role::Leader).then(|| StreamLeader::new(last));
     }
 
@@ -152,7 +152,7 @@ impl ShardStream {
 
 impl Shard {
     /// Continues with the state in the base of the shard's log, if the log has one.
-    pub(super) fn restore_stream<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn restore_stream<P: Platform>(&mut self, cx: &mut Context<P>) {
         let Some(streams) = &mut cx.streams else { return };
         let Some(base) = StreamBase::decode(cx.log.base_state(self.id)) else { return };
         // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
@@ -174,14 +174,14 @@ impl Shard {
 }
 
 /// Returns the last entry that the shard's log has dropped, or an earlier one if only no-ops follow it.
-pub(super) fn last_dropped<D: Disk>(log: &Log<D>, shard: ShardId) -> Index {
+pub(crate) fn last_dropped<D: Disk>(log: &Log<D>, shard: ShardId) -> Index {
     let before = log.first(shard).previous();
     StreamBase::decode(log.base_state(shard)).map_or(before, |base| base.last_used.min(before))
 }
 
 /// Scans the committed entries of the streams, appends the control records that their leaders owe, and notifies the
 /// subscribers. Visits only streams of active shards, and those that a change of the table concerns.
-pub(super) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     let Some(mut streams) = cx.streams.take() else { return };
     streams.next_poll = cx.now.plus(TABLE_POLL_PERIOD);
     let mut visited = core::mem::take(&mut streams.visited);
@@ -238,7 +238,7 @@ impl LaneStreams {
     }
 
     /// Appends the state of a shard's stream, for the base of its log.
-    pub(super) fn encode_base(&self, shard: &Shard, into: &mut Vec<u8>) {
+    pub(crate) fn encode_base(&self, shard: &Shard, into: &mut Vec<u8>) {
         let ShardStream { position, scanned, last_used, published_from, .. } = &shard.stream;
         let open_epoch = self.table.open_epoch().max(*published_from);
         let registry = (shard.id == REGISTRY_SHARD).then_some(&self.registry);
@@ -247,7 +247,7 @@ impl LaneStreams {
 
     /// Checks the state of a stream whose log begins after `before`. Returns the last entry that a checkpoint must
     /// cover before this node's log can begin there, or `None` if the state is malformed.
-    pub(super) fn check_base(shard: ShardId, before: Index, state: &[u8]) -> Option<Index> {
+    pub(crate) fn check_base(shard: ShardId, before: Index, state: &[u8]) -> Option<Index> {
         let base = StreamBase::decode(state)?;
         let is_valid = base.scanned >= before && base.registry.is_some() == (shard == REGISTRY_SHARD);
         is_valid.then_some(base.last_used.min(before))
@@ -255,7 +255,7 @@ impl LaneStreams {
 
     /// Returns whether this node's disk needs no entry of the shard up to `through`, because a checkpoint covers them.
     /// If not, the node requests one.
-    pub(super) fn covers<D: Disk>(&self, log: &Log<D>, shard: ShardId, through: Index) -> bool {
+    pub(crate) fn covers<D: Disk>(&self, log: &Log<D>, shard: ShardId, through: Index) -> bool {
         if log.reclaim() == Reclaim::Oldest || log.needs_release(shard) {
             return true;
         }
@@ -264,13 +264,13 @@ impl LaneStreams {
     }
 
     /// Notes that the log has dropped the shard's entries up to `before`.
-    pub(super) fn on_dropped<D: Disk>(&self, log: &Log<D>, shard: &Shard, before: Index) {
+    pub(crate) fn on_dropped<D: Disk>(&self, log: &Log<D>, shard: &Shard, before: Index) {
         self.covers(log, shard.id, shard.stream.last_used.min(before));
     }
 
     /// Requests a newer checkpoint if most of the log is filled with entries that none on this disk covers, or if the
     /// log is damaged.
-    pub(super) fn report_log_usage<D: Disk>(&self, log: &Log<D>) {
+    pub(crate) fn report_log_usage<D: Disk>(&self, log: &Log<D>) {
         if log.age_permille(None) >= 750 || log.is_damaged() {
             self.table.report_log_filling();
         }

@@ -1,9 +1,9 @@
 //! Changes of a shard's members: `raft/membership.rs` has the steps, `raft/changes.rs` the checks. Here they enter
 //! the log.
 
-use super::context::Context;
-use super::shard::{Shard, empty_entry, outcome_of};
-use super::{Observer, Platform};
+use super::{Shard, empty_entry, outcome_of};
+use crate::lane::context::Context;
+use crate::lane::{Observer, Platform};
 use crate::log::record::{self, RecordKind};
 use crate::log::{NamedMembers, NewEntry};
 use crate::raft::{ChangeError, Decision, Input, Role};
@@ -13,7 +13,7 @@ use crate::wire::client::{BusyReason, Outcome, ShardMembers};
 impl Shard {
     /// Starts a change of the shard's members, unless it is refused, and returns their state. The leader, and any later
     /// one, then completes the change.
-    pub(super) fn change_members<P: Platform>(
+    pub(crate) fn change_members<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
         change: Option<MemberChange>,
@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Starts to change the shard's voters and learners, for a client that knows no refusals.
-    pub(super) fn set_target<P: Platform>(
+    pub(crate) fn set_target<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
         voters: NodeSet,
@@ -68,7 +68,7 @@ impl Shard {
     }
 
     /// Returns the shard's members, or a rejection if this node does not lead.
-    pub(super) fn members(&self) -> Result<ShardMembers, Outcome> {
+    pub(crate) fn members(&self) -> Result<ShardMembers, Outcome> {
         if self.raft.role() != Role::Leader {
             return Err(Outcome::NotLeader { leader: self.raft.leader() });
         }
@@ -80,7 +80,7 @@ impl Shard {
     }
 
     /// As leader, takes the next step of a change. Called at each tick.
-    pub(super) fn continue_change<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn continue_change<P: Platform>(&mut self, cx: &mut Context<P>) {
         let members = self.raft.members();
         let is_complete = !members.is_changing() && members.learners.is_empty();
         let is_settled = is_complete && members.voters.contains(cx.options.node);
@@ -110,7 +110,7 @@ impl Shard {
     }
 
     /// Puts the members in force that the log names last.
-    pub(super) fn update_members<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn update_members<P: Platform>(&mut self, cx: &mut Context<P>) {
         let unnamed = NamedMembers { index: 0, members: cx.options.members };
         let NamedMembers { index, members } = cx.log.members(self.id).unwrap_or(unnamed);
         if (Index(index), &members) != (self.raft.members_index(), self.raft.members()) {

@@ -17,10 +17,10 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::context::{Context, ShardSet};
-use super::shard::Shard;
-use super::{LaneOptions, Observer, Platform};
+use super::Shard;
 use crate::io::PeerTransport;
+use crate::lane::context::{Context, ShardSet};
+use crate::lane::{LaneOptions, Observer, Platform};
 use crate::raft::RestingFollowers;
 use crate::types::{Index, NodeId, NodeSet, Time};
 use crate::wire::frame::{FrameBuilder, FrameKind};
@@ -28,7 +28,7 @@ use crate::wire::heartbeat::Heartbeat;
 
 /// Whether a shard rests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum RestState {
+pub(crate) enum RestState {
     #[default]
     Awake,
     Leading,
@@ -38,15 +38,15 @@ pub(super) enum RestState {
 
 /// A shard's part in resting.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Rest {
-    pub(super) state: RestState,
+pub(crate) struct Rest {
+    pub(crate) state: RestState,
     /// The last index at the previous heartbeat of the lane.
     last: Index,
     /// As leader, the shard stays awake until this time.
     awake_until: Time,
 }
 
-pub(super) struct Heartbeats {
+pub(crate) struct Heartbeats {
     peers: Vec<PeerHeartbeats>,
     /// Peers whose last connection supports these heartbeats.
     supporting: NodeSet,
@@ -72,13 +72,13 @@ struct PeerHeartbeats {
 }
 
 impl Heartbeats {
-    pub(super) fn new(options: &LaneOptions, shards: usize, now: Time) -> Heartbeats {
+    pub(crate) fn new(options: &LaneOptions, shards: usize, now: Time) -> Heartbeats {
         let peers = options.peers.iter().map(|id| PeerHeartbeats::new(*id, shards)).collect();
         let next_at = if shards > 1 && !options.peers.is_empty() { now } else { Time::NEVER };
         Heartbeats { peers, supporting: NodeSet::default(), next_at, frame: FrameBuilder::new(FrameKind::Heartbeat) }
     }
 
-    pub(super) fn add_peer(&mut self, id: NodeId, shards: usize, now: Time) {
+    pub(crate) fn add_peer(&mut self, id: NodeId, shards: usize, now: Time) {
         self.peers.push(PeerHeartbeats::new(id, shards));
         if shards > 1 && self.next_at == Time::NEVER {
             self.next_at = now;
@@ -86,7 +86,7 @@ impl Heartbeats {
     }
 
     /// Extends all deadlines for peers by a time during which this lane did not run.
-    pub(super) fn extend_deadlines(&mut self, by: Duration) {
+    pub(crate) fn extend_deadlines(&mut self, by: Duration) {
         for peer in &mut self.peers {
             peer.answered_at = peer.answered_at.plus(by);
             peer.heard_at = peer.heard_at.plus(by);
@@ -115,7 +115,7 @@ impl PeerHeartbeats {
 
 /// Wakes the shards of late peers, and sends the heartbeats and answers that are due. Call it before the shards' ticks.
 /// Returns when to call it again.
-pub(super) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) -> Time {
+pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) -> Time {
     let is_due = cx.now >= cx.heartbeats.next_at;
     if is_due {
         cx.heartbeats.next_at = cx.now.plus(cx.options.heartbeat);
@@ -169,7 +169,7 @@ fn watch<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) ->
 }
 
 /// Handles a new connection. The peer may run another release now, or on another directory.
-pub(super) fn on_connected<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, peer: NodeId) {
+pub(crate) fn on_connected<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, peer: NodeId) {
     cx.heartbeats.supporting = cx.heartbeats.supporting.without(peer);
     if cx.observer.speaks_version_4(peer) {
         cx.heartbeats.supporting.insert(peer);
@@ -180,7 +180,7 @@ pub(super) fn on_connected<P: Platform>(shards: &mut [Shard], cx: &mut Context<P
 }
 
 /// Handles a heartbeat of a peer, or its answer.
-pub(super) fn on_frame<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, from: NodeId, frame: &[u8]) {
+pub(crate) fn on_frame<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, from: NodeId, frame: &[u8]) {
     let Some(slot) = cx.heartbeats.slot_of(from) else { return };
     match Heartbeat::decode(frame, shards.len()) {
         Ok(answer) if answer.is_answer => on_answer(shards, cx, slot, &answer),
@@ -276,14 +276,14 @@ impl Shard {
 
     /// Ends the rest, if the shard rests. It may rest again at the lane's next heartbeat.
     #[inline]
-    pub(super) fn wake<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn wake<P: Platform>(&mut self, cx: &mut Context<P>) {
         if self.rest.state != RestState::Awake {
             self.end_rest(cx, cx.heartbeats.next_at);
         }
     }
 
     /// As leader, sends heartbeats of this shard for an election timeout from now on.
-    pub(super) fn keep_awake<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn keep_awake<P: Platform>(&mut self, cx: &mut Context<P>) {
         self.rest.awake_until = cx.now.plus(cx.options.election_timeout);
         self.end_rest(cx, cx.now);
     }

@@ -10,12 +10,12 @@
 use core::fmt;
 use core::time::Duration;
 
-use super::context::Context;
+use super::Shard;
 use super::report::SAMPLE_INTERVAL_MIN;
 use super::reserved::report_due_releases;
-use super::shard::Shard;
-use super::{LaneOptions, Observer, Platform};
 use crate::io::Disk;
+use crate::lane::context::Context;
+use crate::lane::{LaneOptions, Observer, Platform};
 use crate::log::{Log, NoRoom};
 use crate::raft::{Fitness, Input, Role};
 use crate::types::Time;
@@ -69,7 +69,7 @@ pub enum Impairment {
 }
 
 impl Impairment {
-    pub(super) fn fitness(self) -> Fitness {
+    pub(crate) fn fitness(self) -> Fitness {
         if self == Impairment::DiskStalled { Fitness::Stalled } else { Fitness::Impaired }
     }
 
@@ -102,7 +102,7 @@ enum DisksAhead {
 }
 
 #[derive(Default)]
-pub(super) struct HealthCheck {
+pub(crate) struct HealthCheck {
     impairment: Option<Impairment>,
     checked_at: Time,
     next_at: Time,
@@ -130,14 +130,14 @@ pub(super) struct HealthCheck {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TransferAttempts {
+pub(crate) struct TransferAttempts {
     made: usize,
     next_at: Time,
 }
 
 impl TransferAttempts {
     /// The state for a shard that this node has led since `now`.
-    pub(super) fn of_new_leader(now: Time, options: &LaneOptions) -> TransferAttempts {
+    pub(crate) fn of_new_leader(now: Time, options: &LaneOptions) -> TransferAttempts {
         TransferAttempts { made: 0, next_at: now.plus(NEW_LEADER_TIMEOUTS * options.election_timeout) }
     }
 }
@@ -207,7 +207,7 @@ impl HealthCheck {
         self.backoff_until = now.plus(self.backoff);
     }
 
-    pub(super) fn impairment(&self) -> Option<Impairment> {
+    pub(crate) fn impairment(&self) -> Option<Impairment> {
         self.impairment
     }
 }
@@ -215,7 +215,7 @@ impl HealthCheck {
 impl HealthCheck {
     /// Checks the lane if a check is due, and transfers leadership if the lane cannot serve. `was_idle`: the lane only
     /// waited for its timers, so its own work is not the reason if it is late.
-    pub(super) fn run<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, was_idle: bool) {
+    pub(crate) fn run<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, was_idle: bool) {
         if cx.now < self.next_at {
             return;
         }
@@ -232,7 +232,7 @@ impl HealthCheck {
         }
         let before = self.impairment;
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
-        super::space::review(shards, cx);
+        crate::lane::space::review(shards, cx);
         report_due_releases(shards, cx);
         if self.impairment != before {
             self.update_fitness(shards);
@@ -254,7 +254,7 @@ impl HealthCheck {
 
     /// Reports a log that a write has just filled, so that the acknowledgement of that write says so.
     #[inline]
-    pub(super) fn on_write<D: Disk>(&mut self, shards: &mut [Shard], log: &Log<D>) {
+    pub(crate) fn on_write<D: Disk>(&mut self, shards: &mut [Shard], log: &Log<D>) {
         if self.impairment.is_none() && log.is_filled() {
             self.impairment = Some(Impairment::LogFull);
             self.update_fitness(shards);
@@ -262,12 +262,12 @@ impl HealthCheck {
     }
 
     /// Whether [`HealthCheck::run`] checks the lane at this time. That is so once per heartbeat.
-    pub(super) fn is_due(&self, now: Time) -> bool {
+    pub(crate) fn is_due(&self, now: Time) -> bool {
         now >= self.next_at
     }
 
     /// The time of the next check. A lane without peers and unfinished writes does not wake for it.
-    pub(super) fn next_check<P: Platform>(&self, cx: &Context<P>) -> Time {
+    pub(crate) fn next_check<P: Platform>(&self, cx: &Context<P>) -> Time {
         let is_needed = !cx.options.peers.is_empty() || cx.log.oldest_write().is_some();
         if is_needed { self.next_at } else { Time::NEVER }
     }
@@ -337,7 +337,7 @@ impl Shard {
 
     /// Returns the answer to a submit for which the log has no room. [`Outcome::NotLeader`] if another node has room:
     /// it leads soon, and the client retries until then. [`Outcome::LogFull`] if no node has room.
-    pub(super) fn reject_log_full<P: Platform>(&mut self, cx: &mut Context<P>) -> Outcome {
+    pub(crate) fn reject_log_full<P: Platform>(&mut self, cx: &mut Context<P>) -> Outcome {
         // An immediate transfer saves the client an error.
         self.transfer_leadership(cx, Impairment::LogFull);
         let leader = self.raft.transfer_target();

@@ -1,8 +1,8 @@
 //! Requests that wait until every connected peer is upgraded from the legacy release.
 
-use super::context::Context;
-use super::shard::Shard;
-use super::{Observer, Platform};
+use super::Shard;
+use crate::lane::context::Context;
+use crate::lane::{Observer, Platform};
 use crate::raft::Role;
 use crate::types::MemberChange;
 use crate::wire::client::Request;
@@ -11,7 +11,7 @@ impl Shard {
     /// Whether this leader must refuse a release or a change of members, because a connected peer would reject its
     /// entry. If such peers are a majority, the shard would commit nothing any more.
     #[cold]
-    pub(super) fn awaits_upgrade<P: Platform>(&self, cx: &Context<P>, request: &Request<'_>) -> bool {
+    pub(crate) fn awaits_upgrade<P: Platform>(&self, cx: &Context<P>, request: &Request<'_>) -> bool {
         let members = self.raft.members();
         let needs_entry = match *request {
             Request::SetMembers { voters, learners, .. }
@@ -27,7 +27,7 @@ impl Shard {
 
 impl<P: Platform> Context<P> {
     /// Whether a peer of the legacy release is connected.
-    pub(super) fn has_legacy_peer(&self) -> bool {
+    pub(crate) fn has_legacy_peer(&self) -> bool {
         let mut connected = self.options.peers.iter().filter(|peer| self.connected_peers.store_tag(**peer).is_some());
         connected.any(|peer| self.observer.is_legacy(*peer))
     }

@@ -10,9 +10,9 @@
 
 use core::time::Duration;
 
-use super::Platform;
-use super::context::Context;
-use super::shard::Shard;
+use super::Shard;
+use crate::lane::Platform;
+use crate::lane::context::Context;
 use crate::raft::{Input, Role};
 use crate::types::{NodeId, NodeSet, Time};
 
@@ -27,7 +27,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
 /// A shard's way back to its preferred leader.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LeaderBalance {
+pub(crate) struct LeaderBalance {
     /// The former leader, if this node keeps the leadership that it got on request.
     kept_from: Option<NodeId>,
     /// Since when the preferred leader has been present.
@@ -38,12 +38,12 @@ pub(super) struct LeaderBalance {
 
 impl LeaderBalance {
     /// This node was elected. `requested_by`: the former leader, if it had requested the election.
-    pub(super) fn on_elected(&mut self, now: Time, requested_by: Option<NodeId>) {
+    pub(crate) fn on_elected(&mut self, now: Time, requested_by: Option<NodeId>) {
         (self.kept_from, self.present_since) = (requested_by, now);
     }
 
     /// The preferred leader or the former one is away, or the members have changed.
-    pub(super) fn restart(&mut self, now: Time) {
+    pub(crate) fn restart(&mut self, now: Time) {
         (self.kept_from, self.present_since) = (None, now);
     }
 
@@ -64,14 +64,14 @@ impl Shard {
     }
 
     /// Handles the end of a peer's process. The next one may run before the peer counts as silent.
-    pub(super) fn balance_after_restart<P: Platform>(&mut self, cx: &Context<P>, peer: NodeId) {
+    pub(crate) fn balance_after_restart<P: Platform>(&mut self, cx: &Context<P>, peer: NodeId) {
         if self.balance.kept_from == Some(peer) || self.preferred_leader(cx) == Some(peer) {
             self.balance.restart(cx.now);
         }
     }
 
     /// As leader, returns when [`Shard::balance_leadership`] has work, unless a peer leaves or an absent peer returns.
-    pub(super) fn balance_due_at<P: Platform>(&self, cx: &Context<P>, absent: NodeSet) -> Time {
+    pub(crate) fn balance_due_at<P: Platform>(&self, cx: &Context<P>, absent: NodeSet) -> Time {
         let preferred = self.preferred_leader(cx).filter(|to| *to != cx.options.node && !absent.contains(*to));
         if preferred.is_none() || !cx.options.balance_leaders || cx.streams.is_some() {
             return Time::NEVER;
@@ -84,7 +84,7 @@ impl Shard {
     }
 
     /// As leader, transfers leadership to the preferred leader if that is due. Called at each tick.
-    pub(super) fn balance_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
+    pub(crate) fn balance_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
         if self.raft.role() != Role::Leader || !cx.options.balance_leaders || cx.streams.is_some() {
             return;
         }

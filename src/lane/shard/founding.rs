@@ -10,11 +10,11 @@
 
 use alloc::vec::Vec;
 
-use super::clients::ClientRef;
-use super::context::Context;
-use super::shard::Shard;
-use super::{Observer, Platform};
+use super::Shard;
 use crate::io::PeerTransport;
+use crate::lane::clients::ClientRef;
+use crate::lane::context::Context;
+use crate::lane::{Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::raft::{Message, Role};
 use crate::types::random::mix;
@@ -24,7 +24,7 @@ use crate::wire::founding::{FoundingNote, FoundingState};
 
 /// A lane's part in finding the id.
 #[derive(Default)]
-pub(super) struct FoundingSearch {
+pub(crate) struct FoundingSearch {
     known: Option<FoundingId>,
     is_done: bool,
     /// Peers that wait for the id.
@@ -45,7 +45,7 @@ enum FirstEntry {
 }
 
 /// Returns the number that a leader's no-op carries.
-pub(super) fn number_of_noop(seed: u64, shard: ShardId, id: EntryId) -> u64 {
+pub(crate) fn number_of_noop(seed: u64, shard: ShardId, id: EntryId) -> u64 {
     if (shard, id.index) == (ShardId(0), Index(1)) { draw(seed, id.term) } else { 0 }
 }
 
@@ -56,7 +56,7 @@ fn draw(seed: u64, term: Term) -> u64 {
 /// Looks for the id, and passes it to the peers and clients that wait for it. Called once per heartbeat, and after the
 /// first commit.
 #[cold]
-pub(super) fn advance<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
+pub(crate) fn advance<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
     if cx.founding.is_done && cx.founding.askers.is_empty() {
         return;
     }
@@ -95,7 +95,7 @@ pub(super) fn advance<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: 
 }
 
 #[cold]
-pub(super) fn on_note<P: Platform>(cx: &mut Context<P>, from: NodeId, note: FoundingNote) {
+pub(crate) fn on_note<P: Platform>(cx: &mut Context<P>, from: NodeId, note: FoundingNote) {
     cx.observer.with_founding(|state: &mut FoundingState| {
         if state.review(from, note.origin, Ok(())).is_ok()
             && let Some(founding) = note.origin.founding
@@ -116,7 +116,7 @@ pub(super) fn on_note<P: Platform>(cx: &mut Context<P>, from: NodeId, note: Foun
 
 /// Answers a client's request for the id, now or as soon as this node knows it.
 #[cold]
-pub(super) fn on_request<P: Platform>(cx: &mut Context<P>, client: ClientRef, request: u64) {
+pub(crate) fn on_request<P: Platform>(cx: &mut Context<P>, client: ClientRef, request: u64) {
     if let Some(founding) = cx.founding.known {
         return cx.clients.reply_with_body(client, request, &encode_founding(founding));
     }
@@ -127,7 +127,7 @@ pub(super) fn on_request<P: Platform>(cx: &mut Context<P>, client: ClientRef, re
 /// Returns whether this message would help to found a second cluster: it concerns the election of a node with an empty
 /// log, and this node has no entries although the cluster exists.
 #[cold]
-pub(super) fn is_barred<P: Platform>(shards: &[Shard], cx: &mut Context<P>, message: &Message) -> bool {
+pub(crate) fn is_barred<P: Platform>(shards: &[Shard], cx: &mut Context<P>, message: &Message) -> bool {
     let is_for_empty_log = match message {
         Message::PreVote { last, .. } | Message::RequestVote { last, .. } => last.index == Index::ZERO,
         _ => true,
