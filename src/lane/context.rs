@@ -54,21 +54,10 @@ pub(super) struct Context<P: Platform> {
     /// Shards that are appending a large record.
     pub(super) large_records: ShardSet,
     pub(super) timers: Timers,
-    /// The memory of all large records that are being received or appended.
-    pub(super) assembling_bytes: usize,
-    /// A submit has found no memory in this turn. Later ones wait too, or short submits could starve a long one.
-    pub(super) is_log_busy: bool,
-    /// A peer has granted a vote, or an entry has committed, in this turn.
-    pub(super) have_peers_promised: bool,
+    pub(super) admission: AdmissionState,
     pub(super) connected_peers: ConnectedPeers,
     pub(super) lifelines: PeerLifelines,
-    /// A peer has connected or become a member since the link last pinned its peers, or it never has.
-    pub(super) has_new_peers: bool,
-    /// When the next shard may return to its preferred leader.
-    pub(super) next_balance_at: Time,
     pub(super) last_read_id: ReadId,
-    /// When submits of a lost leadership without an outcome are answered as unknown.
-    pub(super) unknown_deadline: Time,
     /// Reused by every step.
     pub(super) effects: Effects,
 }
@@ -105,15 +94,10 @@ impl<P: Platform> Context<P> {
             due_streams: ShardSet::new(shards),
             large_records: ShardSet::new(shards),
             timers: Timers::new(shards, now),
-            assembling_bytes: 0,
-            is_log_busy: false,
-            have_peers_promised: false,
-            has_new_peers: true,
-            connected_peers: ConnectedPeers::default(),
+            admission: AdmissionState::default(),
+            connected_peers: ConnectedPeers { has_new_peers: true, ..ConnectedPeers::default() },
             lifelines: PeerLifelines::default(),
-            next_balance_at: now,
             last_read_id: ReadId(0),
-            unknown_deadline: Time::NEVER,
             effects: Effects::default(),
             options,
         }
@@ -121,8 +105,17 @@ impl<P: Platform> Context<P> {
 
     /// Whether the log accepts a submit of this length in this turn.
     pub(super) fn room_for_submit(&self, len_bytes: usize) -> Result<(), NoRoom> {
-        if self.is_log_busy { Err(NoRoom::Busy) } else { self.log.room_for(len_bytes) }
+        if self.admission.is_log_busy { Err(NoRoom::Busy) } else { self.log.room_for(len_bytes) }
     }
+}
+
+/// The memory that decides whether the lane admits a submit.
+#[derive(Default)]
+pub(super) struct AdmissionState {
+    /// The memory of all large records that are being received or appended.
+    pub(super) assembling_bytes: usize,
+    /// A submit has found no memory in this turn. Later ones wait too, or short submits could starve a long one.
+    pub(super) is_log_busy: bool,
 }
 
 /// The data directories with which the peers have connected.
@@ -131,6 +124,10 @@ pub(super) struct ConnectedPeers {
     connected: NodeSet,
     /// Tags of the present and former connections.
     stores: StoreTags,
+    /// A peer has granted a vote, or an entry has committed, in this turn.
+    pub(super) have_peers_promised: bool,
+    /// A peer has connected or become a member since the link last pinned its peers, or it never has.
+    pub(super) has_new_peers: bool,
 }
 
 impl ConnectedPeers {

@@ -41,7 +41,7 @@ impl Requests {
         cx: &mut Context<P>,
         transport: &mut P::ClientTransport,
     ) -> usize {
-        cx.is_log_busy = false;
+        cx.admission.is_log_busy = false;
         let mut work = large_records::append_all(shards, cx);
         let (mut requests, mut len_bytes, mut partial) = (0, 0, 0);
         work += transport.poll(cx.now, &mut |event| {
@@ -159,7 +159,7 @@ fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client:
         }
     }
     if let Some(RecordAssembly::Receiving(parts)) = cx.clients.close(client) {
-        cx.assembling_bytes -= parts.len_bytes();
+        cx.admission.assembling_bytes -= parts.len_bytes();
     }
 }
 

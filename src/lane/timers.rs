@@ -14,13 +14,24 @@ pub(super) struct Timers {
     pub(super) awake: ShardSet,
     /// The earliest tick of a resting shard, or an earlier time.
     next_resting: Time,
+    /// When the next shard may return to its preferred leader.
+    pub(super) next_balance_at: Time,
+    /// When submits of a lost leadership without an outcome are answered as unknown.
+    pub(super) unknown_deadline: Time,
 }
 
 impl Timers {
     pub(super) fn new(shards: usize, now: Time) -> Timers {
         let mut awake = ShardSet::new(shards);
         awake.insert_all();
-        Timers { due: vec![now; shards], next: Time(0), awake, next_resting: Time::NEVER }
+        Timers {
+            due: vec![now; shards],
+            next: Time(0),
+            awake,
+            next_resting: Time::NEVER,
+            next_balance_at: now,
+            unknown_deadline: Time::NEVER,
+        }
     }
 
     pub(super) fn set(&mut self, shard: usize, at: Time) {

@@ -231,7 +231,7 @@ impl<P: Platform> Lane<P> {
     fn are_chores_due(&self) -> bool {
         let cx = &self.context;
         let has_stream_news = cx.streams.as_ref().is_some_and(|streams| streams.is_due(cx));
-        let has_timer = cx.now >= cx.timers.next().min(cx.unknown_deadline) || self.health.is_due(cx.now);
+        let has_timer = cx.now >= cx.timers.next().min(cx.timers.unknown_deadline) || self.health.is_due(cx.now);
         has_timer || has_stream_news || cx.drain.is_requested()
     }
 
@@ -398,7 +398,7 @@ impl<P: Platform> Lane<P> {
         }
         let own = self.health.next_check(cx).min(cx.drain.next_wake()).min(streams).min(LaneRepairs::next_wake(cx));
         let transports = self.link.next_wake().min(self.client_transport.next_wake());
-        cx.timers.next().min(cx.unknown_deadline).min(own).min(transports)
+        cx.timers.next().min(cx.timers.unknown_deadline).min(own).min(transports)
     }
 
     /// After an idle turn, blocks if the spin budget is used up or other threads want the core.
@@ -494,8 +494,8 @@ fn serve_reads<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, transport
 
 /// Answers the submits of a lost leadership as unknown if no commit has decided them in time.
 fn expire_submits<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
-    if cx.now >= cx.unknown_deadline {
-        cx.unknown_deadline = Time::NEVER;
+    if cx.now >= cx.timers.unknown_deadline {
+        cx.timers.unknown_deadline = Time::NEVER;
         for shard in shards.iter_mut().filter(|shard| shard.raft.role() != Role::Leader) {
             cx.clients.answer_unknown(&mut shard.awaiting_commit);
         }

@@ -97,12 +97,13 @@ impl Shard {
         let wait = self.balance.wait(cx.now, cx.options.election_timeout);
         let is_due = self.balance.kept_from.is_none() && cx.now.since(self.balance.present_since) >= wait;
         // One shard after the other: each transfer delays the submits of its shard.
-        if !is_due || cx.now < cx.next_balance_at || cx.drain.is_requested() || self.raft.members().is_changing() {
+        if !is_due || cx.now < cx.timers.next_balance_at || cx.drain.is_requested() || self.raft.members().is_changing()
+        {
             return;
         }
         if self.raft.can_propose().is_ok() && self.raft.is_ready_to_lead(to, cx.now) {
             (self.balance.last, self.balance.present_since) = ((wait, cx.now), cx.now);
-            cx.next_balance_at = cx.now.plus(cx.options.heartbeat);
+            cx.timers.next_balance_at = cx.now.plus(cx.options.heartbeat);
             self.step(cx, Input::Transfer { to }, &[]);
         }
     }

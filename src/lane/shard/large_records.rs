@@ -92,7 +92,7 @@ fn continue_assembly<P: Platform>(
         if !make_room(shards, cx, parts.len_bytes(), submit.payload.len()) {
             outcome = NO_MEMORY;
         } else if parts.add(submit) {
-            cx.assembling_bytes += submit.payload.len();
+            cx.admission.assembling_bytes += submit.payload.len();
             if submit.more_bytes > 0 {
                 if let Some(slot) = cx.clients.assembly(client) {
                     *slot = Some(RecordAssembly::Receiving(parts));
@@ -109,7 +109,7 @@ fn continue_assembly<P: Platform>(
             return Some(Admission::Done);
         }
     }
-    cx.assembling_bytes -= parts.len_bytes();
+    cx.admission.assembling_bytes -= parts.len_bytes();
     // The submit that ends the record may be for another shard.
     if let Some(at) = position_of(shards, parts.entry.shard) {
         shards[at].note_rejected(cx, parts.stamp(), &outcome);
@@ -151,7 +151,7 @@ fn start_assembly<P: Platform>(
         }
         Ok(parts) => {
             if let Some(slot) = cx.clients.assembly(client) {
-                cx.assembling_bytes += parts.len_bytes();
+                cx.admission.assembling_bytes += parts.len_bytes();
                 *slot = Some(RecordAssembly::Receiving(Box::new(parts)));
             }
         }
@@ -161,11 +161,11 @@ fn start_assembly<P: Platform>(
 /// Makes room for the next part of a record of which `len_bytes` have arrived. Memory is reserved for received bytes,
 /// not for announced ones. If all memory is used, the longest record is rejected in favour of a shorter one.
 fn make_room<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, len_bytes: usize, part_bytes: usize) -> bool {
-    while cx.assembling_bytes + part_bytes > ASSEMBLY_BYTES_MAX {
+    while cx.admission.assembling_bytes + part_bytes > ASSEMBLY_BYTES_MAX {
         let Some((client, parts)) = cx.clients.reject_longest(len_bytes + part_bytes) else {
             return false;
         };
-        cx.assembling_bytes -= parts.len_bytes();
+        cx.admission.assembling_bytes -= parts.len_bytes();
         if let Some(at) = position_of(shards, parts.entry.shard) {
             shards[at].note_rejected(cx, parts.stamp(), &NO_MEMORY);
         }
@@ -245,7 +245,7 @@ impl Shard {
 
 /// Releases the memory and the client's place of a record that is completely appended or rejected.
 fn release<P: Platform>(cx: &mut Context<P>, record: &LargeRecord) {
-    cx.assembling_bytes -= record.parts.len_bytes();
+    cx.admission.assembling_bytes -= record.parts.len_bytes();
     if let Some(client) = cx.clients.slot(record.client) {
         client.pending_submits -= 1;
     }

@@ -119,7 +119,7 @@ impl Shard {
             cx.observer.members_changed(self.id);
             cx.timers.set(self.position, self.raft.next_wake());
             // The links must pin the data directories of new members.
-            cx.has_new_peers = true;
+            cx.connected_peers.has_new_peers = true;
         }
     }
 }

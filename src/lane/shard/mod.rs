@@ -163,7 +163,7 @@ impl Shard {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx)),
                 Err(NoRoom::Busy) => {
-                    cx.is_log_busy = true;
+                    cx.admission.is_log_busy = true;
                     return Admission::Deferred;
                 }
             },
@@ -395,7 +395,7 @@ impl Shard {
             // The waiting submits are from an earlier term, whose indexes may be reused.
             cx.clients.answer_unknown(&mut self.awaiting_commit);
         } else if !self.awaiting_commit.is_empty() {
-            cx.unknown_deadline = cx.unknown_deadline.min(cx.now.plus(2 * cx.options.election_timeout));
+            cx.timers.unknown_deadline = cx.timers.unknown_deadline.min(cx.now.plus(2 * cx.options.election_timeout));
         }
         cx.clients.answer_unknown(&mut self.awaiting_durable);
     }
@@ -413,7 +413,7 @@ impl Shard {
             // A new leader takes records after the first commit.
             self.report_leadership(cx);
             self.announce_leadership(cx);
-            cx.have_peers_promised = true;
+            cx.connected_peers.have_peers_promised = true;
             cx.observer.committed(self.id, commit);
         }
         let mut answered = 0;

@@ -26,7 +26,7 @@ impl Peers {
     pub(crate) fn on_event<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, event: PeerEvent<'_>) {
         match event {
             PeerEvent::Up(peer) => {
-                cx.has_new_peers = true;
+                cx.connected_peers.has_new_peers = true;
                 cx.space.on_connected();
                 cx.connected_peers.insert(peer, cx.observer.store_tag(peer));
                 heartbeats::on_connected(shards, cx, peer);
@@ -98,7 +98,7 @@ impl Peers {
             {
                 return;
             }
-            Message::VoteGranted(_) => cx.have_peers_promised = true,
+            Message::VoteGranted(_) => cx.connected_peers.have_peers_promised = true,
             _ => {}
         }
         shards[at].step(cx, Input::Peer { from, message }, records);
@@ -127,12 +127,12 @@ impl Peers {
 
     /// Pins the connected peers after a commit or a granted vote, because they may have contributed to it.
     pub(crate) fn pin<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
-        if cx.has_new_peers && cx.have_peers_promised {
+        if cx.connected_peers.has_new_peers && cx.connected_peers.have_peers_promised {
             link.pin_peers();
             founding::advance(shards, cx, link);
-            cx.has_new_peers = false;
+            cx.connected_peers.has_new_peers = false;
         }
-        cx.have_peers_promised = false;
+        cx.connected_peers.have_peers_promised = false;
     }
 }
 

@@ -100,7 +100,7 @@ fn announced_bytes_take_no_memory_from_others() {
     }
     bench.send(ALICE, &[Request::Submit(part(2, b"a", 1)), Request::Submit(part(2, b"b", 0))]);
     assert_eq!(bench.run_and_receive(ALICE), [committed(2, 3)]);
-    assert_eq!(bench.lane.context.assembling_bytes, 4 * b"begun".len());
+    assert_eq!(bench.lane.context.admission.assembling_bytes, 4 * b"begun".len());
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn longest_record_is_rejected_in_favour_of_shorter_ones() {
     bench.turn().unwrap();
     // As if other clients had sent so much that 500 bytes are left.
     let others = ASSEMBLY_BYTES_MAX - 4500;
-    bench.lane.context.assembling_bytes += others;
+    bench.lane.context.admission.assembling_bytes += others;
     bench.send(CAROL, &[Request::Submit(part(1, &[1; 600], 10)), Request::Submit(part(1, &[1; 10], 0))]);
     for _ in 0..8 {
         bench.turn().unwrap();
@@ -125,7 +125,7 @@ fn longest_record_is_rejected_in_favour_of_shorter_ones() {
     assert_eq!(bench.run_and_receive(ALICE), [committed(3, 4)]);
     bench.send(BOB, &[Request::Submit(part(1, &[1; 1000], 0))]);
     assert_eq!(bench.run_and_receive(BOB), [committed(1, 6)]);
-    assert_eq!(bench.lane.context.assembling_bytes, others);
+    assert_eq!(bench.lane.context.admission.assembling_bytes, others);
 }
 
 #[test]

@@ -88,5 +88,5 @@ fn n10_record_above_the_limit_is_rejected_once() {
     }
     bench.send(ALICE, &[Request::Submit(submit(2, b"the next one"))]);
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid), committed(2, 2)]);
-    assert_eq!(bench.lane.context.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
 }
