@@ -8,6 +8,7 @@ mod checksum;
 mod histogram;
 mod members;
 mod printable;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod random;
 pub(crate) mod rate_limiter;
 mod shared;
@@ -15,13 +16,20 @@ mod shared;
 use core::fmt;
 use core::time::Duration;
 
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::access::Access;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::adaptive_timeout::AdaptiveTimeout;
 pub use self::change::{ChangeStatus, MemberChange, Refusal};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
 pub use self::histogram::Histogram;
-pub use self::members::{Members, NodeSet, StoreTags};
+pub use self::members::NodeSet;
+#[cfg_attr(not(internals), doc(hidden))]
+pub use self::members::{Members, StoreTags};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::printable::printable;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::shared::SharedBytes;
 use crate::limits::EPOCH_MAX;
 
@@ -129,6 +137,7 @@ impl StoreId {
 
 newtype! {
     /// Number of a write that a lane's log gave to its disk, counted from 1 since the log was formatted.
+    #[cfg_attr(not(internals), doc(hidden))]
     WriteSequence(u64)
 }
 
@@ -136,6 +145,7 @@ newtype! {
 ///
 /// The number rises at each opening and while the node runs. Greetings state the one of the opening.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub struct Incarnation {
     /// Number of the directory; 0 if not stated.
     pub number: u32,
@@ -295,6 +305,7 @@ pub enum Acks {
 ///
 /// Only disk backends create it, after the device has confirmed the write. `tests/tidy/main.rs` lists the callers.
 #[derive(Debug)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub struct FlushProof(WriteSequence);
 
 impl FlushProof {
@@ -320,6 +331,7 @@ impl FlushProof {
 /// let wish = Durable { value: Index(7) }; // a value cannot just be declared durable
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub struct Durable<T> {
     value: T,
 }

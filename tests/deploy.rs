@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use plimsoll::config::Config;
 use plimsoll::metrics::Family;
-use plimsoll::node::config::Config;
 
 /// Cargo reads the manifests of the whole workspace, whichever package it builds.
 #[test]

@@ -6,9 +6,9 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use plimsoll::config::LinkKind;
 use plimsoll::limits::FRAME_HEADER_BYTES;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::LinkKind;
 use plimsoll::node::{Config, Node};
 use plimsoll::types::{LaneId, NodeId, StoreId};
 use plimsoll::wire::datagram::{self, Body, SessionHeader, SessionParameters};

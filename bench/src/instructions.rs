@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use plimsoll::client::Client;
+use plimsoll::config::Spin;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::Spin;
 use rustix::process::Signal;
 use serde_json::json;
 

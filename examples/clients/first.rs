@@ -1,7 +1,6 @@
 //! The program of docs/tutorial.md.
 
-use plimsoll::client::{AsyncClient, ClientOptions};
-use plimsoll::types::ShardId;
+use plimsoll::{AsyncClient, ClientOptions, ShardId};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,9 +1,7 @@
 //! Appends each line of standard input to shard 3, and prints it when the shard's stream returns it.
 //! Usage: lines client.toml
 
-use plimsoll::client::AsyncClient;
-use plimsoll::node::config::load_client;
-use plimsoll::types::{Index, ShardId};
+use plimsoll::{AsyncClient, Index, ShardId, load_client};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use plimsoll::checkpoint::CheckpointStore;
-use plimsoll::client::{Client, Submit, SubmitOutcome};
-use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::Config;
-use plimsoll::types::{NodeId, ShardId, Stamp};
+use plimsoll::{
+    CheckpointStore, Client, Cluster, ClusterOptions, Config, NodeId, ShardId, Stamp, Submit, SubmitOutcome,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

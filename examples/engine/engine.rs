@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use plimsoll::engine::{Engine, SafeRecord, StopCause, Takeover};
-use plimsoll::types::{Epoch, Stamp};
+use plimsoll::{Engine, Epoch, SafeRecord, Stamp, StopCause, Takeover};
 
 use crate::common::lock;
 use crate::replay::ReplicaTables;

@@ -8,9 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use plimsoll::engine::Takeover;
-use plimsoll::node::{Config, Node};
-use plimsoll::types::ShardId;
+use plimsoll::{Config, Node, ShardId, Takeover};
 
 use crate::bank::Random;
 use crate::common::{EngineError, Settings, lock};

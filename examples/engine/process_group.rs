@@ -6,8 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use plimsoll::local::Cluster;
-use plimsoll::types::{Epoch, NodeId, Stamp, Timestamp};
+use plimsoll::{Cluster, Epoch, NodeId, Stamp, Timestamp};
 use rustix::process::{Pid, Signal};
 
 use crate::common::{EngineError, Settings};

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use plimsoll::types::{Epoch, Stamp, Timestamp};
+use plimsoll::{Epoch, Stamp, Timestamp};
 
 use crate::bank::{BalanceKey, CHECKING, HistoryRow, INITIAL_BALANCE, ROW_BYTES, SAVINGS};
 use crate::common::number;

@@ -4,7 +4,7 @@
 
 use std::sync::Mutex;
 
-use plimsoll::types::{Epoch, Stamp, Timestamp};
+use plimsoll::{Epoch, Stamp, Timestamp};
 
 use crate::bank::{
     BalanceKey, Balances, INITIAL_BALANCE, Operation, ROW_BYTES, Random, SAVINGS, decode_row, encode_row,

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use plimsoll::engine::{SubmitFate, SubmitRefusal};
-use plimsoll::types::{ShardId, Stamp};
+use plimsoll::{ShardId, Stamp, SubmitFate, SubmitRefusal};
 
 use crate::bank::{Operation, Random, encode_row};
 use crate::common::{EngineError, lock};

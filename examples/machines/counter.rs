@@ -1,7 +1,6 @@
 //! Sum of all numbers that were added.
 
-use plimsoll::machine::StateMachine;
-use plimsoll::types::Index;
+use plimsoll::{Index, StateMachine};
 
 /// Its commands are an `i64` each, little-endian.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

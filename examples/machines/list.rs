@@ -1,7 +1,6 @@
 //! Replicated log: a list that only grows, and is the same everywhere.
 
-use plimsoll::machine::StateMachine;
-use plimsoll::types::Index;
+use plimsoll::{Index, StateMachine};
 
 /// Its commands are the items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

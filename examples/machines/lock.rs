@@ -3,8 +3,7 @@
 //! Processes have no common clock, but a common log: the lock expires after a number of entries. Each attempt to take
 //! it is an entry, so a lost owner delays the others by that many attempts at most.
 
-use plimsoll::machine::StateMachine;
-use plimsoll::types::Index;
+use plimsoll::{Index, StateMachine};
 
 /// State of the lock, and the answer to each request. The one who asks has the lock if `owner` says so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,10 +15,7 @@ mod register;
 
 use std::path::Path;
 
-use plimsoll::client::ClientOptions;
-use plimsoll::machine::{MachineError, Replicated, StateMachine};
-use plimsoll::node::Config;
-use plimsoll::types::ShardId;
+use plimsoll::{ClientOptions, Config, MachineError, Replicated, ShardId, StateMachine};
 
 use crate::counter::Counter;
 use crate::list::List;

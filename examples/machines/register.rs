@@ -1,7 +1,6 @@
 //! One value, which each command replaces.
 
-use plimsoll::machine::StateMachine;
-use plimsoll::types::Index;
+use plimsoll::{Index, StateMachine};
 
 /// Its commands are the new values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

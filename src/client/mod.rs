@@ -7,8 +7,7 @@
 //!
 //! ```no_run
 //! use core::time::Duration;
-//! use plimsoll::client::{Client, ClientOptions, Submit};
-//! use plimsoll::types::{ClusterId, NodeId, ShardId};
+//! use plimsoll::{Client, ClientOptions, ClusterId, NodeId, ShardId, Submit};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let members = vec![(NodeId(1), "127.0.0.1:7200".parse()?)];
@@ -88,10 +87,13 @@ pub(crate) use self::states::Retention;
 pub use self::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use self::submitter::Submitter;
 use crate::address::Resolver;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::client::*;
+pub use crate::raft::Role;
 use crate::security::{Credentials, TlsIdentity};
 use crate::types::{NodeId, ShardId, Time};
-pub use crate::wire::client::BusyReason;
+pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
+pub use crate::wire::hello::Versions;
 
 /// A client of one cluster.
 #[derive(Debug)]

@@ -25,8 +25,7 @@ const BEHIND_PERIOD: Duration = Duration::from_millis(100);
 ///
 /// ```no_run
 /// # use core::time::Duration;
-/// # use plimsoll::client::{ClientError, ClientOptions, Reader};
-/// # use plimsoll::types::{Index, ShardId};
+/// # use plimsoll::{ClientError, ClientOptions, Index, Reader, ShardId};
 /// # fn backup(options: ClientOptions) -> Result<(), ClientError> {
 /// let mut reader = Reader::open_any(options, ShardId(0), Index(1))?;
 /// reader.confirm(Duration::from_secs(5))?;

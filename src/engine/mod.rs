@@ -41,6 +41,7 @@ use std::path::Path;
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
 pub use self::shell::{Takeover, TakeoverError, TakeoverOptions};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
 

@@ -2,6 +2,7 @@
 
 mod memif;
 mod ports;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod program;
 
 use std::fs::{self, File};
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use crate::client::{Client, ClientOptions};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::node::local::*;
 use crate::config::{Config, DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
 use crate::node::tls::authority::Authority;

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, RecordRef};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::log::assemble::*;
 use crate::limits::RECORD_BYTES_MAX;
 use crate::types::{Index, Term};

@@ -37,6 +37,7 @@
 use bytemuck::{Pod, Zeroable};
 
 use super::members::{BaseContent, MEMBERS_BYTES};
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::log::record::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::types::{

@@ -5,9 +5,7 @@
 //! same states. [`KeyValueStore`] is one, and `examples/machines` has smaller ones.
 //!
 //! ```no_run
-//! use plimsoll::client::ClientOptions;
-//! use plimsoll::machine::{Replicated, StateMachine};
-//! use plimsoll::types::{Index, ShardId};
+//! use plimsoll::{ClientOptions, Index, Replicated, ShardId, StateMachine};
 //!
 //! #[derive(Default)]
 //! struct Counter(u64);
@@ -29,7 +27,7 @@
 //!     }
 //! }
 //!
-//! # fn count(options: ClientOptions) -> Result<(), plimsoll::machine::MachineError> {
+//! # fn count(options: ClientOptions) -> Result<(), plimsoll::MachineError> {
 //! let mut counter = Replicated::open(options, ShardId(0), Counter::default(), None)?;
 //! println!("{} after this command", counter.execute(b"x")?);
 //! println!("{} now", counter.read()?.0);

@@ -3,7 +3,7 @@
 //! A program can embed a node. The command `plimsoll node` is a thin shell around this module.
 //!
 //! ```no_run
-//! use plimsoll::node::{Config, Node};
+//! use plimsoll::{Config, Node};
 //! let config = Config::load("node1.toml".as_ref()).expect("a valid configuration");
 //! let node = Node::start(config).expect("the node starts");
 //! // Serves until another thread calls `node.stopper().stop()`.
@@ -23,6 +23,7 @@
 //! - File descriptors: a node keeps the process's limit, and serves only as many clients as it allows. `plimsoll node`
 //!   raises the limit first.
 
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod attach_server;
 mod checkpoints;
 #[doc(hidden)]
@@ -71,10 +72,14 @@ pub use self::store::{survivor, verify};
 use self::supervisor::Supervisor;
 pub use self::tls::authority;
 use self::tls::credentials::SharedSecurity;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::node::top::*;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::paths::node::*;
 pub use crate::config::{Config, ConfigError};
+pub use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;
+pub use crate::log::OpenError;
 pub use crate::logging::{Level, LogSink, log_fatal, log_info, set_log_sink};
 use crate::logging::{log, start_log_writer};
 use crate::metrics;

@@ -105,6 +105,7 @@ impl AttachPoint {
     }
 
     /// Attaches a thread of this process to the lane of `shard`.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn attach(&self, shard: ShardId, session: u64, sizes: RingSizes) -> Result<AttachedRings, AttachError> {
         self.attach_as(RingUser::Engine, shard, session, sizes)
     }

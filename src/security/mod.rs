@@ -70,6 +70,7 @@ pub struct TlsIdentity {
 
 impl Credentials {
     /// Loads the files. Fails if one is missing or invalid, or if the key does not belong to the certificate.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn load(&self) -> Result<TlsIdentity, SecurityError> {
         let authorities = Arc::new(self.load_authorities()?);
         let chain = pem::read_certificates(&self.certificate).map_err(in_file(&self.certificate))?;

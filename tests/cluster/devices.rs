@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::Reclaim;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::node::verify::verify_device;
 use plimsoll::types::NodeId;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use plimsoll::client::{Client, ClientOptions, Submit};
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, slowness};
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::Signal;
 

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::Cluster;
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{ClusterId, LaneId, NodeId, StoreId};
 use plimsoll::wire::hello::{Extensions, Greeting, Hello};
 

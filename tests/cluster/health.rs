@@ -5,8 +5,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use plimsoll::client::{Client, Submit, SubmitOutcome};
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{NodeId, ShardId};
 use serde_json::{Value, json};
 

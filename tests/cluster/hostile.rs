@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use plimsoll::client::{self, Client, Completion, Reader, Submit};
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::record::payload_crc;
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{Acks, Epoch, Index, LaneId, NodeId, ShardId, Term, Timestamp};
 use plimsoll::wire;
 use plimsoll::wire::client::{Outcome, Reply, Request};

@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::NodeId;
 
 use crate::ledger::Ledger;

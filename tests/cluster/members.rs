@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use plimsoll::client::Client;
+use plimsoll::config::{LinkKind, MemberRole};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::node::config::{LinkKind, MemberRole};
 use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, ShardId};
 use plimsoll::wire::hello::Versions;
 use rustix::process::Signal;

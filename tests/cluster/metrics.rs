@@ -6,8 +6,8 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use plimsoll::client::{Client, Submit};
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, slowness};
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{NodeId, ShardId};
 use plimsoll::wire::datagram::{MAGIC, SessionHeader, encode_data_header};
 

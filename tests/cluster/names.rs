@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::ClusterOptions;
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::NodeId;
 
 use crate::ledger::Ledger;

@@ -12,10 +12,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::ClusterOptions;
 use plimsoll::log::Reclaim;
 use plimsoll::log::verify::LogEnd;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::node::verify::verify_device;
 use plimsoll::types::{Index, NodeId};
 

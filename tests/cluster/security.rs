@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
 use plimsoll::client::{Client, ClientError, ClientOptions, Submit, SubmitOutcome};
+use plimsoll::config::{AdminAccess, LinkKind, RoleConfig, SecurityConfig};
 use plimsoll::local::{Cluster, ClusterOptions, slowness};
-use plimsoll::node::config::{AdminAccess, LinkKind, RoleConfig, SecurityConfig};
 use plimsoll::security::Credentials;
 use plimsoll::types::{NodeId, ShardId};
 use rcgen::{CertificateParams, Issuer, KeyPair};

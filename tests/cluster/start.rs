@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use plimsoll::config::{LinkKind, Member, MemberRole};
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::{LinkKind, Member, MemberRole};
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::{binary, cluster, small};
@@ -50,7 +50,7 @@ fn one_node() -> ClusterOptions {
 
 #[test]
 fn node_does_not_start_if_a_port_is_in_use() {
-    type Port = fn(&plimsoll::node::config::Member) -> SocketAddr;
+    type Port = fn(&plimsoll::config::Member) -> SocketAddr;
     let in_use = |port: Port| {
         let cluster = cluster("port", &one_node());
         let config = cluster.config(NodeId(1));

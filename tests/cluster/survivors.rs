@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use plimsoll::client::Client;
+use plimsoll::config::DevicePaths;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::types::{LaneId, NodeId, ShardId};
 use rustix::process::Signal;
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use plimsoll::client::ring::{AttachOptions, Attachment};
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use plimsoll::config::RoleConfig;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Config;
-use plimsoll::node::config::RoleConfig;
 
 use crate::support::require_success;
 use crate::{NODE_1, binary, output_texts, run, run_expecting, run_failing, small};

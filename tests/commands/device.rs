@@ -5,8 +5,8 @@ use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::DevicePaths;
 use rustix::process::Signal;
 
 use crate::loop_device::LoopDevice;

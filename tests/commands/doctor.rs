@@ -2,9 +2,9 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use plimsoll::config::{DevicePaths, LinkKind};
+use plimsoll::doctor::examine;
 use plimsoll::local::Cluster;
-use plimsoll::node::config::{DevicePaths, LinkKind};
-use plimsoll::node::doctor::examine;
 use plimsoll::node::{Config, Node};
 
 use crate::loop_device::LoopDevice;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use plimsoll::config::Config;
 use plimsoll::local::Cluster;
-use plimsoll::node::config::Config;
 
 use crate::{output_texts, run, run_failing};
 

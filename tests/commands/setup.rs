@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use plimsoll::config::load_client;
 use plimsoll::local::Cluster;
 use plimsoll::node::Config;
-use plimsoll::node::config::load_client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{NODE_1, binary, json, output_texts, plimsoll, run_expecting, run_failing, small};

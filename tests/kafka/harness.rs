@@ -12,9 +12,9 @@ use kafka_protocol::protocol::{Decodable, HeaderVersion as _, Request, StrBytes,
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
+pub(crate) use plimsoll::config::{Config, TopicConfig};
 use plimsoll::local::relax_timeouts;
 pub(crate) use plimsoll::local::{Cluster, ClusterOptions};
-pub(crate) use plimsoll::node::config::{Config, TopicConfig};
 pub(crate) use plimsoll::types::{NodeId, ShardId};
 
 /// Limit for events that normally take moments.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use plimsoll::client::{Client, Submit, SubmitOutcome};
+use plimsoll::config::LinkKind;
 use plimsoll::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::record::{self, RecordHeader, RecordKind};
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{Acks, Epoch, NodeId, ShardId, Stamp, Timestamp};
 use plimsoll::watermark::table::WatermarkTable;
 use plimsoll::watermark::{ControlRecord, StreamPosition};

@@ -17,7 +17,7 @@ from typing import Any
 
 Item = dict[str, Any]
 
-INTERNAL = {"raft", "log", "lane", "wire", "io"}
+INTERNAL = {"raft", "log", "lane", "wire", "io", "link", "disk", "ring", "os"}
 
 # Traits that the compiler implements, and that no stable program can name.
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}

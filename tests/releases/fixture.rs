@@ -11,10 +11,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 
 /// Size of the block device: two segments for each of two lanes, and the device's metadata.
 pub(crate) const DEVICE_MIB: u64 = 37;

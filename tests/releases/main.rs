@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 use plimsoll::client::Reader;
 use plimsoll::client::ring::{AttachOptions, Attachment, Replica};
+use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
 use plimsoll::node::Node;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};

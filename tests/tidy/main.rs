@@ -20,77 +20,64 @@ use source::{SourceFile, SourceTree, collect, functions, has_safety_comment, pat
 /// Dependencies that each module of `src/` may name, besides itself. The longest module name that matches a file is its
 /// row.
 ///
-/// Dependencies point down only: `node → lane → {raft, log, wire, watermark} → {types, limits}` and `ffi → client →
-/// {wire, io::ring}`. "io" means the I/O traits and the pool. A concrete backend ([`BACKENDS`]) is allowed only by its
-/// own name.
+/// docs/architecture.md has the order of the modules. Every module may name `types` and `limits`.
 #[rustfmt::skip]
 const ARROWS: &[(&str, &[&str])] = &[
-    ("types",       &["limits"]),
-    ("limits",      &[]),
-    ("address",     &["types", "io::affinity"]),
-    ("backup",      &["types", "limits", "checkpoint", "client", "io", "log::record", "watermark"]),
-    ("checkpoint",  &["types", "limits", "io", "watermark"]),
-    ("compat",      &["types", "config", "io::durable_file", "node"]),
-    ("config",      &["types"]),
-    ("compat::names", &["types", "client", "io::ring", "lane", "local", "log", "metrics", "node", "watermark", "wire::client"]),
-    ("compat::wire", &["types", "limits", "log::record", "raft::Message", "raft::message", "wire"]),
-    ("raft",        &["types", "limits"]),
-    ("wire",        &["types", "limits", "raft::Message", "raft::message", "raft::Role"]),
-    ("log",         &["types", "limits", "io", "raft::effects::Entries", "raft::effects::Span",
-                      "raft::Entries", "raft::Span"]),
-    ("watermark",      &["types", "limits", "log::record"]),
-    ("io",          &["types", "limits"]),
-    ("io::clock",   &["types", "limits"]),
-    ("io::datagram", &["types", "limits", "io", "wire"]),
-    ("io::reactor", &["types", "limits"]),
-    ("io::disk",    &["types", "limits", "io::reactor"]),
-    ("io::ring",    &["types", "limits"]),
-    ("io::ring::attach", &["types", "limits", "wire::attach", "io::reactor", "io::ring"]),
-    ("io::ring::transport", &["types", "limits", "io::reactor", "io::link", "io::ring"]),
-    ("io::link",    &["types", "limits", "address", "io::reactor", "wire"]),
-    ("security",    &["types", "limits", "config", "wire"]),
-    ("lane",       &["types", "limits", "io", "raft", "log", "wire", "watermark"]),
-    ("kafka",       &["types", "limits", "address", "io::link", "io::ring", "log::assemble", "log::record", "raft::Role",
-                      "metrics", "watermark", "wire::client"]),
-    ("health",      &["types", "raft::Role", "wire::client"]),
-    ("metrics",       &["types", "limits", "health"]),
-    ("sim",         &["types", "limits", "io", "raft", "log", "wire", "watermark", "lane", "engine", "client::submit", "client::submitter"]),
-    ("node",        &["types", "limits", "address", "backup", "checkpoint", "client::ClientOptions", "config", "health", "io", "raft", "log", "security", "wire", "watermark", "lane", "metrics", "kafka",
-                      "io::disk", "io::link", "io::clock", "io::reactor", "io::ring"]),
-    ("node::members", &["types", "client", "io", "node", "raft::Role"]),
-    ("node::takeover", &["engine", "log"]),
-    ("node::overview", &["types", "client", "io", "node"]),
-    ("client",      &["types", "limits", "address", "health", "security", "wire", "watermark", "raft::Role", "log::record", "log::assemble"]),
-    ("client::ring", &["types", "limits", "checkpoint", "wire", "watermark", "raft::Role", "log::record", "io", "io::ring",
-                      "io::reactor"]),
-    ("engine",      &["types", "limits", "raft::Role", "watermark", "wire::client"]),
-    ("engine::shell", &["types", "limits", "client", "io::affinity", "io::link", "io::ring", "wire"]),
-    ("machine",     &["types", "client", "io"]),
-    ("ffi",         &["types", "limits", "checkpoint", "client", "engine", "node", "security", "watermark", "raft::Role", "wire::client", "wire::attach"]),
-    ("local",       &["types", "limits", "client", "config", "node", "raft::Role", "security"]),
-    ("bin::plimsoll-sim", &["types", "sim", "kafka", "node::config"]),
-    ("bin",         &["types", "limits", "address", "backup", "checkpoint", "client", "machine", "node", "local", "log", "security", "wire::client",
-                      "raft::Role"]),
+    ("types",           &[]),
+    ("limits",          &[]),
+    ("os",              &[]),
+    ("os::clock",       &["io::Clock"]),
+    ("os::reactor",     &["io"]),
+    ("logging",         &["os::affinity"]),
+    ("address",         &["os::affinity"]),
+    ("io",              &[]),
+    ("raft",            &[]),
+    ("wire",            &["raft::Message", "raft::message", "raft::Role"]),
+    ("security",        &["os::text_file", "wire"]),
+    ("disk",            &["io", "os"]),
+    ("link",            &["address", "io", "logging", "os", "wire"]),
+    ("link::datagram",  &["io", "wire"]),
+    ("ring",            &[]),
+    ("ring::attach",    &["os::reactor", "wire::attach"]),
+    ("ring::transport", &["io", "logging", "os"]),
+    ("log",             &["io", "raft::effects::Entries", "raft::effects::Span", "raft::Entries", "raft::Span"]),
+    ("watermark",       &["log::record"]),
+    ("checkpoint",      &["os::durable_file", "os::flock", "watermark"]),
+    ("lane",            &["io", "log", "raft", "watermark", "wire"]),
+    ("health",          &["raft::Role", "wire::client"]),
+    ("metrics",         &["health", "os::affinity"]),
+    ("client",          &["address", "health", "log::assemble", "log::record", "raft::Role", "security", "watermark", "wire"]),
+    ("client::ring",    &["checkpoint", "log::record", "os::reactor", "raft::Role", "ring", "watermark", "wire"]),
+    ("sim",             &["client::submit", "client::submitter", "engine", "io", "lane", "link::datagram", "log", "raft", "watermark", "wire"]),
+    ("backup",          &["checkpoint", "client", "log::record", "os::durable_file", "os::flock", "watermark"]),
+    ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client"]),
+    ("machine",         &["client", "os::durable_file", "os::flock"]),
+    ("engine",          &["raft::Role", "watermark", "wire::client"]),
+    ("engine::shell",   &["client", "logging", "os::affinity", "ring", "wire"]),
+    ("config",          &["address", "client::ClientOptions", "kafka", "link", "log::Reclaim", "logging", "os", "security", "wire::ethernet"]),
+    ("config::reader",  &[]),
+    ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "io", "kafka", "lane", "link", "log",
+                          "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
+    ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
+    ("node::takeover",  &["config", "engine", "log"]),
+    ("node::observe::overview", &["client", "config", "os::affinity"]),
+    ("doctor",          &["config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
+    ("local",           &["client", "config", "node", "raft::Role", "security"]),
+    ("ffi",             &["checkpoint", "client", "config", "engine", "node", "raft::Role", "security", "watermark", "wire::attach", "wire::client"]),
+    ("bin",             &["address", "backup", "checkpoint", "client", "config", "doctor", "local", "log", "machine", "node", "raft::Role", "security",
+                          "wire::client"]),
+    ("bin::plimsoll-sim", &["config", "kafka", "sim"]),
+    ("compat",          &["config", "os::durable_file"]),
+    ("compat::names",   &["client", "config", "local", "log", "node", "ring", "watermark", "wire::client"]),
+    ("compat::paths",   &["config", "disk", "doctor", "lane", "link", "logging", "metrics", "os", "ring"]),
+    ("compat::wire",    &["log::record", "raft::Message", "raft::message", "wire"]),
 ];
 
-/// Concrete I/O backends. A row of [`ARROWS`] allows one only by its own name.
-const BACKENDS: &[&str] = &["io::disk", "io::link", "io::clock", "io::reactor", "io::ring"];
+/// Modules that build without an operating system, with all modules below them.
+const NO_STD: &[&str] = &["types", "limits", "raft", "log", "wire", "watermark", "io"];
 
-/// Modules that build without an operating system.
-const NO_STD: &[&str] = &[
-    "types",
-    "limits",
-    "raft",
-    "log",
-    "wire",
-    "watermark",
-    "io",
-    "io::pool",
-    "io::datagram",
-    "io::ring",
-    "io::ring::wake",
-    "io::ring::memory",
-];
+/// Single files that build without an operating system.
+const NO_STD_FILES: &[&str] = &["link::datagram", "ring", "ring::wake", "ring::memory"];
 
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
@@ -172,7 +159,16 @@ const BANNED: &[(&str, &[&str])] = &[
     // The protocol receives its time as an argument. Wall-clock time is for people and engines.
     (
         "SystemTime::now",
-        &["src/bin/", "src/logging/mod.rs", "src/kafka/mod.rs", "src/node/", "examples/", "tests/", "bench/"],
+        &[
+            "src/bin/",
+            "src/doctor/",
+            "src/logging/mod.rs",
+            "src/kafka/mod.rs",
+            "src/node/",
+            "examples/",
+            "tests/",
+            "bench/",
+        ],
     ),
     // Measured time comes from `io::Clock`.
     (
@@ -187,6 +183,8 @@ const BANNED: &[(&str, &[&str])] = &[
             "src/disk/",
             "src/link/",
             "src/os/reactor/",
+            "src/logging/",
+            "src/doctor/",
             "src/bin/",
             "src/node/",
             "src/client/",
@@ -377,7 +375,7 @@ fn the_protocol_knows_no_operating_system() {
     for file in sources.product() {
         let module = file.module.join("::");
         let top = file.module.first().map_or("", String::as_str);
-        let bound = NO_STD.contains(&module.as_str()) || (top != "io" && NO_STD.contains(&top));
+        let bound = NO_STD_FILES.contains(&module.as_str()) || NO_STD.contains(&top);
         if !bound {
             continue;
         }
@@ -394,11 +392,11 @@ fn the_protocol_knows_no_operating_system() {
 #[test]
 fn an_arrow_that_points_up_is_seen() {
     let (row, allowed) = row_of("log::segment").unwrap();
-    let tops = ["io", "log", "types", "raft", "node"].map(str::to_owned).into();
+    let tops = ["disk", "io", "log", "types", "raft", "node"].map(str::to_owned).into();
     for (path, may) in [
         ("io::Disk", true),
         ("io::pool::Slice", true),
-        ("io::disk::Uring", false),
+        ("disk::Uring", false),
         ("raft::effects::Span", true),
         ("raft::Core", false),
         ("node::Node", false),
@@ -439,10 +437,7 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
         return true; // a hook for the first release
     }
     let own_top = row.split("::").next().unwrap_or("");
-    if let Some(backend) = BACKENDS.iter().find(|backend| under(path, backend)) {
-        return under(row, backend) || allowed.contains(backend);
-    }
-    top == own_top || allowed.iter().any(|prefix| under(path, prefix))
+    [own_top, "types", "limits"].contains(&top) || allowed.iter().any(|prefix| under(path, prefix))
 }
 
 /// The C ABI has types of its own for the same things, and each command its own `Arguments`.

@@ -61,10 +61,10 @@ fn every_problem_is_documented_with_its_effect() {
 
 #[test]
 fn map_of_the_crate_has_every_module() {
-    let source = fs::read_to_string(root().join("src/lib.rs")).unwrap();
+    let source = fs::read_to_string(root().join("docs/architecture.md")).unwrap();
     let directories = fs::read_dir(root().join("src")).unwrap().flatten().filter(|entry| entry.path().is_dir());
     for module in directories.map(|entry| entry.file_name().into_string().unwrap()) {
-        let is_listed = ["/", ","].iter().any(|end| source.contains(&format!("\n//! {module}{end} ")));
-        assert!(is_listed, "the map in src/lib.rs lacks {module}");
+        let is_listed = source.contains(&format!("\n{module}/ "));
+        assert!(is_listed, "the map in docs/architecture.md lacks {module}");
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 pub(crate) struct SourceFile {
     /// Path from the repository's root.
     pub(crate) path: String,
-    /// Module path in the crate: `src/disk/uring.rs` is io, disk, uring; `src/lib.rs` is empty.
+    /// Module path in the crate: `src/disk/uring.rs` is disk, uring; `src/lib.rs` is empty.
     pub(crate) module: Vec<String>,
     pub(crate) raw: String,
     /// `raw` with comments and literals blanked out, on the same lines and columns.

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use plimsoll::config::LinkKind;
 use plimsoll::limits::RECORD_BYTES_MAX;
-use plimsoll::node::config::LinkKind;
 
 use self::case::{Case, LARGE_BYTES, OfferedRate, PROTOCOL};
 use self::client::Transport;

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use plimsoll::config::{LinkKind, RaftConfig};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::config::{LinkKind, RaftConfig};
 use serde_json::{Map, Value, json};
 
 use self::outage::{Loss, VICTIM};

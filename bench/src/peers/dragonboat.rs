@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use plimsoll::node::config::RaftConfig;
+use plimsoll::config::RaftConfig;
 
 use super::etcd::free_ports;
 use super::process::{Process, check_interrupt};

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use plimsoll::node::config::RaftConfig;
+use plimsoll::config::RaftConfig;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use plimsoll::doctor::{Rating, examine};
 use plimsoll::node::Config;
-use plimsoll::node::doctor::{Rating, examine};
 
 /// Topics of `plimsoll doctor` whose findings hold no address and no path. Other findings give only their rating.
 const PUBLIC_TOPICS: [&str; 11] = [

@@ -137,7 +137,7 @@ client = "127.0.0.1:7200"
 
 #[cfg(feature = "node")]
 fn try_config(bytes: &[u8]) -> bool {
-    use plimsoll::node::config::Config;
+    use plimsoll::config::Config;
 
     let Ok(config) = Config::from_toml(&String::from_utf8_lossy(bytes)) else { return false };
     let read_back = config.to_toml().and_then(|text| Config::from_toml(&text));

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use plimsoll::config::{Config, RoleConfig};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::node::authority::{Authority, Holder, Provision};
-use plimsoll::node::config::{Config, RoleConfig};
 use plimsoll::security::{Credentials, EXPIRY_NOTICE};
 
 use crate::common::{print_error, toml_string};

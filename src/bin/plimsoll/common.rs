@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use plimsoll::client::{Client, ClientOptions};
+use plimsoll::config::load_client;
 use plimsoll::local::program::{CommandError, parse_seconds};
-use plimsoll::node::config::load_client;
 use plimsoll::security::Credentials;
 use plimsoll::types::printable;
 

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use plimsoll::node::config::mako::{ConversionOptions, MakoConfig};
+use plimsoll::config::mako::{ConversionOptions, MakoConfig};
 
 use crate::common::print_error;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};

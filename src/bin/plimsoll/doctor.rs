@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use plimsoll::node::config::Config;
-use plimsoll::node::doctor::{Rating, Report, examine};
+use plimsoll::config::Config;
+use plimsoll::doctor::{Rating, Report, examine};
 
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 

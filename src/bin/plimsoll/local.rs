@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use plimsoll::client::{Client, ClientOptions};
+use plimsoll::config::AdminAccess;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
-use plimsoll::node::config::AdminAccess;
 use plimsoll::types::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 

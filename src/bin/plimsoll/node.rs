@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::Args;
-use plimsoll::node::config::Config;
+use plimsoll::config::Config;
 use plimsoll::node::{MemberLoader, Node, SecurityReloader, log_fatal, log_info};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;

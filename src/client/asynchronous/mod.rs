@@ -19,8 +19,7 @@ const QUEUED_MAX: usize = 256;
 /// have ended. Needs a runtime with I/O and timers.
 ///
 /// ```no_run
-/// use plimsoll::client::{AsyncClient, ClientOptions};
-/// use plimsoll::types::ShardId;
+/// use plimsoll::{AsyncClient, ClientOptions, ShardId};
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let client = AsyncClient::connect(ClientOptions::for_cluster("local", &["127.0.0.1:7200"])?).await?;

@@ -2,8 +2,7 @@
 //! calls, except to wake a sleeping lane.
 //!
 //! ```no_run
-//! use plimsoll::client::ring::{Attachment, AttachOptions};
-//! use plimsoll::types::{Acks, ClusterId, Epoch, ShardId, Timestamp};
+//! use plimsoll::{Acks, AttachOptions, Attachment, ClusterId, Epoch, ShardId, Timestamp};
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let options = AttachOptions::new(ClusterId(7), ShardId(0), 42);
 //! let mut attachment = Attachment::connect("/run/plimsoll/1".as_ref(), options)?;
@@ -50,16 +49,18 @@ pub use self::replica::Replica;
 pub use self::stream::{EngineStream, ReadError, StreamEvent, StreamRole};
 pub use self::wait::{ThreadWaker, WaitResult};
 use super::RequestId;
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::ring::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, PART_TIMEOUT, RECORD_BYTES_MAX};
 use crate::log::record::{payload_crc, shared_payload_crc};
 pub use crate::ring::RingSizes;
-use crate::ring::attach::{AttachError, AttachPoint};
+pub use crate::ring::attach::{AttachError, AttachPoint};
 use crate::ring::transport::REQUEST_ROW_BYTES;
 use crate::ring::{EngineEnd, ReserveError, ReservedRecord};
 use crate::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, SharedBytes, Term, Timestamp};
-use crate::wire::attach::AttachRejection;
-use crate::wire::client::{self as wire, Outcome, Reply, Request, StreamRequest};
+pub use crate::wire::attach::AttachRejection;
+use crate::wire::client::{self as wire, Request};
+pub use crate::wire::client::{Outcome, Reply, StreamRequest, StreamStatus};
 
 /// Time for a live node to release a returned session. It needs one turn of its lane.
 const REATTACH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -24,8 +24,7 @@ use crate::watermark::replay::ReplayQueue;
 /// The node's log drops records only after the engine has saved a [checkpoint](crate::checkpoint) of its tables. After
 /// a start, and after [`ReadError::Compacted`], [`Replica::resume`] continues from the newest checkpoint:
 /// ```no_run
-/// # use plimsoll::client::ring::{ReadError, Replica};
-/// # use plimsoll::types::Stamp;
+/// # use plimsoll::{ReadError, Replica, Stamp};
 /// # struct Tables;
 /// # impl Tables {
 /// #     fn load(_: &std::path::Path) -> std::io::Result<Tables> { Ok(Tables) }

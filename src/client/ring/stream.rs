@@ -59,9 +59,7 @@ pub enum StreamEvent {
 /// Stream of an engine thread: submits, status changes and committed records, all delivered on the polling thread.
 ///
 /// ```no_run
-/// use plimsoll::client::CommittedItem;
-/// use plimsoll::client::ring::{Attachment, StreamEvent, AttachOptions, EngineStream};
-/// use plimsoll::types::{ClusterId, Index, ShardId};
+/// use plimsoll::{AttachOptions, Attachment, ClusterId, CommittedItem, EngineStream, Index, ShardId, StreamEvent};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let options = AttachOptions::new(ClusterId(7), ShardId(0), 42);
 /// let mut stream = EngineStream::new(Attachment::connect("/run/plimsoll/1".as_ref(), options)?);

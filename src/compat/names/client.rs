@@ -25,6 +25,7 @@ impl<'a> Item<'a> {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Client {
     #[deprecated(note = "use `Client::last_error`")]
     pub fn trouble(&self) -> Option<&ClientError> {
@@ -32,6 +33,7 @@ impl Client {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl CommittedRecord<'_> {
     #[deprecated(note = "use `CommittedRecord::control_record`")]
     pub fn mark(&self) -> Option<ControlRecord> {

@@ -41,6 +41,7 @@ pub mod replay {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl ControlRecord {
     #[deprecated(note = "use `ControlRecord::decode`")]
     pub fn of(header: &RecordHeader) -> Result<Option<ControlRecord>, RecordError> {
@@ -53,6 +54,7 @@ impl ControlRecord {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl EpochState {
     #[deprecated(note = "use `EpochState::apply`")]
     pub fn take(&mut self, stream: ShardId, control: &ControlRecord) -> bool {
@@ -65,6 +67,7 @@ impl EpochState {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl StreamPosition {
     #[deprecated(note = "use `StreamPosition::apply`")]
     pub fn take(&mut self, control: &ControlRecord) -> bool {
@@ -87,6 +90,7 @@ impl StreamPosition {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Registry {
     #[deprecated(note = "use `Registry::last_live`")]
     pub fn last_of(&self, epoch: Epoch) -> Option<Timestamp> {
@@ -94,6 +98,7 @@ impl Registry {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl ReplayQueue {
     #[deprecated(note = "use `ReplayQueue::epochs`")]
     pub fn fold(&self) -> &EpochState {
@@ -101,6 +106,7 @@ impl ReplayQueue {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl WatermarkTable {
     #[deprecated(note = "use `WatermarkTable::epoch_ends`")]
     pub fn ends(&self, from: Epoch, open: Epoch) -> impl Iterator<Item = Stamp> + '_ {

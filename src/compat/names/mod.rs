@@ -15,6 +15,7 @@ use core::time::Duration;
 
 use crate::types::{Epoch, Stamp, Time};
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Stamp {
     #[deprecated(note = "use `Stamp::MAX`")]
     pub const NEVER: Stamp = Stamp::MAX;
@@ -30,6 +31,7 @@ impl Stamp {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Time {
     #[deprecated(note = "use `Time::plus`")]
     pub fn after(self, duration: Duration) -> Time {

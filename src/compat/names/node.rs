@@ -44,6 +44,7 @@ pub(crate) mod local {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl ClientOptions {
     #[deprecated(note = "use `Config::client_options`")]
     pub fn from_config(config: &Config) -> ClientOptions {
@@ -51,6 +52,7 @@ impl ClientOptions {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Node {
     #[deprecated(note = "use `Node::attach_point`")]
     pub fn desk(&self) -> AttachPoint {
@@ -63,6 +65,7 @@ impl Node {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Config {
     #[deprecated(note = "use `Config::check_values`")]
     pub fn check_shape(&self) -> Result<(), ConfigError> {
@@ -75,6 +78,7 @@ impl Config {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl DevicePaths {
     #[deprecated(note = "use `DevicePaths::for_lane`")]
     pub fn of(&self, lane: LaneId) -> Option<&Path> {
@@ -82,6 +86,7 @@ impl DevicePaths {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Cluster {
     #[deprecated(note = "use `Cluster::try_wait`")]
     pub fn has_ended(&mut self, id: NodeId) -> io::Result<Option<ExitStatus>> {

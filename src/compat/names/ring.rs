@@ -85,6 +85,7 @@ impl DerefMut for Stream {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Attachment {
     #[deprecated(note = "use `Attachment::stream_request`")]
     pub fn stream(&mut self, command: StreamRequest) -> Result<RequestId, RingError> {
@@ -92,6 +93,7 @@ impl Attachment {
     }
 }
 
+#[cfg_attr(not(internals), doc(hidden))]
 impl Reservation<'_> {
     /// Returns the record in the ring. The slice relies on the node, which must not write to shared submit rings.
     #[deprecated(note = "use `Reservation::write`")]

@@ -1,4 +1,4 @@
-//! What a node tells its operator: log lines about events, metrics, and the overview of the cluster.
+//! Reports of a node to its operator: log lines about events, metrics, and the overview of the cluster.
 
 pub(super) mod collect;
 mod host_metrics;

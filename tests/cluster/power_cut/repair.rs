@@ -4,10 +4,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::record;
 use plimsoll::log::verify::LogEnd;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::node::verify::verify_device;
 
 use super::{NODE, RecordedEvent, ReplayDevice, SECTOR, device_from_env, dmsetup, entries, remove};

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::record;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::types::{Index, ShardId};
 
 use super::{NODE, RecordedEvent, ReplayDevice, TABLE_AT, device_from_env, entries, remove};

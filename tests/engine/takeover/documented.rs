@@ -1,8 +1,6 @@
 use std::{fs, io, path::Path, time::Duration};
 
-use plimsoll::engine::{Engine, SafeRecord, Takeover};
-use plimsoll::node::{Config, Node};
-use plimsoll::types::ShardId;
+use plimsoll::{Config, Engine, Node, SafeRecord, ShardId, Takeover};
 
 struct Journal(Vec<u8>);
 

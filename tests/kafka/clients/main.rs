@@ -15,8 +15,8 @@ mod proxy;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
+use plimsoll::config::RoleConfig;
 use plimsoll::node::authority::Authority;
-use plimsoll::node::config::RoleConfig;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
-use plimsoll::node::config::DevicePaths;
 use plimsoll::types::NodeId;
 
 use crate::configuration::remove_later_keys;

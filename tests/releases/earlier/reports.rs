@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 use serde_json::Value;
 
 use crate::fixture::{command, output_of};

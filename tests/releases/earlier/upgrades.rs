@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::node::config::LinkKind;
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::output_of;
