@@ -1,4 +1,4 @@
-//! An operator who follows `docs/operations.md`.
+//! An operator who follows the manual.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -10,11 +10,18 @@ use rustix::process::Signal;
 
 use crate::ledger::Ledger;
 
-const OPERATIONS: &str = include_str!("../../docs/operations.md");
+/// The pages whose commands the tests run.
+const PAGES: [&str; 4] = [
+    include_str!("../../docs/upgrades.md"),
+    include_str!("../../docs/members.md"),
+    include_str!("../../docs/disks.md"),
+    include_str!("../../docs/backups.md"),
+];
 
-/// Runs the command in `docs/operations.md` that begins like this, with other paths for those with these beginnings.
+/// Runs the first command in [`PAGES`] that begins like this, with other paths for those with these beginnings.
 pub(crate) fn run_documented(program: &Path, beginning: &str, paths: &[(&str, &Path)]) -> Output {
-    let line = OPERATIONS.lines().find(|line| line.starts_with(beginning)).expect("the page has this command");
+    let line = PAGES.into_iter().flat_map(str::lines).find(|line| line.starts_with(beginning));
+    let line = line.expect("a page has this command");
     let arguments = line.split_whitespace().skip(1).map(|argument| {
         let path = paths.iter().find(|(documented, _)| argument.starts_with(documented));
         path.map_or(argument.as_ref(), |(_, path)| path.as_os_str())
@@ -22,9 +29,10 @@ pub(crate) fn run_documented(program: &Path, beginning: &str, paths: &[(&str, &P
     Command::new(program).args(arguments).output().unwrap()
 }
 
-/// Returns all commands in a section of `docs/operations.md`.
+/// Returns all commands in a section of [`PAGES`].
 pub(crate) fn documented_commands(heading: &str) -> impl Iterator<Item = &'static str> {
-    let (_, section) = OPERATIONS.split_once(&format!("\n## {heading}\n")).expect("the page has this section");
+    let heading = format!("\n## {heading}\n");
+    let (_, section) = PAGES.iter().find_map(|page| page.split_once(&heading)).expect("a page has this section");
     let section = section.split("\n## ").next().unwrap();
     section.split("```").skip(1).step_by(2).flat_map(|block| block.trim().lines())
 }

@@ -65,7 +65,7 @@ fn load(ledger: &mut Ledger, records: usize) {
     ledger.load(4, |ledger| ledger.acknowledged.len() >= goal || !ledger.rejected.is_empty());
 }
 
-/// Gives a node another version as `docs/operations.md` says, under load.
+/// Gives a node another version as `docs/upgrades.md` says, under load.
 fn install(cluster: &mut Cluster, ledger: &mut Ledger, node: NodeId, program: &Path) {
     for command in documented_commands("Upgrade") {
         if command.starts_with("apt install ") {
