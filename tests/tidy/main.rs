@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod configuration;
+mod links;
 mod promises;
 mod prose;
 mod sleeps;
@@ -351,7 +352,7 @@ fn nothing_names_a_machine() {
     for top in ["src", "bench", "tests", "deploy", "docs", "include", "examples", ".ci"] {
         collect(&root().join(top), &mut texts);
     }
-    for page in ["README.md", "CHANGELOG.md", "tuning.md", "Cargo.toml"] {
+    for page in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "tuning.md", "Cargo.toml"] {
         texts.push(root().join(page));
     }
     let mut wrong = String::new();

@@ -39,7 +39,7 @@ fn sentences_begin_with_a_noun_or_a_verb() {
     for top in ["src", "bench", "examples", "tests", "docs", "deploy"] {
         collect(&root().join(top), &mut files);
     }
-    files.extend(["README.md", "CHANGELOG.md", "tuning.md"].map(|page| root().join(page)));
+    files.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "tuning.md"].map(|page| root().join(page)));
     let mut prose = Prose::default();
     for path in files.iter().filter(|path| !path.ends_with("tests/tidy/prose.rs")) {
         let Ok(text) = fs::read_to_string(path) else { continue };
