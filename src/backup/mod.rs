@@ -8,7 +8,7 @@
 //!           stopped.toml    only from a stopped node: which entries it knew to be committed
 //! ```
 //! [`write()`] makes a backup from a running node, with everything that was acknowledged before it began.
-//! [`survivor::back_up`](crate::node::store::survivor::back_up) makes one from a stopped node. [`verify()`] checks a
+//! [`survivor::back_up`](crate::node::survivor::back_up) makes one from a stopped node. [`verify()`] checks a
 //! backup.
 //! [`Node::restore`](crate::node::Node::restore) makes data directories from it.
 

@@ -1,6 +1,5 @@
 //! Options and errors of the client.
 
-use core::fmt;
 use core::time::Duration;
 
 use super::submit::{SubmitOutcome, no_such_shard};
@@ -45,32 +44,58 @@ pub struct ClientOptions {
 }
 
 /// The reason why a request failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum ClientError {
     /// No member has this id.
+    #[error("node {0} is not in the list of members")]
     NoSuchMember(NodeId),
     /// The cluster has no such shard. Its shards count from 0.
+    #[error("{}", no_such_shard(*.shard, *.shards))]
     NoSuchShard { shard: ShardId, shards: u32 },
     /// All members failed. Contains the error of each.
+    #[error("all nodes failed: {0}")]
     AllFailed(String),
     /// The node could not be reached, or the connection was lost.
+    #[error("node {node} at {address}: {why}; check that it runs and can be reached from here")]
     Unreachable { node: NodeId, address: Address, why: String },
     /// The node did not answer in time.
+    #[error("node {node} at {address} did not answer in time; see its log, or raise the timeout")]
     Timeout { node: NodeId, address: Address },
     /// The node stays behind: it lacks records that a majority has confirmed. Its last entry is `last`, but all entries
     /// up to `confirmed` are committed.
+    #[error(
+        "node {node} has only {last} of the {confirmed} committed entries of shard {shard} and receives no more; see \
+         `plimsoll status`, or read from another node"
+    )]
     Behind { node: NodeId, shard: ShardId, last: Index, confirmed: Index },
     /// The node has dropped the requested entries. Its log of the shard begins with `first`.
+    #[error("node {node} has dropped the requested entries: its log begins with {first}; read from there")]
     Compacted { node: NodeId, first: Index },
     /// The node rejected the request.
+    #[error("node {node}: {outcome}")]
     Rejected { node: NodeId, outcome: SubmitOutcome },
     /// The node sent invalid data, which the client discarded.
+    #[error("node {node}{}", describe_malformed(.what))]
     Malformed { node: NodeId, what: String },
     /// The files of [`ClientOptions::credentials`] cannot be used.
+    #[error("{0}")]
     Credentials(String),
     /// The system provided no file descriptor.
+    #[error("the system provided no file descriptor: {0}; raise `ulimit -n`")]
     System(String),
+}
+
+/// Returns the message of [`ClientError::Malformed`] after the node's number.
+fn describe_malformed(what: &str) -> String {
+    // An older node is sound.
+    if what.ends_with("upgrade it") {
+        return format!(": {what}");
+    }
+    format!(
+        " sent invalid data: {what}; check that both ends run the same version, then stop the node and look at its log \
+         with `plimsoll log verify`"
+    )
 }
 
 impl ClientOptions {
@@ -108,42 +133,6 @@ impl ClientOptions {
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ClientError::NoSuchMember(node) => write!(f, "node {node} is not in the list of members"),
-            ClientError::NoSuchShard { shard, shards } => no_such_shard(f, *shard, *shards),
-            ClientError::AllFailed(each) => write!(f, "all nodes failed: {each}"),
-            ClientError::Unreachable { node, address, why } => {
-                write!(f, "node {node} at {address}: {why}; check that it runs and can be reached from here")
-            }
-            ClientError::Timeout { node, address } => {
-                write!(f, "node {node} at {address} did not answer in time; see its log, or raise the timeout")
-            }
-            ClientError::Behind { node, shard, last, confirmed } => write!(
-                f,
-                "node {node} has only {last} of the {confirmed} committed entries of shard {shard} and receives no more; \
-                 see `plimsoll status`, or read from another node"
-            ),
-            ClientError::Compacted { node, first } => {
-                write!(f, "node {node} has dropped the requested entries: its log begins with {first}; read from there")
-            }
-            ClientError::Rejected { node, outcome } => write!(f, "node {node}: {outcome}"),
-            // An older node is sound.
-            ClientError::Malformed { node, what } if what.ends_with("upgrade it") => write!(f, "node {node}: {what}"),
-            ClientError::Malformed { node, what } => write!(
-                f,
-                "node {node} sent invalid data: {what}; check that both ends run the same version, then stop the node \
-                 and look at its log with `plimsoll log verify`"
-            ),
-            ClientError::Credentials(what) => f.write_str(what),
-            ClientError::System(what) => {
-                write!(f, "the system provided no file descriptor: {what}; raise `ulimit -n`")
-            }
-        }
-    }
-}
-
 impl ClientError {
     /// Returns the first index of a log that has dropped the requested entries.
     pub fn first_index(&self) -> Option<Index> {
@@ -163,5 +152,3 @@ impl ClientError {
         ClientError::AllFailed(each.join("; "))
     }
 }
-
-impl std::error::Error for ClientError {}

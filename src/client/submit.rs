@@ -83,15 +83,21 @@ pub enum SubmitOutcome {
 }
 
 /// The reason why a submit was not accepted. Nothing was sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum SubmitError {
     /// The limits of [`ClientOptions`](super::ClientOptions) are reached. Poll first.
+    #[error("too many submits are outstanding; poll for completions first")]
     Full,
     /// The record is empty, or longer than [`RECORD_BYTES_MAX`] or
     /// [`ClientOptions::outstanding_bytes_max`](super::ClientOptions::outstanding_bytes_max).
+    #[error(
+        "the record has {len_bytes} bytes; allowed are 1 to {RECORD_BYTES_MAX}, or less if the client's options lower \
+         `outstanding_bytes_max`"
+    )]
     Size { len_bytes: usize },
     /// The cluster has no such shard. Its shards count from 0.
+    #[error("{}", no_such_shard(*.shard, *.shards))]
     Shard { shard: ShardId, shards: u32 },
 }
 
@@ -189,22 +195,6 @@ impl fmt::Display for SubmitOutcome {
     }
 }
 
-impl fmt::Display for SubmitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SubmitError::Full => write!(f, "too many submits are outstanding; poll for completions first"),
-            SubmitError::Size { len_bytes } => write!(
-                f,
-                "the record has {len_bytes} bytes; allowed are 1 to {RECORD_BYTES_MAX}, or less if the client's options lower \
-                 `outstanding_bytes_max`"
-            ),
-            SubmitError::Shard { shard, shards } => no_such_shard(f, *shard, *shards),
-        }
-    }
+pub(super) fn no_such_shard(shard: ShardId, shards: u32) -> String {
+    format!("shard {shard} does not exist: the cluster has {shards}, counted from 0")
 }
-
-pub(super) fn no_such_shard(f: &mut fmt::Formatter<'_>, shard: ShardId, shards: u32) -> fmt::Result {
-    write!(f, "shard {shard} does not exist: the cluster has {shards}, counted from 0")
-}
-
-impl std::error::Error for SubmitError {}

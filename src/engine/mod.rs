@@ -33,7 +33,6 @@ pub(crate) mod ledger;
 mod shell;
 pub(crate) mod streams;
 
-use core::fmt;
 use std::io;
 use std::path::Path;
 
@@ -139,33 +138,20 @@ pub enum SubmitFate {
 }
 
 /// The reason why a record was not submitted. The record has no stamp and leaves no gap.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum SubmitRefusal {
     /// The engine does not lead in this epoch. Once it has led, all later submits in the epoch are refused, too.
+    #[error("the engine does not lead in this epoch; wait until it leads")]
     NotLeading,
     /// The stream's buffer is full, or earlier records must be resubmitted first.
+    #[error("the stream's buffer is full; submit the record again")]
     Busy,
     /// The record is empty or too long.
+    #[error("the record has {len_bytes} bytes; allowed are 1 to {max}")]
     Size { len_bytes: usize, max: usize },
     /// The engine has no such stream.
+    #[error("stream {stream} does not exist; the engine has {streams}, counted from 0")]
     NoStream { stream: ShardId, streams: u32 },
 }
-
-impl fmt::Display for SubmitRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SubmitRefusal::NotLeading => write!(f, "the engine does not lead in this epoch; wait until it leads"),
-            SubmitRefusal::Busy => write!(f, "the stream's buffer is full; submit the record again"),
-            SubmitRefusal::Size { len_bytes, max } => {
-                write!(f, "the record has {len_bytes} bytes; allowed are 1 to {max}")
-            }
-            SubmitRefusal::NoStream { stream, streams } => {
-                write!(f, "stream {stream} does not exist; the engine has {streams}, counted from 0")
-            }
-        }
-    }
-}
-
-impl core::error::Error for SubmitRefusal {}

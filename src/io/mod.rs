@@ -8,7 +8,6 @@ pub mod pool;
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 
 use self::pool::{Chunk, Slice};
@@ -84,7 +83,8 @@ pub enum DiskEvent {
 }
 
 /// Failed disk operation, described for an operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{operation} on {location}: {cause}")]
 pub struct DiskError {
     /// Operation with offset and length, such as "write 4096 bytes at 0".
     pub operation: String,
@@ -94,12 +94,6 @@ pub struct DiskError {
     pub cause: String,
     /// Whether the system lacks disk space, descriptors or memory: a shortage that may pass or can be fixed.
     pub no_space: bool,
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} on {}: {}", self.operation, self.location, self.cause)
-    }
 }
 
 /// Segments of one lane's log, to be read by calls that block.

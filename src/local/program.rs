@@ -26,7 +26,8 @@ pub enum CommandResult {
 }
 
 /// The reason why a job could not run. The program exits with 2.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct CommandError(pub String);
 
 impl CommandError {

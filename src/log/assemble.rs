@@ -23,7 +23,8 @@ pub enum AssembledRecord {
 }
 
 /// Error: the parts are longer than [`RECORD_BYTES_MAX`]. No node writes such a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the record that begins with entry {first} is longer than the limit")]
 pub struct RecordTooLong {
     /// Index of the first part.
     pub first: Index,

@@ -5,12 +5,16 @@
 //! means that an existing segment was lost. It may have held acknowledged records.
 
 use alloc::string::String;
-use core::fmt;
 
 use crate::io::{DiskError, SegmentId, SegmentSource};
 
 /// First missing segment of a log, and the next existing one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "segment {} of the log is missing ({location}), although segment {} exists. Put it back, because it may hold \
+     acknowledged records. Without it this node does not start; the other members continue",
+    .segment.0, .next.0
+)]
 pub struct Gap {
     /// The missing segment.
     pub segment: SegmentId,
@@ -27,17 +31,5 @@ impl Gap {
         let begin = segments.first().map_or(0, |segment| segment.0.min(u64::from(first)));
         let found = (begin..).map(SegmentId).zip(segments).find(|(expected, found)| expected != found);
         Ok(found.map(|(segment, next)| Gap { segment, location: disk.location_of(segment), next }))
-    }
-}
-
-impl fmt::Display for Gap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Gap { segment, location: place, next } = self;
-        write!(
-            f,
-            "segment {} of the log is missing ({place}), although segment {} exists. Put it back, because it may hold \
-             acknowledged records. Without it this node does not start; the other members continue",
-            segment.0, next.0
-        )
     }
 }

@@ -172,11 +172,13 @@ pub struct RecoveredShard {
 }
 
 /// Error: the log has no room. Nothing was appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRoom {
     /// Temporary: writes in flight hold all memory, or the next segment is not ready.
+    #[error("the log has no free memory or segment at the moment; retry later")]
     Busy,
     /// Permanent until an operator acts: all segments are full, and options or filesystem allow no other.
+    #[error("the log is full; release old entries")]
     Full,
 }
 

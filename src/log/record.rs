@@ -106,15 +106,19 @@ const FLAG_MEMBERS: u8 = 4;
 const FLAG_MARKER: u8 = 8;
 
 /// Reason why bytes are not a valid record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes end before the header or the payload does.
+    #[error("the record is cut short")]
     Truncated,
     /// The header does not match its checksum.
+    #[error("the record's header fails its checksum")]
     HeaderChecksum,
     /// The payload does not match its checksum.
+    #[error("the record's payload fails its checksum")]
     PayloadChecksum,
     /// This field has an invalid value.
+    #[error("invalid value in record field {0}")]
     Field(&'static str),
 }
 
@@ -442,17 +446,6 @@ impl RecordHeader {
             RecordKind::Release if self.serial >= self.index => Err(fault("serial")),
             RecordKind::Base if (self.serial == 0) != (self.term == 0) => Err(fault("serial")),
             _ => Ok(()),
-        }
-    }
-}
-
-impl core::fmt::Display for RecordError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            RecordError::Truncated => write!(f, "the record is cut short"),
-            RecordError::HeaderChecksum => write!(f, "the record's header fails its checksum"),
-            RecordError::PayloadChecksum => write!(f, "the record's payload fails its checksum"),
-            RecordError::Field(name) => write!(f, "invalid value in record field {name}"),
         }
     }
 }

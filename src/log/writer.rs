@@ -39,7 +39,8 @@ pub struct ReservedEntry {
 }
 
 /// Error: a payload does not match its checksum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the record's payload does not match its checksum")]
 pub struct ChecksumMismatch;
 
 /// Position for new records.

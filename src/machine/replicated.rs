@@ -1,6 +1,5 @@
 //! Copy of a machine in this process.
 
-use core::fmt;
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -52,20 +51,26 @@ pub struct Replicated<M> {
 }
 
 /// The reason why a machine cannot continue, or a command has no answer.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum MachineError {
     /// The cluster did not answer a request.
-    Client(ClientError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
     /// The command cannot be submitted.
+    #[error(transparent)]
     Submit(SubmitError),
     /// The cluster rejected the command. It is never applied.
+    #[error("{}", describe_rejection(*.0))]
     Rejected(SubmitOutcome),
     /// No answer before the deadline. The command is applied once or never.
+    #[error("no answer before the deadline; the command may be applied or not: read the state, then decide")]
     Unknown,
     /// The log has dropped commands that this copy lacks.
+    #[error("{}", describe_missing(*.applied, *.first))]
     Missing { applied: Index, first: Index },
     /// A state cannot be saved or restored. `path` is its file, or names the shard that stores it.
+    #[error("{path}: {why}")]
     File { path: PathBuf, why: String },
 }
 
@@ -308,40 +313,20 @@ fn load<M: StateMachine>(path: &Path, cluster: ClusterId, shard: ShardId) -> Res
     Ok((machine, state.applied, state.sessions))
 }
 
-impl From<ClientError> for MachineError {
-    fn from(error: ClientError) -> MachineError {
-        MachineError::Client(error)
+fn describe_rejection(outcome: SubmitOutcome) -> String {
+    // The usual advice is a release, which would destroy the state.
+    if outcome == SubmitOutcome::LogFull {
+        return "rejected: the log is full; `plimsoll status` names the shard that fills it. Or raise log.capacity_mib"
+            .into();
     }
+    outcome.to_string()
 }
 
-impl fmt::Display for MachineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MachineError::Client(error) => write!(f, "{error}"),
-            MachineError::Submit(error) => write!(f, "{error}"),
-            // The usual advice is a release, which would destroy the state.
-            MachineError::Rejected(SubmitOutcome::LogFull) => write!(
-                f,
-                "rejected: the log is full; `plimsoll status` names the shard that fills it. Or raise log.capacity_mib"
-            ),
-            MachineError::Rejected(outcome) => write!(f, "{outcome}"),
-            MachineError::Unknown => write!(
-                f,
-                "no answer before the deadline; the command may be applied or not: read the state, then decide"
-            ),
-            MachineError::Missing { applied: Index::ZERO, first } => write!(
-                f,
-                "the shard has no stored state, and its log begins with entry {first}; check that it is the machine's \
-                 shard, or begin with a state that was saved or stored later"
-            ),
-            MachineError::Missing { applied, first } => write!(
-                f,
-                "the log begins with entry {first}, but this state ends with {applied}; begin with a state that was \
-                 saved or stored later"
-            ),
-            MachineError::File { path, why } => write!(f, "{}: {why}", path.display()),
-        }
+fn describe_missing(applied: Index, first: Index) -> String {
+    let advice = "begin with a state that was saved or stored later";
+    if applied == Index::ZERO {
+        let cause = format!("the shard has no stored state, and its log begins with entry {first}");
+        return format!("{cause}; check that it is the machine's shard, or {advice}");
     }
+    format!("the log begins with entry {first}, but this state ends with {applied}; {advice}")
 }
-
-impl std::error::Error for MachineError {}

@@ -1,7 +1,7 @@
 //! The reasons why a node does not start, or stops by itself.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use crate::address::Address;
 use crate::config::ConfigError;
@@ -10,44 +10,98 @@ use crate::security::SecurityError;
 use crate::types::LaneId;
 
 /// The reason why a node does not start. Existing data is unchanged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum StartError {
     /// The configuration is invalid.
+    #[error(transparent)]
     Config(ConfigError),
     /// The node cannot listen on an address. `purpose` names its users, such as "peers".
-    Listen { address: Address, purpose: &'static str, error: io::Error },
+    #[error("{}", describe_listen(.address, .purpose, .error))]
+    Listen {
+        address: Address,
+        purpose: &'static str,
+        #[source]
+        error: io::Error,
+    },
     /// The files of `[security]` cannot be used.
-    Security(SecurityError),
+    #[error("[security]: {0}")]
+    Security(#[source] SecurityError),
     /// The node cannot listen on the socket for engines.
-    Socket { path: PathBuf, error: io::Error },
+    #[error(
+        "cannot listen for engines at {path}: {error}; {}set engine.socket to another path",
+        if .error.kind() == io::ErrorKind::NotFound { "create its directory, or " } else { "" }
+    )]
+    Socket {
+        path: PathBuf,
+        #[source]
+        error: io::Error,
+    },
     /// Another process uses the data directory. `holder` is its process id, or empty if unknown.
+    #[error(
+        "data directory {path} is held by another node (process {}); stop it, or configure another data_dir",
+        if .holder.is_empty() { "unknown" } else { .holder }
+    )]
     DataDirLocked { path: PathBuf, holder: String },
     /// The data directory belongs to another node or configuration.
+    #[error(
+        "data directory {path} is not this node's: {reason}; nothing was changed. Correct the configuration, or set \
+         another data_dir"
+    )]
     DataDirMismatch { path: PathBuf, reason: String },
     /// The log of a lane is missing. It was at `path`.
+    #[error(
+        "the log of lane {lane} is gone: it was in {path}, and without it the node would break its promises to the \
+         cluster; restore it, or mount its filesystem"
+    )]
     LogLost { path: PathBuf, lane: LaneId },
     /// The data directory cannot be used.
-    DataDir { path: PathBuf, action: &'static str, error: io::Error },
+    #[error("{path}: {action}: {error}")]
+    DataDir {
+        path: PathBuf,
+        action: &'static str,
+        #[source]
+        error: io::Error,
+    },
     /// A block device cannot be used.
+    #[error(transparent)]
     Device { error: DiskError },
     /// A block device holds something other than this node's log.
+    #[error("device {path} {reason}; nothing was changed")]
     DeviceMismatch { path: PathBuf, reason: String },
     /// The log of a lane does not open.
-    Log { lane: LaneId, error: crate::log::OpenError },
+    #[error("the log of lane {lane} does not open: {error}")]
+    Log {
+        lane: LaneId,
+        #[source]
+        error: crate::log::OpenError,
+    },
     /// The gateway for Kafka clients cannot be set up.
-    Kafka(io::Error),
+    #[error("cannot start the gateway of [kafka]: {0}")]
+    Kafka(#[source] io::Error),
     /// A lane cannot be set up.
-    Lane { lane: LaneId, action: &'static str, error: io::Error },
+    #[error("lane {lane}: cannot {action}: {error}")]
+    Lane {
+        lane: LaneId,
+        action: &'static str,
+        #[source]
+        error: io::Error,
+    },
 }
 
 /// The reason why a node has stopped by itself. One failed lane stops the whole node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum NodeError {
     /// The disk of a lane has failed.
-    Disk { lane: LaneId, error: DiskError },
+    #[error("the disk of lane {lane} failed: {error}; this node stops, and acknowledged records stay durable")]
+    Disk {
+        lane: LaneId,
+        #[source]
+        error: DiskError,
+    },
     /// The thread of a lane has panicked, because of a bug. The panic message is on standard error.
+    #[error("lane {lane} panicked because of a bug; see the messages above; this node stops")]
     Panicked { lane: LaneId },
 }
 
@@ -67,68 +121,10 @@ impl StartError {
     }
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Config(error) => error.fmt(f),
-            StartError::Security(error) => write!(f, "[security]: {error}"),
-            StartError::Listen { address, purpose, error } if error.kind() == io::ErrorKind::AddrInUse => write!(
-                f,
-                "{address} (for {purpose}) is in use by another process, maybe by this node itself; stop that process, or \
-                 configure another address"
-            ),
-            StartError::Listen { address, purpose, error } => {
-                write!(f, "cannot listen on {address} for {purpose}: {error}; configure an address of this machine")
-            }
-            StartError::Socket { path, error } => {
-                let help = if error.kind() == io::ErrorKind::NotFound { "create its directory, or " } else { "" };
-                let path = path.display();
-                write!(f, "cannot listen for engines at {path}: {error}; {help}set engine.socket to another path")
-            }
-            StartError::DataDirLocked { path, holder } => write!(
-                f,
-                "data directory {} is held by another node (process {}); stop it, or configure another data_dir",
-                path.display(),
-                if holder.is_empty() { "unknown" } else { holder }
-            ),
-            StartError::DataDirMismatch { path, reason } => write!(
-                f,
-                "data directory {} is not this node's: {reason}; nothing was changed. Correct the configuration, or set \
-                 another data_dir",
-                path.display()
-            ),
-            StartError::LogLost { path, lane } => write!(
-                f,
-                "the log of lane {lane} is gone: it was in {}, and without it the node would break its promises to the cluster; \
-                 restore it, or mount its filesystem",
-                path.display()
-            ),
-            StartError::DataDir { path, action, error } => write!(f, "{}: {action}: {error}", path.display()),
-            StartError::Kafka(error) => write!(f, "cannot start the gateway of [kafka]: {error}"),
-            StartError::Device { error } => error.fmt(f),
-            StartError::DeviceMismatch { path, reason } => {
-                write!(f, "device {} {reason}; nothing was changed", path.display())
-            }
-            StartError::Log { lane, error } => write!(f, "the log of lane {lane} does not open: {error}"),
-            StartError::Lane { lane, action, error } => write!(f, "lane {lane}: cannot {action}: {error}"),
-        }
+fn describe_listen(address: &Address, purpose: &str, error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::AddrInUse {
+        let advice = "stop that process, or configure another address";
+        return format!("{address} (for {purpose}) is in use by another process, maybe by this node itself; {advice}");
     }
+    format!("cannot listen on {address} for {purpose}: {error}; configure an address of this machine")
 }
-
-impl std::error::Error for StartError {}
-
-impl fmt::Display for NodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NodeError::Disk { lane, error } => write!(
-                f,
-                "the disk of lane {lane} failed: {error}; this node stops, and acknowledged records stay durable"
-            ),
-            NodeError::Panicked { lane } => {
-                write!(f, "lane {lane} panicked because of a bug; see the messages above; this node stops")
-            }
-        }
-    }
-}
-
-impl std::error::Error for NodeError {}

@@ -26,13 +26,16 @@ use crate::types::{Index, Members, NodeId, NodeSet, Time};
 const LEAVING_TIMEOUTS: u32 = 4;
 
 /// Reason why a change of the members was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// See [`ProposeError`].
+    #[error(transparent)]
     Propose(ProposeError),
     /// Another change has begun, or the leader has not committed an entry of its own term yet.
+    #[error("another change has begun, or the leader is new; retry later")]
     Busy,
     /// There is no voter, there are too many, or a node would be both voter and learner.
+    #[error("the members have no voter, too many, or a node that is both voter and learner")]
     Invalid,
 }
 

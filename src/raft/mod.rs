@@ -102,14 +102,16 @@ pub struct InitialState {
 }
 
 /// Reason why a proposal was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node does not lead, or must commit the entries of several earlier leaders first.
+    #[error("this node does not lead the shard, or not yet; propose to its leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// This node is transferring leadership; the next leader accepts proposals again.
+    #[error("the leadership is moving to node {to}; propose there")]
     Transferring {
         /// The transfer target.
         to: NodeId,

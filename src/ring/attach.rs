@@ -43,13 +43,19 @@ pub struct AttachedRings {
 }
 
 /// Reason why a thread was not attached.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum AttachError {
     /// The node rejected the attachment.
-    Rejected(AttachRejection),
+    #[error("the node rejects the attachment: {0}")]
+    Rejected(#[source] AttachRejection),
     /// The node is unreachable, or a system call failed.
-    System { action: String, error: io::Error },
+    #[error("{action}: {error}")]
+    System {
+        action: String,
+        #[source]
+        error: io::Error,
+    },
 }
 
 /// Reserves a session's place at a shard and the memory of its rings.
@@ -175,14 +181,3 @@ impl fmt::Debug for AttachPoint {
         f.debug_struct("AttachPoint").field("cluster", &self.cluster).finish_non_exhaustive()
     }
 }
-
-impl fmt::Display for AttachError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AttachError::Rejected(refusal) => write!(f, "the node rejects the attachment: {refusal}"),
-            AttachError::System { action, error } => write!(f, "{action}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for AttachError {}

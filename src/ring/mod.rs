@@ -42,7 +42,6 @@ pub mod transport;
 pub mod wake;
 
 use alloc::sync::Arc;
-use core::fmt;
 use core::ptr::NonNull;
 use core::sync::atomic::Ordering;
 
@@ -90,35 +89,29 @@ impl Default for RingSizes {
 }
 
 /// Reason why a producer cannot reserve a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReserveError {
     /// The ring is full until the consumer releases records.
+    #[error("the ring is full; retry when its consumer has taken records")]
     Full,
     /// The length is 0 or exceeds [`Producer::len_max`].
+    #[error("the record is empty, or too long for the ring")]
     InvalidLength,
     /// The consumer's position is impossible.
+    #[error(transparent)]
     Corrupt(Corrupt),
 }
 
 /// An impossible value from the other end. The attachment must end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corrupt {
     /// A header whose length exceeds the ring or whose position is wrong.
+    #[error("invalid record header in the ring: {0:#018x}")]
     Header(u64),
     /// A consumer position beyond the last published record, or behind an earlier one.
+    #[error("invalid consumer position in the ring: {0}")]
     Consumed(u64),
 }
-
-impl fmt::Display for Corrupt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Corrupt::Header(word) => write!(f, "invalid record header in the ring: {word:#018x}"),
-            Corrupt::Consumed(taken) => write!(f, "invalid consumer position in the ring: {taken}"),
-        }
-    }
-}
-
-impl core::error::Error for Corrupt {}
 
 /// The writing end of a ring. Positions count bytes from the start and never wrap.
 #[derive(Debug)]

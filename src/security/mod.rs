@@ -43,16 +43,9 @@ pub struct Credentials {
 }
 
 /// The reason why an identity cannot be used, with advice.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct SecurityError(pub String);
-
-impl fmt::Display for SecurityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for SecurityError {}
 
 /// A loaded identity, for both ends of connections.
 #[derive(Clone, Debug)]

@@ -26,7 +26,8 @@ use super::{ControlRecord, EpochState, Visibility};
 use crate::types::{ShardId, Stamp};
 
 /// The stream's queue is full, and the entry was not added. Drain the queue and push the entry again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the stream's queue is full; drain it, and push the entry again")]
 pub struct QueueFull;
 
 /// Counts of replayed and dead entries since the start.

@@ -19,8 +19,6 @@
 //! ```
 //! Both ends are on one host, so numbers are in its byte order.
 
-use core::fmt;
-
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
@@ -54,28 +52,41 @@ pub struct AttachHello {
 }
 
 /// Reason why a node rejects an attachment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum AttachRejection {
     /// The node belongs to another cluster.
+    #[error("the node belongs to cluster {:016x}; check the cluster's name and the socket's path", .found.0)]
     Cluster { found: ClusterId },
     /// The shard does not exist.
+    #[error("the shard does not exist: the cluster has {shards}, counted from 0")]
     Shard { shards: u32 },
     /// The session is already attached to this shard.
+    #[error("the session is already attached to this shard; detach it first, or give each thread its own session")]
     Held,
     /// A ring's size is not allowed.
+    #[error("a ring's size must be a power of two from 256 KiB to 64 MiB")]
     Sizes,
     /// The session is 0.
+    #[error("the session must not be 0; give each thread its own session")]
     Session,
     /// The node is stopping.
+    #[error("the node is stopping; retry when it runs again")]
     Stopping,
     /// The node's system has no memory for the rings.
+    #[error("the node's system has no memory for the rings")]
     System,
     /// All rings of the node together would exceed their memory limit.
+    #[error(
+        "the node's rings use {used_mib} MiB of at most {max_mib}, and these would exceed the limit; detach other \
+         threads, or attach with smaller rings"
+    )]
     Memory { used_mib: u32, max_mib: u32 },
     /// The two ends speak different versions.
+    #[error("the node speaks another protocol version; run the same build on both ends")]
     Version,
     /// The configuration of the node does not allow this user.
+    #[error("the node allows no engines of user {uid}; add the user to engine.users, and restart the node")]
     User { uid: u32 },
 }
 
@@ -176,47 +187,6 @@ pub fn decode_reply(packet: &[u8]) -> Result<Result<&[u8], AttachRejection>, Dec
         10 => Err(AttachRejection::User { uid: row.detail as u32 }),
         _ => return Err(DecodeError::Field("code")),
     })
-}
-
-impl fmt::Display for AttachRejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AttachRejection::Cluster { found } => {
-                write!(
-                    f,
-                    "the node belongs to cluster {:016x}; check the cluster's name and the socket's path",
-                    found.0
-                )
-            }
-            AttachRejection::Shard { shards } => {
-                write!(f, "the shard does not exist: the cluster has {shards}, counted from 0")
-            }
-            AttachRejection::Held => write!(
-                f,
-                "the session is already attached to this shard; detach it first, or give each thread its own session"
-            ),
-            AttachRejection::Sizes => write!(f, "a ring's size must be a power of two from 256 KiB to 64 MiB"),
-            AttachRejection::Session => {
-                write!(f, "the session must not be 0; give each thread its own session")
-            }
-            AttachRejection::Stopping => write!(f, "the node is stopping; retry when it runs again"),
-            AttachRejection::System => write!(f, "the node's system has no memory for the rings"),
-            AttachRejection::Memory { used_mib, max_mib } => write!(
-                f,
-                "the node's rings use {used_mib} MiB of at most {max_mib}, and these would exceed the limit; detach \
-                 other threads, or attach with smaller rings"
-            ),
-            AttachRejection::Version => {
-                write!(f, "the node speaks another protocol version; run the same build on both ends")
-            }
-            AttachRejection::User { uid } => {
-                write!(
-                    f,
-                    "the node allows no engines of user {uid}; add the user to engine.users, and restart the node"
-                )
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -39,8 +39,6 @@
 //!          24 members   u32  up to ten node ids; only for reason 8
 //! ```
 
-use core::fmt;
-
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
@@ -130,110 +128,81 @@ pub struct Hello {
 
 /// Reason why a hello was rejected. Both ends report it to their operators. `expected` is the value of the rejecting
 /// node, `found` that of the other end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum HelloError {
     /// The hello names another cluster. The other end does not learn which one was expected: id 0.
+    #[error(
+        "{} cluster was expected, but the hello names {:#018x}; correct `cluster`",
+        if *.expected == ClusterId(0) { "another" } else { "this" }, .found.0
+    )]
     Cluster { expected: ClusterId, found: ClusterId },
     /// The hello names another number of lanes.
+    #[error("a cluster of {expected} lanes was expected, but the hello names {found}")]
     Lanes { expected: u16, found: u16 },
     /// The hello is for another lane.
+    #[error("this is the address of lane {expected}, but the hello is meant for lane {found}")]
     Lane { expected: LaneId, found: LaneId },
     /// The sender is not a configured peer.
+    #[error("node {found} is not a peer here")]
     UnknownNode { found: NodeId },
     /// The hello is for another node: the configured addresses are mixed up.
+    #[error("this is the address of node {expected}, but the hello is meant for node {found}")]
     WrongNode { expected: NodeId, found: NodeId },
     /// The peer used another data directory before: it lost its log.
+    #[error(
+        "data directory {:#018x} was expected, but the hello names {:#018x}: the node has lost its log; start it with \
+         an empty directory and `join = true`, and run `plimsoll members replace`",
+        .expected.0, .found.0
+    )]
     Store { expected: StoreId, found: StoreId },
     /// The client limit is reached, and no client is idle.
+    #[error("the client limit is reached, and no client is idle; retry later")]
     TooManyClients,
     /// The settings that all nodes of a cluster share differ. `found` is the checksum of the other end's settings.
+    #[error(
+        "the shared settings differ: {expected} (checksum {:#010x}) here, checksum {found:#010x} in the hello; make \
+         [[member]], shards and engine.streams equal in the configurations of all nodes, and restore all of them from \
+         the same backup or none",
+        .expected.checksum()
+    )]
     Settings { expected: ClusterSettings, found: u32 },
     /// The peer's data directory is an older copy: a newer incarnation of it is known.
+    #[error(
+        "the data directory is an older copy (incarnation {found}; the newest known one is {expected}) and lacks \
+         later promises; restore the newest copy of the directory"
+    )]
     RolledBack { expected: u32, found: u32 },
     /// Another process is connected that runs on a copy of the same data directory.
+    #[error("another process with a copy of the same data directory is connected; stop one of the two")]
     AlreadyRunning,
     /// The two ends have no version of the wire protocol in common. Each pair holds the oldest and the newest version.
+    #[error(
+        "wire versions {} to {} are supported here, the hello offers {} to {}; upgrade the older build",
+        .expected.0, .expected.1, .found.0, .found.1
+    )]
     Version { expected: (u8, u8), found: (u8, u8) },
     /// The connection is plain, and only sealed ones are accepted.
+    #[error("only connections with a certificate are accepted here; set [security] in the configuration")]
     NotSecured,
     /// A reason that only later builds know.
+    #[error("this build does not know reason {reason}; see the log of the node that rejects the hello")]
     Unknown { reason: u64 },
     /// The two nodes belong to two clusters with the same name.
+    #[error(
+        "two clusters have one name: founding {expected} runs here, and the hello names founding {found}; stop the \
+         nodes of the wrong one, and start them with the right data directories, or restore all nodes from one backup"
+    )]
     Founding { expected: FoundingId, found: FoundingId },
     /// The number of shards or `engine.streams` differs: see [`Extensions::shape`].
+    #[error(
+        "the shared settings differ: {} here, {} in the hello; correct the configuration of the joining node",
+        ClusterSettings::describe_shape(*.expected), ClusterSettings::describe_shape(*.found)
+    )]
     Shape { expected: u32, found: u32 },
 }
 
 /// Both ends print this text, so it must be true at both. "Here" is the rejecting end.
-impl fmt::Display for HelloError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HelloError::Cluster { expected, found } => {
-                let expected = if *expected == ClusterId(0) { "another cluster" } else { "this cluster" };
-                write!(f, "{expected} was expected, but the hello names {:#018x}; correct `cluster`", found.0)
-            }
-            HelloError::Lanes { expected, found } => {
-                write!(f, "a cluster of {expected} lanes was expected, but the hello names {found}")
-            }
-            HelloError::Lane { expected, found } => {
-                write!(f, "this is the address of lane {expected}, but the hello is meant for lane {found}")
-            }
-            HelloError::UnknownNode { found } => write!(f, "node {found} is not a peer here"),
-            HelloError::WrongNode { expected, found } => {
-                write!(f, "this is the address of node {expected}, but the hello is meant for node {found}")
-            }
-            HelloError::Store { expected, found } => write!(
-                f,
-                "data directory {:#018x} was expected, but the hello names {:#018x}: the node has lost its log; \
-                 start it with an empty directory and `join = true`, and run `plimsoll members replace`",
-                expected.0, found.0
-            ),
-            HelloError::TooManyClients => {
-                write!(f, "the client limit is reached, and no client is idle; retry later")
-            }
-            HelloError::Settings { expected, found } => write!(
-                f,
-                "the shared settings differ: {expected} (checksum {:#010x}) here, checksum {found:#010x} in the hello; \
-                 make [[member]], shards and engine.streams equal in the configurations of all nodes, and restore all of \
-                 them from the same backup or none",
-                expected.checksum()
-            ),
-            HelloError::RolledBack { expected, found } => write!(
-                f,
-                "the data directory is an older copy (incarnation {found}; the newest known one is {expected}) and \
-                 lacks later promises; restore the newest copy of the directory"
-            ),
-            HelloError::AlreadyRunning => {
-                write!(f, "another process with a copy of the same data directory is connected; stop one of the two")
-            }
-            HelloError::Version { expected, found } => write!(
-                f,
-                "wire versions {} to {} are supported here, the hello offers {} to {}; upgrade the older build",
-                expected.0, expected.1, found.0, found.1
-            ),
-            HelloError::NotSecured => {
-                write!(f, "only connections with a certificate are accepted here; set [security] in the configuration")
-            }
-            HelloError::Founding { expected, found } => write!(
-                f,
-                "two clusters have one name: founding {expected} runs here, and the hello names founding {found}; stop \
-                 the nodes of the wrong one, and start them with the right data directories, or restore all nodes from \
-                 one backup"
-            ),
-            HelloError::Shape { expected, found } => write!(
-                f,
-                "the shared settings differ: {} here, {} in the hello; correct the configuration of the joining node",
-                ClusterSettings::describe_shape(*expected),
-                ClusterSettings::describe_shape(*found)
-            ),
-            HelloError::Unknown { reason } => {
-                write!(f, "this build does not know reason {reason}; see the log of the node that rejects the hello")
-            }
-        }
-    }
-}
-
 /// The answer to an accepted hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]

@@ -35,36 +35,29 @@ pub mod seal;
 pub mod settings;
 
 /// Reason why a reader rejected received bytes. Appears in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The magic number is wrong: these bytes are no frame.
+    #[error("not a frame: begins with {0:#010x}")]
     Magic(u32),
     /// This build does not support the protocol version.
+    #[error("protocol version {0} is not supported")]
     Version(u8),
     /// The length is below a header or beyond [`crate::limits::FRAME_BYTES_MAX`].
+    #[error("a frame of {0} bytes is out of bounds")]
     Length(u32),
     /// The frame's checksum does not match.
+    #[error("the frame's checksum does not match")]
     Checksum,
     /// The frame was not sealed by the other end of the connection, or is not the next one.
+    #[error("the frame was changed on its way, or is not the next one")]
     Seal,
     /// The table and the body do not fill the frame's length exactly.
+    #[error("the frame's parts do not add up to its length")]
     Truncated,
     /// The named field has an invalid value.
+    #[error("field {0} has an invalid value")]
     Field(&'static str),
-}
-
-impl core::fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            DecodeError::Magic(magic) => write!(f, "not a frame: begins with {magic:#010x}"),
-            DecodeError::Version(version) => write!(f, "protocol version {version} is not supported"),
-            DecodeError::Length(len) => write!(f, "a frame of {len} bytes is out of bounds"),
-            DecodeError::Checksum => write!(f, "the frame's checksum does not match"),
-            DecodeError::Seal => write!(f, "the frame was changed on its way, or is not the next one"),
-            DecodeError::Truncated => write!(f, "the frame's parts do not add up to its length"),
-            DecodeError::Field(name) => write!(f, "field {name} has an invalid value"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -34,12 +34,14 @@ pub struct AsyncClient {
 }
 
 /// The reason why a record has no acknowledgement.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The record's length or shard is invalid. Nothing was sent.
+    #[error(transparent)]
     Invalid(SubmitError),
     /// The submit has ended without a commit. See [`AppendError::is_unknown`].
+    #[error("{0}")]
     Outcome(SubmitOutcome),
 }
 
@@ -100,20 +102,9 @@ impl AppendError {
     }
 }
 
-impl fmt::Display for AppendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AppendError::Invalid(error) => error.fmt(f),
-            AppendError::Outcome(outcome) => outcome.fmt(f),
-        }
-    }
-}
-
 /// Shows the text, because `main` prints its error in this form.
 impl fmt::Debug for AppendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AppendError({self})")
     }
 }
-
-impl std::error::Error for AppendError {}

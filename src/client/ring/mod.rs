@@ -37,7 +37,6 @@ mod tests;
 mod wait;
 
 use core::cell::Cell;
-use core::fmt;
 use core::marker::PhantomData;
 use core::time::Duration;
 use std::path::Path;
@@ -100,14 +99,17 @@ impl AttachOptions {
 }
 
 /// The reason why nothing was submitted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum RingError {
     /// The ring is full, because the lane is behind. Poll, then retry.
+    #[error("the ring is full; poll for completions, then retry")]
     Busy,
     /// The record is empty or too long.
+    #[error("the record has {len_bytes} bytes; allowed are 1 to {max}")]
     Size { len_bytes: usize, max: usize },
     /// The attachment has ended, for this reason. Call [`Attachment::reattach`].
+    #[error("not attached to the node: {0}; attach again")]
     Ended(String),
 }
 
@@ -567,17 +569,3 @@ fn request_of(reply: &Reply<'_>) -> Option<u64> {
         Reply::GoAway => None,
     }
 }
-
-impl fmt::Display for RingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RingError::Busy => write!(f, "the ring is full; poll for completions, then retry"),
-            RingError::Size { len_bytes, max } => {
-                write!(f, "the record has {len_bytes} bytes; allowed are 1 to {max}")
-            }
-            RingError::Ended(why) => write!(f, "not attached to the node: {why}; attach again"),
-        }
-    }
-}
-
-impl std::error::Error for RingError {}

@@ -1,6 +1,5 @@
 //! The stream of an engine thread.
 
-use core::fmt;
 use core::time::Duration;
 
 use super::tail::TailReader;
@@ -98,12 +97,17 @@ pub struct EngineStream {
 }
 
 /// Reason why no further records can be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum ReadError {
     /// The node sent records that no correct node sends. The node or the transport is faulty.
+    #[error("the node sent invalid records: {0}; check its log with `plimsoll log verify`")]
     Invalid(String),
     /// The node's log has dropped the next entries, and begins with `first`.
+    #[error(
+        "the log of shard {shard} has dropped the next records and begins with entry {first}; continue from a \
+         checkpoint, or without these records at entry {first}"
+    )]
     Compacted { shard: ShardId, first: Index },
 }
 
@@ -296,20 +300,3 @@ fn report_changes(
         each(StreamEvent::Watermark(status.watermark));
     }
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadError::Invalid(what) => {
-                write!(f, "the node sent invalid records: {what}; check its log with `plimsoll log verify`")
-            }
-            ReadError::Compacted { shard, first } => write!(
-                f,
-                "the log of shard {shard} has dropped the next records and begins with entry {first}; continue from a \
-                 checkpoint, or without these records at entry {first}"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for ReadError {}

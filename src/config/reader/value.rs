@@ -19,7 +19,8 @@ pub(super) struct KeyValue<'a> {
 }
 
 /// The reason why a value does not fit its key.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct ValueError {
     pub(super) message: String,
     /// Position in the file. `None` as long as `message` lacks the key, and for the whole file.
@@ -265,11 +266,3 @@ impl de::Error for ValueError {
         ValueError { missing_key: Some(key), ..ValueError::default() }
     }
 }
-
-impl fmt::Display for ValueError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ValueError {}

@@ -46,7 +46,8 @@ const ROOM_PAUSE: Duration = Duration::from_micros(50);
 pub struct Takeover(Arc<SharedTakeover>);
 
 /// The reason why a takeover has not started, has failed, or has not stopped in order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct TakeoverError(String);
 
 /// The attachment for a stream's submits. `None` after the takeover has ended.
@@ -427,11 +428,3 @@ impl fmt::Debug for Takeover {
         f.debug_struct("Takeover").field("options", &self.0.options).finish_non_exhaustive()
     }
 }
-
-impl fmt::Display for TakeoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl core::error::Error for TakeoverError {}

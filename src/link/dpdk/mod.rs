@@ -54,7 +54,8 @@ use crate::wire::ethernet::{
 pub const IDLE_POLL: Duration = Duration::from_micros(50);
 
 /// Reason why DPDK or its ports are unavailable, in one line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct DpdkError(String);
 
 /// Totals of a carrier since its creation.
@@ -460,11 +461,3 @@ impl DpdkCounters {
         self.refused[why as usize]
     }
 }
-
-impl fmt::Display for DpdkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for DpdkError {}

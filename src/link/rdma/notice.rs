@@ -9,16 +9,9 @@ use crate::types::NodeId;
 use crate::wire::rdma_handshake::{QueuePairInfo, RejectReason};
 
 /// Reason why a carrier cannot open its device, with advice where a remedy is known.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct RdmaError(pub String);
-
-impl fmt::Display for RdmaError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for RdmaError {}
 
 impl RdmaError {
     pub(super) fn from_verb(error: &VerbError) -> RdmaError {

@@ -39,17 +39,20 @@ const SMALL_FRAME_BYTES: usize = 512;
 /// Parts passed to one system call, at most.
 const PARTS_PER_SEND: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     /// The other end closed it between two frames.
+    #[error("closed by the other end")]
     Closed,
     /// The other end closed it within a frame.
-    ClosedMidFrame {
-        have_bytes: usize,
-    },
+    #[error("closed by the other end after {have_bytes} bytes of a frame")]
+    ClosedMidFrame { have_bytes: usize },
+    #[error(transparent)]
     Reset(io::Error),
     /// The system ended it, for example because of a timeout or a missing route.
+    #[error(transparent)]
     Failed(io::Error),
+    #[error(transparent)]
     Malformed(DecodeError),
 }
 
@@ -63,19 +66,6 @@ impl StreamError {
         match error.kind() {
             io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => StreamError::Reset(error),
             _ => StreamError::Failed(error),
-        }
-    }
-}
-
-impl std::fmt::Display for StreamError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            StreamError::Closed => write!(f, "closed by the other end"),
-            StreamError::ClosedMidFrame { have_bytes } => {
-                write!(f, "closed by the other end after {have_bytes} bytes of a frame")
-            }
-            StreamError::Reset(error) | StreamError::Failed(error) => write!(f, "{error}"),
-            StreamError::Malformed(malformed) => write!(f, "{malformed}"),
         }
     }
 }

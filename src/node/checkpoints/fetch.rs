@@ -47,26 +47,17 @@ enum Attempt {
     Stopped,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     /// The node is stopping.
+    #[error("the node is stopping")]
     Stopped,
     /// No peer has a checkpoint that covers enough. Says why for each peer.
+    #[error("no peer has sent one ({0}); an engine or a replica on one of them must save a checkpoint")]
     NoneNewer(String),
     /// The checkpoint cannot be stored here.
-    Local(io::Error),
-}
-
-impl fmt::Display for FetchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FetchError::Stopped => write!(f, "the node is stopping"),
-            FetchError::NoneNewer(why) => {
-                write!(f, "no peer has sent one ({why}); an engine or a replica on one of them must save a checkpoint")
-            }
-            FetchError::Local(error) => write!(f, "a fetched checkpoint cannot be stored: {error}"),
-        }
-    }
+    #[error("a fetched checkpoint cannot be stored: {0}")]
+    Local(#[source] io::Error),
 }
 
 impl Fetcher {

@@ -15,7 +15,6 @@ mod receive;
 mod send;
 mod sys;
 
-use std::fmt;
 use std::io;
 
 pub(super) use self::completion::{CompletionQueue, WorkCompletion};
@@ -24,9 +23,11 @@ pub(super) use self::memory::{MemoryRegion, ProtectionDomain};
 pub(super) use self::queue_pair::{Buffers, QueuePair};
 pub(super) use self::raw_queue_pair::{QueueSizes, RouteOptions, Tag};
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{call}: {cause}")]
 pub(super) struct VerbError {
     pub(super) call: &'static str,
+    #[source]
     pub(super) cause: io::Error,
 }
 
@@ -43,11 +44,5 @@ impl VerbError {
             -1 => Err(VerbError::last(call)),
             code => Err(VerbError { call, cause: io::Error::from_raw_os_error(code.abs()) }),
         }
-    }
-}
-
-impl fmt::Display for VerbError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.call, self.cause)
     }
 }
