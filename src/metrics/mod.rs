@@ -24,22 +24,18 @@
 //! run provides names and labels, each later one the values.
 //!
 //! # The server
-//! One thread outside the lanes' cores serves non-blocking sockets, within the bounds of [`ServerLimits`]. `httparse`
-//! parses the requests; it has no dependencies. `tiny_http` limits neither the time of a request nor the number of
-//! connections, and the servers that do need an asynchronous runtime.
+//! One thread outside the lanes' cores runs hyper, within the bounds of [`ServerLimits`].
 
 mod families;
 mod health;
-mod http;
 mod lane_metrics;
+mod pages;
 mod registry;
 mod server;
-mod socket;
 mod text;
 
 pub use self::families::{Family, MetricSink};
 pub(crate) use self::health::LaneVerdict;
 pub use self::lane_metrics::{LaneMetrics, LaneMetricsWriter};
 pub use self::registry::{LANE_TIMEOUT, MetricRegistry, REFRESH_INTERVAL};
-pub use self::server::{Server, ServerLimits};
-pub use self::socket::HttpsConfig;
+pub use self::server::{HttpsConfig, Server, ServerLimits};

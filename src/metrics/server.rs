@@ -1,24 +1,34 @@
-//! The server's thread: one `poll` over the listener and a bounded number of connections, with one request each.
+//! The server's thread: a bounded number of connections, with one request each.
 //!
 //! Silent, slow or many clients do not delay others:
 //! - Every connection is accepted at once. It replaces the oldest silent one if there are too many.
 //! - Requests that arrive together share one update of the lanes' metrics and one rendered page.
 //! - Few responses may be unread at a time.
 
-use std::io::{self, Read as _, Write as _};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
-use rustix::fs::Timespec;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::{AbortHandle, LocalSet, spawn_local, yield_now};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_rustls::TlsAcceptor;
 
-use super::http::{self, Endpoint, HttpError};
-use super::registry::MetricRegistry;
-use super::socket::{HttpSocket, HttpsConfig};
-use super::text;
+use super::pages::{self, Endpoint, PageResponse};
+use super::registry::{MetricRegistry, REFRESH_INTERVAL};
 use crate::os::affinity::avoid_cores;
 
 /// Bounds on the resources that clients can use.
@@ -40,14 +50,28 @@ impl Default for ServerLimits {
     }
 }
 
-/// Pause after the system failed to accept a connection or to poll.
+/// TLS for the HTTP server. Certificates and roles can change while the server runs.
+pub struct HttpsConfig {
+    /// Returns the present configuration of TLS.
+    pub tls: Box<dyn Fn() -> Arc<ServerConfig> + Send>,
+    /// Returns whether the holder of a certificate may read the pages.
+    pub is_allowed: Box<dyn Fn(&CertificateDer<'_>) -> bool + Send>,
+}
+
+/// Pause after the system failed to accept a connection.
 const SYSTEM_PAUSE: Duration = Duration::from_millis(50);
+
+/// Maximum number of headers. No client sends as many.
+const HEADERS_MAX: usize = 64;
+
+/// The shortest buffer that hyper accepts.
+const BUFFER_BYTES_MIN: usize = 8 << 10;
 
 /// Serves a [`MetricRegistry`]. Dropping it ends the thread.
 #[derive(Debug)]
 pub struct Server {
-    stop: OwnedFd,
-    thread: Option<JoinHandle<()>>,
+    /// The thread ends when the receiver is dropped.
+    thread: Option<(watch::Receiver<()>, JoinHandle<()>)>,
     address: SocketAddr,
 }
 
@@ -62,21 +86,24 @@ impl Server {
     ) -> io::Result<Server> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let server_loop = ServerLoop {
-            listener,
-            stop: stop.try_clone()?,
-            registry,
-            limits,
-            connections: Vec::new(),
-            accept_after: None,
-            https,
-        };
+        let (stop, running) = watch::channel(());
+        let (report, started) = std::sync::mpsc::channel();
         let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
             avoid_cores(&lanes_on);
-            server_loop.run();
+            let serve = async {
+                let listener = tokio::net::TcpListener::from_std(listener)?;
+                let _ = report.send(Ok(()));
+                let site = Rc::new(Site::new(limits, https));
+                spawn_local(Rc::clone(&site).accept(listener));
+                spawn_local(site.respond(registry, stop.clone()));
+                stop.closed().await;
+                Ok(())
+            };
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve)));
         })?;
-        Ok(Server { stop, thread: Some(thread), address })
+        let server = Server { thread: Some((running, thread)), address };
+        started.recv().map_err(io::Error::other)?.map(|()| server)
     }
 
     /// The address that it listens on.
@@ -87,253 +114,175 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = rustix::io::write(&self.stop, &1_u64.to_ne_bytes());
-        if let Some(thread) = self.thread.take() {
+        if let Some((running, thread)) = self.thread.take() {
+            drop(running);
             let _ = thread.join();
         }
     }
 }
 
-struct ServerLoop {
-    listener: TcpListener,
-    stop: OwnedFd,
-    registry: MetricRegistry,
+/// The state that the server's tasks share.
+struct Site {
     limits: ServerLimits,
-    connections: Vec<HttpConnection>,
-    /// No connection is accepted before this time, because the system could not accept the last one.
-    accept_after: Option<Instant>,
     https: Option<HttpsConfig>,
+    connections: RefCell<Vec<(Rc<HttpProgress>, AbortHandle)>>,
+    /// Requests that wait for the next update of the metrics.
+    waiting: RefCell<Vec<(Endpoint, oneshot::Sender<PageResponse>)>>,
+    has_waiting: Notify,
 }
 
-struct HttpConnection {
-    socket: HttpSocket,
-    phase: HttpPhase,
-    deadline: Instant,
-}
+/// The phase of a connection, and the time at which that phase began.
+type HttpProgress = Cell<(HttpPhase, Instant)>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum HttpPhase {
-    Reading(Vec<u8>),
-    /// The request is complete. It is answered in the same pass.
-    Parsed(Endpoint),
-    /// The response, and the number of bytes sent.
-    Writing(Arc<[u8]>, usize),
-    /// The response is sent. Received bytes are dropped until the client closes. Closing with unread bytes would reset
-    /// the connection, and the client could lose the response.
-    Closing,
+    /// No complete request has arrived, or the response is sent. Closing the connection loses nothing.
+    Idle,
+    Waiting,
+    Writing,
 }
 
-impl ServerLoop {
-    fn run(mut self) {
+impl Site {
+    fn new(limits: ServerLimits, https: Option<HttpsConfig>) -> Site {
+        Site { limits, https, connections: RefCell::default(), waiting: RefCell::default(), has_waiting: Notify::new() }
+    }
+
+    async fn accept(self: Rc<Site>, listener: tokio::net::TcpListener) {
         loop {
-            let ready = self.wait();
-            if ready[0] {
-                return;
-            }
-            let now = Instant::now();
-            // Backwards, so that a removal moves only connections that were already handled.
-            for at in (0..self.connections.len()).rev() {
-                let is_late = now >= self.connections[at].deadline;
-                let goes_on = if is_late { self.expire(at) } else { !ready[2 + at] || self.handle_ready(at) };
-                if !goes_on {
-                    self.connections.swap_remove(at);
-                }
-            }
-            if ready[1] {
-                self.accept(now);
-            }
-            self.respond();
-        }
-    }
-
-    /// Waits for events. Returns which descriptors are ready: the stop event, the listener, then the connections.
-    fn wait(&mut self) -> Vec<bool> {
-        let now = Instant::now();
-        self.accept_after = self.accept_after.filter(|until| *until > now);
-        let for_listener = if self.accept_after.is_some() { PollFlags::empty() } else { PollFlags::IN };
-        let mut polled = vec![
-            PollFd::from_borrowed_fd(self.stop.as_fd(), PollFlags::IN),
-            PollFd::from_borrowed_fd(self.listener.as_fd(), for_listener),
-        ];
-        polled.extend(self.connections.iter().map(|connection| {
-            let flags = match connection.phase {
-                HttpPhase::Writing(..) => PollFlags::OUT,
-                _ => PollFlags::IN,
-            };
-            PollFd::from_borrowed_fd(connection.socket.tcp().as_fd(), flags)
-        }));
-        let deadlines = self.connections.iter().map(|connection| connection.deadline);
-        let until = deadlines.chain(self.accept_after).min();
-        let timeout = until.and_then(|until| Timespec::try_from(until.saturating_duration_since(now)).ok());
-        match poll(&mut polled, timeout.as_ref()) {
-            Ok(_) => return polled.iter().map(|descriptor| !descriptor.revents().is_empty()).collect(),
-            Err(rustix::io::Errno::INTR) => {}
-            // The system is short of memory.
-            Err(_) => std::thread::park_timeout(SYSTEM_PAUSE),
-        }
-        vec![false; polled.len()]
-    }
-
-    /// Accepts a bounded number of connections, and reads from each at once: most have already sent their request.
-    fn accept(&mut self, now: Instant) {
-        for _ in 0..self.limits.connections {
-            match self.listener.accept() {
-                Ok((socket, _)) => {
-                    if socket.set_nonblocking(true).is_err() {
-                        continue;
-                    }
-                    let Some(socket) = HttpSocket::new(socket, self.https.as_ref()) else { continue };
-                    let deadline = now + self.limits.timeout;
-                    self.connections.push(HttpConnection { socket, phase: HttpPhase::Reading(Vec::new()), deadline });
-                    if !self.handle_ready(self.connections.len() - 1) {
-                        self.connections.pop();
-                    }
-                    if self.connections.len() > self.limits.connections {
-                        self.close_oldest(HttpPhase::is_idle);
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+            let Ok((socket, _)) = listener.accept().await else {
                 // The system is short of descriptors or memory: the oldest silent connection frees some.
-                Err(_) => {
-                    self.close_oldest(HttpPhase::is_idle);
-                    return self.accept_after = Some(now + SYSTEM_PAUSE);
-                }
+                self.close_oldest(HttpPhase::Idle);
+                sleep(SYSTEM_PAUSE).await;
+                continue;
+            };
+            let progress = Rc::new(Cell::new((HttpPhase::Idle, Instant::now())));
+            let task = spawn_local(Rc::clone(&self).secure_and_serve(socket, Rc::clone(&progress)));
+            self.connections.borrow_mut().push((progress, task.abort_handle()));
+            // Most clients have sent their request already. The first yield polls the socket, and the second reads it.
+            yield_now().await;
+            yield_now().await;
+            while self.count(|_| true) > self.limits.connections && !self.close_oldest(HttpPhase::Idle) {
+                sleep(REFRESH_INTERVAL).await;
             }
         }
     }
 
-    /// Closes the oldest connection whose phase matches, if there is one.
-    fn close_oldest(&mut self, is_one: fn(&HttpPhase) -> bool) {
-        let those = self.connections.iter().enumerate().filter(|(_, connection)| is_one(&connection.phase));
-        let oldest = those.min_by_key(|(_, connection)| connection.deadline).map(|(at, _)| at);
-        oldest.map(|at| self.connections.swap_remove(at));
-    }
-
-    /// Handles a missed deadline. An incomplete request gets a 408 response. Returns false if the connection is to
-    /// close.
-    fn expire(&mut self, at: usize) -> bool {
-        let HttpConnection { socket, phase, .. } = &self.connections[at];
-        if !matches!(phase, HttpPhase::Reading(_)) || socket.is_handshaking() {
-            return false;
+    /// Answers the waiting requests, once per [`REFRESH_INTERVAL`]. Each page is rendered once.
+    async fn respond(self: Rc<Site>, mut registry: MetricRegistry, stop: watch::Sender<()>) {
+        loop {
+            self.has_waiting.notified().await;
+            registry.refresh(&mut |pause| {
+                std::thread::park_timeout(pause);
+                !stop.is_closed()
+            });
+            let mut rendered = BTreeMap::new();
+            for (page, reply) in self.waiting.take() {
+                let _ = reply.send(rendered.entry(page).or_insert_with(|| pages::render(&registry, page)).clone());
+            }
+            sleep(REFRESH_INTERVAL).await;
+            for _ in self.limits.responses..self.count(|phase| phase == HttpPhase::Writing) {
+                self.close_oldest(HttpPhase::Writing);
+            }
         }
-        self.begin_response(at, http::error_response(HttpError::Timeout).into())
     }
 
-    /// Handles a socket that is readable, writable or closed. Returns false if the connection is to be closed.
-    fn handle_ready(&mut self, at: usize) -> bool {
-        let attended = match self.connections[at].phase {
-            HttpPhase::Reading(_) => self.read(at),
-            HttpPhase::Parsed(_) => Ok(true),
-            HttpPhase::Writing(..) => self.write(at),
-            HttpPhase::Closing => self.connections[at].socket.read(&mut [0; 4096]).map(|bytes| bytes > 0),
+    /// Forgets the connections that have ended, and counts the others in the selected phases.
+    fn count(&self, is_selected: fn(HttpPhase) -> bool) -> usize {
+        let mut connections = self.connections.borrow_mut();
+        connections.retain(|(_, task)| !task.is_finished());
+        connections.iter().filter(|(progress, _)| is_selected(progress.get().0)).count()
+    }
+
+    /// Closes the connection that has been in a phase for the longest time. Returns whether there was one.
+    fn close_oldest(&self, phase: HttpPhase) -> bool {
+        let mut connections = self.connections.borrow_mut();
+        let candidates = connections.iter().enumerate().filter(|(_, (progress, _))| progress.get().0 == phase);
+        let Some((oldest, _)) = candidates.min_by_key(|(_, (progress, _))| progress.get().1) else { return false };
+        connections.swap_remove(oldest).1.abort();
+        true
+    }
+
+    async fn secure_and_serve(self: Rc<Site>, socket: tokio::net::TcpStream, progress: Rc<HttpProgress>) {
+        let Some(https) = &self.https else { return self.serve(socket, true, &progress).await };
+        let handshake = TlsAcceptor::from((https.tls)()).accept(socket);
+        let Some(Ok(stream)) = self.in_time(&progress, handshake).await else { return };
+        // The handshake has required a certificate, unless the pages are open to everybody.
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let is_allowed = certificate.is_none_or(|certificate| (https.is_allowed)(certificate));
+        self.serve(stream, is_allowed, &progress).await;
+    }
+
+    async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, is_allowed: bool, progress: &HttpProgress) {
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .half_close(true)
+            .title_case_headers(true)
+            .max_headers(HEADERS_MAX)
+            .max_header_size(self.limits.request_bytes)
+            .max_buf_size(self.limits.request_bytes.max(BUFFER_BYTES_MIN))
+            .serve_connection(
+                TokioIo::new(&mut stream),
+                service_fn(|request| self.answer(request, is_allowed, progress)),
+            );
+        let refusal = match (self.in_time(progress, connection).await, progress.get().0) {
+            (None, HttpPhase::Idle) => {
+                pages::encode_refusal(StatusCode::REQUEST_TIMEOUT, "no complete request arrived in time\n")
+            }
+            (None, _) => return,
+            (Some(Err(error)), HttpPhase::Idle) if error.is_incomplete_message() => {
+                pages::encode_refusal(StatusCode::BAD_REQUEST, "not a valid HTTP/1.1 request\n")
+            }
+            (Some(_), _) => String::new(),
         };
-        match attended {
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => true,
-            attended => attended.unwrap_or(false),
-        }
+        progress.set((HttpPhase::Idle, Instant::now()));
+        let close = async {
+            stream.write_all(refusal.as_bytes()).await?;
+            stream.shutdown().await?;
+            // Closing with unread bytes would reset the connection, and the client could lose the response.
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        self.in_time(progress, close).await;
     }
 
-    fn read(&mut self, at: usize) -> io::Result<bool> {
-        let HttpConnection { socket, phase, .. } = &mut self.connections[at];
-        let HttpPhase::Reading(request) = phase else { return Ok(true) };
-        let mut bytes = [0; 4096];
-        // No event reports bytes that TLS has already received, so this reads until none are left.
-        let error = loop {
-            let room = bytes.len().min(self.limits.request_bytes - request.len());
-            let len = socket.read(&mut bytes[..room])?;
-            request.extend_from_slice(&bytes[..len]);
-            match http::parse(request, self.limits.request_bytes) {
-                // The client closed without a request.
-                Ok(None) if len == 0 && request.is_empty() => return Ok(false),
-                Ok(None) if len == 0 => break HttpError::BadRequest,
-                Ok(None) => {}
-                Err(error) => break error,
-                Ok(Some(_)) if !socket.is_allowed(self.https.as_ref()) => break HttpError::Forbidden,
-                Ok(Some(page)) => {
-                    *phase = HttpPhase::Parsed(page);
-                    return Ok(true);
-                }
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        is_allowed: bool,
+        progress: &HttpProgress,
+    ) -> Result<PageResponse, oneshot::error::RecvError> {
+        let response = match pages::route(&request, is_allowed) {
+            Ok(page) => {
+                let (reply, response) = oneshot::channel();
+                progress.set((HttpPhase::Waiting, Instant::now()));
+                self.waiting.borrow_mut().push((page, reply));
+                self.has_waiting.notify_one();
+                response.await?
+            }
+            Err((status, text)) => pages::refusal(status, text),
+        };
+        progress.set((HttpPhase::Writing, Instant::now()));
+        Ok(response)
+    }
+
+    /// Runs a step of a connection. Returns `None` if one of its phases exceeds the time limit.
+    async fn in_time<T>(&self, progress: &HttpProgress, step: impl Future<Output = T>) -> Option<T> {
+        let expiry = async {
+            while progress.get().1.elapsed() < self.limits.timeout {
+                sleep_until(progress.get().1 + self.limits.timeout).await;
             }
         };
-        Ok(self.begin_response(at, http::error_response(error).into()))
-    }
-
-    /// Answers all complete requests. Each page is rendered once.
-    fn respond(&mut self) {
-        let asked = |connection: &HttpConnection| matches!(connection.phase, HttpPhase::Parsed(_));
-        if !self.connections.iter().any(asked) {
-            return;
+        tokio::select! {
+            biased;
+            output = step => Some(output),
+            () = expiry => None,
         }
-        let ServerLoop { registry, stop, .. } = self;
-        // Waits, unless the server is to stop.
-        registry.refresh(&mut |pause| {
-            let mut stop = [PollFd::from_borrowed_fd(stop.as_fd(), PollFlags::IN)];
-            !matches!(poll(&mut stop, Timespec::try_from(pause).ok().as_ref()), Ok(1..))
-        });
-        for page in [Endpoint::Page, Endpoint::Overview, Endpoint::Live, Endpoint::Ready, Endpoint::Metrics] {
-            let mut answer: Option<Arc<[u8]>> = None;
-            for at in (0..self.connections.len()).rev() {
-                if !matches!(self.connections[at].phase, HttpPhase::Parsed(asked) if asked == page) {
-                    continue;
-                }
-                let answer = answer.get_or_insert_with(|| render_page(&self.registry, page).into());
-                let answer = Arc::clone(answer);
-                if !self.begin_response(at, answer) {
-                    self.connections.swap_remove(at);
-                }
-            }
-        }
-        let is_unread = |phase: &HttpPhase| matches!(phase, HttpPhase::Writing(..));
-        let unread = self.connections.iter().filter(|connection| is_unread(&connection.phase)).count();
-        for _ in self.limits.responses..unread {
-            self.close_oldest(is_unread);
-        }
-    }
-
-    /// Starts to send a response. Returns false if the connection is to be closed.
-    fn begin_response(&mut self, at: usize, answer: Arc<[u8]>) -> bool {
-        let connection = &mut self.connections[at];
-        connection.phase = HttpPhase::Writing(answer, 0);
-        connection.deadline = Instant::now() + self.limits.timeout;
-        self.handle_ready(at)
-    }
-
-    fn write(&mut self, at: usize) -> io::Result<bool> {
-        let HttpConnection { socket, phase, deadline } = &mut self.connections[at];
-        let HttpPhase::Writing(answer, sent) = phase else { return Ok(true) };
-        while *sent < answer.len() {
-            *sent += socket.write(&answer[*sent..])?;
-        }
-        socket.finish()?;
-        *phase = HttpPhase::Closing;
-        *deadline = Instant::now() + self.limits.timeout;
-        Ok(true)
-    }
-}
-
-impl HttpPhase {
-    /// Whether closing the connection loses nothing: no complete request has arrived, or the response is sent.
-    fn is_idle(&self) -> bool {
-        matches!(self, HttpPhase::Reading(_) | HttpPhase::Closing)
-    }
-}
-
-fn render_page(registry: &MetricRegistry, page: Endpoint) -> Vec<u8> {
-    let health = match page {
-        Endpoint::Metrics => return http::response("200 OK", text::CONTENT_TYPE, &registry.metrics()),
-        Endpoint::Page => return http::response("200 OK", "text/html; charset=utf-8", include_str!("overview.html")),
-        Endpoint::Overview => return http::response("200 OK", "application/json", &registry.overview()),
-        Endpoint::Live => registry.live().map(|()| String::new()),
-        Endpoint::Ready => registry.ready().map(|()| registry.warnings()),
-    };
-    match health {
-        Ok(warnings) => http::response("200 OK", "text/plain; charset=utf-8", &format!("ok\n{warnings}")),
-        Err(why) => http::response("503 Service Unavailable", "text/plain; charset=utf-8", &why),
     }
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::net::{Shutdown, TcpStream};
 
     use super::*;
@@ -366,6 +315,67 @@ mod tests {
     }
 
     const HEALTH: &[u8] = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
+
+    fn ask(server: &Server, request: &[u8]) -> Vec<u8> {
+        let mut socket = connect(server);
+        socket.write_all(request).unwrap();
+        socket.shutdown(Shutdown::Write).unwrap();
+        let mut response = Vec::new();
+        socket.read_to_end(&mut response).unwrap();
+        response
+    }
+
+    #[test]
+    fn each_request_gets_its_page_or_its_refusal() {
+        let server = serve(PATIENT);
+        let long = format!("GET /{} HTTP/1.1\r\n", "a".repeat(1024));
+        let many = format!("GET / HTTP/1.1\r\n{}", "a: b\r\n".repeat(65));
+        for (request, status, text) in [
+            ("GET /metrics?a=b HTTP/1.1\r\nAccept: */*\r\nhOST: a\r\n\r\n", 200, "version=0.0.4"),
+            ("GET /health HTTP/1.0\r\n\r\n", 200, "\r\nConnection: close\r\n"),
+            ("GET /health/ready HTTP/1.1\r\nHost: a\r\n\r\n", 200, "\r\nContent-Length: 3\r\n"),
+            ("GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n", 200, "\r\n\r\nok\n"),
+            ("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 200, "text/html"),
+            ("GET /overview.json HTTP/1.1\r\nHost: a\r\n\r\n", 200, "application/json"),
+            ("GET /health/ HTTP/1.1\r\nHost: a\r\n\r\n", 404, "the pages are"),
+            ("GET /metrics/ HTTP/1.1\r\nHost: a\r\n\r\n", 404, "the pages are"),
+            ("POST /none HTTP/1.1\r\nHost: a\r\n\r\n", 404, "the pages are"),
+            ("POST /metrics HTTP/1.1\r\nHost: a\r\n\r\n", 405, "\r\nAllow: GET\r\n"),
+            ("HEAD /health HTTP/1.1\r\nHost: a\r\n\r\n", 405, "\r\nAllow: GET\r\n"),
+            ("GET /metrics HTTP/1.1\r\n\r\n", 400, "not a valid"),
+            ("GET /metrics HTTP/1.1\r\nHost: a\r\n", 400, "not a valid"),
+            ("GET /metrics HTTP/2.0\r\nHost: a\r\n\r\n", 400, "Bad Request"),
+            ("GET /metrics\r\n\r\n", 400, "Bad Request"),
+            ("\u{1}\u{2}\u{3}", 400, "Bad Request"),
+            ("GET /metrics HTTP/1.1\r\nHost\u{0}: a\r\n\r\n", 400, "Bad Request"),
+            (&long, 431, "Too Large"),
+            (&many, 431, "Too Large"),
+        ] {
+            let response = String::from_utf8(ask(&server, request.as_bytes())).unwrap();
+            assert!(
+                response.starts_with("HTTP/1.") && response[9..12] == status.to_string(),
+                "{request:?}: {response}"
+            );
+            assert!(response.contains(text), "{request:?}: {response}");
+        }
+    }
+
+    #[test]
+    fn more_requests_than_connections_are_all_answered() {
+        // The requests have arrived before the server accepts the first connection.
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut sockets = Vec::new();
+        for _ in 0..10 * LIMITS.connections {
+            let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            socket.write_all(HEALTH).unwrap();
+            sockets.push(socket);
+        }
+        let registry = MetricRegistry::new(Vec::new(), || (), |_| (), String::new);
+        let _server = Server::start(listener, registry, PATIENT, Vec::new(), None).unwrap();
+        for socket in sockets {
+            assert!(rest(socket).ends_with("\r\n\r\nok\n"));
+        }
+    }
 
     #[test]
     fn slow_request_gets_408() {
