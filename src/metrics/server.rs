@@ -93,7 +93,7 @@ impl Server {
             let serve = async {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let _ = report.send(Ok(()));
-                let site = Rc::new(Site::new(limits, https));
+                let site = Rc::new(HttpSite::new(limits, https));
                 spawn_local(Rc::clone(&site).accept(listener));
                 spawn_local(site.respond(registry, stop.clone()));
                 stop.closed().await;
@@ -122,7 +122,7 @@ impl Drop for Server {
 }
 
 /// The state that the server's tasks share.
-struct Site {
+struct HttpSite {
     limits: ServerLimits,
     https: Option<HttpsConfig>,
     connections: RefCell<Vec<(Rc<HttpProgress>, AbortHandle)>>,
@@ -142,12 +142,18 @@ enum HttpPhase {
     Writing,
 }
 
-impl Site {
-    fn new(limits: ServerLimits, https: Option<HttpsConfig>) -> Site {
-        Site { limits, https, connections: RefCell::default(), waiting: RefCell::default(), has_waiting: Notify::new() }
+impl HttpSite {
+    fn new(limits: ServerLimits, https: Option<HttpsConfig>) -> HttpSite {
+        HttpSite {
+            limits,
+            https,
+            connections: RefCell::default(),
+            waiting: RefCell::default(),
+            has_waiting: Notify::new(),
+        }
     }
 
-    async fn accept(self: Rc<Site>, listener: tokio::net::TcpListener) {
+    async fn accept(self: Rc<HttpSite>, listener: tokio::net::TcpListener) {
         loop {
             let Ok((socket, _)) = listener.accept().await else {
                 // The system is short of descriptors or memory: the oldest silent connection frees some.
@@ -168,7 +174,7 @@ impl Site {
     }
 
     /// Answers the waiting requests, once per [`REFRESH_INTERVAL`]. Each page is rendered once.
-    async fn respond(self: Rc<Site>, mut registry: MetricRegistry, stop: watch::Sender<()>) {
+    async fn respond(self: Rc<HttpSite>, mut registry: MetricRegistry, stop: watch::Sender<()>) {
         loop {
             self.has_waiting.notified().await;
             registry.refresh(&mut |pause| {
@@ -202,7 +208,7 @@ impl Site {
         true
     }
 
-    async fn secure_and_serve(self: Rc<Site>, socket: tokio::net::TcpStream, progress: Rc<HttpProgress>) {
+    async fn secure_and_serve(self: Rc<HttpSite>, socket: tokio::net::TcpStream, progress: Rc<HttpProgress>) {
         let Some(https) = &self.https else { return self.serve(socket, true, &progress).await };
         let handshake = TlsAcceptor::from((https.tls)()).accept(socket);
         let Some(Ok(stream)) = self.in_time(&progress, handshake).await else { return };

@@ -1,7 +1,7 @@
 //! Conventions of the code base as tests: module dependencies, sizes, uses of `unsafe`, which code may create a promise
 //! of durability, and banned calls.
 //!
-//! The tests read the sources as text. That finds accidental violations, not deliberate ones.
+//! The tests read the sources with syn, and resolve no types. That finds accidental violations, not deliberate ones.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 
-use source::{SourceFile, SourceTree, collect, functions, has_safety_comment, paths, root, tokens};
+use source::{SourceFile, all_files, collect, product_files, root};
 
 /// Dependencies that each module of `src/` may name, besides itself. The longest module name that matches a file is its
 /// row.
@@ -82,10 +82,6 @@ const NO_STD_FILES: &[&str] = &["link::datagram", "ring", "ring::wake", "ring::m
 
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
-
-/// Files and functions (`path::name`) that may exceed these bounds, with their current length. Only lower or delete
-/// entries.
-const LONGER: &[(&str, usize)] = &[];
 
 /// Files that may use `unsafe`. Each explains at its top why it must.
 const UNSAFE_FILES: &[&str] = &[
@@ -199,9 +195,9 @@ const BANNED: &[(&str, &[&str])] = &[
 
 #[test]
 fn dependencies_point_down_only() {
-    let sources = SourceTree::read(&["src"], 15);
+    let tops = product_files().filter_map(|file| file.module.first().cloned()).collect();
     let mut wrong = Violations::default();
-    for file in sources.product() {
+    for file in product_files() {
         let module = file.module.join("::");
         let Some((row, allowed)) = row_of(&module) else {
             if !module.is_empty() {
@@ -209,8 +205,8 @@ fn dependencies_point_down_only() {
             }
             continue;
         };
-        for (path, line) in paths(file) {
-            if !may_name(row, allowed, &path, &sources.tops) {
+        for (path, line) in file.paths() {
+            if !may_name(row, allowed, &path, &tops) {
                 wrong.add(file, line, &format!("{row} may not name {path}"));
             }
         }
@@ -218,66 +214,71 @@ fn dependencies_point_down_only() {
     wrong.assert_empty();
 }
 
+/// Files that import each other can only be read together.
 #[test]
-fn files_and_functions_are_short() {
-    let sources = SourceTree::read(&["src", "bench", "examples", "tests"], 18);
-    let longer: BTreeMap<&str, usize> = LONGER.iter().copied().collect();
-    let mut used = BTreeSet::new();
-    let mut wrong = Violations::default();
-    let mut functions_seen = 0;
-    for file in &sources.files {
-        let functions = functions(file);
-        functions_seen += functions.len();
-        let whole = (file.path.clone(), 1, file.raw.lines().count(), FILE_LINES_MAX);
-        let each = functions
-            .into_iter()
-            .map(|(name, line, lines)| (format!("{}::{name}", file.path), line, lines, FUNCTION_LINES_MAX));
-        for (name, line, lines, bound) in std::iter::once(whole).chain(each) {
-            if lines <= bound {
-                continue;
-            }
-            let today = longer.get(name.as_str()).copied();
-            used.extend(today.map(|_| name.clone()));
-            if lines > today.unwrap_or(bound) {
-                wrong.add(file, line, &format!("{name} has {lines} lines, {} are allowed", today.unwrap_or(bound)));
-            }
+fn files_of_the_node_form_no_circle() {
+    let files: Vec<_> = product_files().filter(|file| file.path.starts_with("src/node/")).collect();
+    let modules: Vec<String> = files.iter().map(|file| file.module.join("::")).collect();
+    let mut imports: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
+    for (file, module) in files.iter().zip(&modules) {
+        for (path, _) in file.paths() {
+            let imported = modules.iter().filter(|other| under(&path, other)).max_by_key(|other| other.len());
+            imports.entry(module).or_default().extend(imported.filter(|imported| *imported != module));
         }
     }
-    for (name, _) in LONGER {
-        if !used.contains(*name) {
-            let _ = writeln!(wrong.0, "LONGER lists {name}, which is short or does not exist: delete it");
+    assert!(imports.values().flatten().count() > 50, "too few imports were found: {imports:?}");
+    while let Some(ground) = imports.keys().find(|module| imports[*module].iter().all(|it| !imports.contains_key(it))) {
+        imports.remove(*ground);
+    }
+    assert!(imports.is_empty(), "these modules are in a circle, or import one: {:?}", imports.keys());
+}
+
+#[test]
+fn files_and_functions_are_short() {
+    let mut wrong = Violations::default();
+    for file in all_files() {
+        let length = file.raw.lines().count();
+        if length > FILE_LINES_MAX {
+            wrong.add(file, 1, &format!("the file has {length} lines, {FILE_LINES_MAX} are allowed"));
+        }
+        for (name, lines) in &file.functions {
+            let length = lines.clone().count();
+            if length > FUNCTION_LINES_MAX {
+                wrong.add(
+                    file,
+                    *lines.start(),
+                    &format!("{name} has {length} lines, {FUNCTION_LINES_MAX} are allowed"),
+                );
+            }
         }
     }
     wrong.assert_empty();
-    assert!(functions_seen > 40, "only {functions_seen} functions were found: the parser does not work");
 }
 
 #[test]
 fn unsafe_stands_where_it_is_listed_and_says_why() {
-    let sources = SourceTree::read(&["src", "bench", "examples", "tests"], 18);
     let mut wrong = Violations::default();
-    for file in &sources.files {
+    for file in all_files() {
         let listed = UNSAFE_FILES.contains(&file.path.as_str());
-        let allows = file.code.contains("allow(unsafe_code");
+        let allows = file.tokens.windows(3).any(|three| three[0].text == "allow" && three[2].text == "unsafe_code");
         if allows != listed {
             wrong.add(file, 1, "allow(unsafe_code) and UNSAFE_FILES disagree about this file");
         }
-        let tokens = tokens(&file.code);
-        for pair in tokens.windows(2).filter(|pair| pair[0].text == "unsafe") {
+        for pair in file.tokens.windows(2).filter(|pair| pair[0].text == "unsafe") {
             // `unsafe(...)` is an attribute. A function type or declaration needs no SAFETY comment.
-            if !matches!(pair[1].text, "{" | "impl") {
+            if !matches!(&*pair[1].text, "{" | "impl") {
                 continue;
             }
             if !allows {
                 wrong.add(file, pair[0].line, "unsafe outside UNSAFE_FILES");
             }
-            if !has_safety_comment(file, pair[0].line) {
+            if !file.has_safety_comment(pair[0].line) {
                 wrong.add(file, pair[0].line, "unsafe without a SAFETY comment directly above");
             }
         }
     }
     for path in UNSAFE_FILES {
-        if !sources.files.iter().any(|file| file.path == *path) {
+        if !all_files().iter().any(|file| file.path == *path) {
             let _ = writeln!(wrong.0, "UNSAFE_FILES lists {path}, which does not exist: delete it");
         }
     }
@@ -287,9 +288,8 @@ fn unsafe_stands_where_it_is_listed_and_says_why() {
 /// The formatter limits the width of code, but not of comments.
 #[test]
 fn comments_fit_a_page() {
-    let sources = SourceTree::read(&["src", "bench", "examples", "tests"], 18);
     let mut wrong = Violations::default();
-    for file in &sources.files {
+    for file in all_files() {
         for (number, line) in file.raw.lines().enumerate() {
             let text = line.trim_start();
             // A row of a table cannot be wrapped.
@@ -304,22 +304,18 @@ fn comments_fit_a_page() {
 
 #[test]
 fn only_a_disk_or_a_peer_makes_a_promise() {
-    let sources = SourceTree::read(&["src"], 15);
     let mut wrong = Violations::default();
     let mut definitions = 0;
-    for file in sources.product() {
-        // Without spaces, a plain search finds every call.
-        let lines = file.product_code.lines().map(|line| line.replace(' ', ""));
-        for (number, line) in lines.enumerate() {
-            for (call, allowed) in MINTS {
-                let (owner, function) = call.split_once("::").unwrap_or((call, ""));
-                if line.contains(&format!("fn{function}(")) {
-                    definitions += 1;
-                }
-                let named = line.contains(call)
-                    || (line.contains(&format!("Self::{function}(")) && file.code.contains(&format!("struct {owner}")));
-                if named && !allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
-                    wrong.add(file, number + 1, &format!("only {} may call {call}", allowed.join(", ")));
+    for file in product_files() {
+        for (call, allowed) in MINTS {
+            let (owner, function) = call.split_once("::").unwrap();
+            definitions += file.functions.iter().filter(|(name, _)| name == function).count();
+            let is_owner = file.tokens.windows(2).any(|pair| pair[0].text == "struct" && pair[1].text == owner);
+            let own_call = format!("Self::{function}");
+            for token in file.product_tokens() {
+                let is_named = token.text.contains(call) || (is_owner && token.text == own_call);
+                if is_named && !allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
+                    wrong.add(file, token.line, &format!("only {} may call {call}", allowed.join(", ")));
                 }
             }
         }
@@ -330,13 +326,13 @@ fn only_a_disk_or_a_peer_makes_a_promise() {
 
 #[test]
 fn banned_words_do_not_come_back() {
-    let sources = SourceTree::read(&["src", "bench", "examples", "tests"], 18);
     let mut wrong = Violations::default();
-    for file in &sources.files {
-        for (number, line) in file.product_code.lines().enumerate() {
+    for file in all_files() {
+        for pair in file.product_tokens().windows(2) {
+            let text = format!("{}{}", pair[0].text, if pair[1].text == "!" { "!" } else { "" });
             for (word, allowed) in BANNED {
-                if line.contains(word) && !allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
-                    wrong.add(file, number + 1, &format!("{word} is banned here"));
+                if text.ends_with(word) && !allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
+                    wrong.add(file, pair[0].line, &format!("{word} is banned here"));
                 }
             }
         }
@@ -370,10 +366,9 @@ fn nothing_names_a_machine() {
 
 #[test]
 fn the_protocol_knows_no_operating_system() {
-    let sources = SourceTree::read(&["src"], 15);
     let mut wrong = Violations::default();
     let mut looked_at = 0;
-    for file in sources.product() {
+    for file in product_files() {
         let module = file.module.join("::");
         let top = file.module.first().map_or("", String::as_str);
         let bound = NO_STD_FILES.contains(&module.as_str()) || NO_STD.contains(&top);
@@ -381,7 +376,7 @@ fn the_protocol_knows_no_operating_system() {
             continue;
         }
         looked_at += 1;
-        for token in tokens(&file.product_code).iter().filter(|token| token.text == "std") {
+        for token in file.product_tokens().iter().filter(|token| token.text.split("::").any(|word| word == "std")) {
             wrong.add(file, token.line, "std in a module that may use only core and alloc");
         }
     }
@@ -444,15 +439,13 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
 /// The C ABI has types of its own for the same things, and each command its own `Arguments`.
 #[test]
 fn a_type_name_stands_for_one_thing() {
-    let sources = SourceTree::read(&["src"], 15);
     let mut wrong = Violations::default();
     let mut definitions: BTreeMap<&str, &str> = BTreeMap::new();
-    for file in
-        sources.product().filter(|file| !file.path.starts_with("src/bin/") && !file.path.starts_with("src/ffi/"))
+    for file in product_files().filter(|file| !file.path.starts_with("src/bin/") && !file.path.starts_with("src/ffi/"))
     {
-        for pair in tokens(&file.product_code).windows(2) {
-            if matches!(pair[0].text, "struct" | "enum" | "trait" | "union")
-                && let Some(other) = definitions.insert(pair[1].text, &file.path)
+        for pair in file.product_tokens().windows(2) {
+            if matches!(&*pair[0].text, "struct" | "enum" | "trait" | "union")
+                && let Some(other) = definitions.insert(&pair[1].text, &file.path)
                 && pair[1].text.starts_with(char::is_uppercase)
             {
                 wrong.add(file, pair[1].line, &format!("{} is defined in {other}, too", pair[1].text));

@@ -1,7 +1,7 @@
 //! A lane never sleeps: it polls, or it blocks in its parker.
 
 use crate::Violations;
-use crate::source::{SourceFile, SourceTree, functions, tokens};
+use crate::source::{SourceFile, product_files};
 
 /// Functions that make a thread wait for a time.
 const SLEEPS: &[&str] =
@@ -46,10 +46,9 @@ const BESIDE_LANES: &[&str] = &[
 
 /// Returns the functions of this file that sleep, as `path::name`, each with the line of the call.
 fn sleepers(file: &SourceFile) -> Vec<(String, usize)> {
-    let functions = functions(file);
     let mut found = Vec::new();
-    for call in tokens(&file.product_code).iter().filter(|token| SLEEPS.contains(&token.text)) {
-        let innermost = functions.iter().rfind(|(_, first, lines)| (*first..first + lines).contains(&call.line));
+    for call in file.product_tokens().iter().filter(|token| token.text.split("::").any(|word| SLEEPS.contains(&word))) {
+        let innermost = file.functions.iter().rfind(|(_, lines)| lines.contains(&call.line));
         found.push((format!("{}::{}", file.path, innermost.map_or("", |(name, ..)| name)), call.line));
     }
     found
@@ -57,10 +56,9 @@ fn sleepers(file: &SourceFile) -> Vec<(String, usize)> {
 
 #[test]
 fn lanes_do_not_sleep() {
-    let sources = SourceTree::read(&["src"], 15);
     let mut wrong = Violations::default();
     let mut unused = BESIDE_LANES.to_vec();
-    for file in sources.product().filter(|file| LANE_CODE.iter().any(|path| file.path.starts_with(path))) {
+    for file in product_files().filter(|file| LANE_CODE.iter().any(|path| file.path.starts_with(path))) {
         for (function, line) in sleepers(file) {
             unused.retain(|listed| *listed != function);
             if !BESIDE_LANES.contains(&function.as_str()) {
@@ -71,6 +69,6 @@ fn lanes_do_not_sleep() {
     wrong.assert_empty();
     assert!(unused.is_empty(), "BESIDE_LANES lists functions that do not sleep: {unused:?}");
     for path in LANE_CODE {
-        assert!(sources.product().any(|file| file.path.starts_with(path)), "LANE_CODE lists {path}, which is gone");
+        assert!(product_files().any(|file| file.path.starts_with(path)), "LANE_CODE lists {path}, which is gone");
     }
 }

@@ -1,57 +1,62 @@
-//! Rust sources as text: separates code from comments and literals, and the product from its tests, and finds the named
-//! paths.
+//! The repository's Rust files, as syn reads them: their words, functions and imports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::LazyLock;
+
+use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
+use syn::spanned::Spanned;
+use syn::visit::{self, Visit};
 
 /// One Rust file.
+#[derive(Default)]
 pub(crate) struct SourceFile {
     /// Path from the repository's root.
     pub(crate) path: String,
     /// Module path in the crate: `src/disk/uring.rs` is disk, uring; `src/lib.rs` is empty.
     pub(crate) module: Vec<String>,
     pub(crate) raw: String,
-    /// `raw` with comments and literals blanked out, on the same lines and columns.
-    pub(crate) code: String,
-    /// `code` with the items under `#[cfg(test)]` also blanked out.
-    pub(crate) product_code: String,
+    /// The code without comments, also inside macros. A path is one token, and a literal is `"`.
+    pub(crate) tokens: Vec<Token>,
+    /// The name and the lines of each function.
+    pub(crate) functions: Vec<(String, RangeInclusive<usize>)>,
+    /// Each imported name, with its path as written and its line. A declared module has an empty path.
+    imports: Vec<(String, String, usize)>,
+    import_lines: Vec<RangeInclusive<usize>>,
+    /// The lines under `#[cfg(test)]`.
+    test_lines: Vec<RangeInclusive<usize>>,
+    /// Whether the walk has seen `#[cfg(test)]` on its innermost node.
+    is_test_node: bool,
 }
 
-pub(crate) struct SourceTree {
-    pub(crate) files: Vec<SourceFile>,
-    /// Top-level modules of the crate.
-    pub(crate) tops: BTreeSet<String>,
-    /// Modules that are compiled only for tests.
-    test_modules: Vec<Vec<String>>,
+pub(crate) struct Token {
+    pub(crate) text: String,
+    /// Line number, from 1.
+    pub(crate) line: usize,
 }
 
-impl SourceTree {
-    /// Reads all Rust files under these directories. Panics if there are fewer than `count_min`, which would make a
-    /// test useless.
-    pub(crate) fn read(directories: &[&str], count_min: usize) -> SourceTree {
+/// Returns all Rust files of the repository.
+pub(crate) fn all_files() -> &'static [SourceFile] {
+    static FILES: LazyLock<Vec<SourceFile>> = LazyLock::new(|| {
         let mut paths = Vec::new();
-        for directory in directories {
+        for directory in ["src", "bench", "examples", "tests"] {
             collect(&root().join(directory), &mut paths);
         }
-        let mut files = Vec::new();
-        for path in paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == "rs")) {
-            let raw = fs::read_to_string(path).unwrap();
-            let path = path.strip_prefix(root()).unwrap().to_string_lossy().replace('\\', "/");
-            let code = blank(&raw);
-            let product_code = without_tests(&code);
-            files.push(SourceFile { module: module_of(&path), path, raw, code, product_code });
-        }
-        assert!(files.len() >= count_min, "only {} files were found under {directories:?}", files.len());
-        let tops = files.iter().filter_map(|file| file.module.first().cloned()).collect();
-        let test_modules = files.iter().flat_map(test_modules_of).collect();
-        SourceTree { files, tops, test_modules }
-    }
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == "rs"));
+        assert!(paths.len() > 500, "only {} files were found", paths.len());
+        let names = paths.iter().map(|path| path.strip_prefix(root()).unwrap().to_str().unwrap());
+        names.map(|name| SourceFile::parse(name, &fs::read_to_string(root().join(name)).unwrap())).collect()
+    });
+    &FILES
+}
 
-    /// Files of the product, without those for tests.
-    pub(crate) fn product(&self) -> impl Iterator<Item = &SourceFile> {
-        self.files.iter().filter(|file| !self.test_modules.iter().any(|test| file.module.starts_with(test)))
-    }
+/// Returns the files of `src`, without the files of tests.
+pub(crate) fn product_files() -> impl Iterator<Item = &'static SourceFile> {
+    let files = all_files().iter().filter(|file| file.path.starts_with("src/"));
+    let test_modules: Vec<_> = files.clone().flat_map(SourceFile::test_modules).collect();
+    files.filter(move |file| !test_modules.iter().any(|test| file.module.starts_with(test)))
 }
 
 pub(crate) fn root() -> &'static Path {
@@ -80,291 +85,199 @@ fn module_of(path: &str) -> Vec<String> {
     module
 }
 
-/// Returns the modules that `file` declares as `#[cfg(test)] mod name;`.
-fn test_modules_of(file: &SourceFile) -> Vec<Vec<String>> {
-    let all = tokens(&file.code);
-    let names = all.windows(3).filter(|three| three[0].text == "mod" && three[2].text == ";");
-    let kept = tokens(&file.product_code);
-    let is_kept = |line: usize| kept.iter().any(|token| token.text == "mod" && token.line == line);
-    names
-        .filter(|three| !is_kept(three[0].line))
-        .map(|three| file.module.iter().cloned().chain([three[1].text.to_owned()]).collect())
-        .collect()
+fn lines_of(node: &impl Spanned) -> RangeInclusive<usize> {
+    node.span().start().line..=node.span().end().line
 }
 
-/// Returns every path of this crate that the product code of `file` names, from the crate's root, with its line.
-pub(crate) fn paths(file: &SourceFile) -> Vec<(String, usize)> {
-    let tokens = tokens(&file.product_code);
-    let in_bin = file.path.starts_with("src/bin/");
-    let mut found = Vec::new();
-    let mut aliases: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    // Imports come first, so that their names can be resolved later (`use crate::io;` and `io::disk::…`).
-    for is_import in [true, false] {
-        let mut at = 0;
-        while at + 1 < tokens.len() {
-            let begins = tokens[at + 1].text == "::" && (at == 0 || tokens[at - 1].text != "::");
-            let imports = at > 0 && tokens[at - 1].text == "use";
-            let start = match tokens[at].text {
-                "crate" => Some(file.module[..usize::from(in_bin)].to_vec()),
-                "plimsoll" if in_bin => Some(Vec::new()),
-                "self" => Some(file.module.clone()),
-                "super" => Some(file.module[..file.module.len().saturating_sub(1)].to_vec()),
-                other if !imports => aliases.get(other).cloned(),
-                _ => None,
-            };
-            if let (true, true, Some(start)) = (begins, imports == is_import, start) {
-                let line = tokens[at].line;
-                let mut leaves = Vec::new();
-                at = parse_use_tree(&tokens, at + 2, start, &mut leaves);
-                for (path, alias) in leaves {
-                    found.push((path.join("::"), line));
-                    if imports {
-                        aliases.insert(alias, path);
-                    }
-                }
+impl SourceFile {
+    fn parse(path: &str, raw: &str) -> SourceFile {
+        let mut file =
+            SourceFile { path: path.into(), module: module_of(path), raw: raw.into(), ..SourceFile::default() };
+        let stream: TokenStream = raw.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
+        file.add_tokens(stream.clone());
+        file.visit_file(&syn::parse2(stream).unwrap_or_else(|error| panic!("{path}: {error}")));
+        file
+    }
+
+    /// Returns the tokens outside `#[cfg(test)]`.
+    pub(crate) fn product_tokens(&self) -> Vec<&Token> {
+        self.tokens.iter().filter(|token| !self.is_test(token.line)).collect()
+    }
+
+    /// Returns every path of this crate that the product's code names, from the crate's root, with its line.
+    pub(crate) fn paths(&self) -> Vec<(String, usize)> {
+        let mut found = Vec::new();
+        let mut names = BTreeMap::new();
+        for (name, written, line) in self.imports.iter().filter(|(.., line)| !self.is_test(*line)) {
+            let is_declaration = written.is_empty();
+            let path = if is_declaration {
+                self.resolve(&format!("self::{name}"), &names)
             } else {
-                at += 1;
+                self.resolve(written, &names)
+            };
+            let Some(path) = path else { continue };
+            if !is_declaration {
+                found.push((path.join("::"), *line));
+            }
+            names.insert(name.as_str(), path);
+        }
+        for token in self.product_tokens() {
+            if !self.import_lines.iter().any(|lines| lines.contains(&token.line)) {
+                let path = self.resolve(token.text.trim_end_matches(':'), &names);
+                found.extend(path.map(|path| (path.join("::"), token.line)));
+            }
+        }
+        found
+    }
+
+    /// Whether the comment above `line`, or above the statement that contains it, says SAFETY.
+    pub(crate) fn has_safety_comment(&self, line: usize) -> bool {
+        let above: Vec<&str> = self.raw.lines().take(line - 1).map(str::trim).collect();
+        let statement = above
+            .iter()
+            .rev()
+            .take_while(|text| text.starts_with("//") || !(text.is_empty() || text.ends_with([';', '{', '}', ','])));
+        statement.filter(|text| text.starts_with("//")).any(|comment| comment.contains("SAFETY"))
+    }
+
+    fn resolve(&self, written: &str, names: &BTreeMap<&str, Vec<String>>) -> Option<Vec<String>> {
+        let in_bin = self.path.starts_with("src/bin/");
+        let (first, rest) = written.split_once("::")?;
+        let (mut path, rest) = match first {
+            "crate" => (self.module[..usize::from(in_bin)].to_vec(), rest),
+            "plimsoll" if in_bin => (Vec::new(), rest),
+            "self" | "super" => (self.module.clone(), written),
+            name => (names.get(name)?.clone(), rest),
+        };
+        for segment in rest.split("::") {
+            match segment {
+                "super" => drop(path.pop()),
+                "self" | "*" => {}
+                name => path.push(name.to_owned()),
+            }
+        }
+        Some(path)
+    }
+
+    fn is_test(&self, line: usize) -> bool {
+        self.test_lines.iter().any(|lines| lines.contains(&line))
+    }
+
+    fn test_modules(&self) -> Vec<Vec<String>> {
+        let declared = self.imports.iter().filter(|(_, written, line)| written.is_empty() && self.is_test(*line));
+        declared.map(|(name, ..)| [&self.module[..], std::slice::from_ref(name)].concat()).collect()
+    }
+
+    fn add_tokens(&mut self, stream: TokenStream) {
+        for tree in stream {
+            let line = tree.span().start().line;
+            let text = match &tree {
+                TokenTree::Literal(_) => "\"".to_owned(),
+                TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => "{".to_owned(),
+                TokenTree::Group(_) => "(".to_owned(),
+                word => word.to_string(),
+            };
+            let begins_separator =
+                matches!(&tree, TokenTree::Punct(sign) if text == ":" && sign.spacing() == Spacing::Joint);
+            match self.tokens.last_mut() {
+                Some(last) if last.text.ends_with("::") && matches!(tree, TokenTree::Ident(_)) => last.text += &text,
+                Some(last) if begins_separator || text == ":" && last.text.ends_with(':') => last.text += &text,
+                _ => self.tokens.push(Token { text, line }),
+            }
+            if let TokenTree::Group(group) = tree {
+                self.add_tokens(group.stream());
             }
         }
     }
-    found
-}
 
-/// Parses the rest of a path or of a nested import from token `at`. Adds each leaf with its local name to `leaves`, and
-/// returns the position after the path.
-fn parse_use_tree(
-    tokens: &[Token<'_>],
-    mut at: usize,
-    mut path: Vec<String>,
-    leaves: &mut Vec<(Vec<String>, String)>,
-) -> usize {
-    loop {
-        match tokens.get(at).map_or("", |token| token.text) {
-            "super" => drop(path.pop()),
-            "self" => {}
-            "{" => {
-                at += 1;
-                while tokens.get(at).is_some_and(|token| token.text != "}") {
-                    let next = parse_use_tree(tokens, at, path.clone(), leaves);
-                    // Skips a token that does not belong to an import, so that the loop ends.
-                    at = if next == at { at + 1 } else { next };
-                    at += usize::from(tokens.get(at).is_some_and(|token| token.text == ","));
-                }
-                return at + 1;
+    fn add_imports(&mut self, prefix: &str, tree: &syn::UseTree) {
+        let (name, last) = match tree {
+            syn::UseTree::Path(path) => return self.add_imports(&format!("{prefix}{}::", path.ident), &path.tree),
+            syn::UseTree::Group(group) => return group.items.iter().for_each(|item| self.add_imports(prefix, item)),
+            syn::UseTree::Glob(_) => ("*".to_owned(), "*".to_owned()),
+            syn::UseTree::Rename(rename) => (rename.rename.to_string(), rename.ident.to_string()),
+            syn::UseTree::Name(leaf) if leaf.ident == "self" => {
+                (prefix.rsplit("::").nth(1).unwrap_or("").to_owned(), "self".to_owned())
             }
-            word if is_word(word) => path.push(word.to_owned()),
-            "*" => {
-                leaves.push((path, "*".to_owned()));
-                return at + 1;
-            }
-            _ => {
-                leaves.push((path.clone(), path.last().cloned().unwrap_or_default()));
-                return at;
-            }
-        }
-        match tokens.get(at + 1).map_or("", |token| token.text) {
-            "::" => at += 2,
-            "as" => {
-                let alias = tokens.get(at + 2).map_or("", |token| token.text);
-                leaves.push((path, alias.to_owned()));
-                return at + 3;
-            }
-            _ => {
-                leaves.push((path.clone(), path.last().cloned().unwrap_or_default()));
-                return at + 1;
-            }
+            syn::UseTree::Name(leaf) => (leaf.ident.to_string(), leaf.ident.to_string()),
+        };
+        self.imports.push((name, format!("{prefix}{last}"), tree.span().start().line));
+    }
+
+    fn add_function(&mut self, signature: &syn::Signature, body: &syn::Block) {
+        let lines = signature.ident.span().start().line..=body.brace_token.span.close().end().line;
+        self.functions.push((signature.ident.to_string(), lines));
+    }
+
+    /// Walks a node that can have attributes, and notes its lines if it is only for tests.
+    fn walk_node(&mut self, node: &impl Spanned, walk: impl FnOnce(&mut SourceFile)) {
+        let outer = std::mem::take(&mut self.is_test_node);
+        walk(self);
+        if std::mem::replace(&mut self.is_test_node, outer) {
+            self.test_lines.push(lines_of(node));
         }
     }
 }
 
-/// Returns the name, first line and number of lines of every function with a body.
-pub(crate) fn functions(file: &SourceFile) -> Vec<(String, usize, usize)> {
-    let tokens = tokens(&file.code);
-    let mut found = Vec::new();
-    for (at, pair) in tokens.windows(2).enumerate() {
-        if pair[0].text != "fn" || !is_word(pair[1].text) {
-            continue;
-        }
-        if let Some((open, close)) = body(&tokens, at) {
-            let _ = open;
-            found.push((pair[1].text.to_owned(), pair[0].line, tokens[close].line - pair[0].line + 1));
+impl Visit<'_> for SourceFile {
+    fn visit_attribute(&mut self, attribute: &syn::Attribute) {
+        if let (true, Ok(list)) = (attribute.path().is_ident("cfg"), attribute.meta.require_list()) {
+            let condition = list.tokens.to_string().replace(' ', "");
+            self.is_test_node |= matches!(&*condition, "test" | "doctest") || condition.starts_with("all(test,");
         }
     }
-    found
-}
 
-/// Returns the positions of the braces of the item at `at`. `None` if a semicolon ends it first.
-fn body(tokens: &[Token<'_>], at: usize) -> Option<(usize, usize)> {
-    let mut nested = 0_i32;
-    let mut open = None;
-    for (here, token) in tokens.iter().enumerate().skip(at) {
-        match token.text {
-            "(" | "[" => nested += 1,
-            ")" | "]" => nested -= 1,
-            ";" if nested == 0 => return None,
-            "{" => {
-                open = open.or((nested == 0).then_some(here));
-                nested += 1;
+    fn visit_item(&mut self, item: &syn::Item) {
+        match item {
+            syn::Item::Fn(function) => self.add_function(&function.sig, &function.block),
+            syn::Item::Use(import) => {
+                self.add_imports("", &import.tree);
+                self.import_lines.push(lines_of(import));
             }
-            "}" => {
-                nested -= 1;
-                if let (0, Some(open)) = (nested, open) {
-                    return Some((open, here));
-                }
+            syn::Item::Mod(module) => {
+                self.imports.push((module.ident.to_string(), String::new(), module.ident.span().start().line))
             }
             _ => {}
         }
+        self.walk_node(item, |file| visit::visit_item(file, item));
     }
-    None
-}
 
-/// Whether the comment above `line`, or above the statement that contains it, says SAFETY.
-pub(crate) fn has_safety_comment(file: &SourceFile, line: usize) -> bool {
-    let raw: Vec<&str> = file.raw.lines().collect();
-    let code: Vec<&str> = file.code.lines().collect();
-    for above in (0..line - 1).rev() {
-        let (text, words) = (raw[above].trim(), code[above].trim());
-        if text.starts_with("//") {
-            if text.contains("SAFETY") {
-                return true;
-            }
-        } else if text.is_empty() || words.ends_with([';', '{', '}', ',']) {
-            return false;
+    fn visit_impl_item(&mut self, item: &syn::ImplItem) {
+        if let syn::ImplItem::Fn(function) = item {
+            self.add_function(&function.sig, &function.block);
         }
+        self.walk_node(item, |file| visit::visit_impl_item(file, item));
     }
-    false
-}
 
-#[derive(Clone, Copy)]
-pub(crate) struct Token<'a> {
-    pub(crate) text: &'a str,
-    /// Line number, from 1.
-    pub(crate) line: usize,
-}
-
-fn is_word(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_alphabetic() || first == '_') && text != "as"
-}
-
-/// Splits code into words, `::`, and all other characters.
-pub(crate) fn tokens(code: &str) -> Vec<Token<'_>> {
-    let mut found = Vec::new();
-    for (number, line) in code.lines().enumerate() {
-        let mut rest = line.trim_start();
-        while let Some(first) = rest.chars().next() {
-            let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-            let len = if word > 0 {
-                word
-            } else if rest.starts_with("::") {
-                2
-            } else {
-                first.len_utf8()
-            };
-            found.push(Token { text: &rest[..len], line: number + 1 });
-            rest = rest[len..].trim_start();
+    fn visit_trait_item(&mut self, item: &syn::TraitItem) {
+        if let syn::TraitItem::Fn(syn::TraitItemFn { sig, default: Some(body), .. }) = item {
+            self.add_function(sig, body);
         }
+        self.walk_node(item, |file| visit::visit_trait_item(file, item));
     }
-    found
+
+    fn visit_stmt(&mut self, statement: &syn::Stmt) {
+        self.walk_node(statement, |file| visit::visit_stmt(file, statement));
+    }
+
+    fn visit_field(&mut self, field: &syn::Field) {
+        self.walk_node(field, |file| visit::visit_field(file, field));
+    }
+
+    fn visit_variant(&mut self, variant: &syn::Variant) {
+        self.walk_node(variant, |file| visit::visit_variant(file, variant));
+    }
 }
 
-/// Blanks out the items under `#[cfg(test)]`.
-fn without_tests(code: &str) -> String {
-    let mut kept = code.as_bytes().to_vec();
-    let mut from = 0;
-    while let Some(start) = ["#[cfg(test)]", "#[cfg(all(test,"]
-        .iter()
-        .filter_map(|attribute| code[from..].find(attribute).map(|found| from + found))
-        .min()
-    {
-        let (mut depth, mut end) = (0_i32, code.len());
-        for (at, sign) in code[start..].char_indices() {
-            match sign {
-                '(' | '[' | '{' => depth += 1,
-                ')' | ']' => depth -= 1,
-                '}' => depth -= 1,
-                _ => {}
-            }
-            if depth <= 0 && matches!(sign, ';' | '}') {
-                end = start + at + 1;
-                break;
-            }
-        }
-        kept[start..end].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
-        from = end;
-    }
-    String::from_utf8(kept).unwrap()
-}
-
-/// Blanks out comments and literals, byte for byte.
-fn blank(raw: &str) -> String {
-    let bytes = raw.as_bytes();
-    let mut out = bytes.to_vec();
-    let mut at = 0;
-    while at < bytes.len() {
-        let end = at + literal_or_comment(&bytes[at..], at > 0 && is_word_byte(bytes[at - 1]));
-        for byte in out[at..end].iter_mut().filter(|byte| **byte != b'\n') {
-            *byte = b' ';
-        }
-        at = end.max(at + 1);
-    }
-    String::from_utf8(out).unwrap()
-}
-
-fn is_word_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
-}
-
-/// Returns the length of the comment or literal at the beginning of `rest`, or 0 if there is none.
-fn literal_or_comment(rest: &[u8], inside_word: bool) -> usize {
-    let find = |needle: &[u8], from: usize| {
-        let found = rest[from..].windows(needle.len()).position(|window| window == needle);
-        found.map_or(rest.len(), |found| from + found + needle.len())
-    };
-    if rest.starts_with(b"//") {
-        return find(b"\n", 0);
-    }
-    if rest.starts_with(b"/*") {
-        return find(b"*/", 2);
-    }
-    if rest[0] == b'"' {
-        return quoted(rest, b'"');
-    }
-    if rest[0] == b'\'' {
-        // 'a', '\n' and '€' are character literals; 'a without a closing quote is a lifetime.
-        let escaped = rest.get(1) == Some(&b'\\');
-        let width = rest.get(1).map_or(1, |first| (first.leading_ones() as usize).max(1));
-        return if escaped || rest.get(1 + width) == Some(&b'\'') { quoted(rest, b'\'') } else { 0 };
-    }
-    let prefix = rest.iter().take_while(|byte| matches!(byte, b'b' | b'c' | b'r')).count();
-    let hashes = rest[prefix..].iter().take_while(|byte| **byte == b'#').count();
-    if !inside_word && (1..=2).contains(&prefix) && rest[prefix - 1] == b'r' && rest.get(prefix + hashes) == Some(&b'"')
-    {
-        let close: Vec<u8> = std::iter::once(b'"').chain(std::iter::repeat_n(b'#', hashes)).collect();
-        return find(&close, prefix + hashes + 1);
-    }
-    0
-}
-
-fn quoted(rest: &[u8], quote: u8) -> usize {
-    let mut at = 1;
-    while at < rest.len() && rest[at] != quote {
-        at += if rest[at] == b'\\' { 2 } else { 1 };
-    }
-    (at + 1).min(rest.len())
-}
-
-/// Checks the parser that all tests above rely on.
+/// Checks the reader that all rules rely on.
 #[test]
 fn the_parser_sees_through_disguises() {
     let raw = "use crate::io::{self, disk::{Uring as Ring, blocking::*}, Disk};\n\
                fn f<'a>(x: &'a str) { let _ = (\"crate::node\", '\"', r#\"crate::ffi \" \"#); /* crate::sim */ }\n\
-               fn g() { io::link::open(); let _: crate::types::Index = super::raft::zero(); } // crate::bin\n\
+               fn g() { assert!(io::link::open::<u8>()); let _: crate::types::Index = super::raft::zero(); } // crate::bin\n\
                #[cfg(test)]\nmod tests { use crate::client; }\n#[cfg(test)]\nmod more;\n";
-    let code = blank(raw);
-    let module = vec!["log".to_owned(), "segment".to_owned()];
-    let product_code = without_tests(&code);
-    let file = SourceFile { path: "src/log/segment.rs".to_owned(), module, raw: raw.to_owned(), code, product_code };
-    let seen: BTreeSet<String> = paths(&file).into_iter().map(|(path, _)| path).collect();
+    let file = SourceFile::parse("src/log/segment.rs", raw);
+    let seen: Vec<String> = file.paths().into_iter().map(|(path, _)| path).collect();
     let expected = [
         "io",
         "io::disk::Uring",
@@ -374,22 +287,16 @@ fn the_parser_sees_through_disguises() {
         "types::Index",
         "log::raft::zero",
     ];
-    assert_eq!(seen, expected.iter().map(|path| (*path).to_owned()).collect());
-    assert_eq!(test_modules_of(&file), [["log", "segment", "more"].map(str::to_owned).to_vec()]);
-    let names: Vec<String> = functions(&file).into_iter().map(|(name, _, _)| name).collect();
-    assert_eq!(names, ["f", "g"]);
+    assert_eq!(seen, expected);
+    assert_eq!(file.test_modules(), [["log", "segment", "tests"], ["log", "segment", "more"]]);
+    assert_eq!(file.functions, [("f".to_owned(), 2..=2), ("g".to_owned(), 3..=3)]);
 
-    let above = |text: &str, line| {
-        let file = SourceFile {
-            path: String::new(),
-            module: vec![],
-            raw: text.into(),
-            code: blank(text),
-            product_code: String::new(),
-        };
-        has_safety_comment(&file, line)
-    };
-    assert!(above("// SAFETY: because\nlet x =\n    unsafe { y() };", 3));
-    assert!(!above("// SAFETY: because\nlet a = 1;\nlet x = unsafe { y() };", 3));
-    assert!(!above("let a = \"SAFETY\";\nlet x = unsafe { y() };", 2));
+    for (body, line, is_explained) in [
+        ("// SAFETY: because\nlet x =\n    unsafe { y() };", 4, true),
+        ("// SAFETY: because\nlet a = 1;\nlet x = unsafe { y() };", 4, false),
+        ("let a = \"SAFETY\";\nlet x = unsafe { y() };", 3, false),
+    ] {
+        let file = SourceFile::parse("", &format!("fn f() {{\n{body}\n}}"));
+        assert_eq!(file.has_safety_comment(line), is_explained, "{body}");
+    }
 }
