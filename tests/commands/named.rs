@@ -6,8 +6,19 @@ use std::path::{Path, PathBuf};
 
 use crate::{output_texts, run};
 
-const SOURCES: &[&str] =
-    &["src", "bench", "deploy", "docs", "examples", "include", "tests", "README.md", "CHANGELOG.md", "tuning.md"];
+const SOURCES: &[&str] = &[
+    "src",
+    "bench",
+    "deploy",
+    "docs",
+    "examples",
+    "include",
+    "tests",
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "tuning.md",
+];
 
 #[test]
 fn every_named_command_exists() {

@@ -1,4 +1,5 @@
-//! Every relative link of a Markdown page leads to a file, and to a heading if it has an anchor.
+//! Every relative link of a Markdown page leads to a file, and to a heading if it has an anchor. The README
+//! links to every page.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -21,6 +22,16 @@ fn every_link_leads_somewhere() {
     }
     assert!(wrong.is_empty(), "broken links:\n{wrong}");
     assert!(count > 300, "only {count} links were found");
+}
+
+#[test]
+fn readme_lists_every_page() {
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let (_, table) = readme.split_once("\n## Documentation\n").unwrap();
+    let listed: BTreeSet<PathBuf> = relative_links(table).iter().map(|(_, target)| root().join(target)).collect();
+    let mut missing = pages();
+    missing.retain(|page| !listed.contains(page) && !page.ends_with("README.md"));
+    assert!(missing.is_empty(), "the table in README.md lacks {missing:?}");
 }
 
 #[test]
