@@ -1,5 +1,4 @@
 //! Basic types: a newtype for every number that crosses a module boundary, so that nobody passes a term for an index.
-//! [`Durable`] turns "acknowledged before flushed" into a compile error.
 
 mod access;
 mod adaptive_timeout;

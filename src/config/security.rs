@@ -34,11 +34,11 @@ pub struct SecurityConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", try_from = "toml::Value")]
 pub enum RoleConfig {
-    /// See [`CertificateRole::Node`].
+    /// Replicates, and does everything that clients may do.
     Node,
-    /// See [`CertificateRole::Operator`].
+    /// Transfers leadership, changes members, releases entries, makes backups, and reads.
     Operator,
-    /// See [`CertificateRole::Reader`].
+    /// Reads.
     Reader,
     /// Submits to all shards.
     Writer,

@@ -16,7 +16,7 @@ pub struct Stopper {
 
 impl Stopper {
     /// Requests a clean stop and returns at once. The lanes finish accepted submits, transfer leadership and flush
-    /// their logs, within [`DRAIN_BOUND`](crate::lane::DRAIN_BOUND).
+    /// their logs, within [`DRAIN_BOUND`](super::DRAIN_BOUND).
     /// [`Node::wait`](super::Node::wait) returns afterwards.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);

@@ -56,7 +56,7 @@ pub const LIFELINES_SINCE: u8 = 4;
 
 /// Versions that a build supports.
 ///
-/// A new wire version adds messages, and [`super::client`] names the version of each. Both ends may send those of their
+/// A new wire version adds messages, which `docs/wire-protocol.md` lists. Both ends may send those of their
 /// newest common version. The version in each frame's header is that of the header's layout, and stays 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]

@@ -59,7 +59,7 @@ use crate::ring::{EngineEnd, ReserveError, ReservedRecord};
 use crate::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, SharedBytes, Term, Timestamp};
 pub use crate::wire::attach::AttachRejection;
 use crate::wire::client::{self as wire, Request};
-pub use crate::wire::client::{Outcome, Reply, StreamRequest, StreamStatus};
+pub use crate::wire::client::{Outcome, Reply, StreamRequest, StreamStatus, decode_addresses, decode_latencies};
 
 /// Time for a live node to release a returned session. It needs one turn of its lane.
 const REATTACH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -23,14 +23,18 @@ use crate::types::{ChangeStatus, FoundingId, MemberChange, NodeId, NodeSet, Refu
 use crate::wire::DecodeError;
 use crate::wire::frame;
 
-/// Members of one shard, as its leader knows them. [`crate::types::Members`] explains the sets.
+/// Members of one shard, as its leader knows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub struct ShardMembers {
+    /// The shard.
     pub shard: ShardId,
+    /// Nodes that vote and count for commits.
     pub voters: NodeSet,
+    /// The previous voters, during a change.
     pub outgoing: NodeSet,
+    /// The voters that the shard is to have.
     pub target: NodeSet,
+    /// Nodes that receive the log and never vote.
     pub learners: NodeSet,
     /// Whether they are committed and no change is in progress.
     pub is_settled: bool,

@@ -16,7 +16,8 @@ use rustls::pki_types::UnixTime;
 
 use self::signer::FileKey;
 use super::certificate;
-use crate::security::{Credentials, EXPIRY_NOTICE, pem};
+pub use crate::security::EXPIRY_NOTICE;
+use crate::security::{Credentials, pem};
 
 /// Years for which new certificates are valid.
 const VALID_YEARS: i32 = 10;
