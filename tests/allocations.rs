@@ -8,7 +8,7 @@ mod support;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
 use plimsoll::io::{Parker, PeerEvent, PeerTransport};
@@ -20,6 +20,8 @@ use plimsoll::node::Node;
 use plimsoll::os::reactor::{Reactor, ReactorKind};
 use plimsoll::types::{ClusterId, LaneId, NodeId, ShardId, StoreId, Time};
 use plimsoll::wire::frame::{FrameBuilder, FrameKind, ROW_BYTES};
+
+use crate::support::{PATIENCE, cluster_dir};
 
 /// Counts the allocations of each thread.
 struct CountingAllocator;
@@ -61,8 +63,6 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
 #[global_allocator]
 static COUNTING: CountingAllocator = CountingAllocator;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Frames of each size, each way, in one round. Two successive rounds must allocate nothing, within `ROUNDS_MAX`
 /// rounds.
@@ -258,10 +258,9 @@ fn a_frame_over_udp_allocates_nothing() {
 #[test]
 fn a_frame_over_dpdk_allocates_nothing() {
     use plimsoll::link::dpdk::{DpdkCarrier, DpdkDevice, DpdkOptions, DpdkPortOptions};
-    let directory = std::env::temp_dir().join(format!("plimsoll-allocations-{}", std::process::id()));
-    std::fs::create_dir(&directory).unwrap();
+    let directory = support::temp_dir();
     let vdev = |number: u32, role: &str, socket: &str| {
-        let directory = directory.display();
+        let directory = directory.path().display();
         format!("--vdev=net_memif{number},role={role},id=0,socket={directory}/{socket},socket-abstract=no")
     };
     let eal = ["--no-huge".to_owned(), "--no-pci".to_owned()];
@@ -284,7 +283,6 @@ fn a_frame_over_dpdk_allocates_nothing() {
         LinkEndpoint::new(DatagramLink::new(options, carrier), Reactor::new(ReactorKind::Epoll).unwrap(), NodeId(peer))
     };
     let (one, other) = (end(1, 2), end(2, 1));
-    std::fs::remove_dir_all(&directory).unwrap();
     assert_no_allocations("dpdk", one, other);
 }
 
@@ -298,9 +296,8 @@ impl Engine for NoTables {
 
 #[test]
 fn submits_through_a_takeover_allocate_nothing() {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "allocations").unwrap();
     let shape = ClusterOptions { nodes: 1, shards: 2, segment_mib: 8, chunks: 8, ..ClusterOptions::default() };
-    let cluster = Cluster::new("".as_ref(), &directory, &shape).unwrap();
+    let cluster = Cluster::new("".as_ref(), &cluster_dir("allocations"), &shape).unwrap();
     let mut config = cluster.config(NodeId(1)).clone();
     config.engine.streams = true;
     let node = Node::start(config).unwrap();

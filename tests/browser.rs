@@ -1,6 +1,9 @@
 //! The page of the HTTP server, in a browser. Needs Chromium: `cargo test --test browser`.
 #![allow(clippy::unwrap_used)]
 
+mod support;
+
+use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -10,8 +13,7 @@ use std::time::{Duration, Instant};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::NodeId;
 
-/// Limit for events that normally take moments.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::{PATIENCE, cluster_dir, temp_dir, wait_for};
 
 fn get(address: SocketAddr, path: &str) -> String {
     let mut server = TcpStream::connect(address).unwrap();
@@ -26,18 +28,14 @@ fn get(address: SocketAddr, path: &str) -> String {
 fn page_shows_the_whole_cluster() {
     let small = ClusterOptions { segment_mib: 16, capacity_mib: 512, chunks: 8, ..ClusterOptions::default() };
     let shape = ClusterOptions { admin: true, tune: relax_timeouts, ..small };
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "page").unwrap();
-    let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &directory, &shape).unwrap();
+    let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &cluster_dir("page"), &shape).unwrap();
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let address = cluster.config(NodeId(1)).admin.listen.unwrap();
     // The first request starts to collect the data.
-    let until = Instant::now() + PATIENCE;
-    while get(address, "/overview.json") == "null" {
-        assert!(Instant::now() < until, "the node collects no overview{}", cluster.all_log_tails());
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let profile = Cluster::fresh_directory(&std::env::temp_dir(), "chromium").unwrap();
+    let what = fmt::from_fn(|f| write!(f, "the node collects an overview{}", cluster.all_log_tails()));
+    wait_for(what, || get(address, "/overview.json") != "null");
+    let profile = temp_dir();
     let mut chromium = Command::new("chromium");
     chromium.args([
         "--headless",
@@ -49,10 +47,9 @@ fn page_shows_the_whole_cluster() {
     if rustix::process::geteuid().is_root() {
         chromium.arg("--no-sandbox");
     }
-    chromium.arg(format!("--user-data-dir={}", profile.display()));
+    chromium.arg(format!("--user-data-dir={}", profile.path().display()));
     chromium.args(["--virtual-time-budget=5000", "--dump-dom", &format!("http://{address}/")]);
     let page = String::from_utf8(chromium.output().expect("Chromium is installed").stdout).unwrap();
-    std::fs::remove_dir_all(&profile).unwrap();
     assert!(page.contains(r#"class="well">all is well: 3 of 3 nodes answer"#), "{page}");
     assert!(page.contains(&format!(r#"<h1 id="cluster">{}</h1>"#, cluster.config(NodeId(1)).cluster)), "{page}");
     assert_eq!(page.matches("<span>now</span>").count(), 4, "each chart has axes: {page}");

@@ -118,12 +118,10 @@ fn alert_rules_pass_their_promtool_tests() {
         return;
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let directory = std::env::temp_dir().join(format!("plimsoll-alerts-{}", std::process::id()));
-    fs::create_dir(&directory).unwrap();
-    fs::copy(root.join("deploy/metrics/rules.yml"), directory.join("rules.yml")).unwrap();
-    fs::copy(root.join("tests/deploy/alerts.yml"), directory.join("alerts.yml")).unwrap();
+    let directory = support::temp_dir();
+    fs::copy(root.join("deploy/metrics/rules.yml"), directory.path().join("rules.yml")).unwrap();
+    fs::copy(root.join("tests/deploy/alerts.yml"), directory.path().join("alerts.yml")).unwrap();
     let mut promtool = Command::new("promtool");
     let tested = promtool.args(["test", "rules", "alerts.yml"]).current_dir(&directory).output().unwrap();
-    fs::remove_dir_all(&directory).unwrap();
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stderr));
 }

@@ -1,10 +1,11 @@
 //! A node embedded in a program that holds it and does other work must behave like a node in its own process.
 #![allow(clippy::unwrap_used)]
 
+mod support;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use plimsoll::config::LinkKind;
 use plimsoll::limits::FRAME_HEADER_BYTES;
@@ -15,9 +16,10 @@ use plimsoll::wire::datagram::{self, Body, SessionHeader, SessionParameters};
 use plimsoll::wire::frame::ROW_BYTES;
 use plimsoll::wire::hello::{Extensions, GREETING_BYTES, Greeting, Hello, HelloError};
 
+use crate::support::{PATIENCE, cluster_dir, wait_for};
+
 /// Creates a cluster without starting its nodes. It reserves their directories and ports until it is dropped.
 fn cluster(name: &str, nodes: u32, links: &[LinkKind]) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
     let shape = ClusterOptions {
         nodes,
         segment_mib: 8,
@@ -26,7 +28,7 @@ fn cluster(name: &str, nodes: u32, links: &[LinkKind]) -> Cluster {
         links: links.to_vec(),
         ..ClusterOptions::default()
     };
-    Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &directory, &shape).unwrap()
+    Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &cluster_dir(name), &shape).unwrap()
 }
 
 /// A node remembers its peers' stores, so that after a restart it can reject a peer that lost its log. It must save
@@ -37,18 +39,13 @@ fn embedded_node_saves_peer_stores_while_running() {
     let configs = [1, 2].map(|id| cluster.config(NodeId(id)).clone());
     let [one, two] = configs.clone().map(|config| std::thread::spawn(move || Node::start(config).unwrap()));
     let nodes = [one.join().unwrap(), two.join().unwrap()];
-    let until = Instant::now() + Duration::from_secs(60);
     let is_saved = |config: &Config| config.data_dir.join("peers.toml").exists();
-    while !configs.iter().all(is_saved) && Instant::now() < until {
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
-    let while_running: Vec<bool> = configs.iter().map(is_saved).collect();
+    wait_for("the running nodes save their peers", || configs.iter().all(is_saved));
     for node in nodes {
         node.stopper().stop();
         node.wait().unwrap();
     }
     assert!(configs.iter().all(is_saved), "not saved when the nodes stopped");
-    assert_eq!(while_running, [true, true], "not saved while the nodes ran");
 }
 
 fn hello_of_one(store: u64, config: &Config) -> Greeting {
@@ -65,7 +62,7 @@ fn hello_of_one(store: u64, config: &Config) -> Greeting {
 
 fn greet_over_tcp(address: SocketAddr, hello: &Greeting) -> (TcpStream, Greeting) {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.write_all(&hello.encode()).unwrap();
     let mut answer = [0; FRAME_HEADER_BYTES + ROW_BYTES];
     socket.read_exact(&mut answer).unwrap();
@@ -75,7 +72,7 @@ fn greet_over_tcp(address: SocketAddr, hello: &Greeting) -> (TcpStream, Greeting
 
 fn greet_by_datagram(address: SocketAddr, hello: Greeting) -> Greeting {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let body = Body::Hello(SessionParameters { session: 5, datagram_bytes_max: 1472, received_bytes: 0 }, hello);
     let mut drawn = [0; datagram::NACK_BYTES_MAX];
     let drawn_bytes = datagram::encode_body(&body, &mut drawn);

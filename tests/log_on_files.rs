@@ -19,6 +19,8 @@ use plimsoll::log::{Log, LogEvent, LogOptions, NewEntry, NoRoom, Reclaim};
 use plimsoll::os::reactor::{Reactor, ReactorKind};
 use plimsoll::types::{ClusterId, EntryId, Epoch, Index, LaneId, NodeId, ShardId, StoreId, Term, Timestamp};
 
+use crate::support::{PATIENCE, temp_dir};
+
 const ENTRIES: u64 = 1500;
 const SHARD: ShardId = ShardId(0);
 
@@ -59,7 +61,7 @@ fn append_entry(log: &mut Log<FileDisk>, index: u64) {
 fn append_until_durable(log: &mut Log<FileDisk>, reactor: &mut Reactor, end: u64) {
     let mut appended = log.last(SHARD).index.0;
     let mut durable = appended;
-    let until = Instant::now() + Duration::from_secs(60);
+    let until = Instant::now() + PATIENCE;
     while durable < end {
         assert!(Instant::now() < until, "{durable} of {end} entries are durable");
         for _ in 0..25 {
@@ -108,9 +110,8 @@ fn run_incarnations(backend: DiskBackend, kind: ReactorKind, place: impl Fn() ->
 }
 
 fn run(backend: DiskBackend, kind: ReactorKind) {
-    let directory = std::env::temp_dir().join(format!("plimsoll-log-{}-{backend:?}-{kind:?}", std::process::id()));
-    run_incarnations(backend, kind, || DiskLocation::Directory(directory.clone()));
-    std::fs::remove_dir_all(directory).unwrap();
+    let directory = temp_dir();
+    run_incarnations(backend, kind, || DiskLocation::Directory(directory.path().join("lane")));
     for block_bytes in [512, 4096] {
         let Some(device) = LoopDevice::attach(80, block_bytes) else { continue };
         run_incarnations(backend, kind, || {

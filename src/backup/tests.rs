@@ -6,28 +6,26 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 use crate::checkpoint::CheckpointStore;
 use crate::log::record::RecordHeader;
+use crate::support::{TempDir, temp_dir};
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 
 const CLUSTER: ClusterId = ClusterId(7);
 
-struct Scratch(PathBuf);
+struct Scratch(TempDir);
 
 impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("plimsoll-backup-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir(&path).unwrap();
-        Scratch(path)
+    fn new() -> Scratch {
+        Scratch(temp_dir())
     }
 
     /// Writes a backup of two shards with these payloads, and a checkpoint that covers `covered` entries of each.
     fn back_up(&self, name: &str, payloads: &[&[u8]], covered: u64) -> Result<PathBuf, String> {
-        let store = CheckpointStore::new(self.0.join(format!("{name}-checkpoints")));
+        let store = CheckpointStore::new(self.0.path().join(format!("{name}-checkpoints")));
         let writer = store.begin(CLUSTER, vec![Index(covered); 2]).unwrap();
         fs::write(writer.path().join("tables"), "the engine's tables").unwrap();
         let checkpoint = writer.save().unwrap();
-        let directory = self.0.join(name);
+        let directory = self.0.path().join(name);
         let mut output = BackupOutput::create(&directory)?;
         for shard in [ShardId(0), ShardId(1)] {
             output.add_shard(Index::ZERO, &[])?;
@@ -39,12 +37,6 @@ impl Scratch {
         let stopped = StoppedNode { node: 1, torn: Vec::new(), damage: Vec::new(), shard };
         output.finish(Backup::without_shards(CLUSTER, true, true), Some(&checkpoint), Some(&stopped))?;
         Ok(directory)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -68,7 +60,7 @@ const FILES: [&str; 6] =
 
 #[test]
 fn every_flipped_bit_and_missing_file_is_found() {
-    let scratch = Scratch::new("damage");
+    let scratch = Scratch::new();
     let directory = scratch.back_up("backup", &[b"8 bytes.", b"another."], 1).unwrap();
     for name in FILES {
         let path = directory.join(name);
@@ -88,7 +80,7 @@ fn every_flipped_bit_and_missing_file_is_found() {
 
 #[test]
 fn manifest_that_lists_too_little_is_found() {
-    let scratch = Scratch::new("manifest");
+    let scratch = Scratch::new();
     // Each entry is a piece of its own, so the first piece alone looks whole.
     let long = vec![b'x'; 600_000];
     let directory = scratch.back_up("backup", &[&long, &long], 1).unwrap();
@@ -107,7 +99,7 @@ fn manifest_that_lists_too_little_is_found() {
 
 #[test]
 fn digest_tells_contents_of_equal_length_apart() {
-    let scratch = Scratch::new("digest");
+    let scratch = Scratch::new();
     let [first, same, other] = [("first", b"pay 100"), ("same", b"pay 100"), ("other", b"pay 900")]
         .map(|(name, payload)| verify(&scratch.back_up(name, &[payload], 1).unwrap()).unwrap());
     assert_eq!(first.backup, other.backup, "indexes and lengths are equal");
@@ -117,7 +109,7 @@ fn digest_tells_contents_of_equal_length_apart() {
 
 #[test]
 fn only_the_owner_may_read_a_backup() {
-    let scratch = Scratch::new("modes");
+    let scratch = Scratch::new();
     let directory = scratch.back_up("backup", &[b"secret"], 1).unwrap();
     for name in FILES.into_iter().chain([".", "checkpoint"]) {
         assert_eq!(fs::metadata(directory.join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
@@ -126,10 +118,10 @@ fn only_the_owner_may_read_a_backup() {
 
 #[test]
 fn backup_that_would_not_restore_fails_and_leaves_nothing() {
-    let scratch = Scratch::new("ahead");
+    let scratch = Scratch::new();
     let error = scratch.back_up("backup", &[b"one entry"], 2).unwrap_err();
     assert!(error.contains("covers entries of shard 0 that the backup lacks"), "{error}");
-    assert_eq!(fs::read_dir(scratch.0.join("backup")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(scratch.0.path().join("backup")).unwrap().count(), 0);
 }
 
 /// Returns the ends that [`EpochCut`] finds for streams with these entries.

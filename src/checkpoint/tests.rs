@@ -2,17 +2,17 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 
-struct TestStore(CheckpointStore);
+struct TestStore(CheckpointStore, #[expect(dead_code, reason = "removes the files")] TempDir);
 
 impl TestStore {
-    fn new(name: &str) -> TestStore {
-        let directory = std::env::temp_dir().join(format!("plimsoll-checkpoint-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&directory);
-        TestStore(CheckpointStore::new(directory))
+    fn new() -> TestStore {
+        let directory = temp_dir();
+        TestStore(CheckpointStore::new(directory.path().join("checkpoints")), directory)
     }
 
     fn save(&self, index: u64) -> Checkpoint {
@@ -41,15 +41,9 @@ impl TestStore {
     }
 }
 
-impl Drop for TestStore {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0.directory);
-    }
-}
-
 #[test]
 fn newest_checkpoint_counts_and_older_ones_are_deleted_unless_in_use() {
-    let store = TestStore::new("kept");
+    let store = TestStore::new();
     assert!(store.0.newest().unwrap().is_none());
     let in_use = store.save(1);
     (2..=4).for_each(|index| drop(store.save(index)));
@@ -69,7 +63,7 @@ fn newest_checkpoint_counts_and_older_ones_are_deleted_unless_in_use() {
 
 #[test]
 fn damaged_files_are_reported_with_advice() {
-    let store = TestStore::new("damage");
+    let store = TestStore::new();
     let saved = store.save(5);
     fs::write(saved.path().join("tables"), "state at 6").unwrap();
     let error = saved.verify().unwrap_err().to_string();
@@ -82,7 +76,7 @@ fn damaged_files_are_reported_with_advice() {
 
 #[test]
 fn directories_within_a_checkpoint_are_rejected() {
-    let store = TestStore::new("nested");
+    let store = TestStore::new();
     let writer = store.0.begin(ClusterId(7), Vec::new()).unwrap();
     fs::create_dir(writer.path().join("more")).unwrap();
     assert!(writer.save().unwrap_err().to_string().contains("only files"));
@@ -112,7 +106,7 @@ fn manifests_survive_encoding_and_damaged_ones_are_rejected() {
 /// then saves an earlier state. The log has already dropped the entries that only the better one covers.
 #[test]
 fn checkpoint_that_covers_more_outlives_newer_ones_that_cover_less() {
-    let store = TestStore::new("coverage");
+    let store = TestStore::new();
     drop(store.save(5000));
     drop(store.save(1040));
     assert_eq!(store.0.newest().unwrap().unwrap().covered(ShardId(0)), Index(5000));
@@ -125,7 +119,7 @@ fn checkpoint_that_covers_more_outlives_newer_ones_that_cover_less() {
 /// An operator deletes a damaged checkpoint, and interrupts `rm -r`.
 #[test]
 fn directory_without_a_manifest_does_not_hang_readers() {
-    let store = TestStore::new("partial");
+    let store = TestStore::new();
     let path = store.save(5).path().to_owned();
     fs::remove_file(path.join(MANIFEST)).unwrap();
     let (done, ended) = std::sync::mpsc::channel();
@@ -138,7 +132,7 @@ fn directory_without_a_manifest_does_not_hang_readers() {
 /// node never saw the better one, so its log stayed full.
 #[test]
 fn checkpoint_that_was_written_for_long_counts() {
-    let store = TestStore::new("long");
+    let store = TestStore::new();
     let better = store.0.begin(ClusterId(7), vec![Index(6000), Index(3)]).unwrap();
     drop(store.save(5000));
     drop(better.save().unwrap());
@@ -148,7 +142,7 @@ fn checkpoint_that_was_written_for_long_counts() {
 #[test]
 fn merged_checkpoint_holds_each_record_of_both_once() {
     for (own, other) in [([20, 5], [10, 21]), ([10, 21], [20, 5])] {
-        let (store, peer) = (TestStore::new("merged"), TestStore::new("merged-peer"));
+        let (store, peer) = (TestStore::new(), TestStore::new());
         store.save_replica(own);
         let fetched = peer.save_replica(other);
         let Adoption::Newest(merged) = store.0.adopt(&fetched).unwrap() else { panic!("no file is damaged") };
@@ -168,7 +162,7 @@ fn merged_checkpoint_has_no_damaged_file() {
     const AHEAD: [u8; 2] = [10, 21];
     const BEHIND: [u8; 2] = [20, 5];
     let adopt = |read: [[u8; 2]; 2], side: usize, file: &str| {
-        let (store, peer) = (TestStore::new("unmerged"), TestStore::new("unmerged-peer"));
+        let (store, peer) = (TestStore::new(), TestStore::new());
         let both = [store.save_replica(read[0]), peer.save_replica(read[1])];
         fs::write(both[side].join(file), "decayed").unwrap();
         match store.0.adopt(&both[1]).unwrap() {
@@ -189,7 +183,7 @@ fn merged_checkpoint_has_no_damaged_file() {
 /// A regression test: any error counted as damage, and a checkpoint that covers less replaced the own one.
 #[test]
 fn own_checkpoint_stays_if_a_merge_fails_for_another_reason() {
-    let (store, peer) = (TestStore::new("stays"), TestStore::new("stays-peer"));
+    let (store, peer) = (TestStore::new(), TestStore::new());
     let own = store.save_replica([10, 21]);
     store.0.adopt(peer.save(20).path()).expect_err("the fetched checkpoint has no replica");
     // A link to itself cannot be opened, as if the process had no descriptors left.
@@ -202,7 +196,7 @@ fn own_checkpoint_stays_if_a_merge_fails_for_another_reason() {
 
 #[test]
 fn interrupted_transfer_is_deleted_when_the_newest_checkpoint_covers_as_much() {
-    let (store, peer) = (TestStore::new("rest"), TestStore::new("rest-peer"));
+    let (store, peer) = (TestStore::new(), TestStore::new());
     let older = store.save(4);
     fs::rename(peer.save(5).path(), store.0.fetched_path()).unwrap();
     store.0.remove_fetched(&older).unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::{config, directory, metrics};
 use crate::config::Config;
-use crate::local::Cluster;
+use crate::support::{TempDir, temp_dir};
 
 const CONFIG: &str = r#"
 cluster = "00000000000000aa"
@@ -31,15 +31,11 @@ store = "5d3f1c2b4a697886"
 "#;
 
 /// A temporary directory.
-struct Place(PathBuf);
+struct Place(TempDir);
 
 impl Place {
-    fn new(name: &str) -> Place {
-        Place(Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap())
-    }
-
     fn write(&self, name: &str, text: &str) {
-        let file = self.0.join(name);
+        let file = self.0.path().join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, text).unwrap();
     }
@@ -47,14 +43,8 @@ impl Place {
     /// Returns `data_dir` of a configuration in `etc` after a start in this directory, and the number of warnings.
     fn data_dir(&self) -> (PathBuf, usize) {
         let mut config = Config::from_toml(CONFIG).unwrap();
-        config::keep_legacy_data_dir(&mut config, &self.0.join("etc"), &self.0);
+        config::keep_legacy_data_dir(&mut config, &self.0.path().join("etc"), self.0.path());
         (config.data_dir, config.warnings.len())
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -73,21 +63,21 @@ fn removed_keys_load_with_a_warning() {
 
 #[test]
 fn relative_data_dir_starts_at_the_working_directory_only_if_the_data_is_there() {
-    let place = Place::new("legacy-paths");
+    let place = Place(temp_dir());
     let unchanged = |warnings| ("data".into(), warnings);
     assert_eq!(place.data_dir(), unchanged(0), "a new node");
     place.write("data/identity.toml", &IDENTITY.replace("node = 1", "node = 2"));
     assert_eq!(place.data_dir(), unchanged(0), "the directory of another node");
     place.write("data/identity.toml", IDENTITY);
-    assert_eq!(place.data_dir(), (place.0.join("data"), 1));
+    assert_eq!(place.data_dir(), (place.0.path().join("data"), 1));
     place.write("etc/data/identity.toml", &format!("{IDENTITY}members = [1]\n"));
     assert_eq!(place.data_dir(), unchanged(1), "both places have an identity");
 }
 
 #[test]
 fn legacy_directory_keeps_its_keys_until_it_leaves_the_release() {
-    let place = Place::new("legacy-files");
-    let (path, identity) = (&place.0, format!("{IDENTITY}members = [1, 2]\n"));
+    let place = Place(temp_dir());
+    let (path, identity) = (place.0.path(), format!("{IDENTITY}members = [1, 2]\n"));
     let peer = "[[peer]]\nnode = 2\nstore = \"aa\"\n";
     let full_peer = format!("{peer}incarnation = 4\nrun = \"bb\"\n");
     place.write("identity.toml", IDENTITY);

@@ -2,6 +2,7 @@
 use std::os::unix::ffi::OsStrExt;
 
 use super::*;
+use crate::support::temp_dir;
 
 impl Config {
     /// Returns a configuration of a node in a cluster on this machine, for tests.
@@ -362,23 +363,20 @@ fn lanes_share_a_device_or_have_one_each() {
 /// Regression: nodes started from another directory created new data directories there, and all data seemed lost.
 #[test]
 fn relative_paths_start_at_the_file() {
-    let directory = std::env::temp_dir().join(format!("plimsoll-config-{}", std::process::id()));
-    std::fs::create_dir_all(&directory).unwrap();
+    let directory = temp_dir();
     let mut config = three();
     config.data_dir = "data".into();
     config.log.device = DevicePaths(vec!["disk".into()]);
     config.log.capacity_mib = None;
     config.engine.socket = Some("run/socket".into());
-    let path = directory.join("node.toml");
+    let path = directory.path().join("node.toml");
     std::fs::write(&path, config.to_toml().unwrap()).unwrap();
-    let loaded = Config::load(&path);
+    let loaded = Config::load(&path).unwrap();
     config.data_dir = String::new().into();
     std::fs::write(&path, config.to_toml().unwrap()).unwrap();
     let without = Config::load(&path);
-    std::fs::remove_dir_all(&directory).unwrap();
-    let loaded = loaded.unwrap();
     let paths = [&loaded.data_dir, &loaded.log.device.0[0], loaded.engine.socket.as_ref().unwrap()];
-    assert_eq!(paths, ["data", "disk", "run/socket"].map(|name| directory.join(name)).each_ref());
+    assert_eq!(paths, ["data", "disk", "run/socket"].map(|name| directory.path().join(name)).each_ref());
     assert_eq!(without.unwrap_err().key, "data_dir", "an empty path is not a directory");
 }
 

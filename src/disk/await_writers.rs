@@ -79,19 +79,18 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-    use crate::support::skip;
+    use crate::support::{PATIENCE, skip};
 
-    fn fresh(name: &str) -> std::path::PathBuf {
-        let path = std::env::temp_dir().join(format!("plimsoll-settle-{name}-{}", std::process::id()));
-        let mut file = File::create(&path).unwrap();
+    fn fresh() -> tempfile::TempPath {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(&[7; 64 << 10]).unwrap();
-        file.sync_all().unwrap();
-        path
+        file.as_file().sync_all().unwrap();
+        file.into_temp_path()
     }
 
     #[test]
     fn segment_in_use_is_awaited_and_then_rejected() {
-        let path = fresh("held");
+        let path = fresh();
         let held = File::open(&path).unwrap();
         lock_shared(&held, &path).unwrap();
         // Represents the kernel's reference while it tears down a ring.
@@ -103,17 +102,15 @@ mod tests {
             std::thread::park_timeout(4 * LOCK_RETRY);
             drop(kernels);
         });
-        await_writers_within(&path, Duration::from_secs(60)).unwrap();
+        await_writers_within(&path, PATIENCE).unwrap();
         ended.join().unwrap();
-        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
     fn segment_is_opened_for_writing_before_it_is_locked() {
-        let path = fresh("flags");
+        let path = fresh();
         let flags = rustix::fs::fcntl_getfl(open(&path).unwrap()).unwrap();
         assert!(flags.contains(rustix::fs::OFlags::RDWR), "an exclusive lock over NFS needs it: {flags:?}");
-        std::fs::remove_file(&path).unwrap();
     }
 
     /// Reads the file. Returns whether the disk has delivered all of it, by the system's count for this thread.
@@ -130,7 +127,7 @@ mod tests {
 
     #[test]
     fn page_cache_is_dropped_before_reading() {
-        let path = fresh("cached");
+        let path = fresh();
         // Shows that a drop can be seen here, and fills the cache again.
         rustix::fs::fadvise(File::open(&path).unwrap(), 0, None, Advice::DontNeed).unwrap();
         if is_read_from_disk(&path) {
@@ -139,6 +136,5 @@ mod tests {
         } else {
             skip("a temporary directory on a disk, and a kernel that counts reads");
         }
-        std::fs::remove_file(&path).unwrap();
     }
 }

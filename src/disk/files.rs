@@ -344,7 +344,8 @@ mod tests {
 
     #[test]
     fn segments_are_opened_direct_and_durable_or_at_least_durable() {
-        let path = std::env::temp_dir().join(format!("plimsoll-files-{}", std::process::id()));
+        let parent = crate::support::temp_dir();
+        let path = parent.path().join("lane");
         let mut notes = Vec::new();
         let mut directory = SegmentDirectory::open(&path, 1 << 20, &mut notes).unwrap();
         for (segment, is_direct) in [(SegmentId(0), directory.is_direct), (SegmentId(1), false)] {
@@ -375,7 +376,5 @@ mod tests {
         assert_eq!(pieces, 1);
         assert_eq!(directory.segments().unwrap(), [0, 1, 2].map(SegmentId));
         assert_eq!(std::fs::read_dir(&path).unwrap().count(), 3);
-        drop(directory);
-        std::fs::remove_dir_all(&path).unwrap();
     }
 }

@@ -89,20 +89,19 @@ pub(super) fn summary(mut taken: Vec<Duration>, is_direct: bool) -> WriteLatency
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::support::require;
+    use crate::support::{require, temp_dir};
 
     #[test]
     fn a_directory_is_measured_and_left_as_it_was() {
-        let directory = std::env::temp_dir().join(format!("plimsoll-timing-{}", std::process::id()));
-        std::fs::create_dir(&directory).unwrap();
+        let directory = temp_dir();
         let unnamed = OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(&directory);
         if require("a temporary directory with O_TMPFILE", unnamed).is_some() {
-            let timing = measure_writes_in(&directory, Duration::from_millis(50)).unwrap();
+            let timing = measure_writes_in(directory.path(), Duration::from_millis(50)).unwrap();
             assert!(timing.count > 0 && Duration::ZERO < timing.p50 && timing.p50 <= timing.p99, "{timing:?}");
         }
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
         std::fs::remove_dir(&directory).unwrap();
-        measure_writes_in(&directory, Duration::from_millis(50)).unwrap_err();
+        measure_writes_in(directory.path(), Duration::from_millis(50)).unwrap_err();
     }
 
     #[test]

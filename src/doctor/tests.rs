@@ -1,7 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::machine::{parse_choice, parse_list};
@@ -10,34 +8,26 @@ use crate::config::LinkKind;
 use crate::disk::lane_write::LaneWrite;
 use crate::disk::write_latency::WriteLatency;
 use crate::os::reactor::probe::{Features, probe};
+use crate::support::{TempDir, temp_dir};
 
 /// Files that describe a machine. Dropping it removes them.
-pub(super) struct FakeMachine(PathBuf);
+pub(super) struct FakeMachine(TempDir);
 
 impl FakeMachine {
     pub(super) fn with(files: &[(&str, &str)]) -> FakeMachine {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let fake = FakeMachine(std::env::temp_dir().join(format!("plimsoll-doctor-{}-{number}", std::process::id())));
-        std::fs::create_dir(&fake.0).unwrap();
+        let fake = FakeMachine(temp_dir());
         files.iter().for_each(|(path, text)| fake.put(path, text));
         fake
     }
 
     pub(super) fn put(&self, path: &str, text: &str) {
-        let path = self.0.join(path);
+        let path = self.0.path().join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, format!("{text}\n")).unwrap();
     }
 
     pub(super) fn machine(&self) -> Machine {
-        Machine::under(&self.0)
-    }
-}
-
-impl Drop for FakeMachine {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).unwrap();
+        Machine::under(self.0.path())
     }
 }
 
@@ -102,9 +92,9 @@ fn relative_data_dir_starts_at_the_working_directory() {
 #[test]
 fn data_dir_must_not_be_a_file() {
     let fake = FakeMachine::with(&[("data", "")]);
-    std::os::unix::fs::symlink("nowhere", fake.0.join("link")).unwrap();
+    std::os::unix::fs::symlink("nowhere", fake.0.path().join("link")).unwrap();
     for (data_dir, in_the_way) in [("data", "data"), ("data/within", "data"), ("link", "link")] {
-        let (path, in_the_way) = (fake.0.join(data_dir), fake.0.join(in_the_way));
+        let (path, in_the_way) = (fake.0.path().join(data_dir), fake.0.path().join(in_the_way));
         let mut report = Report::default();
         storage::directory(&fake.machine(), &path, "data_dir", Some(&storage::lane_write_options(None)), &mut report);
         let expected = format!("{} is not a directory", in_the_way.display());
@@ -143,7 +133,7 @@ fn disk_findings_cover_partitions() {
         ("sys/dev/block/disk/queue/rotational", "1"),
         ("sys/dev/block/disk/part/start", "2048"),
     ]);
-    std::os::unix::fs::symlink("disk/part", fake.0.join("sys/dev/block/8:1")).unwrap();
+    std::os::unix::fs::symlink("disk/part", fake.0.path().join("sys/dev/block/8:1")).unwrap();
     let mut report = Report::default();
     storage::disk_queue(&fake.machine(), "/dev/nvme0n1", rustix::fs::makedev(259, 0), &mut report);
     expect(one(&report, "write cache"), Rating::Ok, "write through", "");

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::io::{Parker, PeerEvent, PeerTransport};
 use crate::os::reactor::{Reactor, ReactorKind};
+use crate::support::PATIENCE;
 use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId, Time};
 use crate::wire::identity::Identity;
 use crate::wire::settings::ClusterSettings;
-
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The real time plus the time that the test has skipped.
 pub(super) struct TestClock {

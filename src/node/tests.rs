@@ -4,7 +4,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketType};
 
@@ -13,11 +13,9 @@ use super::*;
 use crate::client::ring::{AttachOptions, Attachment, RingError};
 use crate::config::{Member, MemberRole};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RING_BYTES_MIN};
+use crate::support::{PATIENCE, TempDir, temp_dir};
 use crate::types::{Acks, Epoch, NodeId, ShardId, Timestamp};
 use crate::wire::attach::{AttachHello, AttachRejection, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
-
-/// Time limit for events that normally take moments.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const FAILING: LaneId = LaneId(1);
 
@@ -34,27 +32,25 @@ pub(super) fn panic_if_doomed(data_dir: &Path, lane: LaneId) {
 
 /// A cluster of one node with two lanes of one shard each. Dropping it removes its files.
 struct SingleNode {
-    directory: PathBuf,
-    config: Config,
     node: Option<Node>,
+    config: Config,
+    directory: TempDir,
 }
 
 impl SingleNode {
     fn start(name: &str) -> SingleNode {
-        let directory = std::env::temp_dir().join(format!("plimsoll-node-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&directory);
-        std::fs::create_dir_all(&directory).unwrap();
+        let directory = temp_dir();
         let (peer, client) = (two_ports(), two_ports());
         let member = Member { id: 1, peer: peer.into(), client: client.into(), kafka: None, role: MemberRole::Voter };
-        let mut config = Config::new(name, NodeId(1), directory.join("data"), vec![member]);
+        let mut config = Config::new(name, NodeId(1), directory.path().join("data"), vec![member]);
         (config.lanes, config.shards) = (2, 2);
         config.log.segment_mib = 8;
         config.log.capacity_mib = Some(64);
         config.memory.buffer_mib = 16;
         config.cpu.shared = true;
-        config.engine.socket = Some(directory.join("socket"));
+        config.engine.socket = Some(directory.path().join("socket"));
         let node = Node::start(config.clone()).unwrap();
-        SingleNode { directory, config, node: Some(node) }
+        SingleNode { node: Some(node), config, directory }
     }
 
     fn node(&self) -> &Node {
@@ -73,7 +69,7 @@ impl SingleNode {
         assert!(error.to_string().contains("it has stopped"), "{error}");
         let options = AttachOptions::new(self.config.cluster_id(), ShardId(0), 8);
         let why = self.node.take().unwrap().wait().unwrap_err();
-        assert!(!self.directory.join("socket").exists(), "the socket still exists");
+        assert!(!self.directory.path().join("socket").exists(), "the socket still exists");
         // The failed node leaves nothing behind that prevents the next start.
         let next = Node::start(self.config.clone()).unwrap();
         let attach_point = next.attach_point();
@@ -82,13 +78,6 @@ impl SingleNode {
         assert!(matches!(rejected, AttachError::Rejected(AttachRejection::Stopping)), "{rejected}");
         DataDir::open(&self.config).expect("a dropped node has unlocked its directory");
         why
-    }
-}
-
-impl Drop for SingleNode {
-    fn drop(&mut self) {
-        drop(self.node.take());
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -120,7 +109,7 @@ fn disk_failure_stops_the_node() {
     let (mut healthy, mut failing) = (alone.attach(0), alone.attach(1));
     // The current segment stays writable, but no new one can be created.
     let lane_directory = alone.config.log_directory(FAILING);
-    let away = alone.directory.join("away");
+    let away = alone.directory.path().join("away");
     std::fs::rename(&lane_directory, &away).unwrap();
     let record = [7; ENTRY_PAYLOAD_BYTES_MAX / 2];
     let until = Instant::now() + PATIENCE;
@@ -156,7 +145,7 @@ fn lane_panic_stops_the_node() {
 #[test]
 fn engines_attach_beside_silent_connections() {
     let alone = SingleNode::start("attach");
-    let path = SocketAddrUnix::new(alone.directory.join("socket")).unwrap();
+    let path = SocketAddrUnix::new(alone.directory.path().join("socket")).unwrap();
     let connect = || {
         let socket = net::socket(AddressFamily::UNIX, SocketType::SEQPACKET, None).unwrap();
         net::connect(&socket, &path).unwrap();

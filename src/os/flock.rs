@@ -41,8 +41,7 @@ mod tests {
 
     #[test]
     fn lock_is_released_while_a_child_has_the_file_open() {
-        let path = std::env::temp_dir().join(format!("plimsoll-locked-{}", std::process::id()));
-        let file = File::create(&path).unwrap();
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         // Represents the child's descriptor of the same open file.
         let _childs = file.try_clone().unwrap();
         file.try_lock().unwrap();
@@ -51,6 +50,5 @@ mod tests {
         assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
         drop(locked);
         other.try_lock().unwrap();
-        std::fs::remove_file(&path).unwrap();
     }
 }

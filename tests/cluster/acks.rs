@@ -1,15 +1,13 @@
 //! The failures that a record survives with each kind of acknowledgement.
 
-use std::time::Duration;
-
 use plimsoll::client::{Client, RecordFate, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Acks, EntryId, Index, NodeId, ShardId};
 
-use crate::{cluster, stable, turn};
+use crate::ledger::await_outcomes;
+use crate::{PATIENCE, cluster, stable, turn};
 
 const SHARD: ShardId = ShardId(0);
-const WAIT: Duration = Duration::from_secs(60);
 
 fn connect(cluster: &Cluster) -> Client {
     Client::connect(cluster.client_options()).unwrap()
@@ -19,9 +17,7 @@ fn connect(cluster: &Cluster) -> Client {
 fn submit(client: &mut Client, acks: Acks) -> Option<EntryId> {
     client.submit(Submit { acks, ..Submit::new(SHARD, b"a record") }).unwrap();
     let mut ends = Vec::new();
-    while ends.is_empty() {
-        client.poll(Duration::from_millis(100), &mut ends);
-    }
+    await_outcomes(client, 1, &mut ends);
     let SubmitOutcome::Committed { id, .. } = ends[0].outcome else { return None };
     let fate = if acks == Acks::Quorum { RecordFate::Committed } else { RecordFate::Pending };
     assert_eq!(ends[0].outcome.fate(acks), Some(fate));
@@ -54,9 +50,9 @@ fn only_a_quorum_protects_a_record_from_the_loss_of_its_leader() {
     }
     cluster.await_leaders().unwrap();
     let mut client = connect(&cluster);
-    assert_eq!(client.fate(SHARD, kept, WAIT), Ok(RecordFate::Committed));
+    assert_eq!(client.fate(SHARD, kept, PATIENCE), Ok(RecordFate::Committed));
     for id in weak {
-        assert_eq!(client.fate(SHARD, id, WAIT), Ok(RecordFate::Lost), "{id}");
+        assert_eq!(client.fate(SHARD, id, PATIENCE), Ok(RecordFate::Lost), "{id}");
     }
 }
 
@@ -68,9 +64,9 @@ fn record_on_the_disk_of_the_only_voter_survives_a_kill() {
     let mut client = connect(&cluster);
     let id = submit(&mut client, Acks::Leader).unwrap();
     let unwritten = EntryId { index: Index(id.index.0 + 1), ..id };
-    assert_eq!(client.fate(SHARD, unwritten, WAIT), Ok(RecordFate::Pending));
+    assert_eq!(client.fate(SHARD, unwritten, PATIENCE), Ok(RecordFate::Pending));
     cluster.kill(node).unwrap();
     cluster.start(node).unwrap();
     cluster.await_leaders().unwrap();
-    assert_eq!(connect(&cluster).fate(SHARD, id, WAIT), Ok(RecordFate::Committed));
+    assert_eq!(connect(&cluster).fate(SHARD, id, PATIENCE), Ok(RecordFate::Committed));
 }

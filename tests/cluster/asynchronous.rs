@@ -1,11 +1,10 @@
 //! The client for tokio, on real nodes.
 
-use std::time::Duration;
-
 use plimsoll::client::{AppendError, AsyncClient, ClientOptions, SubmitError};
 use plimsoll::types::{Index, ShardId};
 use tokio::task::JoinSet;
 
+use crate::support::PATIENCE;
 use crate::{cluster, stable};
 
 const SHARD: ShardId = ShardId(0);
@@ -22,7 +21,7 @@ async fn records_of_many_tasks_arrive_once_and_in_order_while_the_leader_is_kill
     let named =
         ClientOptions::for_cluster(&config.cluster, &[config.own_member().unwrap().client.to_string()]).unwrap();
     let credentials = cluster.client_options().credentials;
-    let options = ClientOptions { deadline: Duration::from_secs(60), outstanding_max: 4, credentials, ..named };
+    let options = ClientOptions { deadline: PATIENCE, outstanding_max: 4, credentials, ..named };
     let client = AsyncClient::connect(options).await.unwrap();
     assert_eq!(client.append(SHARD, "").await, Err(AppendError::Invalid(SubmitError::Size { len_bytes: 0 })));
 

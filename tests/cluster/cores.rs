@@ -10,7 +10,7 @@ use plimsoll::node::Node;
 use plimsoll::types::{NodeId, ShardId};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::support::skip;
+use crate::support::{skip, temp_dir_in};
 use crate::{binary, cluster, stable, wait_for};
 
 const NODE: NodeId = NodeId(1);
@@ -40,7 +40,7 @@ fn threads(pid: u32, core: usize) -> Vec<(String, bool)> {
 #[test]
 fn no_other_thread_may_run_on_the_core_of_a_lane() {
     let Some((_, core)) = two_cores() else { return };
-    let directory = Cluster::fresh_directory("/dev/shm".as_ref(), "cores").unwrap();
+    let directory = temp_dir_in("/dev/shm").keep();
     let options = ClusterOptions { nodes: 2, admin: true, segment_mib: 8, capacity_mib: 16, ..stable() };
     let mut cluster = Cluster::new(binary(), &directory, &options).unwrap();
     let pin = |config: &mut plimsoll::node::Config| {

@@ -10,6 +10,7 @@ use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
 
 use crate::ledger::Ledger;
+use crate::support::PATIENCE;
 use crate::{cluster, stable};
 
 fn copy(from: &Path, to: &Path) {
@@ -205,7 +206,7 @@ fn empty_nodes_found_no_cluster_after_a_peer_has_shown_one() {
     });
     let mut client = Client::connect(cluster.client_options()).unwrap();
     for node in emptied {
-        assert_eq!(client.status(node, ShardId(0), Duration::from_secs(30)).unwrap().term.0, 0);
+        assert_eq!(client.status(node, ShardId(0), PATIENCE).unwrap().term.0, 0);
     }
 }
 
@@ -221,7 +222,7 @@ fn clients_tell_two_foundings_apart() {
     }
     let first = await_founding(&cluster, survivor);
     crate::wait_for("the client learns the founding", || {
-        early.status(survivor, ShardId(0), Duration::from_secs(30)).unwrap();
+        early.status(survivor, ShardId(0), PATIENCE).unwrap();
         early.founding(survivor).is_some()
     });
     cluster.kill(survivor).unwrap();
@@ -232,7 +233,7 @@ fn clients_tell_two_foundings_apart() {
     let second = await_founding(&cluster, emptied[0]);
     let names_both = |text: String| text.contains(&first) && text.contains(&second);
     crate::wait_for("the running client refuses the second cluster", || {
-        early.status(emptied[0], ShardId(0), Duration::from_secs(30)).is_err_and(|error| names_both(error.to_string()))
+        early.status(emptied[0], ShardId(0), PATIENCE).is_err_and(|error| names_both(error.to_string()))
     });
 
     cluster.start(survivor).unwrap();

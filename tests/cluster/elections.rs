@@ -10,6 +10,7 @@ use rustix::process::Signal;
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxies;
+use crate::support::PATIENCE;
 use crate::{cluster, small};
 
 /// On a busy machine a disk may finish no write for half a second. A leader transfers its leadership after an election
@@ -24,7 +25,7 @@ fn agreed(cluster: &Cluster) -> (Term, NodeId) {
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let mut found = Vec::new();
     for id in cluster.ids() {
-        let status = client.status(id, ShardId(0), Duration::from_secs(30)).unwrap();
+        let status = client.status(id, ShardId(0), PATIENCE).unwrap();
         found.push((status.term, status.leader.unwrap()));
     }
     assert!(found.windows(2).all(|pair| pair[0] == pair[1]), "the nodes do not agree: {found:?}");

@@ -17,7 +17,7 @@ use crate::{cluster, small, support, wait_for};
 const SHARD: ShardId = ShardId(0);
 
 /// Shorter than the election timeout of nodes 2 and 3, and than half of the client's deadline.
-const PATIENCE: Duration = Duration::from_secs(50);
+const BEFORE_TIMEOUTS: Duration = Duration::from_secs(50);
 
 /// Lets only node 1 start an election by its timeout.
 fn patient_followers(config: &mut Config) {
@@ -27,23 +27,20 @@ fn patient_followers(config: &mut Config) {
 }
 
 fn patient_client(cluster: &Cluster) -> Client {
-    Client::connect(ClientOptions { deadline: 4 * PATIENCE, ..cluster.client_options() }).unwrap()
+    Client::connect(ClientOptions { deadline: 4 * BEFORE_TIMEOUTS, ..cluster.client_options() }).unwrap()
 }
 
 /// Waits until nodes 2 and 3 name the same leader, and returns it.
 fn await_leader(client: &mut Client) -> NodeId {
-    let mut leader = None;
-    wait_for("the followers have a leader", || {
-        let [of_second, of_third] = [2, 3].map(|id| client.status(NodeId(id), SHARD, PATIENCE).ok()?.leader);
-        leader = of_second.filter(|_| of_second == of_third);
-        leader.is_some()
-    });
-    leader.unwrap()
+    support::wait_for_some("the followers have a leader", || {
+        let [of_second, of_third] = [2, 3].map(|id| client.status(NodeId(id), SHARD, BEFORE_TIMEOUTS).ok()?.leader);
+        of_second.filter(|_| of_second == of_third)
+    })
 }
 
 fn commit(client: &mut Client, cluster: &Cluster) {
     client.submit(Submit::new(SHARD, b"a record")).unwrap();
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + BEFORE_TIMEOUTS;
     let mut completions = Vec::new();
     while client.poll(Duration::from_millis(100), &mut completions) == 0 {
         assert!(Instant::now() < until, "the submit has no outcome{}", cluster.all_log_tails());

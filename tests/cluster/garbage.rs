@@ -10,11 +10,12 @@ use plimsoll::types::{ClusterId, LaneId, NodeId, StoreId};
 use plimsoll::wire::hello::{Extensions, Greeting, Hello};
 
 use crate::ledger::Ledger;
+use crate::support::{PATIENCE, resident_bytes};
 use crate::{cluster, small, stable};
 
 /// Returns whether the node has closed the connection. A timeout means that it has not.
 fn is_dropped(socket: &mut TcpStream) -> bool {
-    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut bytes = [0; 4096];
     loop {
         match socket.read(&mut bytes) {
@@ -53,9 +54,7 @@ fn bad_inputs(cluster: ClusterId) -> Vec<(&'static str, Vec<u8>, &'static str)> 
 }
 
 fn resident_kib(cluster: &Cluster, id: NodeId) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).unwrap())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    resident_bytes(cluster.pid(id).unwrap()) >> 10
 }
 
 /// Returns the addresses at which a node accepts connections. Its peers may use datagrams only.

@@ -32,7 +32,7 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> Output {
 #[track_caller]
 fn await_findings(cluster: &Cluster, expected: &[(&str, &[u32])]) -> (Option<i32>, Value) {
     let mut last = (None, Value::Null);
-    wait_for(&format!("status finds {expected:?}"), || {
+    wait_for(format!("status finds {expected:?}"), || {
         let output = run(cluster, &["status", "--json"]);
         last = (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default());
         let findings = last.1["findings"].as_array().into_iter().flatten();
@@ -46,7 +46,7 @@ fn await_findings(cluster: &Cluster, expected: &[(&str, &[u32])]) -> (Option<i32
 /// Waits until a page of a node has this status and contains this text.
 #[track_caller]
 fn await_page(cluster: &Cluster, node: NodeId, path: &str, status: u16, text: &str) {
-    wait_for(&format!("{path} of node {node} answers {status} with {text}"), || {
+    wait_for(format!("{path} of node {node} answers {status} with {text}"), || {
         let (found, _, body) = get(cluster, node, path);
         found == status && body.contains(text)
     });

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use plimsoll::client::{self, Client, Completion, Reader, Submit};
+use plimsoll::client::{self, Client, Reader, Submit};
 use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::record::payload_crc;
@@ -17,23 +17,16 @@ use plimsoll::wire::frame::{self, FrameBuilder, FrameKind};
 use plimsoll::wire::hello::{Greeting, Hello};
 use rustix::process::Signal;
 
-use crate::ledger::{Ledger, payload};
-use crate::{cluster, small, stable, turn};
+use crate::ledger::{Ledger, await_outcomes, payload};
+use crate::support::{PATIENCE, resident_bytes};
+use crate::{cluster, small, stable, turn, wait_for, wait_for_nodes};
 
 const SHARD: ShardId = ShardId(0);
-
-fn await_outcomes(client: &mut Client, count: usize, into: &mut Vec<Completion>) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while into.len() < count {
-        assert!(Instant::now() < until, "{} of {count} submits have an outcome", into.len());
-        client.poll(Duration::from_millis(100), into);
-    }
-}
 
 /// Returns a node's records up to the one at `last`, with their indices.
 fn read_until(cluster: &Cluster, node: NodeId, last: Index) -> Vec<(Index, Vec<u8>)> {
     let mut reader = Reader::open(cluster.client_options(), node, SHARD, Index(1)).unwrap();
-    let until = Instant::now() + Duration::from_secs(30);
+    let until = Instant::now() + PATIENCE;
     let mut found = Vec::new();
     while found.last().is_none_or(|(index, _)| *index < last) {
         assert!(Instant::now() < until, "node {node} has not reached {last}; committed there: {}", reader.commit());
@@ -53,7 +46,7 @@ impl RawClient {
     fn open(cluster: &Cluster, node: NodeId) -> RawClient {
         let config = cluster.config(node);
         let socket = TcpStream::connect(config.own_member().unwrap().client_of(LaneId(0))).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
         let lanes = config.lanes;
         let hello = Hello::for_client(config.cluster_id(), LaneId(0), lanes);
         let mut raw = RawClient { socket, incoming: Vec::new() };
@@ -213,8 +206,7 @@ fn descriptors(cluster: &Cluster, id: NodeId) -> usize {
 }
 
 fn resident_mib(cluster: &Cluster, id: NodeId) -> u64 {
-    let statm = std::fs::read_to_string(format!("/proc/{}/statm", cluster.pid(id).unwrap())).unwrap();
-    statm.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4 / 1024
+    resident_bytes(cluster.pid(id).unwrap()) >> 20
 }
 
 #[test]
@@ -237,11 +229,8 @@ fn closed_clients_leave_no_descriptors_or_memory() {
     round(100);
     let (files, memory) = (descriptors(&cluster, leader), resident_mib(&cluster, leader));
     round(400);
-    let until = Instant::now() + Duration::from_secs(60);
-    while descriptors(&cluster, leader) > files + 4 {
-        assert!(Instant::now() < until, "{} descriptors, {files} before", descriptors(&cluster, leader));
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+    let what = std::fmt::from_fn(|f| write!(f, "{} descriptors, {files} before", descriptors(&cluster, leader)));
+    wait_for(what, || descriptors(&cluster, leader) <= files + 4);
     let grown = resident_mib(&cluster, leader) - memory.min(resident_mib(&cluster, leader));
     assert!(grown < 8, "memory has grown by {grown} MiB");
 }
@@ -308,15 +297,10 @@ fn follower_far_behind_catches_up_beside_readers_with_little_memory() {
         .collect();
     let mut client = Client::connect(cluster.client_options()).unwrap();
     for shard in 0..shards {
-        let until = Instant::now() + Duration::from_secs(60);
-        loop {
+        wait_for_nodes(&cluster, &format!("shard {shard} catches up with {last:?}"), || {
             let status = client.status(behind, ShardId(shard), Duration::from_secs(5));
-            if status.as_ref().is_ok_and(|status| status.commit >= last[shard as usize]) {
-                break;
-            }
-            assert!(Instant::now() < until, "shard {shard} has {status:?}, expected {last:?}");
-            std::thread::park_timeout(Duration::from_millis(10));
-        }
+            status.is_ok_and(|status| status.commit >= last[shard as usize])
+        });
         println!("shard {shard} caught up after {:?}", begun.elapsed());
     }
     for reader in readers {
@@ -402,11 +386,7 @@ fn node_does_not_start_if_its_log_is_missing() {
     cluster.await_leaders().unwrap();
     // The node marks its directory as complete a moment after its lanes start to serve.
     let data_dir = cluster.config(id).data_dir.clone();
-    let until = Instant::now() + Duration::from_secs(60);
-    while !data_dir.join("complete").exists() {
-        assert!(Instant::now() < until, "the directory was never marked complete");
-        std::thread::park_timeout(Duration::from_millis(1));
-    }
+    wait_for("the directory is marked complete", || data_dir.join("complete").exists());
     cluster.kill(id).unwrap();
     let (lane, moved) = (data_dir.join("lane-0001"), data_dir.join("elsewhere"));
     std::fs::rename(&lane, &moved).unwrap();
@@ -445,11 +425,9 @@ fn readers_that_never_read_are_dropped() {
     println!("{} records beside the silent readers in {:?}", found.len(), began.elapsed());
     assert_eq!(found.len(), 200);
     fill_shards(&cluster, 1, 20);
-    let until = Instant::now() + Duration::from_secs(60);
-    while cluster.log(leader).matches("it does not read").count() < silent.len().min(5) {
-        assert!(Instant::now() < until, "no reader was dropped:\n{}", cluster.log_tail(leader));
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    wait_for_nodes(&cluster, "readers are dropped", || {
+        cluster.log(leader).matches("it does not read").count() >= silent.len().min(5)
+    });
     let grown = resident_mib(&cluster, leader).saturating_sub(before);
     assert!(grown < 100, "memory has grown by {grown} MiB");
     drop(silent);
@@ -561,7 +539,7 @@ fn twelve_readers_finish_on_a_single_node_with_little_memory() {
                 let from = Index(1 + 13 * u64::from(number));
                 let mut reader = Reader::open(options, NodeId(1), ShardId(shard), from).unwrap();
                 loop {
-                    let record = reader.next_record(Duration::from_secs(60)).unwrap();
+                    let record = reader.next_record(PATIENCE).unwrap();
                     let Some(record) = record else { panic!("reader {number}: no record for a minute") };
                     if record.id.index >= last {
                         return;

@@ -7,6 +7,8 @@ use plimsoll::client::{Client, Completion, Reader, RequestId, Submit, SubmitOutc
 use plimsoll::local::Cluster;
 use plimsoll::types::{Index, NodeId, ShardId, Timestamp};
 
+use crate::support::PATIENCE;
+
 /// Returns the payload of record `number`, which is always the same.
 pub(crate) fn payload(number: u64, len_bytes: usize) -> Vec<u8> {
     let mut bytes = number.to_le_bytes().to_vec();
@@ -25,6 +27,15 @@ pub(crate) fn len_bytes(number: u64) -> usize {
         0 => 300_000,
         1..=9 => 4096,
         n => 8 + (n as usize * 13) % 500,
+    }
+}
+
+/// Polls until `into` has `count` outcomes.
+pub(crate) fn await_outcomes(client: &mut Client, count: usize, into: &mut Vec<Completion>) {
+    let until = Instant::now() + PATIENCE;
+    while into.len() < count {
+        assert!(Instant::now() < until, "{} of {count} submits have an outcome", into.len());
+        client.poll(Duration::from_millis(100), into);
     }
 }
 
@@ -110,7 +121,7 @@ impl Ledger {
     }
 
     pub(crate) fn await_outcomes(&mut self) {
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         while !self.in_flight.is_empty() {
             assert!(Instant::now() < until, "{} submits have no outcome", self.in_flight.len());
             self.poll(Duration::from_millis(50));
@@ -119,7 +130,7 @@ impl Ledger {
 
     /// Commits one more record and returns its index. Everything before it is final then.
     pub(crate) fn commit_last(&mut self) -> Index {
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         loop {
             assert!(Instant::now() < until, "commits have stopped: {:?}", self.last_rejection);
             let number = self.next;
@@ -166,7 +177,7 @@ impl Ledger {
         let mut first = Index(1);
         let mut reader = Reader::open(cluster.client_options(), node, self.shard, Index(1)).unwrap();
         let mut found = Vec::new();
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         loop {
             assert!(Instant::now() < until, "node {node} has not caught up; committed there: {}", reader.commit());
             let record = match reader.next_record(Duration::from_millis(500)) {

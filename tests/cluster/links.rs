@@ -9,9 +9,7 @@ use plimsoll::types::NodeId;
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxies;
-use crate::{cluster, small, support, turn, wait_for};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::{PATIENCE, cluster, small, support, turn, wait_for};
 
 fn shape_with(links: &[LinkKind]) -> ClusterOptions {
     ClusterOptions { links: links.to_vec(), ..small() }

@@ -7,7 +7,6 @@ mod stored;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use plimsoll::client::{Client, ClientOptions, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
@@ -15,9 +14,7 @@ use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use self::counter::Counter;
-use crate::{binary, cluster, small, stable, wait_for};
-
-const WAIT: Duration = Duration::from_secs(60);
+use crate::{PATIENCE, binary, cluster, small, stable, wait_for};
 
 /// Commands of each copy in a round.
 const COMMANDS: i64 = 300;
@@ -100,7 +97,7 @@ fn restart(cluster: &mut Cluster) {
 }
 
 fn options(cluster: &Cluster) -> ClientOptions {
-    ClientOptions { deadline: WAIT, ..cluster.client_options() }
+    ClientOptions { deadline: PATIENCE, ..cluster.client_options() }
 }
 
 /// Submits a record until it is committed. A full log may need a moment to overwrite released entries.
@@ -109,7 +106,7 @@ fn commit(client: &mut Client, submit: Submit<'_>) -> Index {
     wait_for("the record commits", || {
         client.submit(submit).unwrap();
         let mut completions = Vec::new();
-        while client.poll(WAIT, &mut completions) == 0 {}
+        while client.poll(PATIENCE, &mut completions) == 0 {}
         if let SubmitOutcome::Committed { id, .. } = completions[0].outcome {
             committed = Some(id.index);
         }
@@ -123,7 +120,7 @@ fn wrap_around(cluster: &Cluster) {
     let mut client = Client::connect(options(cluster)).unwrap();
     for _ in 0..44 {
         let index = commit(&mut client, Submit::new(ShardId(1), &[b'x'; 1_000_000]));
-        client.release(ShardId(1), index, WAIT).unwrap();
+        client.release(ShardId(1), index, PATIENCE).unwrap();
     }
 }
 

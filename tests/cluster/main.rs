@@ -39,25 +39,26 @@ mod support;
 mod survivors;
 mod system_calls;
 
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::Path;
 
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 
-use crate::operator::{assert_done, documented_commands, run_documented, wait_for};
+use crate::operator::{assert_done, documented_commands, run_documented};
+use crate::support::{PATIENCE, cluster_dir, turn, wait_for};
 
 fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_plimsoll"))
 }
 
-fn scratch() -> PathBuf {
-    std::env::temp_dir()
-}
-
 /// Creates a small cluster without starting its nodes.
 fn cluster(name: &str, shape: &ClusterOptions) -> Cluster {
-    let directory = Cluster::fresh_directory(&scratch(), name).unwrap();
-    Cluster::new(binary(), &directory, shape).unwrap()
+    Cluster::new(binary(), &cluster_dir(name), shape).unwrap()
+}
+
+/// Waits until `is_true` returns true. A failure shows the last lines of all nodes.
+#[track_caller]
+fn wait_for_nodes(cluster: &Cluster, what: &str, is_true: impl FnMut() -> bool) {
+    wait_for(std::fmt::from_fn(|f| write!(f, "{what}{}", cluster.all_log_tails())), is_true);
 }
 
 /// Small logs and little memory, so that many clusters fit on a machine.
@@ -68,10 +69,4 @@ fn small() -> ClusterOptions {
 /// Like `small`, with long election timeouts: only the test itself may cause a change of leader.
 fn stable() -> ClusterOptions {
     ClusterOptions { tune: relax_timeouts, ..small() }
-}
-
-/// Lets one test at a time run, if it asserts on times or elections: its cluster and load need the whole machine.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }

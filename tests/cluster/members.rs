@@ -15,10 +15,8 @@ use plimsoll::wire::hello::Versions;
 use rustix::process::Signal;
 
 use crate::ledger::Ledger;
-use crate::metrics;
+use crate::{PATIENCE, metrics};
 use crate::{assert_done, binary, cluster, run_documented, small, stable};
-
-const WAIT: Duration = Duration::from_secs(30);
 
 fn run_with(config: &Path, command: &str) {
     assert_done(&run_documented(binary(), command, &[("/etc/plimsoll/", config)]));
@@ -26,7 +24,7 @@ fn run_with(config: &Path, command: &str) {
 
 fn voters(cluster: &Cluster, shard: ShardId) -> NodeSet {
     let mut client = Client::connect(cluster.client_options()).unwrap();
-    let (_, found) = client.members(shard, WAIT).unwrap();
+    let (_, found) = client.members(shard, PATIENCE).unwrap();
     assert!(found.is_settled, "{found:?}");
     found.voters
 }
@@ -59,7 +57,7 @@ fn grow_from_one(name: &str, options: &ClusterOptions) {
         client.is_some()
     });
     let mut client = client.unwrap();
-    assert_eq!(client.members(ShardId(0), WAIT).unwrap().0, first);
+    assert_eq!(client.members(ShardId(0), PATIENCE).unwrap().0, first);
 
     let mistype = |config: &mut Config| {
         config.clone_from(&whole);
@@ -81,7 +79,7 @@ fn grow_from_one(name: &str, options: &ClusterOptions) {
         assert!(page.contains("peer=\"1\"") && page.contains("peer=\"3\""), "{page}");
     }
     set_voters(cluster.config_path(first), &["1", "3"]);
-    assert_ne!(client.members(ShardId(0), WAIT).unwrap().0, first, "the running client follows to a new node");
+    assert_ne!(client.members(ShardId(0), PATIENCE).unwrap().0, first, "the running client follows to a new node");
 }
 
 #[test]
@@ -160,7 +158,7 @@ fn the_cluster_grew() {
     }
     let config = cluster.config_path(ids[4]).to_owned();
     for (command, target) in [("plimsoll members set 1 2 3 4 5", &ids[..]), ("plimsoll members set 3 4 5", &ids[2..])] {
-        let leader = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), WAIT).unwrap().0;
+        let leader = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), PATIENCE).unwrap().0;
         std::thread::scope(|scope| {
             let change = scope.spawn(|| run_with(&config, command));
             cluster.kill(leader).unwrap();
@@ -221,9 +219,11 @@ fn an_interrupted_change_reaches_all_shards() {
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let others: NodeSet = [1, 2].map(NodeId).into_iter().collect();
     let is_complete = |client: &mut Client, shard| {
-        client.members(shard, WAIT).is_ok_and(|(_, found)| found.is_settled && found.voters == others)
+        client.members(shard, PATIENCE).is_ok_and(|(_, found)| found.is_settled && found.voters == others)
     };
-    crate::wait_for("shard 0 changes", || client.align_members(ShardId(0), others, NodeSet::default(), WAIT).unwrap());
+    crate::wait_for("shard 0 changes", || {
+        client.align_members(ShardId(0), others, NodeSet::default(), PATIENCE).unwrap()
+    });
     assert!(!is_complete(&mut client, ShardId(2)), "nobody has asked for that yet");
     for shard in [1, 2].map(ShardId) {
         crate::wait_for("the other shards follow", || is_complete(&mut client, shard));
@@ -252,7 +252,7 @@ fn with_a_lost_disk(name: &str) -> Cluster {
 fn await_status(cluster: &Cluster, what: &str, is_reached: impl Fn(ChangeStatus) -> bool) {
     let mut client = Client::connect(cluster.client_options()).unwrap();
     for shard in [0, 1].map(ShardId) {
-        crate::wait_for(what, || client.change_status(shard, WAIT).is_ok_and(&is_reached));
+        crate::wait_for(what, || client.change_status(shard, PATIENCE).is_ok_and(&is_reached));
     }
 }
 
@@ -291,7 +291,7 @@ fn change_that_has_begun_is_not_reported_as_refused() {
     // A leader takes a paused node for alive until it has missed its answers.
     crate::wait_for("shard 0 begins the change", || {
         cluster.signal(NodeId(3), Signal::CONT).unwrap();
-        if client.transfer(ShardId(0), NodeId(1), WAIT).is_err() {
+        if client.transfer(ShardId(0), NodeId(1), PATIENCE).is_err() {
             return false;
         }
         await_status(&cluster, "all nodes answer", |status| status.absent().is_empty());
@@ -300,7 +300,7 @@ fn change_that_has_begun_is_not_reported_as_refused() {
     });
     cluster.kill(NodeId(3)).unwrap();
     crate::wait_for("shard 1 misses node 3", || {
-        client.change_status(ShardId(1), WAIT).is_ok_and(|status| status.silent.contains(NodeId(3)))
+        client.change_status(ShardId(1), PATIENCE).is_ok_and(|status| status.silent.contains(NodeId(3)))
     });
     let (has_succeeded, output) = members(&cluster, "set 1 3 --within 1");
     assert!(!has_succeeded && !output.contains("the change is refused"), "{output}");
@@ -324,12 +324,12 @@ fn an_interrupted_replacement_finishes_by_itself() {
     let mut cluster = with_a_lost_disk("replaced");
     let mut client = Client::connect(cluster.client_options()).unwrap();
     crate::wait_for("shard 0 accepts the change", || {
-        let answer = client.change_members(ShardId(0), MemberChange::Replace(NodeId(3)), WAIT);
+        let answer = client.change_members(ShardId(0), MemberChange::Replace(NodeId(3)), PATIENCE);
         answer.is_ok_and(|status| status.refusal.is_none())
     });
     // These records commit after the mark, so any later leader has it.
     Ledger::open(&cluster, 1).load(4, |ledger| ledger.acknowledged.len() >= 10);
-    let (leader, waiting) = client.members(ShardId(0), WAIT).unwrap();
+    let (leader, waiting) = client.members(ShardId(0), PATIENCE).unwrap();
     assert_eq!((waiting.voters.len(), waiting.is_settled), (3, false), "the node votes until its new disk connects");
     cluster.kill(leader).unwrap();
     cluster.start(leader).unwrap();
@@ -337,7 +337,7 @@ fn an_interrupted_replacement_finishes_by_itself() {
     await_status(&cluster, "the new disk counts", |status| status.is_settled && status.absent().is_empty());
     cluster.kill(NodeId(2)).unwrap();
     for shard in [0, 1].map(ShardId) {
-        client.read_index(shard, WAIT).unwrap();
+        client.read_index(shard, PATIENCE).unwrap();
     }
 }
 

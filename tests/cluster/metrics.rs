@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use plimsoll::client::{Client, Submit};
 use plimsoll::config::LinkKind;
-use plimsoll::local::{Cluster, ClusterOptions, slowness};
+use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
 use plimsoll::wire::datagram::{MAGIC, SessionHeader, encode_data_header};
 
-use crate::{cluster, small};
+use crate::ledger::await_outcomes;
+use crate::{cluster, small, wait_for};
 
 fn http_request(address: SocketAddr, bytes: &[u8]) -> (u16, String, String) {
     let mut socket = TcpStream::connect(address).unwrap();
@@ -74,17 +75,9 @@ impl ScrapedMetrics {
 }
 
 fn await_value(cluster: &Cluster, node: NodeId, name: &str, expected: f64) {
-    await_condition(&format!("node {node} reports {name} = {expected}"), || {
+    wait_for(format!("node {node} reports {name} = {expected}"), || {
         ScrapedMetrics::scrape(cluster, node).value(name) == expected
     });
-}
-
-#[track_caller]
-fn await_condition(what: &str, mut is_true: impl FnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60) * slowness();
-    while !is_true() {
-        assert!(Instant::now() < until, "timed out: {what}");
-    }
 }
 
 fn submit(cluster: &Cluster, shard: ShardId, count: usize) {
@@ -93,9 +86,7 @@ fn submit(cluster: &Cluster, shard: ShardId, count: usize) {
     for number in 0..count {
         client.submit(Submit::new(shard, format!("record {number}").as_bytes())).unwrap();
     }
-    while ends.len() < count {
-        client.poll(Duration::from_millis(100), &mut ends);
-    }
+    await_outcomes(&mut client, count, &mut ends);
     assert!(ends.iter().all(|end| end.outcome.is_committed()), "{ends:?}");
 }
 
@@ -119,7 +110,7 @@ fn metrics_match_committed_records() {
         submit(&cluster, ShardId(1), count);
         let after = ScrapedMetrics::scrape(&cluster, leader);
         for &id in &ids {
-            await_condition("every node commits the records", || {
+            wait_for("every node commits the records", || {
                 ScrapedMetrics::scrape(&cluster, id).value(COMMIT) >= after.value(COMMIT)
             });
         }
@@ -163,12 +154,12 @@ fn metrics_match_committed_records() {
     // Each shard has exactly one leader, except during an election.
     for shard in 0..3 {
         let name = format!("plimsoll_raft_is_leader{{lane=\"{}\",shard=\"{shard}\"}}", shard % 2);
-        await_condition("one of three nodes leads", || {
+        wait_for("one of three nodes leads", || {
             ids.iter().map(|id| ScrapedMetrics::scrape(&cluster, *id).value(&name)).sum::<f64>() == 1.0
         });
     }
     for &id in &ids {
-        await_condition("the node is ready", || get(&cluster, id, "/health/ready").0 == 200);
+        wait_for("the node is ready", || get(&cluster, id, "/health/ready").0 == 200);
     }
 }
 
@@ -179,12 +170,12 @@ fn node_without_a_quorum_lives_and_is_not_ready() {
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let (last, others) = (NodeId(1), [NodeId(2), NodeId(3)]);
-    await_condition("the node is ready", || get(&cluster, last, "/health/ready").0 == 200);
+    wait_for("the node is ready", || get(&cluster, last, "/health/ready").0 == 200);
     for other in others {
         cluster.kill(other).unwrap();
     }
     for path in ["/health", "/health/ready"] {
-        await_condition("the response names the shards of both lanes", || {
+        wait_for("the response names the shards of both lanes", || {
             let why = "lane 0: 2 shards without a leader\nlane 1: 1 shards without a leader\n";
             let (status, _, body) = get(&cluster, last, path);
             status == 503 && body == why
@@ -194,7 +185,7 @@ fn node_without_a_quorum_lives_and_is_not_ready() {
     assert_eq!((status, body.as_str()), (200, "ok\n"), "the node is alive: a restart would not help");
     assert!(ScrapedMetrics::scrape(&cluster, last).value("plimsoll_shards_without_leader{lane=\"1\"}") == 1.0);
     cluster.start_all().unwrap();
-    await_condition("the node is ready again", || get(&cluster, last, "/health/ready").0 == 200);
+    wait_for("the node is ready again", || get(&cluster, last, "/health/ready").0 == 200);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use plimsoll::config::LinkKind;
 use plimsoll::local::ClusterOptions;
@@ -13,7 +13,7 @@ use plimsoll::types::NodeId;
 use crate::ledger::Ledger;
 use crate::operator::follow;
 use crate::support::require_success;
-use crate::{assert_done, cluster, documented_commands, small, stable};
+use crate::{assert_done, cluster, documented_commands, small, stable, wait_for_nodes};
 
 /// Replaces the members' addresses by a name that every machine resolves.
 fn use_names(config: &mut Config) {
@@ -54,11 +54,7 @@ fn unresolved_name_is_reported_once_and_other_nodes_serve() {
     }
     cluster.await_leaders().unwrap();
     let reported = || cluster.log(one).matches(&format!("node 3 at {name} cannot be reached")).count();
-    let until = Instant::now() + Duration::from_secs(60);
-    while reported() == 0 {
-        assert!(Instant::now() < until, "{}", cluster.log_tail(one));
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    wait_for_nodes(&cluster, "node 1 reports the name", || reported() > 0);
     let mut ledger = Ledger::open(&cluster, 0);
     // Node 1 retries at least once per second.
     ledger.load_for(8, Duration::from_secs(3));

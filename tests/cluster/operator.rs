@@ -2,13 +2,13 @@
 
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use plimsoll::local::Cluster;
 use plimsoll::types::NodeId;
 use rustix::process::Signal;
 
 use crate::ledger::Ledger;
+use crate::support::wait_for;
 
 /// The pages whose commands the tests run.
 const PAGES: [&str; 4] = [
@@ -39,15 +39,6 @@ pub(crate) fn documented_commands(heading: &str) -> impl Iterator<Item = &'stati
 
 pub(crate) fn assert_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
-
-/// Waits until `is_true` returns true. The limit is generous, because the machine may be busy.
-pub(crate) fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !is_true() {
-        assert!(Instant::now() < until, "timed out: {what}");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
 }
 
 /// Does what a documented command does on the machine of a node, while the client submits. Repeats `members list` until

@@ -1,23 +1,20 @@
 //! A node whose process is paused while clients keep submitting.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use plimsoll::client::{Client, ClientOptions, Completion, Reader, Submit, SubmitOutcome};
 use plimsoll::local::ClusterOptions;
 use plimsoll::types::{Index, NodeId, ShardId};
 use rustix::process::Signal;
 
-use crate::{cluster, stable, turn};
+use crate::ledger::await_outcomes;
+use crate::{PATIENCE, cluster, stable, turn};
 
 const NODE: NodeId = NodeId(1);
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn completions(client: &mut Client, count: usize) -> Vec<Completion> {
-    let (mut completions, until) = (Vec::new(), Instant::now() + PATIENCE);
-    while completions.len() < count {
-        assert!(Instant::now() < until, "{} of {count} submits have an outcome", completions.len());
-        client.poll(Duration::from_millis(100), &mut completions);
-    }
+    let mut completions = Vec::new();
+    await_outcomes(client, count, &mut completions);
     completions
 }
 

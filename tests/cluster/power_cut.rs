@@ -168,11 +168,9 @@ fn record(cluster: &mut plimsoll::local::Cluster, name: &str) -> Ledger {
 
 /// Removes a device of the device mapper, which stays in use for a moment after its node was killed.
 fn remove(name: &str) {
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while !Command::new("dmsetup").args(["remove", name]).output().unwrap().status.success() {
-        assert!(std::time::Instant::now() < until, "{name} is still in use");
-        std::thread::park_timeout(std::time::Duration::from_millis(50));
-    }
+    crate::wait_for(format!("{name} is no longer in use"), || {
+        Command::new("dmsetup").args(["remove", name]).output().unwrap().status.success()
+    });
 }
 
 #[test]

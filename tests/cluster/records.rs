@@ -6,18 +6,15 @@ use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Acks, Index, NodeId, ShardId, Timestamp};
 
-use crate::ledger::payload;
+use crate::ledger::{await_outcomes, payload};
+use crate::support::PATIENCE;
 use crate::{cluster, small, stable, turn};
 
 fn submit_and_wait(client: &mut Client, submit: Submit<'_>) -> SubmitOutcome {
     let request = client.submit(submit).unwrap();
     client.flush();
-    let until = Instant::now() + Duration::from_secs(60);
     let mut completions = Vec::new();
-    while completions.is_empty() {
-        assert!(Instant::now() < until, "no outcome");
-        client.poll(Duration::from_millis(100), &mut completions);
-    }
+    await_outcomes(client, 1, &mut completions);
     assert_eq!(completions.len(), 1);
     assert_eq!(completions[0].request, request);
     completions[0].outcome
@@ -27,7 +24,7 @@ fn submit_and_wait(client: &mut Client, submit: Submit<'_>) -> SubmitOutcome {
 /// timeout may cause a change of leader. Returns its index and the number of submits.
 fn submit_until_committed(cluster: &Cluster, client: &mut Client, bytes: &[u8]) -> (Index, usize) {
     let mut submits = 0;
-    let until = Instant::now() + Duration::from_secs(60);
+    let until = Instant::now() + PATIENCE;
     loop {
         submits += 1;
         match submit_and_wait(client, Submit::new(ShardId(0), bytes)) {
@@ -42,7 +39,7 @@ fn submit_until_committed(cluster: &Cluster, client: &mut Client, bytes: &[u8]) 
 fn read_up_to(cluster: &Cluster, id: NodeId, last: Index) -> Vec<Vec<u8>> {
     let mut reader = Reader::open(cluster.client_options(), id, ShardId(0), Index(1)).unwrap();
     let mut records = Vec::new();
-    let until = Instant::now() + Duration::from_secs(60);
+    let until = Instant::now() + PATIENCE;
     loop {
         assert!(Instant::now() < until, "node {id} has {} records", records.len());
         if let Some(record) = reader.next_record(Duration::from_secs(1)).unwrap() {
@@ -59,7 +56,7 @@ fn read_all(cluster: &Cluster, count: usize) -> Vec<Vec<Vec<u8>>> {
     for id in cluster.ids() {
         let mut reader = Reader::open(cluster.client_options(), id, ShardId(0), Index(1)).unwrap();
         let mut records = Vec::new();
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         while records.len() < count {
             assert!(Instant::now() < until, "node {id} has {} records", records.len());
             if let Some(record) = reader.next_record(Duration::from_secs(1)).unwrap() {
@@ -175,7 +172,7 @@ fn full_log_rejects_submits_and_keeps_its_records() {
         assert!(records.iter().enumerate().all(|(number, bytes)| *bytes == payload(number as u64, 400_000)));
     }
     for id in cluster.ids() {
-        let status = client.status(id, ShardId(0), Duration::from_secs(60)).unwrap();
+        let status = client.status(id, ShardId(0), PATIENCE).unwrap();
         assert!(status.log_used_permille >= 800, "node {id} uses {} thousandths of its log", status.log_used_permille);
         assert!(cluster.log(id).contains("of 64 MiB; leaders reject submits"), "{}", cluster.log_tail(id));
     }

@@ -17,9 +17,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair};
 use crate::ledger::Ledger;
 use crate::proxy::{MARKER, Proxies};
 use crate::support::has_program;
-use crate::{assert_done, binary, cluster, small, stable};
-
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::{PATIENCE, assert_done, binary, cluster, small, stable};
 
 /// Creates certificates with `plimsoll cert` for the nodes, an operator and these clients.
 fn certificates(cluster: &Cluster, name: &str, clients: &[&str]) -> PathBuf {

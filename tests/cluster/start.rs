@@ -4,15 +4,12 @@ use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use plimsoll::config::{LinkKind, Member, MemberRole};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
 
-use crate::{binary, cluster, small};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::{PATIENCE, binary, cluster, small, wait_for_nodes};
 
 fn run(config: &Path) -> Output {
     Command::new(binary()).args(["node", "--config"]).arg(config).output().unwrap()
@@ -190,11 +187,9 @@ fn peers_reject_a_node_that_lost_its_data() {
     cluster.kill(wiped).unwrap();
     fs::remove_dir_all(&cluster.config(wiped).data_dir).unwrap();
     cluster.start(wiped).unwrap();
-    let until = Instant::now() + PATIENCE;
-    while !(cluster.log(leader).contains("lost its log") || cluster.log(wiped).contains("lost its log")) {
-        assert!(Instant::now() < until, "the loss was not detected:\n{}", cluster.log_tail(leader));
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for_nodes(&cluster, "the loss is detected", || {
+        [leader, wiped].iter().any(|&id| cluster.log(id).contains("lost its log"))
+    });
     ledger.load(4, |ledger| ledger.acknowledged.len() >= 100);
     let status = client.status(wiped, ShardId(0), PATIENCE).unwrap();
     assert_eq!(status.leader, None, "the wiped node follows a leader");

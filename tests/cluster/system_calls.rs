@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use plimsoll::client::ring::{AttachOptions, Attachment};
 use plimsoll::config::LinkKind;
@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxies;
+use crate::support::KillOnDrop;
 use crate::{cluster, stable, support, turn, wait_for};
 
 /// Node 2 dials one peer, and is dialled by the other.
@@ -63,7 +64,7 @@ const UNPRINTED: &str = "recvfrom,recvmsg,recvmmsg,clock_gettime";
 
 /// strace, attached to the lane of a node.
 struct Trace {
-    strace: Child,
+    strace: KillOnDrop,
     path: PathBuf,
 }
 
@@ -76,7 +77,7 @@ impl Trace {
         let mut strace = Command::new("strace");
         strace.args(["-qq", "-y", "-s", "0", "-e", "signal=none", "-e", &format!("trace=!{UNPRINTED}"), "-o"]);
         let strace = strace.arg(&path).arg("-p").arg(lane.unwrap().file_name().unwrap()).spawn().unwrap();
-        let trace = Trace { strace, path };
+        let trace = Trace { strace: KillOnDrop(strace), path };
         wait_for("strace sees a call", || fs::metadata(&trace.path).is_ok_and(|file| file.len() > 0));
         trace
     }
@@ -86,13 +87,6 @@ impl Trace {
         kill_process(Pid::from_child(&self.strace), Signal::INT).unwrap();
         self.strace.wait().unwrap();
         fs::read_to_string(&self.path).unwrap()
-    }
-}
-
-impl Drop for Trace {
-    fn drop(&mut self) {
-        let _ = self.strace.kill();
-        let _ = self.strace.wait();
     }
 }
 
@@ -107,7 +101,7 @@ fn is_allowed(line: &str) -> bool {
 
 /// Submits records until the traced node has logged `line` once more than it had in `before`.
 fn load_until(cluster: &Cluster, ledger: &mut Ledger, before: &str, line: &str) {
-    wait_for(&format!("node {TRACED} logs {line:?}"), || {
+    wait_for(format!("node {TRACED} logs {line:?}"), || {
         let acknowledged = ledger.acknowledged.len();
         ledger.load(2, |ledger| ledger.acknowledged.len() >= acknowledged + 2);
         cluster.log(TRACED).matches(line).count() > before.matches(line).count()
@@ -117,7 +111,7 @@ fn load_until(cluster: &Cluster, ledger: &mut Ledger, before: &str, line: &str) 
 /// Waits until the traced node uses its preferred link for both peers.
 fn await_preferred(cluster: &Cluster, link: LinkKind) {
     for peer in [1, 3] {
-        wait_for(&format!("node {TRACED} uses {link} for node {peer}"), || {
+        wait_for(format!("node {TRACED} uses {link} for node {peer}"), || {
             let (log, subject) = (cluster.log(TRACED), format!("] node {peer}: "));
             log.lines().rfind(|line| line.contains(&subject)).is_some_and(|it| it.contains(&format!("using {link}")))
         });

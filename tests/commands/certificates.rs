@@ -9,7 +9,7 @@ use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Config;
 
 use crate::support::require_success;
-use crate::{NODE_1, binary, output_texts, run, run_expecting, run_failing, small};
+use crate::{NODE_1, configured, output_texts, run, run_expecting, run_failing, small};
 
 /// The configuration of a node that does not run, with the section that `plimsoll cert` has printed.
 struct Secured {
@@ -20,10 +20,10 @@ struct Secured {
 
 impl Secured {
     fn new(name: &str) -> Secured {
-        let parent = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-        let cluster = Cluster::new(binary(), &parent, &ClusterOptions { sealed: false, ..small(1) }).unwrap();
+        let cluster = configured(name, &ClusterOptions { sealed: false, ..small(1) });
         let config = cluster.config_path(NODE_1).display().to_string();
-        let secured = Secured { _cluster: cluster, config, directory: parent.join("a \"directory\"") };
+        let directory = cluster.directory().join("a \"directory\"");
+        let secured = Secured { _cluster: cluster, config, directory };
         secured.append(&run_expecting(0, &secured.cert(&[])));
         secured
     }

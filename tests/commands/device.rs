@@ -10,13 +10,12 @@ use plimsoll::local::{Cluster, ClusterOptions};
 use rustix::process::Signal;
 
 use crate::loop_device::LoopDevice;
-use crate::{NODE_1, binary, output_texts, run, run_expecting, run_failing, run_with_input, small};
+use crate::support::{temp_dir, wait_for};
+use crate::{NODE_1, binary, configured, output_texts, run, run_expecting, run_failing, run_with_input, small};
 
 /// Creates a node with its log on the device, without starting it.
 fn one_node(name: &str, device: &LoopDevice) -> (Cluster, String) {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-    let shape = ClusterOptions { segment_mib: 8, ..small(1) };
-    let mut cluster = Cluster::new(binary(), &directory, &shape).unwrap();
+    let mut cluster = configured(name, &ClusterOptions { segment_mib: 8, ..small(1) });
     let change = |config: &mut plimsoll::node::Config| {
         config.log.device = DevicePaths(vec![device.path().to_owned()]);
         config.log.capacity_mib = None;
@@ -49,11 +48,10 @@ fn assert_node_works(cluster: &mut Cluster, config: &str) {
 fn start_with_format(cluster: &mut Cluster, config: &str) {
     let mut child =
         Command::new(binary()).args(["node", "--with-parent", "--format", "--config", config]).spawn().unwrap();
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while !cluster.config(NODE_1).data_dir.join("complete").exists() {
-        assert!(std::time::Instant::now() < until && child.try_wait().unwrap().is_none(), "the node did not start");
-        std::thread::park_timeout(std::time::Duration::from_millis(5));
-    }
+    wait_for("the node starts", || {
+        assert_eq!(child.try_wait().unwrap(), None, "the node did not start");
+        cluster.config(NODE_1).data_dir.join("complete").exists()
+    });
     child.kill().unwrap();
     child.wait().unwrap();
 }
@@ -163,14 +161,13 @@ fn unusable_device_is_rejected_in_one_line() {
 
     let Some(mounted) = LoopDevice::attach(64, 512) else { return };
     let (cluster, config) = one_node("mounted", &mounted);
-    let point = Cluster::fresh_directory(&std::env::temp_dir(), "mount-point").unwrap();
-    if mounted.mount(&point) {
+    let point = temp_dir();
+    if mounted.mount(point.path()) {
         let output = run(&["node", "--format", "--config", &config]);
-        assert!(Command::new("umount").arg(&point).status().unwrap().success());
+        assert!(Command::new("umount").arg(point.path()).status().unwrap().success());
         assert!(output_texts(&output).1.contains("it is in use: mounted, "), "{:?}", output_texts(&output));
         assert_eq!(output.status.code(), Some(2));
     }
-    std::fs::remove_dir(point).unwrap();
     let mut cluster = cluster;
     cluster.reconfigure(NODE_1, |config| config.log.device = DevicePaths(vec!["/dev/null".into()])).unwrap();
     assert!(run_failing(&["node", "--config", &config]).contains("/dev/null: it is not a block device"));

@@ -1,20 +1,20 @@
 //! Disks: `log verify`, and nodes whose disk is full, hangs or lacks a segment.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{fmt, fs, slice};
 
 use plimsoll::client::{Client, Submit};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::Signal;
 
-use crate::support::require_success;
+use crate::support::{TempDir, require_success, temp_dir, wait_for};
 use crate::{
-    NODE_1, binary, cluster, output_texts, plimsoll, run, run_expecting, run_failing, run_with_input, small, turn,
+    NODE_1, cluster, configured, output_texts, plimsoll, run, run_expecting, run_failing, run_with_input, small, turn,
 };
 
 #[test]
@@ -110,8 +110,7 @@ fn node_does_not_start_without_a_segment_and_verify_names_it() {
 /// Ext filesystems have a directory `lost+found` in their root.
 #[test]
 fn root_of_a_new_filesystem_can_be_the_data_directory() {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "mounted").unwrap();
-    let mut cluster = Cluster::new(binary(), &directory, &small(1)).unwrap();
+    let mut cluster = configured("mounted", &small(1));
     fs::create_dir_all(cluster.config(NODE_1).data_dir.join("lost+found")).unwrap();
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
@@ -119,36 +118,33 @@ fn root_of_a_new_filesystem_can_be_the_data_directory() {
 
 #[test]
 fn verify_rejects_other_directories() {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "no-log").unwrap();
+    let temporary = temp_dir();
+    let directory = temporary.path();
     fs::write(directory.join("notes.txt"), "some notes").unwrap();
     let printed = run_failing(&["log", "verify", &directory.display().to_string()]);
     assert!(printed.contains("not a data directory"), "{printed}");
     fs::write(directory.join("identity.toml"), "another = 'file'").unwrap();
     let printed = run_failing(&["log", "verify", &directory.display().to_string()]);
     assert!(printed.contains("identity.toml: line 1: missing field"), "{printed}");
-    fs::remove_dir_all(&directory).unwrap();
+    fs::remove_dir_all(directory).unwrap();
     run_failing(&["log", "verify", &directory.display().to_string()]);
 }
 
 /// A small filesystem in memory, unmounted when this value is dropped.
-struct TmpfsMount(PathBuf);
+struct TmpfsMount(TempDir);
 
 impl TmpfsMount {
     /// Skips if this process may not mount filesystems.
     fn mount(mib: u32) -> Option<TmpfsMount> {
-        let at = Cluster::fresh_directory(&std::env::temp_dir(), "mount").unwrap();
+        let at = temp_dir();
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "plimsoll-test"]).arg(&at);
-        if require_success("the right to mount", &mut mount).is_some() {
-            return Some(TmpfsMount(at));
-        }
-        fs::remove_dir(&at).unwrap();
-        None
+        mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "plimsoll-test"]).arg(at.path());
+        require_success("the right to mount", &mut mount).map(|_| TmpfsMount(at))
     }
 
     fn grow_to(&self, mib: u32) {
         let remount =
-            Command::new("mount").args(["-o", &format!("remount,size={mib}m")]).arg(&self.0).status().unwrap();
+            Command::new("mount").args(["-o", &format!("remount,size={mib}m")]).arg(self.0.path()).status().unwrap();
         assert!(remount.success());
     }
 }
@@ -156,9 +152,35 @@ impl TmpfsMount {
 impl Drop for TmpfsMount {
     fn drop(&mut self) {
         // A killed node's files stay open for a moment, until the kernel has released its ring.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        let _ = fs::remove_dir(&self.0);
+        let _ = Command::new("umount").arg("--lazy").arg(self.0.path()).status();
     }
+}
+
+/// Starts a cluster whose first nodes have their data on these filesystems. The log's capacity exceeds each filesystem,
+/// as by a misconfiguration or because other files fill it. Returns the path of node 1's configuration, too.
+fn on_small_filesystems(nodes: u32, mounted: &[TmpfsMount]) -> (Cluster, String) {
+    let mut cluster = configured("full", &ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(nodes) });
+    for (id, mounted) in cluster.ids().into_iter().zip(mounted) {
+        cluster.reconfigure(id, |config| config.data_dir = mounted.0.path().join("node")).unwrap();
+    }
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let config = cluster.config_path(NODE_1).display().to_string();
+    (cluster, config)
+}
+
+/// Writes a file of 64 MiB, and returns its path.
+fn long_input(cluster: &Cluster) -> PathBuf {
+    let input = cluster.directory().join("input");
+    fs::write(&input, vec![b'y'; 64 << 20]).unwrap();
+    input
+}
+
+fn await_room(cluster: &Cluster) {
+    let what = fmt::from_fn(|f| write!(f, "every node has room{}", cluster.all_log_tails()));
+    wait_for(what, || {
+        cluster.ids().iter().all(|&id| cluster.log(id).contains("there is room again for segments of the log"))
+    });
 }
 
 fn append_file(into: &str, from: &Path) -> std::process::Output {
@@ -174,16 +196,8 @@ fn append_file_within(into: &str, from: &Path, seconds: &str) -> std::process::O
 #[test]
 fn node_with_a_full_filesystem_rejects_submits_serves_reads_and_recovers() {
     let Some(mounted) = TmpfsMount::mount(40) else { return };
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "full").unwrap();
-    // The log's capacity exceeds its filesystem, by misconfiguration or because other files fill it.
-    let shape = ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(1) };
-    let mut cluster = Cluster::new(binary(), &directory, &shape).unwrap();
-    cluster.reconfigure(NODE_1, |config| config.data_dir = mounted.0.join("node")).unwrap();
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    let config = cluster.config_path(NODE_1).display().to_string();
-    let input = directory.join("input");
-    fs::write(&input, vec![b'y'; 64 << 20]).unwrap();
+    let (mut cluster, config) = on_small_filesystems(1, slice::from_ref(&mounted));
+    let input = long_input(&cluster);
 
     let output = append_file(&config, &input);
     let (printed, errors) = output_texts(&output);
@@ -205,11 +219,7 @@ fn node_with_a_full_filesystem_rejects_submits_serves_reads_and_recovers() {
     assert_eq!(output.status.code(), Some(1), "{:?}", output_texts(&output));
 
     mounted.grow_to(200);
-    let until = Instant::now() + Duration::from_secs(60);
-    while count(&cluster, "there is room again for segments of the log") == 0 {
-        assert!(Instant::now() < until, "{}", cluster.log_tail(NODE_1));
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    await_room(&cluster);
     let output = run_with_input(b"and on\n", &["append", "--config", &config]);
     assert_eq!(output.status.code(), Some(0), "{:?}", output_texts(&output));
     assert_eq!(cluster.try_wait(NODE_1).unwrap(), None);
@@ -222,18 +232,8 @@ fn nodes_with_equal_full_disks_all_recover() {
     if mounted.len() < 3 {
         return;
     }
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "full").unwrap();
-    let shape = ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(3) };
-    let mut cluster = Cluster::new(binary(), &directory, &shape).unwrap();
-    let ids = cluster.ids();
-    for (id, mounted) in ids.iter().zip(&mounted) {
-        cluster.reconfigure(*id, |config| config.data_dir = mounted.0.join("node")).unwrap();
-    }
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    let config = cluster.config_path(NODE_1).display().to_string();
-    let input = directory.join("input");
-    fs::write(&input, vec![b'y'; 64 << 20]).unwrap();
+    let (mut cluster, config) = on_small_filesystems(3, &mounted);
+    let input = long_input(&cluster);
 
     let output = append_file(&config, &input);
     let (printed, errors) = output_texts(&output);
@@ -245,11 +245,7 @@ fn nodes_with_equal_full_disks_all_recover() {
     cluster.check_running().unwrap();
 
     mounted.iter().for_each(|mounted| mounted.grow_to(200));
-    let until = Instant::now() + Duration::from_secs(60);
-    while !ids.iter().all(|&id| cluster.log(id).contains("there is room again for segments of the log")) {
-        assert!(Instant::now() < until, "{}", cluster.all_log_tails());
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    await_room(&cluster);
     let output = run_with_input(b"and on\n", &["append", "--config", &config]);
     assert_eq!(output.status.code(), Some(0), "{:?}", output_texts(&output));
     cluster.check_running().unwrap();
@@ -266,51 +262,44 @@ fn lead_with_node_1(cluster: &mut Cluster) {
 #[test]
 fn records_commit_although_the_leaders_disk_is_full() {
     let Some(mounted) = TmpfsMount::mount(40) else { return };
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "one-full").unwrap();
-    let shape = ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(3) };
-    let mut cluster = Cluster::new(binary(), &directory, &shape).unwrap();
-    cluster.reconfigure(NODE_1, |config| config.data_dir = mounted.0.join("node")).unwrap();
-    cluster.start_all().unwrap();
+    let (mut cluster, config) = on_small_filesystems(3, slice::from_ref(&mounted));
     lead_with_node_1(&mut cluster);
-    let config = cluster.config_path(NODE_1).display().to_string();
-    let input = directory.join("input");
-    fs::write(&input, vec![b'y'; 64 << 20]).unwrap();
+    let input = long_input(&cluster);
     let output = append_file_within(&config, &input, "30");
     assert_eq!(output.status.code(), Some(0), "{:?}\n{}", output_texts(&output), cluster.all_log_tails());
     assert!(cluster.log(NODE_1).contains("because the log is full"), "{}", cluster.log_tail(NODE_1));
 }
 
 /// A filesystem whose disk can be frozen. It is unfrozen and unmounted when this value is dropped.
-struct FreezableMount(PathBuf);
+struct FreezableMount {
+    at: PathBuf,
+    _parent: TempDir,
+}
 
 impl FreezableMount {
     /// Skips if this process may not mount filesystems or cannot create one.
-    fn mount(parent: &Path) -> Option<FreezableMount> {
-        let (image, at) = (parent.join("image"), parent.join("hanging"));
+    fn mount() -> Option<FreezableMount> {
+        let parent = temp_dir();
+        let (image, at) = (parent.path().join("image"), parent.path().join("hanging"));
         fs::File::create(&image).unwrap().set_len(256 << 20).unwrap();
         fs::create_dir(&at).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-o", "loop"]).arg(&image).arg(&at);
-        if require_success("mkfs.ext4", Command::new("mkfs.ext4").arg("-q").arg(&image)).is_some()
-            && require_success("the right to mount", &mut mount).is_some()
-        {
-            return Some(FreezableMount(at));
-        }
-        fs::remove_dir_all(parent).unwrap();
-        None
+        require_success("mkfs.ext4", Command::new("mkfs.ext4").arg("-q").arg(&image))?;
+        require_success("the right to mount", &mut mount)?;
+        Some(FreezableMount { at, _parent: parent })
     }
 
     fn freeze(&self, freezes: bool) -> bool {
         let flag = if freezes { "--freeze" } else { "--unfreeze" };
-        Command::new("fsfreeze").arg(flag).arg(&self.0).output().is_ok_and(|output| output.status.success())
+        Command::new("fsfreeze").arg(flag).arg(&self.at).output().is_ok_and(|output| output.status.success())
     }
 }
 
 impl Drop for FreezableMount {
     fn drop(&mut self) {
         self.freeze(false);
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        let _ = fs::remove_dir_all(self.0.parent().unwrap());
+        let _ = Command::new("umount").arg("--lazy").arg(&self.at).status();
     }
 }
 
@@ -318,15 +307,13 @@ impl Drop for FreezableMount {
 #[test]
 fn records_commit_and_nodes_respond_while_the_leaders_disk_hangs() {
     let _turn = turn();
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "hangs").unwrap();
-    let Some(disk) = FreezableMount::mount(&directory) else { return };
-    let mut cluster = Cluster::new(binary(), &directory.join("cluster"), &small(3)).unwrap();
-    cluster.reconfigure(NODE_1, |config| config.data_dir = disk.0.clone()).unwrap();
+    let Some(disk) = FreezableMount::mount() else { return };
+    let mut cluster = configured("hangs", &small(3));
+    cluster.reconfigure(NODE_1, |config| config.data_dir = disk.at.clone()).unwrap();
     cluster.start_all().unwrap();
     lead_with_node_1(&mut cluster);
     let config = cluster.config_path(NODE_1).display().to_string();
-    let input = directory.join("input");
-    fs::write(&input, vec![b'y'; 64 << 20]).unwrap();
+    let input = long_input(&cluster);
 
     assert!(disk.freeze(true));
     let output = append_file_within(&config, &input, "30");
@@ -343,13 +330,12 @@ fn records_commit_and_nodes_respond_while_the_leaders_disk_hangs() {
 #[test]
 fn why_names_the_disk_that_commits_wait_for() {
     let _turn = turn();
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "slow-disk").unwrap();
-    let Some(disk) = FreezableMount::mount(&directory) else { return };
+    let Some(disk) = FreezableMount::mount() else { return };
     // Both nodes of two must have a record.
     let shape = ClusterOptions { tune: relax_timeouts, ..small(2) };
-    let mut cluster = Cluster::new(binary(), &directory.join("cluster"), &shape).unwrap();
+    let mut cluster = configured("slow-disk", &shape);
     let slow = NodeId(2);
-    cluster.reconfigure(slow, |config| config.data_dir = disk.0.clone()).unwrap();
+    cluster.reconfigure(slow, |config| config.data_dir = disk.at.clone()).unwrap();
     cluster.start_all().unwrap();
     lead_with_node_1(&mut cluster);
     let config = cluster.config_path(NODE_1).display().to_string();

@@ -8,11 +8,11 @@ use plimsoll::local::Cluster;
 use plimsoll::node::{Config, Node};
 
 use crate::loop_device::LoopDevice;
-use crate::{NODE_1, binary, json, run_expecting, run_failing, small};
+use crate::support::wait_for;
+use crate::{NODE_1, json, run_expecting, run_failing, small};
 
 fn configured(name: &str) -> (Cluster, String) {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-    let cluster = Cluster::new(binary(), &directory, &small(1)).unwrap();
+    let cluster = crate::configured(name, &small(1));
     let config = cluster.config_path(NODE_1).display().to_string();
     (cluster, config)
 }
@@ -97,10 +97,7 @@ fn doctor_measures_a_device_without_changing_it() {
     cluster.kill(NODE_1).unwrap();
     let formatted = read();
     // The kernel releases a killed node's device after a moment.
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !run_expecting(0, &["doctor", "--config", &config]).contains(": p50 ") {
-        assert!(std::time::Instant::now() < until, "the device is still in use");
-    }
+    wait_for("the device is free", || run_expecting(0, &["doctor", "--config", &config]).contains(": p50 "));
     assert!(read() == formatted, "doctor changed the device");
     // A device with foreign data is not written to at all.
     std::fs::OpenOptions::new()

@@ -27,10 +27,11 @@ mod support;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::NodeId;
+
+use crate::support::{cluster_dir, turn};
 
 const NODE_1: NodeId = NodeId(1);
 
@@ -81,10 +82,14 @@ fn json(text: &str) -> serde_json::Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
+/// Creates a cluster without starting its nodes.
+fn configured(name: &str, shape: &ClusterOptions) -> Cluster {
+    Cluster::new(binary(), &cluster_dir(name), shape).unwrap()
+}
+
 /// Starts a cluster and waits for its leaders. Returns it with the path of node 1's configuration.
 fn cluster(name: &str, shape: &ClusterOptions) -> (Cluster, String) {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-    let mut cluster = Cluster::new(binary(), &directory, shape).unwrap();
+    let mut cluster = configured(name, shape);
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let config = cluster.config_path(NODE_1).display().to_string();
@@ -100,12 +105,6 @@ fn small(nodes: u32) -> ClusterOptions {
         tune: relax_timeouts,
         ..ClusterOptions::default()
     }
-}
-
-/// Lets one test at a time run a cluster under load, because it needs the whole machine.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! `config import-mako`: converts Mako's files to nodes' configurations.
 
-use std::fs;
 use std::path::Path;
 
 use plimsoll::config::Config;
-use plimsoll::local::Cluster;
 
+use crate::support::temp_dir;
 use crate::{output_texts, run, run_failing};
 
 fn example(name: &str) -> String {
@@ -14,8 +13,8 @@ fn example(name: &str) -> String {
 
 #[test]
 fn import_converts_makos_files_and_overwrites_nothing() {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "import").unwrap();
-    let output = directory.join("made");
+    let directory = temp_dir();
+    let output = directory.path().join("made");
     let files = ["six-partitions.yml", "processes.yml", "mode.yml"].map(example);
     let mut arguments = vec!["config", "import-mako", "--lanes", "3", "--cluster", "books", "-o"];
     let output_text = output.display().to_string();
@@ -31,7 +30,6 @@ fn import_converts_makos_files_and_overwrites_nothing() {
         assert_eq!(config.data_dir, Path::new("/var/lib/plimsoll").join(process));
     }
     assert!(run_failing(&arguments).contains("localhost.toml already exists"));
-    fs::remove_dir_all(&directory).unwrap();
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Instant;
 
 use plimsoll::limits::FRAME_HEADER_BYTES;
 use plimsoll::types::NodeId;
@@ -11,27 +11,16 @@ use plimsoll::wire::client::{Outcome, Reply, Request, decode_requests};
 use plimsoll::wire::frame::{self, FrameBuilder, FrameKind};
 use rustix::process::Signal;
 
+use crate::support::{KillOnDrop, PATIENCE, wait_for};
 use crate::{NODE_1, cluster, json, output_texts, plimsoll, run, run_expecting, run_failing, run_with_input, small};
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A running command, killed if its test fails.
-struct RunningCommand(Child);
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[test]
 fn append_sends_each_line_of_a_pipe_at_once() {
     let (_cluster, config) = cluster("live-pipe", &small(1));
     let mut command = plimsoll(&["append", "--config", &config, "--timeout", "10"]);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut append = RunningCommand(command.spawn().unwrap());
-    let mut input = append.0.stdin.take().unwrap();
+    let mut append = KillOnDrop(command.spawn().unwrap());
+    let mut input = append.stdin.take().unwrap();
     let mut expected = String::new();
     for line in ["one", "two"] {
         // A line that arrives in pieces is one record.
@@ -39,16 +28,15 @@ fn append_sends_each_line_of_a_pipe_at_once() {
         input.write_all(&line.as_bytes()[1..]).unwrap();
         input.write_all(b"\n").unwrap();
         expected += &format!("{line}\n");
-        let begun = Instant::now();
-        while run_expecting(0, &["read", "--config", &config]) != expected {
-            assert!(begun.elapsed() < PATIENCE, "{line} was not appended while the pipe was open");
-        }
+        wait_for(format!("{line} is appended while the pipe is open"), || {
+            run_expecting(0, &["read", "--config", &config]) == expected
+        });
     }
     drop(input);
     let mut printed = String::new();
-    append.0.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
+    append.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
     assert!(printed.starts_with("2 records committed at indices 2 to 3, 0 unknown, in"), "{printed}");
-    assert_eq!(append.0.wait().unwrap().code(), Some(0));
+    assert_eq!(append.wait().unwrap().code(), Some(0));
 }
 
 #[test]
@@ -136,10 +124,7 @@ fn read_without_a_majority_needs_stale() {
     }
     cluster.start(NODE_1).unwrap();
     let stale = || run(&["read", "--config", &config, "--stale", "--timeout", "1"]);
-    let begun = Instant::now();
-    while !stale().status.success() {
-        assert!(begun.elapsed() < PATIENCE, "node 1 has not restarted");
-    }
+    wait_for("node 1 restarts", || stale().status.success());
     let errors = run_failing(&["read", "--config", &config, "--timeout", "1"]);
     assert!(errors.contains("no leader confirms what is committed"), "{errors}");
     assert!(errors.contains("--stale --from 1"), "{errors}");
@@ -150,23 +135,22 @@ fn follow_leaves_a_frozen_node() {
     let (mut cluster, config) = cluster("frozen", &small(3));
     assert!(run_with_input(b"one\n", &["append", "--config", &config]).status.success());
     let mut command = plimsoll(&["read", "--config", &config, "--follow", "--timeout", "5"]);
-    let mut follow = RunningCommand(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut follow = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut alone = plimsoll(&["read", "--config", &config, "--follow", "--node", "1", "--timeout", "1"]);
-    let mut alone = RunningCommand(alone.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
-    let mut lines = BufReader::new(follow.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let mut of_one = BufReader::new(alone.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut alone = KillOnDrop(alone.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut of_one = BufReader::new(alone.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!((lines.next().unwrap(), of_one.next().unwrap()), ("one".to_owned(), "one".to_owned()));
 
     cluster.signal(NODE_1, Signal::STOP).unwrap();
-    let begun = Instant::now();
-    while !run_with_input(b"two\n", &["append", "--config", &config, "--timeout", "5"]).status.success() {
-        assert!(begun.elapsed() < PATIENCE, "two of three nodes commit no records");
-    }
+    wait_for("two of three nodes commit a record", || {
+        run_with_input(b"two\n", &["append", "--config", &config, "--timeout", "5"]).status.success()
+    });
     assert_eq!(lines.next().unwrap(), "two", "the follower did not move to another node");
     assert_eq!(of_one.next(), None, "a frozen node sent a record");
     let mut errors = String::new();
-    alone.0.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-    assert_eq!(alone.0.wait().unwrap().code(), Some(2));
+    alone.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
+    assert_eq!(alone.wait().unwrap().code(), Some(2));
     assert!(errors.contains("--from "), "{errors}");
 }
 
@@ -184,7 +168,7 @@ fn node_finds_its_data_from_any_directory() {
     cluster.kill(NODE_1).unwrap();
 
     let mut command = plimsoll(&["node", "--with-parent", "--config", &config]);
-    let _node = RunningCommand(command.current_dir("/").stderr(Stdio::null()).spawn().unwrap());
+    let _node = KillOnDrop(command.current_dir("/").stderr(Stdio::null()).spawn().unwrap());
     let begun = Instant::now();
     loop {
         let output = run(&["read", "--config", &config, "--timeout", "2"]);

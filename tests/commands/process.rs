@@ -5,21 +5,23 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use plimsoll::address::Address;
 use plimsoll::client::{Client, Submit};
-use plimsoll::local::{Cluster, slowness};
+use plimsoll::local::Cluster;
 use plimsoll::types::{LaneId, ShardId, StoreId};
 use plimsoll::wire::hello::{Extensions, Greeting, Hello, HelloError};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{NODE_1, binary, small};
+use crate::configured;
+use crate::support::{KillOnDrop, PATIENCE, wait_for, wait_for_some};
 
 /// A node that the test starts itself, not its cluster.
-struct NodeChild(Child);
+struct NodeChild(KillOnDrop);
 
 impl NodeChild {
     /// Starts node 1. The command line begins with `before`.
@@ -29,7 +31,7 @@ impl NodeChild {
         let words = [before, &[&binary, "node", "--with-parent", "--config", &config]].concat();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-        NodeChild(command.spawn().unwrap())
+        NodeChild(KillOnDrop(command.spawn().unwrap()))
     }
 
     fn signal(&self, signal: Signal) {
@@ -38,36 +40,16 @@ impl NodeChild {
 
     fn stop(mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        await_some("the node ends", || self.0.try_wait().unwrap())
-    }
-}
-
-impl Drop for NodeChild {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-#[track_caller]
-fn await_some<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + Duration::from_secs(30) * slowness();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < until, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        wait_for_some("the node ends", || self.0.try_wait().unwrap())
     }
 }
 
 fn one_node(name: &str) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-    Cluster::new(binary(), &directory, &small(1)).unwrap()
+    configured(name, &small(1))
 }
 
 fn connect(cluster: &Cluster) -> Client {
-    await_some("the node accepts clients", || Client::connect(cluster.client_options()).ok())
+    wait_for_some("the node accepts clients", || Client::connect(cluster.client_options()).ok())
 }
 
 /// Returns a file for a node's standard error, and a function that reads it.
@@ -82,10 +64,7 @@ fn commit(client: &mut Client, count: usize, bytes: usize) {
     for _ in 0..count {
         client.submit(Submit::new(ShardId(0), &payload)).unwrap();
         let mut ends = Vec::new();
-        await_some("a record is committed", || {
-            client.poll(Duration::from_millis(100), &mut ends);
-            (!ends.is_empty()).then_some(())
-        });
+        wait_for("a record is committed", || client.poll(Duration::from_millis(100), &mut ends) > 0);
         assert!(ends.iter().all(|end| end.outcome.is_committed()), "{ends:?}");
     }
 }
@@ -94,7 +73,7 @@ fn greet(cluster: &Cluster) -> (TcpStream, Greeting) {
     let config = cluster.config(NODE_1);
     let mut socket =
         TcpStream::connect(config.own_member().unwrap().client_of(LaneId(0)).socket_addr().unwrap()).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let (node, to, store) = (None, None, StoreId(0));
     let extensions = Extensions::CLIENT;
     let hello = Hello { cluster: config.cluster_id(), node, store, to, lane: LaneId(0), lanes: 1, extensions };
@@ -144,7 +123,7 @@ fn node_that_cannot_start_exits_even_if_its_error_is_not_read() {
     let (_unread, full) = std::io::pipe().unwrap();
     fill(&full);
     let mut node = NodeChild::start(&cluster, &["env"], full);
-    assert_eq!(await_some("the node exits", || node.0.try_wait().unwrap()).code(), Some(2));
+    assert_eq!(wait_for_some("the node exits", || node.0.try_wait().unwrap()).code(), Some(2));
 }
 
 #[test]
@@ -185,7 +164,7 @@ fn node_waits_until_its_address_exists() {
     cluster.reconfigure(NODE_1, |config| use_missing_address(&mut config.members[0].peer)).unwrap();
     let (file, lines) = stderr_file(&cluster);
     let mut node = NodeChild::start(&cluster, &["env"], file);
-    await_some("the node reports the address", || lines().contains("Waiting until").then_some(()));
+    wait_for("the node reports the address", || lines().contains("Waiting until"));
     assert!(node.0.try_wait().unwrap().is_none(), "{}", lines());
     assert!(!cluster.config(NODE_1).data_dir.exists(), "the data directory was created");
     assert_eq!(node.stop().code(), Some(0));
@@ -217,9 +196,9 @@ fn node_starts_when_its_address_appears() {
     let later = format!("(until test -e {}; do sleep 0.1; done; {add_address}) &", flag.display());
     let script = format!("{begin}; {later} exec \"$0\" \"$@\"");
     let node = NodeChild::start(&cluster, &[&unshare[..], &["sh", "-c", &script]].concat(), file);
-    await_some("the node reports the address", || lines().contains("Waiting until").then_some(()));
+    wait_for("the node reports the address", || lines().contains("Waiting until"));
     File::create(flag).unwrap();
-    await_some("the shard has a leader", || lines().contains("node 1 leads").then_some(()));
+    wait_for("the shard has a leader", || lines().contains("node 1 leads"));
     assert_eq!(node.stop().code(), Some(0), "{}", lines());
 }
 
@@ -244,6 +223,6 @@ fn clients_leave_descriptors_to_the_log() {
     // Needs several segments, each with its own descriptor.
     commit(&mut client, 70, 1 << 20);
     drop((accepted, silent));
-    await_some("new clients are accepted", || matches!(greet(&cluster).1, Greeting::Welcome(_)).then_some(()));
+    wait_for("new clients are accepted", || matches!(greet(&cluster).1, Greeting::Welcome(_)));
     assert_eq!(node.stop().code(), Some(0));
 }

@@ -4,18 +4,19 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use plimsoll::config::load_client;
 use plimsoll::local::Cluster;
 use plimsoll::node::Config;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{NODE_1, binary, json, output_texts, plimsoll, run_expecting, run_failing, small};
+use crate::support::{KillOnDrop, temp_dir};
+use crate::{NODE_1, binary, configured, json, output_texts, plimsoll, run_expecting, run_failing, small};
 
 /// A running `plimsoll local`. Its nodes end with it.
 pub(crate) struct Local {
-    child: Child,
+    child: KillOnDrop,
     _output: BufReader<ChildStdout>,
     pub(crate) printed: String,
 }
@@ -28,7 +29,7 @@ impl Local {
         while !printed.contains("Ctrl-C") {
             assert!(output.read_line(&mut printed).unwrap() > 0, "it has ended after: {printed}");
         }
-        Local { child, _output: output, printed }
+        Local { child: KillOnDrop(child), _output: output, printed }
     }
 
     pub(crate) fn interrupt(mut self) {
@@ -37,17 +38,9 @@ impl Local {
     }
 }
 
-impl Drop for Local {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Returns a cluster that is never started, for its directory, and the first of its twelve ports.
 pub(crate) fn reserve(name: &str) -> (Cluster, u16) {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
-    let cluster = Cluster::new(binary(), &directory, &small(3)).unwrap();
+    let cluster = configured(name, &small(3));
     let port = cluster.config(NODE_1).members[0].peer.port();
     (cluster, port)
 }
@@ -145,8 +138,8 @@ fn data_below_a_directory_named_tilde_stays_in_use() {
 
 #[test]
 fn pasted_files_are_refused_with_the_cause() {
-    let directory = plimsoll::local::Cluster::fresh_directory(&std::env::temp_dir(), "pasted").unwrap();
-    let path = |name: &str| directory.join(name).display().to_string();
+    let directory = temp_dir();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let client = "cluster = 'books'\nmembers = ['1=127.0.0.1:9']\n";
     let secured = format!("{client}[security]\nca = 'one.pem'\ncertificate = 'one.pem'\nkey = 'one.pem'\n");
     std::fs::write(path("one.pem"), "-----BEGIN CERTIFICATE----- AAAA -----END CERTIFICATE----- ").unwrap();
@@ -165,5 +158,4 @@ fn pasted_files_are_refused_with_the_cause() {
         let error = crate::run_failing(&[command[0], command[1], &path(name)]);
         assert!(error.contains(cause), "{text}: {error}");
     }
-    std::fs::remove_dir_all(directory).unwrap();
 }

@@ -1,42 +1,17 @@
-//! Child processes and temporary directories.
+//! Child processes.
 
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::child::VARIABLE;
-
-/// Limit for events that normally take moments.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-pub(crate) struct TempDir(PathBuf);
-
-impl TempDir {
-    pub(crate) fn new() -> TempDir {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("plimsoll-dpdk-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        TempDir(path)
-    }
-
-    pub(crate) fn join(&self, name: &str) -> String {
-        self.0.join(name).to_str().unwrap().to_owned()
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
+use crate::support::{KillOnDrop, PATIENCE};
 
 pub(crate) struct Process {
-    child: Child,
+    child: KillOnDrop,
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
     seen: Vec<String>,
@@ -68,7 +43,7 @@ impl Process {
             }
         });
         let stdin = child.stdin.take();
-        Process { child, stdin, lines, seen: Vec::new(), name: name.to_owned() }
+        Process { child: KillOnDrop(child), stdin, lines, seen: Vec::new(), name: name.to_owned() }
     }
 
     /// Waits for the next event that starts with `begin`, and skips others.
@@ -105,13 +80,6 @@ impl Process {
     #[track_caller]
     pub(crate) fn assert_alive(&mut self) {
         assert_eq!(self.child.try_wait().unwrap(), None, "{} has ended", self.name);
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -12,8 +12,9 @@ mod support;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use harness::{Process, TempDir, memif, number};
+use harness::{Process, memif, number};
 use rustix::net::{self, AddressFamily, RecvFlags, SocketAddrUnix, SocketType};
+use support::{TempDir, temp_dir};
 
 /// Runs a child process of another test; not a test itself.
 #[test]
@@ -25,12 +26,12 @@ fn child() {
 }
 
 fn socket(directory: &TempDir) -> PathBuf {
-    directory.join("memif.sock").into()
+    directory.path().join("memif.sock")
 }
 
 #[test]
 fn datagrams_return_over_shared_memory() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let mut echo = Process::start("echo", None, &memif(&socket, "server", &["be=echo"]));
     echo.expect("open 0");
@@ -49,7 +50,7 @@ fn datagrams_return_over_shared_memory() {
 
 #[test]
 fn link_recovers_after_either_end_is_killed() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let echo_order = memif(&socket, "server", &["be=echo"]);
     let mut echo = Process::start("echo", None, &echo_order);
@@ -81,7 +82,7 @@ fn link_recovers_after_either_end_is_killed() {
 /// Regression: a process that connected and disconnected at once stopped all ports for a while.
 #[test]
 fn short_connections_do_not_stop_the_ports() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let mut echo = Process::start("echo", None, &memif(&socket, "server", &["be=echo"]));
     echo.expect("open 0");
@@ -112,7 +113,7 @@ fn connect_and_close(socket: &Path) {
 
 #[test]
 fn link_carries_frames_of_any_length_and_survives_restarts() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let one = memif(&socket, "server", &["be=link", "node=1", "other=2", "peer=10.9.0.2"]);
     let two = memif(&socket, "client", &["be=link", "node=2", "other=1", "peer=10.9.0.1"]);
@@ -140,7 +141,7 @@ fn link_carries_frames_of_any_length_and_survives_restarts() {
 
 #[test]
 fn invalid_options_are_reported_in_one_line() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let good = memif(&socket, "server", &["be=echo"]);
     let with = |from: &str, to: &str| {
@@ -173,7 +174,7 @@ fn invalid_options_are_reported_in_one_line() {
 
 #[test]
 fn every_lane_has_its_own_queue_of_shared_memory() {
-    let directory = TempDir::new();
+    let directory = temp_dir();
     let socket = socket(&directory);
     let mut echo = Process::start("echo", None, &memif(&socket, "server", &["be=echo", "lanes=2"]));
     let args = ["be=client", "peer=10.9.0.1", "rounds=3000", "bytes=100", "lanes=2"];

@@ -1,24 +1,16 @@
 //! Two whole nodes in different networks, with the kernel as the router between them.
 
 use std::fs;
-use std::process::{Child, Command, Output, Stdio};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{PATIENCE, TempDir};
 use crate::namespaces::{Network, ip, marks, within};
+use crate::support::{KillOnDrop, PATIENCE, temp_dir};
 
 const PLIMSOLL: &str = env!("CARGO_BIN_EXE_plimsoll");
-
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Node n is in network 10.9.n.0/24, where the router is host 254, DPDK host 1 and the node's kernel host 2.
 fn route(network: &Network) {
@@ -34,8 +26,8 @@ fn route(network: &Network) {
     }
 }
 
-fn config(directory: &TempDir, node: u32) -> String {
-    let data = directory.join(&format!("data-{node}"));
+fn config(directory: &Path, node: u32) -> String {
+    let data = directory.join(format!("data-{node}")).display().to_string();
     format!(
         r#"cluster = "routed"
 node = {node}
@@ -88,13 +80,16 @@ fn nodes_commit_through_a_gateway_and_gain_a_peer_behind_it() {
     }
     let Some(network) = Network::new("routed", 2) else { return };
     route(&network);
-    let directory = TempDir::new();
-    let paths = [1, 2].map(|node| directory.join(&format!("{node}.toml")));
-    fs::write(&paths[0], config(&directory, 1)).unwrap();
-    fs::write(&paths[1], config(&directory, 2) + &peer(1)).unwrap();
-    let log = directory.join("1.log");
+    let temporary = temp_dir();
+    let directory = temporary.path();
+    let paths = [1, 2].map(|node| directory.join(format!("{node}.toml")).display().to_string());
+    fs::write(&paths[0], config(directory, 1)).unwrap();
+    fs::write(&paths[1], config(directory, 2) + &peer(1)).unwrap();
+    let log = directory.join("1.log").display().to_string();
     let start = |at: usize, log: Stdio| {
-        Node(within(&network.nodes[at], PLIMSOLL).args(["node", "--config", &paths[at]]).stderr(log).spawn().unwrap())
+        KillOnDrop(
+            within(&network.nodes[at], PLIMSOLL).args(["node", "--config", &paths[at]]).stderr(log).spawn().unwrap(),
+        )
     };
     let nodes = [start(0, fs::File::create(&log).unwrap().into()), start(1, Stdio::null())];
 
@@ -105,8 +100,8 @@ fn nodes_commit_through_a_gateway_and_gain_a_peer_behind_it() {
     let lines = fs::read_to_string(&log).unwrap();
     assert!(lines.contains("gateway 10.9.1.254") && lines.contains("rounded up to 512"), "{lines}");
 
-    fs::write(&paths[0], config(&directory, 1) + &peer(2)).unwrap();
-    kill_process(Pid::from_child(&nodes[0].0), Signal::HUP).unwrap();
+    fs::write(&paths[0], config(directory, 1) + &peer(2)).unwrap();
+    kill_process(Pid::from_child(&nodes[0]), Signal::HUP).unwrap();
     let append = format!("echo record | {PLIMSOLL} append --timeout 5 --config {}", paths[0]);
     retry(within(&network.hub, "sh").args(["-c", &append]));
     assert_eq!(marks(&network, "v0"), "vlan=0 priority=0 dscp=26");

@@ -15,6 +15,7 @@ use plimsoll::types::Stamp;
 use plimsoll::watermark::replay::ReplayQueue;
 use plimsoll::wire::client::StreamRequest;
 
+use crate::support::wait_for;
 use crate::*;
 
 const NODES: u32 = 3;
@@ -379,11 +380,7 @@ fn abandoned_checkpoint_is_deleted() {
     let path = writer.path().to_owned();
     fs::write(path.join("table"), "incomplete").unwrap();
     drop(writer);
-    let until = Instant::now() + PATIENCE;
-    while path.exists() {
-        assert!(Instant::now() < until, "{} is still there", path.display());
-        std::thread::yield_now();
-    }
+    wait_for(format!("{} is removed", path.display()), || !path.exists());
 }
 
 /// Two streams of one lane's log, and a replica of both. It saves a checkpoint after every request.

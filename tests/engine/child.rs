@@ -3,11 +3,12 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use plimsoll::client::ring::{AttachOptions, Attachment};
 use plimsoll::types::ClusterId;
 
+use crate::support::KillOnDrop;
 use crate::{SHARD, submit};
 
 const VARIABLE: &str = "PLIMSOLL_TEST_ENGINE_CHILD";
@@ -15,7 +16,7 @@ const RESERVED: &str = "> reserved";
 
 pub(crate) const RECORDS: u64 = 500;
 
-pub(crate) struct EngineProcess(Child);
+pub(crate) struct EngineProcess(KillOnDrop);
 
 impl EngineProcess {
     pub(crate) fn start(socket: &Path, cluster: ClusterId, session: u64) -> EngineProcess {
@@ -26,7 +27,7 @@ impl EngineProcess {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        EngineProcess(child)
+        EngineProcess(KillOnDrop(child))
     }
 
     /// Waits until it has written half a record.
@@ -38,13 +39,6 @@ impl EngineProcess {
     pub(crate) fn kill(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
-    }
-}
-
-impl Drop for EngineProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

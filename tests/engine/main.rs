@@ -28,30 +28,32 @@ use plimsoll::types::{Acks, Epoch, Index, NodeId, NodeSet, ShardId, Timestamp};
 use plimsoll::wire::attach::AttachRejection;
 use plimsoll::wire::client::{Outcome, Reply};
 
+use crate::support::{PATIENCE, cluster_dir};
+
 const NODE: NodeId = NodeId(1);
 const SHARD: ShardId = ShardId(0);
 
-/// Limit for events that normally take moments.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Creates a cluster without starting its nodes.
+fn cluster(name: &str, shape: &ClusterOptions) -> Cluster {
+    Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &cluster_dir(name), shape).unwrap()
+}
 
 /// Creates a cluster of one node that accepts engines. The node is not started.
 fn one_node(name: &str) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
     let tune = |config: &mut Config| config.engine.socket = Some(config.data_dir.with_extension("engines"));
     let shape =
         ClusterOptions { nodes: 1, segment_mib: 16, capacity_mib: 2048, chunks: 8, tune, ..ClusterOptions::default() };
-    Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &directory, &shape).unwrap()
+    cluster(name, &shape)
 }
 
 /// Creates a cluster that serves the streams of engines. No node is started.
 fn with_streams(name: &str, shape: ClusterOptions) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
     let tune = |config: &mut Config| {
         config.engine.streams = true;
         relax_timeouts(config);
     };
     let shape = ClusterOptions { chunks: 8, tune, ..shape };
-    Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &directory, &shape).unwrap()
+    cluster(name, &shape)
 }
 
 fn options(cluster: &Cluster, session: u64) -> AttachOptions {

@@ -14,6 +14,7 @@ use plimsoll::watermark::replay::ReplayQueue;
 use plimsoll::watermark::table::WatermarkTable;
 use plimsoll::wire::client::{StreamRequest, StreamStatus};
 
+use crate::cluster;
 use crate::*;
 
 const LANES: u16 = 2;
@@ -41,7 +42,6 @@ impl Engine {
     }
 
     pub(crate) fn start_with(name: &str, shards: u32, attached: [ShardId; 2]) -> Engine {
-        let directory = Cluster::fresh_directory(&std::env::temp_dir(), name).unwrap();
         let tune = |config: &mut Config| {
             config.engine.streams = true;
             config.engine.socket = Some(config.data_dir.with_extension("engines"));
@@ -59,8 +59,7 @@ impl Engine {
             tune,
             ..ClusterOptions::default()
         };
-        let binary = Path::new(env!("CARGO_BIN_EXE_plimsoll"));
-        let cluster = Cluster::new(binary, &directory, &shape).unwrap();
+        let cluster = cluster(name, &shape);
         let node = Node::start(cluster.config(NODE).clone()).unwrap();
         let attach_point = node.attach_point();
         let streams = attached.map(|shard| {

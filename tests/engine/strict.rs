@@ -12,6 +12,7 @@ use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
 use plimsoll::node::Node;
 use plimsoll::types::ClusterId;
 
+use crate::cluster;
 use crate::*;
 
 const VARIABLE: &str = "PLIMSOLL_TEST_STRICT_CHILD";
@@ -32,10 +33,9 @@ fn submitting_and_polling_make_no_system_call() {
         config.cpu.shared = false;
         config.cpu.busy_poll = true;
     };
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "rings-strict").unwrap();
     let shape =
         ClusterOptions { nodes: 1, segment_mib: 16, capacity_mib: 128, chunks: 8, tune, ..ClusterOptions::default() };
-    let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_plimsoll")), &directory, &shape).unwrap();
+    let mut cluster = cluster("rings-strict", &shape);
     cluster.start(NODE).unwrap();
     cluster.await_leaders().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())

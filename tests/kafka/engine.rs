@@ -36,7 +36,7 @@ impl Engine {
         let (ring, mut index) = (&mut self.streams[stream], None);
         wait_for(&self.cluster, "the engine's request commits", || {
             send(ring);
-            assert!(ring.wait(PATIENCE));
+            assert!(ring.wait(CROWDED_PATIENCE));
             ring.poll(|reply| {
                 if let Reply::Outcome { outcome: Outcome::Committed { id, .. }, .. } = reply {
                     index = Some(id.index.0 as i64);

@@ -52,7 +52,7 @@ fn idle_consumer_does_not_write_the_log() {
     let (mut client, mut operator) = (leader(&cluster, "quiet"), Client::connect(cluster.client_options()).unwrap());
     let ends = [5, 5, 6].map(|offset| {
         assert_eq!(client.commit("audit", ("", -1), offset, ""), Ok(()));
-        operator.status(NodeId(1), ShardId(7), PATIENCE).unwrap().last.index
+        operator.status(NodeId(1), ShardId(7), CROWDED_PATIENCE).unwrap().last.index
     });
     assert!(ends[0] == ends[1] && ends[1] < ends[2], "{ends:?}");
 }

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 pub(crate) use kafka_protocol::ResponseError;
@@ -17,8 +17,10 @@ use plimsoll::local::relax_timeouts;
 pub(crate) use plimsoll::local::{Cluster, ClusterOptions};
 pub(crate) use plimsoll::types::{NodeId, ShardId};
 
-/// Limit for events that normally take moments.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+use crate::support::{cluster_dir, wait_within};
+
+/// Limit for the tests of the gateway, which take no turns: all their clusters share the machine.
+pub(crate) const CROWDED_PATIENCE: Duration = crate::support::PATIENCE.saturating_mul(2);
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_plimsoll");
 
@@ -41,8 +43,7 @@ pub(crate) fn shape(nodes: u32) -> ClusterOptions {
 }
 
 pub(crate) fn create(shape: &ClusterOptions) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "kafka").unwrap();
-    Cluster::new(Path::new(PROGRAM), &directory, shape).unwrap()
+    Cluster::new(Path::new(PROGRAM), &cluster_dir("kafka"), shape).unwrap()
 }
 
 pub(crate) fn start(shape: &ClusterOptions) -> Cluster {
@@ -63,15 +64,9 @@ pub(crate) fn restart(cluster: &mut Cluster) {
 }
 
 #[track_caller]
-pub(crate) fn wait_for<T>(cluster: &Cluster, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = attempt() {
-            return found;
-        }
-        assert!(Instant::now() < until, "timed out: {what}{}", cluster.all_log_tails());
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+pub(crate) fn wait_for<T>(cluster: &Cluster, what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    let what = std::fmt::from_fn(|f| write!(f, "{what}{}", cluster.all_log_tails()));
+    wait_within(CROWDED_PATIENCE, what, attempt)
 }
 
 /// Repeats a request on all nodes until one answers without an error that clients retry after.
@@ -145,7 +140,7 @@ pub(crate) fn decode(mut batches: Bytes) -> Vec<Record> {
 pub(crate) fn produce_request(topic: &str, batch: Bytes, acks: i16) -> ProduceRequest {
     let partition = produce_request::PartitionProduceData::default().with_records(Some(batch));
     let topic = produce_request::TopicProduceData::default().with_name(name(topic));
-    let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(PATIENCE.as_millis() as i32);
+    let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(CROWDED_PATIENCE.as_millis() as i32);
     request.with_topic_data(vec![topic.with_partition_data(vec![partition])])
 }
 
@@ -181,7 +176,7 @@ impl Connection {
 
     pub(crate) fn try_open(cluster: &Cluster, node: NodeId) -> Option<Connection> {
         let socket = TcpStream::connect(cluster.config(node).kafka.listen?).ok()?;
-        socket.set_read_timeout(Some(PATIENCE)).and(socket.set_nodelay(true)).unwrap();
+        socket.set_read_timeout(Some(CROWDED_PATIENCE)).and(socket.set_nodelay(true)).unwrap();
         Some(Connection { node, socket })
     }
 

@@ -14,4 +14,6 @@ mod proxy;
 mod records;
 mod space;
 mod streams;
+#[path = "../support/mod.rs"]
+mod support;
 mod topics;

@@ -70,7 +70,7 @@ fn pipelined_batches_stay_in_order_while_leadership_moves() {
         for sequence in first..first + 5 {
             client.send(9, &produce_request("orders", batch(sequence..sequence + 1, 8), -1));
             if sequence == first + 2 {
-                let _ = operator.transfer(ShardId(6), NodeId(client.node.0 % 3 + 1), PATIENCE);
+                let _ = operator.transfer(ShardId(6), NodeId(client.node.0 % 3 + 1), CROWDED_PATIENCE);
             }
         }
         for offset in (0..5).map_while(|_| client.produced().ok()) {
@@ -81,7 +81,7 @@ fn pipelined_batches_stay_in_order_while_leadership_moves() {
     let records = decode(retry(&cluster, |it| it.fetch("orders", 0)).unwrap());
     assert!(next >= 10 && records.len() >= next as usize, "{next} of {}", records.len());
     assert!((0..).zip(records).all(|(at, it)| it.offset == i64::from(at) && it.value == Some(value(at, 8))));
-    assert!(operator.status(NodeId(1), ShardId(6), PATIENCE).unwrap().elections >= 10);
+    assert!(operator.status(NodeId(1), ShardId(6), CROWDED_PATIENCE).unwrap().elections >= 10);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn batch_behind_a_rejected_one_is_retried_in_order() {
     assert_eq!(next.produce("orders", batch(1..2, 8)), Err(ResponseError::NotLeaderOrFollower));
     let mut operator = Client::connect(cluster.client_options()).unwrap();
     wait_for(&cluster, "the leader changes", || {
-        let _ = operator.transfer(ShardId(6), next.node, PATIENCE);
+        let _ = operator.transfer(ShardId(6), next.node, CROWDED_PATIENCE);
         next.offset("orders", LATEST).ok()
     });
     assert_eq!(next.produce("orders", batch(2..3, 8)), Err(ResponseError::NotLeaderOrFollower));
@@ -142,7 +142,7 @@ fn gateway_and_other_clients_never_share_a_shard() {
     let submit = |cluster: &Cluster, shard| {
         let (mut client, mut completions) = (Client::connect(cluster.client_options()).unwrap(), Vec::new());
         client.submit(Submit::new(ShardId(shard), b"a record")).unwrap();
-        client.poll(PATIENCE, &mut completions);
+        client.poll(CROWDED_PATIENCE, &mut completions);
         completions[0].outcome
     };
     assert!(submit(&cluster, 1).is_committed());

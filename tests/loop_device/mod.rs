@@ -1,35 +1,28 @@
 //! A block device for tests: a loop device over a sparse file.
 #![allow(dead_code, reason = "each test program uses a part")]
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::support::require_success;
 
 #[derive(Debug)]
 pub(crate) struct LoopDevice {
     path: PathBuf,
-    directory: PathBuf,
+    _backing: tempfile::NamedTempFile,
 }
 
 impl LoopDevice {
     /// Creates a device of this size and logical block. Skips if the system does not allow it.
     pub(crate) fn attach(mib: u64, block_bytes: u32) -> Option<LoopDevice> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let directory = std::env::temp_dir().join(format!("plimsoll-loop-{}-{number}", std::process::id()));
-        std::fs::create_dir(&directory).unwrap();
-        let backing = directory.join("backing");
-        File::create(&backing).and_then(|file| file.set_len(mib << 20)).unwrap();
+        let backing = tempfile::NamedTempFile::new().unwrap();
+        backing.as_file().set_len(mib << 20).unwrap();
         let mut losetup = Command::new("losetup");
-        losetup.args(["--find", "--show", "--direct-io=on", "--sector-size", &block_bytes.to_string()]).arg(&backing);
-        let Some(path) = require_success("root and a loop device", &mut losetup) else {
-            std::fs::remove_dir_all(&directory).unwrap();
-            return None;
-        };
-        Some(LoopDevice { path: path.trim().into(), directory })
+        losetup
+            .args(["--find", "--show", "--direct-io=on", "--sector-size", &block_bytes.to_string()])
+            .arg(backing.path());
+        let path = require_success("root and a loop device", &mut losetup)?;
+        Some(LoopDevice { path: path.trim().into(), _backing: backing })
     }
 
     /// Creates an ext4 filesystem on the device. Skips and returns false if that is impossible.
@@ -52,6 +45,5 @@ impl Drop for LoopDevice {
     fn drop(&mut self) {
         // If a killed node's ring still has it open, the kernel removes it a moment later.
         let _ = Command::new("losetup").arg("--detach").arg(&self.path).output();
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }

@@ -16,6 +16,8 @@ use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
 
+use crate::support::cluster_dir;
+
 /// Size of the block device: two segments for each of two lanes, and the device's metadata.
 pub(crate) const DEVICE_MIB: u64 = 37;
 
@@ -52,8 +54,7 @@ impl Kind {
 
     /// Creates the configurations for this content, under a cluster name. Starts no node.
     pub(crate) fn cluster(self, program: &Path, name: &str) -> Cluster {
-        let directory = Cluster::fresh_directory(&std::env::temp_dir(), "fixture").unwrap();
-        let mut cluster = Cluster::new(program, &directory, &self.options()).unwrap();
+        let mut cluster = Cluster::new(program, &cluster_dir("fixture"), &self.options()).unwrap();
         for id in cluster.ids() {
             cluster.reconfigure(id, |config| self.adjust(config, name)).unwrap();
         }

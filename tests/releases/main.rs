@@ -24,7 +24,7 @@ use plimsoll::node::Node;
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};
-use crate::kafka::{PATIENCE, PROGRAM, ResponseError, retry};
+use crate::kafka::{CROWDED_PATIENCE, PROGRAM, ResponseError, retry};
 use crate::loop_device::LoopDevice;
 
 const NODE: NodeId = NodeId(1);
@@ -78,7 +78,7 @@ fn assert_records(cluster: &Cluster) {
         for node in cluster.ids() {
             let mut reader = Reader::open(cluster.client_options(), node, ShardId(shard), Index(first)).unwrap();
             for line in expected.lines() {
-                let record = reader.next_record(PATIENCE).unwrap();
+                let record = reader.next_record(CROWDED_PATIENCE).unwrap();
                 let record = record.unwrap_or_else(|| panic!("node {node} lacks a record of shard {shard}: {line}"));
                 let head = format!("{} {} {} {}", record.id.index, record.id.term, record.timestamp, record.epoch);
                 assert_eq!(record_line(&head, record.payload), line, "node {node}, shard {shard}");
@@ -128,7 +128,7 @@ fn engines_resume_from_their_checkpoints() {
         let tables = fs::read_to_string(checkpoint.path().join("tables")).unwrap();
         let mut applied: u64 = tables.lines().next().unwrap().parse().unwrap();
         assert!((1..TRANSACTIONS).contains(&applied), "the checkpoint has {applied} transactions");
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CROWDED_PATIENCE;
         while applied < TRANSACTIONS {
             assert!(Instant::now() < until, "the replay ends after transaction {applied}");
             replica.wait(Duration::from_millis(100));

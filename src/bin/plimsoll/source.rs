@@ -98,11 +98,10 @@ mod tests {
 
     #[test]
     fn records_of_a_file_add_up_to_it() {
-        let path = std::env::temp_dir().join(format!("plimsoll-source-{}", std::process::id()));
+        let file = tempfile::NamedTempFile::new().unwrap();
         let bytes: Vec<u8> = (0..1000_u32).map(|at| at as u8).collect();
-        std::fs::write(&path, &bytes).unwrap();
-        let source = RecordSource::file(&path, Some(300)).unwrap();
-        std::fs::remove_file(&path).unwrap();
+        std::fs::write(&file, &bytes).unwrap();
+        let source = RecordSource::file(file.path(), Some(300)).unwrap();
         assert_eq!(source.count(), Some(4));
         let (mut whole, mut record) = (Vec::new(), Vec::new());
         for number in 0..4 {

@@ -18,13 +18,13 @@ use crate::address::Address;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, FRAME_HEADER_BYTES, RECORD_BYTES_MAX};
 use crate::log::record::payload_crc;
 use crate::raft::Role;
+use crate::support::PATIENCE;
 use crate::types::{ClusterId, EntryId, Index, LaneId, StoreId, Term, Timestamp};
 use crate::wire::client::{self as wire, Reply, Request, ShardStatus};
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::hello::{Extensions, Greeting, HelloError, Versions, Welcome};
 
 const CLUSTER: ClusterId = ClusterId(7);
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A request that outlives its frame.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -79,7 +79,7 @@ fn a_filesystem_without_direct_writes_is_served_with_a_note() {
         return skip(memory.display());
     }
     over_files(|case| {
-        let fresh = TestStorage::under(memory);
+        let fresh = TestStorage::Directory(temp_dir_in(memory));
         let mut bench = case.open(&fresh);
         let notes = bench.disk.notes().join("\n");
         // Newer kernels support direct writes in memory. Then there is no note.
@@ -175,7 +175,7 @@ fn in_memory_a_segment_is_reserved_whole_and_reads_as_zeros() {
     if !parent.is_dir() {
         return skip(parent.display());
     }
-    let fresh = TestStorage::under(parent);
+    let fresh = TestStorage::Directory(temp_dir_in(parent));
     let mut bench = Bench::open(DiskBackend::Blocking, ReactorKind::Epoll, &fresh);
     bench.prepare(0);
     assert!(bench.read_blocking(0, SEGMENT_BYTES as usize).iter().all(|byte| *byte == 0));

@@ -23,7 +23,7 @@ fn pieces_of_long_writes_arrive_polled_or_not() {
     let cases = [(Ok(()), "writes are polled (IOPOLL)"), (Err("a reason"), "writes wait for an interrupt: a reason")];
     for (polling, note) in cases {
         let device = LoopDevice::attach(48, 512).map(TestStorage::Device);
-        for fresh in [TestStorage::directory(), TestStorage::under("/dev/shm".as_ref())].into_iter().chain(device) {
+        for fresh in [temp_dir(), temp_dir_in("/dev/shm")].map(TestStorage::Directory).into_iter().chain(device) {
             let geometry = DeviceGeometry { transfers: SHORT_TRANSFERS, polling };
             let Some((mut bench, notes)) = open_as(geometry, &fresh) else { return };
             assert_eq!(notes.iter().filter(|it| it.starts_with("writes ")).collect::<Vec<_>>(), [note]);

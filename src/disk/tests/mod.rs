@@ -9,7 +9,7 @@ mod loop_device;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use self::loop_device::LoopDevice;
@@ -18,7 +18,7 @@ use super::*;
 use crate::io::Parker;
 use crate::io::pool::Slice;
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::support::{require, skip};
+use crate::support::{PATIENCE, TempDir, require, skip, temp_dir, temp_dir_in};
 use crate::types::{ClusterId, NodeId, StoreId};
 
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -26,7 +26,7 @@ const BLOCK: usize = BLOCK_BYTES_MAX;
 
 /// Fresh storage for a disk, removed after the test.
 enum TestStorage {
-    Directory(PathBuf),
+    Directory(TempDir),
     Device(LoopDevice),
     /// A real device. See [`test_device`].
     RealDevice(PathBuf),
@@ -39,20 +39,12 @@ fn test_device() -> Option<PathBuf> {
 
 impl TestStorage {
     fn directory() -> TestStorage {
-        TestStorage::under(&std::env::temp_dir())
-    }
-
-    fn under(parent: &Path) -> TestStorage {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = parent.join(format!("plimsoll-disk-{}-{number}", std::process::id()));
-        std::fs::create_dir(&path).unwrap();
-        TestStorage::Directory(path)
+        TestStorage::Directory(temp_dir())
     }
 
     fn path(&self) -> &Path {
         match self {
-            TestStorage::Directory(path) => path,
+            TestStorage::Directory(directory) => directory.path(),
             TestStorage::Device(device) => device.path(),
             TestStorage::RealDevice(path) => path,
         }
@@ -61,20 +53,12 @@ impl TestStorage {
     /// Returns the options for a disk here. Claims a device, and formats it if it is empty.
     fn options(&self) -> DiskOptions {
         let place = match self {
-            TestStorage::Directory(path) => DiskLocation::Directory(path.clone()),
+            TestStorage::Directory(directory) => DiskLocation::Directory(directory.path().to_owned()),
             TestStorage::Device(_) | TestStorage::RealDevice(_) => {
                 DiskLocation::Device(Arc::new(claim(self.path())), LaneId(0))
             }
         };
         DiskOptions { location: place, segment_bytes: SEGMENT_BYTES }
-    }
-}
-
-impl Drop for TestStorage {
-    fn drop(&mut self) {
-        if let TestStorage::Directory(path) = self {
-            std::fs::remove_dir_all(path).unwrap();
-        }
     }
 }
 
@@ -108,7 +92,7 @@ impl Bench {
 
     /// Blocks until `count` events have arrived.
     fn events(&mut self, count: usize) -> Vec<DiskEvent> {
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         let mut events = Vec::new();
         while events.len() < count {
             assert!(Instant::now() < until, "{} of {count} events: {events:?}", events.len());
@@ -396,7 +380,7 @@ fn reads_and_the_making_of_segments_go_on_beside_writes() {
             }
             assert_eq!((written, read), (4, 1));
         }
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         while bench.disk.segments().unwrap().len() < 2 && Instant::now() < until {
             bench.reactor.park(Duration::from_millis(20));
         }
@@ -453,7 +437,7 @@ fn no_write_completes_after_a_failed_one() {
         }
         bench.reactor.submit_io();
         let mut events = Vec::new();
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + PATIENCE;
         while !matches!(events.last(), Some(DiskEvent::Failed(_))) && Instant::now() < until {
             bench.reactor.park(Duration::from_millis(100));
             bench.disk.poll(&mut |event| events.push(event));

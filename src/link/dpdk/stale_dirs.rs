@@ -43,17 +43,17 @@ mod tests {
     /// Fixed: hundreds of killed nodes had left hundreds of megabytes.
     #[test]
     fn only_directories_of_dead_processes_are_removed() {
-        let runtime = std::env::temp_dir().join(format!("plimsoll-leftovers-{}", std::process::id()));
+        let directory = crate::support::temp_dir();
+        let runtime = directory.path();
         let gone = format!("{PREFIX}{}", u32::MAX);
         let lives = format!("{PREFIX}{}", std::process::id());
         for name in [gone.as_str(), lives.as_str(), "rte", "plimsoll-mine"] {
             fs::create_dir_all(runtime.join(name)).unwrap();
             fs::write(runtime.join(name).join(LOCK_FILE), "x").unwrap();
         }
-        remove_stale(&runtime);
+        remove_stale(runtime);
         let is_left = |name: &str| runtime.join(name).exists();
         assert!(!is_left(&gone));
         assert!(is_left(&lives) && is_left("rte") && is_left("plimsoll-mine"));
-        fs::remove_dir_all(&runtime).unwrap();
     }
 }

@@ -95,8 +95,8 @@ impl<T> fmt::Debug for SetupThreads<T> {
 mod tests {
     use super::*;
     use crate::io::Parker as _;
-    use crate::link::tests::PATIENCE;
     use crate::os::reactor::{Reactor, ReactorKind};
+    use crate::support::PATIENCE;
 
     #[test]
     fn sleeping_job_delays_neither_the_lane_nor_other_jobs() {

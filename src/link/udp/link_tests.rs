@@ -8,8 +8,9 @@ use crate::io::PeerTransport;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::link::datagram::tests::net::{frame, number};
 use crate::link::datagram::{self, DatagramLink};
-use crate::link::tests::{PATIENCE, TestNode, identity, on_every_reactor, pump};
+use crate::link::tests::{TestNode, identity, on_every_reactor, pump};
 use crate::os::reactor::ReactorKind;
+use crate::support::PATIENCE;
 
 type Node = TestNode<DatagramLink<UdpCarrier>>;
 

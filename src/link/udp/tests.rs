@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::io::Parker;
-use crate::link::tests::{PATIENCE, TestClock, on_every_reactor};
+use crate::link::tests::{TestClock, on_every_reactor};
 use crate::os::reactor::ReactorKind;
-use crate::support::{require, skip};
+use crate::support::{PATIENCE, require, skip};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TestEvent {

@@ -11,6 +11,7 @@ use super::fetch::{FetchError, Fetcher};
 use super::serve::send_checkpoint;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::security::FrameSocket;
+use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
 use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId};
 use crate::wire::checkpoint::PIECE_BYTES_MAX;
@@ -41,26 +42,18 @@ fn tables() -> Vec<u8> {
 }
 
 /// The checkpoints of a node, in a fresh directory.
-struct Disk(CheckpointStore);
+struct Disk(CheckpointStore, #[expect(dead_code, reason = "removes the files")] TempDir);
 
 impl Disk {
-    fn new(test: &str, node: u32) -> Disk {
-        let directory = std::env::temp_dir().join(format!("plimsoll-transfer-{test}-{node}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&directory);
-        fs::create_dir(&directory).unwrap();
-        Disk(CheckpointStore::new(directory))
+    fn new() -> Disk {
+        let directory = temp_dir();
+        Disk(CheckpointStore::new(directory.path().to_owned()), directory)
     }
 
     /// Starts the fetcher of node 1 on this disk.
     fn fetcher(&self, peers: &[&Peer]) -> Fetcher {
         let peers = peers.iter().map(|peer| (peer.node, peer.address.into())).collect();
         Fetcher::new(identity(1), peers, self.0.clone(), None)
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(self.0.directory());
     }
 }
 
@@ -74,8 +67,8 @@ struct Peer {
 }
 
 impl Peer {
-    fn start(test: &str, node: u32) -> Peer {
-        let (disk, listener) = (Disk::new(test, node), TcpListener::bind("127.0.0.1:0").unwrap());
+    fn start(node: u32) -> Peer {
+        let (disk, listener) = (Disk::new(), TcpListener::bind("127.0.0.1:0").unwrap());
         let (address, connection) = (listener.local_addr().unwrap(), Arc::<Mutex<_>>::default());
         let (store, current) = (disk.0.clone(), Arc::clone(&connection));
         let server = std::thread::spawn(move || {
@@ -133,7 +126,7 @@ fn assert_whole(checkpoint: &Checkpoint) {
 
 #[test]
 fn transfer_that_is_cut_at_every_tenth_piece_fetches_each_piece_once() {
-    let (peer, disk) = (Peer::start("cut", 2), Disk::new("cut", 1));
+    let (peer, disk) = (Peer::start(2), Disk::new());
     let (mut fetcher, mut pieces) = (disk.fetcher(&[&peer]), 0);
     let cut = |piece: usize| {
         if piece.is_multiple_of(10) {
@@ -152,7 +145,7 @@ fn transfer_that_is_cut_at_every_tenth_piece_fetches_each_piece_once() {
 
 #[test]
 fn transfer_continues_from_another_peer_when_its_source_ends() {
-    let (first, second, disk) = (Peer::start("source", 2), Peer::start("source", 3), Disk::new("source", 1));
+    let (first, second, disk) = (Peer::start(2), Peer::start(3), Disk::new());
     let (mut fetcher, mut pieces) = (disk.fetcher(&[&first, &second]), 0);
     let mut first = Some(first);
     let kill = |piece| {
@@ -166,7 +159,7 @@ fn transfer_continues_from_another_peer_when_its_source_ends() {
 
 #[test]
 fn restarted_node_continues_its_transfer() {
-    let (peer, disk) = (Peer::start("restart", 2), Disk::new("restart", 1));
+    let (peer, disk) = (Peer::start(2), Disk::new());
     let mut pieces = 0;
     // The second process ends after the last piece, before the checkpoint has its final name.
     for last in [12, PIECES] {
@@ -180,7 +173,7 @@ fn restarted_node_continues_its_transfer() {
 /// A regression test: the node fetched the whole checkpoint once a second, and advised to delete its own directory.
 #[test]
 fn damaged_checkpoint_is_fetched_once_and_its_peer_is_named() {
-    let (peer, disk) = (Peer::start("damaged", 2), Disk::new("damaged", 1));
+    let (peer, disk) = (Peer::start(2), Disk::new());
     let mut decayed = tables();
     decayed[1000] ^= 1;
     fs::write(peer.save(10), decayed).unwrap();

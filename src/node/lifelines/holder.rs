@@ -138,9 +138,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::support::require;
-
-    const PATIENCE: Duration = Duration::from_secs(60);
+    use crate::support::{PATIENCE, require};
 
     /// Returns a socket that is reset when it is closed, like a new lifeline, and its other end.
     fn connection() -> (TcpStream, TcpStream) {

@@ -446,13 +446,7 @@ pub(crate) fn random_u64() -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-
-    fn fresh_directory(name: &str) -> PathBuf {
-        let path = std::env::temp_dir().join(format!("plimsoll-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap();
-        path
-    }
+    use crate::support::temp_dir;
 
     fn opened(path: &Path) -> DataDir {
         DataDir {
@@ -470,8 +464,9 @@ mod tests {
 
     #[test]
     fn peers_are_written_down_once_they_have_promised_something() {
-        let path = fresh_directory("peers");
-        let dir = opened(&path);
+        let directory = temp_dir();
+        let path = directory.path();
+        let dir = opened(path);
         let incarnation = dir.incarnation;
         dir.peers.lock().connected(NodeId(2), StoreId(111), incarnation);
         dir.peers.lock().connected(NodeId(3), StoreId(222), incarnation);
@@ -480,7 +475,7 @@ mod tests {
         let pinned = Some(StoreIncarnation { store: StoreId(222), incarnation });
         let record =
             PeerRecord { node: NodeId(3), pinned, joined: Vec::new(), seen: Vec::from_iter(pinned), current: None };
-        assert_eq!(read_peers(&path).unwrap().0, std::slice::from_ref(&record));
+        assert_eq!(read_peers(path).unwrap().0, std::slice::from_ref(&record));
 
         // Node 3 joins again with another directory.
         let joined = StoreId(0x5_0000_0001);
@@ -491,14 +486,14 @@ mod tests {
         dir.write_peers().unwrap();
         let joined = vec![StoreIncarnation { store: joined, incarnation }];
         let seen = [record.seen.clone(), joined.clone()].concat();
-        assert_eq!(read_peers(&path).unwrap().0, [PeerRecord { joined, seen, ..record }]);
-        let _ = fs::remove_dir_all(&path);
+        assert_eq!(read_peers(path).unwrap().0, [PeerRecord { joined, seen, ..record }]);
     }
 
     #[test]
     fn a_running_node_raises_its_incarnation_once_a_peer_has_connected() {
-        let path = fresh_directory("raise");
-        let dir = opened(&path);
+        let directory = temp_dir();
+        let path = directory.path();
+        let dir = opened(path);
         let raised = || {
             dir.raise_incarnation().unwrap();
             dir.number.load(Ordering::Relaxed)
@@ -508,21 +503,20 @@ mod tests {
         assert_eq!([raised(), raised()], [RUNNING_STEP, 2 * RUNNING_STEP]);
         dir.freeze_incarnation();
         assert_eq!(raised(), 2 * RUNNING_STEP, "an older copy does not rise");
-        assert_eq!(increment_incarnation(&path, 1).unwrap(), 2 * RUNNING_STEP);
-        let _ = fs::remove_dir_all(&path);
+        assert_eq!(increment_incarnation(path, 1).unwrap(), 2 * RUNNING_STEP);
     }
 
     #[test]
     fn each_opening_raises_the_incarnation() {
-        let path = fresh_directory("incarnation");
-        assert_eq!((increment_incarnation(&path, 1).unwrap(), increment_incarnation(&path, 1).unwrap()), (1, 2));
+        let directory = temp_dir();
+        let path = directory.path();
+        assert_eq!((increment_incarnation(path, 1).unwrap(), increment_incarnation(path, 1).unwrap()), (1, 2));
         assert_eq!(fs::read_to_string(path.join("incarnation")).unwrap(), "0000000002\n");
         fs::write(path.join(OLDER_COPY), "").unwrap();
-        assert_eq!(increment_incarnation(&path, 1).unwrap(), 2, "starts of an older copy do not count");
+        assert_eq!(increment_incarnation(path, 1).unwrap(), 2, "starts of an older copy do not count");
         fs::remove_file(path.join(OLDER_COPY)).unwrap();
         fs::write(path.join("incarnation"), "two").unwrap();
-        let error = increment_incarnation(&path, 1).unwrap_err().to_string();
+        let error = increment_incarnation(path, 1).unwrap_err().to_string();
         assert!(error.contains("incarnation") && error.contains("two"), "{error}");
-        let _ = fs::remove_dir_all(&path);
     }
 }

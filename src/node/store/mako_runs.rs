@@ -154,20 +154,15 @@ fn set_aside(directory: &Path, kind: &str) -> Result<Option<PathBuf>, StartError
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::support::{TempDir, temp_dir};
     use crate::types::NodeId;
 
     /// A directory DATA, with two partitions.
-    struct Data(PathBuf);
+    struct Data(TempDir);
 
     impl Data {
-        fn new(test: &str) -> Data {
-            let root = std::env::temp_dir().join(format!("plimsoll-runs-{test}-{}", std::process::id()));
-            let _ = fs::remove_dir_all(&root);
-            Data(root)
-        }
-
         fn store(&self, path: &str, cluster: &str, shards: u32, founding: u64) -> PathBuf {
-            let directory = self.0.join(path);
+            let directory = self.0.path().join(path);
             fs::create_dir_all(&directory).unwrap();
             let identity = format!("cluster = \"{}\"\nshards = {shards}\nnode = 1\n", hex(cluster_id(cluster).0));
             fs::write(directory.join("identity.toml"), identity).unwrap();
@@ -176,38 +171,32 @@ mod tests {
         }
 
         fn begin(&self, process: &str) -> Result<RunStart, StartError> {
-            let mut config = Config::new("today", NodeId(1), self.0.join("shard-0").join(process), Vec::new());
+            let mut config = Config::new("today", NodeId(1), self.0.path().join("shard-0").join(process), Vec::new());
             config.shards = 3;
-            begin(&config, &self.0, "mako-0")
+            begin(&config, self.0.path(), "mako-0")
         }
 
         fn has_log(&self, path: &str) -> bool {
-            self.0.join(path).join("identity.toml").exists()
-        }
-    }
-
-    impl Drop for Data {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
+            self.0.path().join(path).join("identity.toml").exists()
         }
     }
 
     #[test]
     fn logs_of_both_releases_are_named_and_set_aside() {
-        let data = Data::new("releases");
+        let data = Data(temp_dir());
         data.store("p1", "mako", 2, 0);
         data.store("shard-0/p1", "mako-0", 2, 0);
         let start = data.begin("p1").unwrap();
         assert!(!start.continues && !data.has_log("p1") && !data.has_log("shard-0/p1"));
         assert_eq!(start.notes.len(), 2);
         for (note, aside) in start.notes.iter().zip(["p1.earlier-1", "shard-0/p1.earlier-1"]) {
-            assert!(data.has_log(aside) && note.contains(data.0.join(aside).to_str().unwrap()), "{note}");
+            assert!(data.has_log(aside) && note.contains(data.0.path().join(aside).to_str().unwrap()), "{note}");
         }
     }
 
     #[test]
     fn log_of_a_running_node_stays() {
-        let data = Data::new("running");
+        let data = Data(temp_dir());
         let _lock = lock(&data.store("shard-0/p1", "mako-0", 2, 0)).unwrap();
         assert!(matches!(data.begin("p1"), Err(StartError::DataDirLocked { .. })));
         assert!(data.has_log("shard-0/p1"));
@@ -215,7 +204,7 @@ mod tests {
 
     #[test]
     fn each_ended_run_is_kept_under_its_own_name() {
-        let data = Data::new("ended");
+        let data = Data(temp_dir());
         for run in 1..=2 {
             record_end(&data.store("shard-0/p1", "today", 7, run), true).unwrap();
             assert!(!data.begin("p1").unwrap().continues);
@@ -225,7 +214,7 @@ mod tests {
 
     #[test]
     fn process_that_missed_the_end_learns_it_from_another_one() {
-        let data = Data::new("missed");
+        let data = Data(temp_dir());
         record_end(&data.store("shard-0/p1", "today", 3, 5), true).unwrap();
         data.store("shard-0/p2", "today", 3, 5);
         assert!(!data.begin("p2").unwrap().continues);
@@ -235,7 +224,7 @@ mod tests {
 
     #[test]
     fn log_after_the_end_marks_continues_the_run() {
-        let data = Data::new("continued");
+        let data = Data(temp_dir());
         let directory = data.store("shard-0/p1", "today", 3, 5);
         record_end(&directory, true).unwrap();
         record_end(&directory, false).unwrap();
@@ -244,7 +233,7 @@ mod tests {
 
     #[test]
     fn unfinished_run_with_other_partitions_is_rejected() {
-        let data = Data::new("partitions");
+        let data = Data(temp_dir());
         data.store("shard-0/p1", "today", 2, 5);
         let error = data.begin("p1").unwrap_err().to_string();
         assert!(error.contains("with 1 partitions, and Mako's files have 2"), "{error}");

@@ -145,15 +145,14 @@ mod tests {
     /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
     #[test]
     fn reload_does_not_allow_plain_connections() {
-        let directory = std::env::temp_dir().join(format!("plimsoll-credentials-{}", std::process::id()));
-        let files = Authority::open(&directory, "books").unwrap().issue_for_node("node1", None).unwrap();
+        let directory = crate::support::temp_dir();
+        let files = Authority::open(directory.path(), "books").unwrap().issue_for_node("node1", None).unwrap();
         let (ca, certificate, key) = (files.authorities, files.certificate, files.key);
         let sealed = SecurityConfig { ca, certificate, key, required: true, ..SecurityConfig::default() };
         let mut config = Config { security: sealed, ..Config::example(1, 1) };
         let security = SharedSecurity::load(&config).unwrap().unwrap();
         config.security.required = false;
         security.reload(&config).unwrap();
-        std::fs::remove_dir_all(directory).unwrap();
         assert!(!security.get().accepts_plain);
     }
 }

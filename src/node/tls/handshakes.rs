@@ -473,9 +473,9 @@ mod tests {
     use crate::node::tls::authority::Authority;
 
     /// A thread's state with one port, and the lane's end of the port. Plain connections are accepted, too.
-    fn handshakes(name: &str) -> (HandshakeLoop, SecurePort) {
-        let directory = std::env::temp_dir().join(format!("plimsoll-handshakes-{name}-{}", std::process::id()));
-        let files = Authority::open(&directory, "books").unwrap().issue_for_node("node1", None).unwrap();
+    fn handshakes() -> (HandshakeLoop, SecurePort) {
+        let directory = crate::support::temp_dir();
+        let files = Authority::open(directory.path(), "books").unwrap().issue_for_node("node1", None).unwrap();
         let config = SecurityConfig {
             ca: files.authorities,
             certificate: files.certificate,
@@ -484,7 +484,6 @@ mod tests {
             ..SecurityConfig::default()
         };
         let security = SharedSecurity::load(&Config { security: config, ..Config::example(1, 1) }).unwrap().unwrap();
-        std::fs::remove_dir_all(directory).unwrap();
         let mut handshakes = Handshakes::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let source = handshakes.secure(ConnectionSource::Listener(listener), false).unwrap();
@@ -502,7 +501,7 @@ mod tests {
     /// Regression: on a busy machine, connections failed although their other end had answered in time.
     #[test]
     fn bytes_that_arrived_before_the_thread_ran_are_in_time() {
-        let (mut handshakes, port) = handshakes("late");
+        let (mut handshakes, port) = handshakes();
         let mut client = connect(&mut handshakes, &port);
         client.write_all(b"PLM1").unwrap();
         let late = handshakes.pending[0].deadline + HANDSHAKE_TIMEOUT;
@@ -518,7 +517,7 @@ mod tests {
     /// Regression: strangers used up all descriptors while a lane was busy.
     #[test]
     fn busy_lane_gets_a_bounded_number_of_connections() {
-        let (mut handshakes, port) = handshakes("queue");
+        let (mut handshakes, port) = handshakes();
         for _ in 0..tcp::HANDSHAKES_MAX + 3 {
             let mut client = connect(&mut handshakes, &port);
             client.write_all(b"PLM1").unwrap();
@@ -531,7 +530,7 @@ mod tests {
     /// Regression: the log had a line per second for each peer that was down.
     #[test]
     fn peer_without_keys_is_reported_once() {
-        let (mut handshakes, port) = handshakes("report");
+        let (mut handshakes, port) = handshakes();
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for _ in 0..3 {
             let request = DialRequest { port: 0, peer: NodeId(2), address: closed.into(), is_for_datagrams: true };
@@ -546,7 +545,7 @@ mod tests {
     /// Regression: the end of any other handshake could make the newest one look like the oldest.
     #[test]
     fn oldest_handshake_gives_way() {
-        let (mut handshakes, port) = handshakes("oldest");
+        let (mut handshakes, port) = handshakes();
         let clients = [(); 3].map(|()| connect(&mut handshakes, &port));
         drop(clients);
         let second = handshakes.pending[1].deadline;
@@ -559,7 +558,7 @@ mod tests {
     /// Regression: many connections at the port for clients kept nodes from connecting with each other.
     #[test]
     fn clients_give_way_before_peers() {
-        let (mut handshakes, port) = handshakes("peers");
+        let (mut handshakes, port) = handshakes();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let _peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use super::*;
-
-/// Longer than any operation takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::PATIENCE;
 
 /// Runs a test over epoll, and over io_uring in every mode that this system allows.
 fn over_each(test: impl Fn(Reactor)) {
@@ -464,7 +462,7 @@ fn foreign_changes_to_the_eventfd_never_block_the_lane() {
                 done.send(theirs).unwrap();
             }
         });
-        let theirs = ended.recv_timeout(Duration::from_secs(20)).expect("no thread blocks");
+        let theirs = ended.recv_timeout(PATIENCE).expect("no thread blocks");
         // The full eventfd is reported and emptied. After that it works as before.
         let begun = Instant::now();
         reactor.park(Duration::from_secs(20));

@@ -8,9 +8,9 @@ use plimsoll::machine::Replicated;
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use super::counter::Counter;
-use super::{WAIT, commit, first_entry, options, restart, run, short_log, start, wrap_around};
+use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
 use crate::proxy::Proxies;
-use crate::{cluster, stable, wait_for};
+use crate::{PATIENCE, cluster, stable, wait_for};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -20,7 +20,7 @@ fn reader_that_has_seen_every_record_passes_dropped_entries() {
     let file = cluster.directory().join("counter");
     let mut counter = Replicated::open(options(&cluster), SHARD, Counter::default(), None).unwrap();
     let last = counter.submit(&7_i64.to_le_bytes()).unwrap();
-    assert_eq!(counter.apply_next(WAIT).unwrap(), Some((last, 7)));
+    assert_eq!(counter.apply_next(PATIENCE).unwrap(), Some((last, 7)));
     counter.save(&file).unwrap();
     counter.release().unwrap();
     // The release and the next leader's first entry follow the record.
@@ -42,7 +42,7 @@ fn reader_at_the_end(cluster: &Cluster) -> (Reader, Client) {
     let mut client = Client::connect(options(cluster)).unwrap();
     commit(&mut client, Submit::new(SHARD, b"before"));
     let mut reader = Reader::open_any(options(cluster), SHARD, Index(1)).unwrap();
-    assert_eq!(reader.next_record(WAIT).unwrap().unwrap().payload, b"before");
+    assert_eq!(reader.next_record(PATIENCE).unwrap().unwrap().payload, b"before");
     (reader, client)
 }
 
@@ -57,11 +57,11 @@ fn reader_leaves_a_node_that_is_cut_off() {
     proxies.cut(alone);
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != alone).collect();
     wait_for("the others have a leader", || {
-        client.status(others[0], SHARD, WAIT).unwrap().leader.is_some_and(|leader| leader != alone)
+        client.status(others[0], SHARD, PATIENCE).unwrap().leader.is_some_and(|leader| leader != alone)
     });
     commit(&mut client, Submit::new(SHARD, b"after"));
     // One long wait.
-    assert_eq!(reader.next_record(WAIT).unwrap().map(|record| record.payload), Some(&b"after"[..]));
+    assert_eq!(reader.next_record(PATIENCE).unwrap().map(|record| record.payload), Some(&b"after"[..]));
     assert_ne!(reader.node(), alone);
 }
 
@@ -82,6 +82,6 @@ fn reader_leaves_a_node_that_is_removed() {
         reader.node() != removed
     });
     for _ in read..written {
-        assert_eq!(reader.next_record(WAIT).unwrap().unwrap().payload, b"after");
+        assert_eq!(reader.next_record(PATIENCE).unwrap().unwrap().payload, b"after");
     }
 }

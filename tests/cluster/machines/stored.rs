@@ -10,8 +10,8 @@ use plimsoll::node::Config;
 use plimsoll::types::{Index, NodeId, ShardId, crc32c};
 
 use super::counter::Counter;
-use super::{WAIT, commit, first_entry, options, restart, run, short_log, start, wrap_around};
-use crate::cluster;
+use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
+use crate::{PATIENCE, cluster};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -29,7 +29,7 @@ fn drop_oldest(config: &mut Config) {
 }
 
 fn commit_index(cluster: &Cluster) -> Index {
-    Client::connect(options(cluster)).unwrap().read_index(SHARD, WAIT).unwrap().1
+    Client::connect(options(cluster)).unwrap().read_index(SHARD, PATIENCE).unwrap().1
 }
 
 #[test]
@@ -87,10 +87,10 @@ fn machine_releases_no_entry_of_another_program() {
         assert!(warning.contains(&format!("would release entry {foreign}")), "{warning}");
     }
     run(&cluster, 2, "kv store");
-    assert!(!client.releases_state(SHARD, Index(u64::MAX), WAIT).unwrap(), "no state is stored");
+    assert!(!client.releases_state(SHARD, Index(u64::MAX), PATIENCE).unwrap(), "no state is stored");
     run(&cluster, 0, &format!("release --shard 0 --through {foreign}"));
     assert_eq!(run(&cluster, 0, "kv put door open --state file").1, "");
-    assert!(client.releases_state(SHARD, Index(u64::MAX), WAIT).unwrap());
+    assert!(client.releases_state(SHARD, Index(u64::MAX), PATIENCE).unwrap());
 
     let open = || Replicated::open(options(&cluster), ShardId(1), Counter::default(), None).unwrap();
     let mut counter = open();
@@ -98,13 +98,13 @@ fn machine_releases_no_entry_of_another_program() {
     counter.store().unwrap();
     let (_, error) = run(&cluster, 2, "kv put door open --shard 1");
     assert!(error.contains("belongs to another kind of state machine"), "{error}");
-    let through = client.read_index(ShardId(1), WAIT).unwrap().1;
+    let through = client.read_index(ShardId(1), PATIENCE).unwrap().1;
     let (_, error) = run(&cluster, 2, &format!("release --shard 1 --through {through}"));
     assert!(error.contains("give it up with --force"), "{error}");
     // A program that keeps a file releases everything that it has applied.
     counter.execute(&1_i64.to_le_bytes()).unwrap();
     counter.release().unwrap();
-    assert!(client.releases_state(ShardId(1), Index(u64::MAX), WAIT).unwrap(), "a state follows the release");
+    assert!(client.releases_state(ShardId(1), Index(u64::MAX), PATIENCE).unwrap(), "a state follows the release");
     assert_eq!(open().read().unwrap().0, 6);
 }
 
@@ -155,7 +155,7 @@ fn complete_state_is_found_among_commands_and_parts_of_a_dead_process() {
     for range in [0..20, 20..45, 20..45, 45..of_alive.len()] {
         commit_part(client, alive, &of_alive, range);
     }
-    client.release(SHARD, alive.previous(), WAIT).unwrap();
+    client.release(SHARD, alive.previous(), PATIENCE).unwrap();
     commit(client, Submit::new(SHARD, &put(b"c", b"3")));
     let also_dead = commit_part(client, Index::ZERO, &[], 0..0);
     commit_part(client, also_dead, &of_dead, 0..40);
@@ -167,7 +167,7 @@ fn complete_state_is_found_among_commands_and_parts_of_a_dead_process() {
     assert_eq!(Vec::from_iter(std::iter::from_fn(next)), [put(b"a", b"1"), put(b"b", b"2"), put(b"c", b"3")]);
 
     // Another program releases the marker, so the next command stores the state again.
-    client.release(SHARD, dead, WAIT).unwrap();
+    client.release(SHARD, dead, PATIENCE).unwrap();
     run(&cluster, 0, "kv put d 4");
     wrap_around(&cluster);
     assert_eq!(run(&cluster, 0, "kv list").0, "a 1\nb 2\nc 3\nd 4\n");
@@ -213,7 +213,7 @@ fn copies_store_at_once_while_others_open_and_the_leader_is_killed() {
     assert!(expected.get(&[0]) == Some(&[ROUNDS - 1]) && expected.get(&[1]) == Some(&[ROUNDS - 1]));
     assert!(open(&cluster).read().unwrap() == expected, "a new copy differs");
     wrap_around(&cluster);
-    let error = std::iter::repeat_with(|| idle.apply_next(WAIT)).find_map(Result::err).unwrap();
+    let error = std::iter::repeat_with(|| idle.apply_next(PATIENCE)).find_map(Result::err).unwrap();
     assert!(matches!(error, MachineError::Missing { .. }), "a watcher learns that it misses commands: {error}");
     assert!(idle.read().unwrap() == expected, "the idle copy differs");
 }

@@ -7,6 +7,7 @@ use plimsoll::engine::{Engine, SafeRecord, StopCause, SubmitFate, Takeover, Take
 use plimsoll::node::Node;
 use plimsoll::types::Stamp;
 
+use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
 /// An engine fails when it applies its own record with this content.
@@ -127,21 +128,9 @@ impl Drop for Member {
     }
 }
 
-/// Waits until `find` returns a value.
-pub(super) fn wait_for<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = find() {
-            return found;
-        }
-        assert!(Instant::now() < until, "waited in vain for {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 /// Waits until one of the engines leads. Returns its position and its epoch.
 pub(super) fn leader(members: &[Member]) -> (usize, Epoch) {
-    wait_for("a leading engine", || {
+    wait_for_some("a leading engine", || {
         members.iter().enumerate().find_map(|(at, member)| Some((at, member.takeover.leading()?)))
     })
 }
@@ -174,7 +163,7 @@ pub(super) fn assert_equal_tables(members: &[Member], records: u64) {
     for member in members {
         wait_for("all records", || {
             assert_eq!(member.takeover.failure(), None);
-            (member.digest().records >= records).then_some(())
+            member.digest().records >= records
         });
         assert_eq!(member.digest(), Digest { records, ..members[0].digest() });
     }

@@ -8,7 +8,8 @@ use plimsoll::limits::RECORD_BYTES_MAX;
 use plimsoll::node::Node;
 use plimsoll::types::Stamp;
 
-use self::fixture::{Counter, Member, POISON, assert_equal_tables, commit, leader, wait_for};
+use self::fixture::{Counter, Member, POISON, assert_equal_tables, commit, leader};
+use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
 /// The length of records that fill a small log quickly.
@@ -27,7 +28,7 @@ fn engines_take_turns_and_end_with_equal_tables() {
     };
     // The other nodes elect their leaders first.
     let mut members = vec![Member::start(&cluster, 1, prefer_2), Member::start(&cluster, 3, prefer_2)];
-    wait_for("an election", || members[0].takeover.leader());
+    wait_for_some("an election", || members[0].takeover.leader());
     members.push(Member::start(&cluster, 2, prefer_2));
     let (first, epoch) = leader(&members);
     assert!(first == 2 || members[2].observed().led.first().is_some_and(|led| *led < epoch));
@@ -45,12 +46,12 @@ fn engines_take_turns_and_end_with_equal_tables() {
 
     let (former, old_epoch) = leader(&members);
     let next = &members[(former + 1) % 3].takeover;
-    wait_for("an engine that has caught up", || next.is_caught_up().then_some(()));
-    wait_for("the requested lead", || {
+    wait_for("an engine that has caught up", || next.is_caught_up());
+    wait_for_some("the requested lead", || {
         next.request_lead();
         next.leading().filter(|epoch| *epoch > old_epoch)
     });
-    wait_for("the end of the tenure", || members[former].observed().stops.contains(&StopCause::Lost).then_some(()));
+    wait_for("the end of the tenure", || members[former].observed().stops.contains(&StopCause::Lost));
     assert_eq!(members[former].takeover.submit(SHARD, old_epoch, b"late"), Err(SubmitRefusal::NotLeading));
     commit(&members, 2, 10, 100);
     assert_equal_tables(&members, 611);
@@ -72,7 +73,7 @@ fn late_engine_starts_from_a_peers_checkpoint() {
     members.push(Member::start(&cluster, 3, two_streams));
     assert_equal_tables(&members, 200);
     assert!(members[2].observed().loads > 0 && members[2].observed().applied.len() < 200);
-    wait_for("the requested lead", || {
+    wait_for_some("the requested lead", || {
         members[2].takeover.request_lead();
         members[2].takeover.leading()
     });
@@ -114,7 +115,7 @@ fn full_log_delays_records_and_loses_none() {
 fn failed_engine_is_replaced_while_its_node_runs() {
     let cluster = with_streams("takeover-failed", small(3, 2));
     let mut members: Vec<Member> = (1..=3).map(|id| Member::start(&cluster, id, |_| {})).collect();
-    let (at, stamp) = wait_for("a safe record", || {
+    let (at, stamp) = wait_for_some("a safe record", || {
         let (at, epoch) = leader(&members);
         let stamp = members[at].takeover.submit(SHARD, epoch, POISON).ok()?;
         (members[at].takeover.wait(stamp, PATIENCE) != SubmitFate::Dead).then_some((at, stamp))
@@ -140,7 +141,7 @@ fn engine_and_node_in_separate_processes_survive_each_other() {
     let members = [Member::beside(options.clone())];
     let before = commit(&members, 1, 5, 10);
     cluster.kill(NODE).unwrap();
-    wait_for("the end of the tenure", || members[0].observed().stops.first().copied());
+    wait_for_some("the end of the tenure", || members[0].observed().stops.first().copied());
     cluster.start(NODE).unwrap();
     assert!(commit(&members, 1, 5, 10)[0].epoch > before[0].epoch);
     let digest = members[0].digest();
@@ -179,13 +180,13 @@ fn mistakes_are_named() {
     let mut options = node.takeover_options();
     options.streams = 1;
     let narrow = Member::beside(options);
-    let failure = wait_for("the failure", || narrow.takeover.failure()).to_string();
+    let failure = wait_for_some("the failure", || narrow.takeover.failure()).to_string();
     assert!(failure.starts_with("the log has a stream 1, but the engine has only 1 streams"), "{failure}");
     assert_eq!(narrow.takeover.wait_until_leading(PATIENCE), None);
 
     let orphan = Member::beside(node.takeover_options());
     drop(node);
-    assert!(wait_for("the failure", || orphan.takeover.failure()).to_string().starts_with("the node has stopped"));
+    assert!(wait_for_some("the failure", || orphan.takeover.failure()).to_string().starts_with("the node has stopped"));
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn spread_leaders(cluster: &mut Cluster, round: u32) {
     cluster.await_leaders().unwrap();
     let mut operator = Client::connect(cluster.client_options()).unwrap();
     for shard in LED_SHARDS {
-        let _ = operator.transfer(ShardId(shard), NodeId((shard + round / 2) % 3 + 1), PATIENCE);
+        let _ = operator.transfer(ShardId(shard), NodeId((shard + round / 2) % 3 + 1), CROWDED_PATIENCE);
     }
 }
 

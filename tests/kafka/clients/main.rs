@@ -11,6 +11,8 @@ mod harness;
 #[path = "../../cluster/proxy.rs"]
 #[allow(dead_code, reason = "the tests of clusters use the rest")]
 mod proxy;
+#[path = "../../support/mod.rs"]
+mod support;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};

@@ -11,7 +11,7 @@ use crate::configuration::remove_later_keys;
 use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};
 use crate::kafka::{self, retry};
 use crate::loop_device::LoopDevice;
-use crate::operator::wait_for;
+use crate::support::wait_for;
 use crate::{earlier, release, release_directory, release_has};
 
 const NODE: NodeId = NodeId(1);

@@ -24,7 +24,7 @@ fn serve_from(cluster: &Cluster, node: u32, written: &mut i32) -> Connection {
     let mut client = Connection::open(cluster, NodeId(node));
     let committed = wait_for(cluster, "the node leads", || {
         for shard in SHARDS {
-            let _ = operator.transfer(shard, NodeId(node), PATIENCE);
+            let _ = operator.transfer(shard, NodeId(node), CROWDED_PATIENCE);
         }
         client.offset("orders", LATEST).and(client.committed("audit")).ok()
     });

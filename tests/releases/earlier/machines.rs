@@ -8,6 +8,7 @@ use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::output_of;
+use crate::support::PATIENCE;
 use crate::{cluster, earlier, release_has, today};
 
 fn run(program: &Path, cluster: &Cluster, arguments: &str) -> String {
@@ -34,7 +35,7 @@ fn both_commands_share_a_store() {
         assert_eq!(run(&earlier, &cluster, "kv get door --state file"), "shut\n");
         assert_eq!(run(&earlier, &cluster, "read --output hex").lines().count(), 3 * (round + 1));
         let mut client = Client::connect(cluster.client_options()).unwrap();
-        let timeout = std::time::Duration::from_secs(60);
+        let timeout = PATIENCE;
         assert_eq!(client.releases_state(ShardId(0), Index(u64::MAX), timeout).unwrap(), node == today());
         cluster.kill(NodeId(1)).unwrap();
     }

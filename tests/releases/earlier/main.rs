@@ -30,6 +30,8 @@ use std::process::Command;
 
 use plimsoll::local::{Cluster, ClusterOptions};
 
+use crate::support::cluster_dir;
+
 /// Environment variable with the directory in which `tests/releases/run` has built a release.
 const RELEASE_VARIABLE: &str = "PLIMSOLL_RELEASE";
 
@@ -59,8 +61,7 @@ fn release_has(arguments: &str) -> bool {
 
 /// Creates a cluster with configurations that a user of the release could have written. Starts no node.
 fn cluster(program: &Path, options: &ClusterOptions) -> Cluster {
-    let directory = Cluster::fresh_directory(&std::env::temp_dir(), "release").unwrap();
-    let cluster = Cluster::new(program, &directory, options).unwrap();
+    let cluster = Cluster::new(program, &cluster_dir("release"), options).unwrap();
     configuration::remove_later_keys(&cluster);
     cluster
 }

@@ -13,8 +13,8 @@ use plimsoll::node::Config;
 use serde_json::Value;
 
 use crate::fixture::{command, output_of};
-use crate::kafka::PATIENCE;
-use crate::operator::wait_for;
+use crate::kafka::CROWDED_PATIENCE;
+use crate::support::wait_for;
 use crate::{assert_none_lost, cluster, earlier, release_has, today};
 
 /// Routes of all releases.
@@ -126,7 +126,7 @@ fn routes_metrics_and_json_fields_remain() {
     let answers = answers_of_the_release();
     let cluster = start(today());
     // Some metrics appear only after their first measurement.
-    let until = Instant::now() + PATIENCE / 4;
+    let until = Instant::now() + CROWDED_PATIENCE / 4;
     loop {
         let lost: Vec<_> = answers.iter().flat_map(|(name, before)| lost_in(&cluster, name, before)).collect();
         if lost.is_empty() || Instant::now() > until {

@@ -13,20 +13,14 @@ use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::output_of;
 use crate::ledger::Ledger;
-use crate::operator::{documented_commands, follow, wait_for};
+use crate::operator::{documented_commands, follow};
+use crate::support::{KillOnDrop, wait_for};
 use crate::{cluster, earlier, release_has, today};
 
 /// A command of the release, killed if the test fails.
 struct RunningCommand {
-    child: Child,
+    child: KillOnDrop,
     output: PathBuf,
-}
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl RunningCommand {
@@ -37,7 +31,7 @@ impl RunningCommand {
         command.args(arguments).args(["--shard", "1", "--timeout", "60", "--config"]);
         command.arg(cluster.config_path(NodeId(1)));
         command.stdin(Stdio::piped()).stdout(file.try_clone().unwrap()).stderr(file);
-        RunningCommand { child: command.spawn().unwrap(), output }
+        RunningCommand { child: KillOnDrop(command.spawn().unwrap()), output }
     }
 
     fn printed(&self) -> String {

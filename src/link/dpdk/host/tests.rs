@@ -8,11 +8,10 @@ use std::sync::atomic::AtomicU64;
 
 use super::super::{DpdkDevice, DpdkPortOptions, eal};
 use super::*;
+use crate::support::{temp_dir, wait_for};
 
 /// Twice the time after which gates used to open, whatever the driver was doing.
 const DELAY: Duration = Duration::from_millis(200);
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Whether to delay the next log line that reports a disconnected peer.
 static DELAY_NEXT: AtomicBool = AtomicBool::new(false);
@@ -38,14 +37,6 @@ extern "C" fn delaying_sink(level: c_int, line: *const c_char, len_bytes: usize)
         ATTEMPTS_DURING_DELAY.store(ATTEMPTS.load(Ordering::SeqCst) - asked, Ordering::SeqCst);
         BURSTS_DURING_DELAY.store(BURSTS.load(Ordering::SeqCst) - bursts, Ordering::SeqCst);
         DELAYED.store(true, Ordering::SeqCst);
-    }
-}
-
-fn until(what: &str, done: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < PATIENCE, "timed out: {what}");
-        thread::yield_now();
     }
 }
 
@@ -86,9 +77,8 @@ fn lane(options: &DpdkOptions, stop: &AtomicBool) {
 /// Fixed: the gate opened after a fixed time, and a driver without a core then unmapped what a burst was reading.
 #[test]
 fn gate_stays_closed_while_the_driver_disconnects() {
-    let place = std::env::temp_dir().join(format!("plimsoll-gates-{}", std::process::id()));
-    std::fs::create_dir_all(&place).unwrap();
-    let socket = place.join("memif.sock");
+    let place = temp_dir();
+    let socket = place.path().join("memif.sock");
     let (server, client) = (end(socket.to_str().unwrap(), "server"), end(socket.to_str().unwrap(), "client"));
     eal::start(&server.eal, 0).unwrap();
     // SAFETY: the callback lives as long as the process.
@@ -98,24 +88,23 @@ fn gate_stays_closed_while_the_driver_disconnects() {
         scope.spawn(|| lane(&server, &stop));
         let seat = acquire_lane(&client, &[DpdkNetwork::default()], 0).unwrap();
         let host_of = |options: &DpdkOptions| hosts().into_iter().find(|host| host.options == *options);
-        until("both ends are connected", || {
+        wait_for("both ends are connected", || {
             let up = |options| host_of(options).is_some_and(|host| host.ports[0].link.load() == PortState::Up);
             up(&server) && up(&client)
         });
         let before = BURSTS.load(Ordering::SeqCst);
-        until("bursts run", || BURSTS.load(Ordering::SeqCst) > before);
+        wait_for("bursts run", || BURSTS.load(Ordering::SeqCst) > before);
         DELAY_NEXT.store(true, Ordering::SeqCst);
         drop(seat);
-        until("the driver reports the disconnect", || DELAYED.load(Ordering::SeqCst));
+        wait_for("the driver reports the disconnect", || DELAYED.load(Ordering::SeqCst));
         let after = BURSTS.load(Ordering::SeqCst);
-        until("bursts run again", || BURSTS.load(Ordering::SeqCst) > after);
+        wait_for("bursts run again", || BURSTS.load(Ordering::SeqCst) > after);
         let open = host_of(&server).is_some_and(|host| host.ports[0].gate.load(Ordering::SeqCst) == 0);
         stop.store(true, Ordering::Release);
         assert!(open, "the gate must open again");
     });
     // SAFETY: the callback lives as long as the process.
     assert_eq!(unsafe { sys::plimsoll_dpdk_log_to(eal::log_sink) }, 0);
-    std::fs::remove_dir_all(&place).unwrap();
     assert!(ATTEMPTS_DURING_DELAY.load(Ordering::SeqCst) > 0, "the lane attempted bursts");
     assert_eq!(BURSTS_DURING_DELAY.load(Ordering::SeqCst), 0, "a burst ran during the teardown");
 }

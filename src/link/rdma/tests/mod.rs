@@ -18,8 +18,9 @@ use crate::io::pool::BufferPool;
 use crate::io::{Parker, PeerTransport};
 use crate::link::datagram::{Carrier, CarrierEvent};
 use crate::link::tcp::{ConnectionSource, TcpLink, TcpLinkOptions};
-use crate::link::tests::{PATIENCE, identity};
+use crate::link::tests::identity;
 use crate::os::reactor::{Reactor, ReactorKind};
+use crate::support::PATIENCE;
 use crate::types::Time;
 
 /// Whether this machine has an RDMA device. Prints a line if not.

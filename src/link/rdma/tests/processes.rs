@@ -1,16 +1,17 @@
 //! A peer process that is killed and restarted.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::*;
+use crate::support::KillOnDrop;
 
 /// Environment variable with the address of the parent's side channel and the address to listen at.
 const PEER: &str = "PLIMSOLL_TEST_RDMA_PEER";
 
 /// A child process that runs node 2, and its address.
 struct EchoProcess {
-    child: Child,
+    _child: KillOnDrop,
     address: SocketAddr,
 }
 
@@ -28,14 +29,7 @@ impl EchoProcess {
         let address = lines
             .find_map(|line| line.unwrap().split_once("listens at ").map(|(_, address)| address.parse().unwrap()))
             .expect("the other process has ended");
-        EchoProcess { child, address }
-    }
-}
-
-impl Drop for EchoProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        EchoProcess { _child: KillOnDrop(child), address }
     }
 }
 
