@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxies;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, wait_for_some};
 use crate::{cluster, small};
 
 /// On a busy machine a disk may finish no write for half a second. A leader transfers its leadership after an election
@@ -44,6 +44,10 @@ fn assert_one_election(cluster: &mut Cluster) {
     assert!(term <= Term(2), "term {term}");
     quiet(QUIET);
     assert_eq!(agreed(cluster), (term, leader), "leader or term changed{}", cluster.all_log_tails());
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    for id in cluster.ids() {
+        assert_eq!(client.status(id, ShardId(0), PATIENCE).unwrap().elections, 1, "node {id}");
+    }
     let won = |id: NodeId| cluster.log(id).matches(" leads term ").count();
     assert_eq!(cluster.ids().into_iter().map(won).sum::<usize>(), 1, "more than one election");
 }
@@ -68,10 +72,14 @@ fn nodes_started_together_elect_once() {
 fn nodes_started_two_seconds_apart_elect_once() {
     let mut cluster = cluster("apart", &undisturbed());
     cluster.start(NodeId(1)).unwrap();
-    for id in [2, 3] {
-        quiet(Duration::from_secs(2));
-        cluster.start(NodeId(id)).unwrap();
-    }
+    quiet(Duration::from_secs(2));
+    let mut client = wait_for_some("node 1 accepts clients", || Client::connect(cluster.client_options()).ok());
+    let alone = client.status(NodeId(1), ShardId(0), PATIENCE).unwrap();
+    assert_eq!((alone.term, alone.leader, alone.elections), (Term(0), None, 0), "a single node stays in pre-vote");
+    cluster.start(NodeId(2)).unwrap();
+    quiet(Duration::from_secs(2));
+    cluster.await_leaders().unwrap();
+    cluster.start(NodeId(3)).unwrap();
     assert_one_election(&mut cluster);
 }
 

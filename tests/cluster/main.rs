@@ -22,6 +22,7 @@ mod links;
 mod loop_device;
 mod machines;
 mod members;
+mod memory;
 mod metrics;
 mod names;
 mod operator;
@@ -31,6 +32,7 @@ mod proxy;
 mod records;
 mod repair;
 mod security;
+mod shards;
 mod space;
 mod start;
 mod stop;
@@ -38,6 +40,7 @@ mod stop;
 mod support;
 mod survivors;
 mod system_calls;
+mod traffic;
 
 use std::path::Path;
 

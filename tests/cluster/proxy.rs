@@ -30,6 +30,7 @@ struct ProxyState {
     fault_permille: AtomicU32,
     faulted_datagrams: AtomicU64,
     marked_datagrams: AtomicU64,
+    stream_bytes: AtomicU64,
     stopped: AtomicBool,
     sockets: Mutex<Vec<TcpStream>>,
 }
@@ -84,6 +85,11 @@ impl Proxies {
     /// Returns how many datagrams have contained the [`MARKER`].
     pub(crate) fn marked_datagrams(&self) -> u64 {
         self.0.iter().map(|proxy| proxy.shared.marked_datagrams.load(Ordering::SeqCst)).sum()
+    }
+
+    /// Returns how many bytes all TCP connections have carried.
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.0.iter().map(|proxy| proxy.shared.stream_bytes.load(Ordering::SeqCst)).sum()
     }
 
     fn set(&self, node: NodeId, cut: bool) {
@@ -210,6 +216,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, shared: &ProxyState) {
         while shared.cut.load(Ordering::SeqCst) && !shared.stopped.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(1));
         }
+        shared.stream_bytes.fetch_add(len as u64, Ordering::SeqCst);
         if to.write_all(&bytes[..len]).is_err() {
             break;
         }

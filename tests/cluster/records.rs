@@ -10,7 +10,7 @@ use crate::ledger::{await_outcomes, payload};
 use crate::support::PATIENCE;
 use crate::{cluster, small, stable, turn};
 
-fn submit_and_wait(client: &mut Client, submit: Submit<'_>) -> SubmitOutcome {
+pub(crate) fn submit_and_wait(client: &mut Client, submit: Submit<'_>) -> SubmitOutcome {
     let request = client.submit(submit).unwrap();
     client.flush();
     let mut completions = Vec::new();
@@ -36,7 +36,7 @@ fn submit_until_committed(cluster: &Cluster, client: &mut Client, bytes: &[u8]) 
     }
 }
 
-fn read_up_to(cluster: &Cluster, id: NodeId, last: Index) -> Vec<Vec<u8>> {
+pub(crate) fn read_up_to(cluster: &Cluster, id: NodeId, last: Index) -> Vec<Vec<u8>> {
     let mut reader = Reader::open(cluster.client_options(), id, ShardId(0), Index(1)).unwrap();
     let mut records = Vec::new();
     let until = Instant::now() + PATIENCE;

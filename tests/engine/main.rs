@@ -6,6 +6,9 @@
 mod checkpoints;
 mod child;
 mod embedded;
+mod entries;
+mod nodes;
+mod outcomes;
 mod processes;
 mod replicas;
 mod restart;
@@ -15,6 +18,7 @@ mod strict;
 #[path = "../support/mod.rs"]
 mod support;
 mod takeover;
+mod trio;
 mod waits;
 
 use std::path::Path;

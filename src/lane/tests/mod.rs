@@ -1,5 +1,5 @@
-//! A lane over a disk in memory. Here it is the only voter, so durable entries are committed. [`peers`] and [`lessons`]
-//! add peers, [`streams`] adds an engine.
+//! A lane over a disk in memory. Here it is the only voter, so durable entries are committed. [`peers`] adds peers,
+//! [`streams`] adds an engine.
 #![allow(clippy::unwrap_used)]
 
 mod balance;
@@ -10,7 +10,6 @@ mod fairness;
 mod health;
 mod heartbeats;
 mod latencies;
-mod lessons;
 mod link;
 mod order;
 mod peers;
@@ -434,6 +433,21 @@ fn record_with_too_many_parts_is_rejected() {
         bench.send(ALICE, &[Request::Submit(part(1, b"x", (1 << 20) - n))]);
     }
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid)]);
+    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+}
+
+/// The lane rejects the record at its first part, and skips the others.
+#[test]
+fn record_above_the_limit_is_rejected_once() {
+    let mut bench = Bench::new();
+    let payload = [7; 1000];
+    let mut more_bytes = RECORD_BYTES_MAX;
+    for _ in 0..10 {
+        bench.send(ALICE, &[Request::Submit(part(1, &payload, more_bytes))]);
+        more_bytes -= payload.len();
+    }
+    bench.send(ALICE, &[Request::Submit(submit(2, b"the next one"))]);
+    assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid), committed(2, 2)]);
     assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
 }
 

@@ -7,18 +7,13 @@ use plimsoll::limits::{CHUNK_BYTES, FRAME_BYTES_MAX};
 use plimsoll::local::Cluster;
 use plimsoll::types::ShardId;
 
-use crate::nodes::{cluster, small};
-use crate::{PATIENCE, turn};
+use crate::support::resident_bytes;
+use crate::{PATIENCE, cluster, stable, turn};
 
 const IN_FLIGHT: usize = 1024;
 
 fn resident(cluster: &Cluster) -> Vec<u64> {
-    let of = |id| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).unwrap())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        1024 * line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
-    };
-    cluster.ids().into_iter().map(of).collect()
+    cluster.ids().into_iter().map(|id| resident_bytes(cluster.pid(id).unwrap())).collect()
 }
 
 fn commit(client: &mut Client, count: usize, record: &[u8]) {
@@ -40,11 +35,11 @@ fn commit(client: &mut Client, count: usize, record: &[u8]) {
 
 /// A leak grows in every round. A buffer that reaches its final size late grows in only one.
 #[test]
-fn n14_memory_does_not_grow_with_the_length_of_the_run() {
+fn memory_does_not_grow_with_the_length_of_the_run() {
     const ROUNDS: usize = 5;
     const RECORDS: usize = 60_000;
     let _turn = turn();
-    let shape = small();
+    let shape = stable();
     let mut cluster = cluster("flat", &shape);
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();

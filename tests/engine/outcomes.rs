@@ -17,6 +17,7 @@ use crate::nodes::{
     EmbeddedNodes, LogRecord, assert_committed, cluster_with_sockets, connect, poll_outcomes, read, read_all, small,
     submit, submit_all,
 };
+use crate::support::wait_for;
 
 /// The outcomes of one session's records, by serial.
 #[derive(Debug, Default)]
@@ -90,7 +91,7 @@ impl SessionLedger {
 }
 
 #[test]
-fn n03_every_submit_has_one_outcome_on_any_node_and_across_kills() {
+fn every_submit_has_one_outcome_on_any_node_and_across_kills() {
     const IN_FLIGHT: usize = 64;
     let mut cluster = cluster_with_sockets("outcomes", small());
     cluster.start_all().unwrap();
@@ -128,21 +129,8 @@ fn n03_every_submit_has_one_outcome_on_any_node_and_across_kills() {
     all.iter().for_each(|ledger| ledger.check(&log));
 }
 
-fn await_stopped(pid: u32) {
-    let until = Instant::now() + PATIENCE;
-    let is_stopped = |task: std::fs::DirEntry| {
-        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap();
-        // The state follows the name, which is in parentheses and may contain any character.
-        stat.rsplit_once(") ").unwrap().1.starts_with('T')
-    };
-    while !std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().all(|task| is_stopped(task.unwrap())) {
-        assert!(Instant::now() < until, "the process still runs");
-        std::thread::yield_now();
-    }
-}
-
 #[test]
-fn n06_outstanding_counts_submits_without_an_outcome() {
+fn outstanding_counts_submits_without_an_outcome() {
     let node = NodeId(1);
     let mut cluster = cluster_with_sockets("outstanding", ClusterOptions { nodes: 1, ..small() });
     cluster.start_all().unwrap();
@@ -153,7 +141,6 @@ fn n06_outstanding_counts_submits_without_an_outcome() {
     assert_eq!((one.outstanding(), other.outstanding()), (0, 0));
 
     cluster.signal(node, Signal::STOP).unwrap();
-    await_stopped(cluster.pid(node).unwrap());
     for number in 1..=10 {
         submit(&mut one, b"of one", Stamp::ZERO, assert_committed);
         assert_eq!(one.outstanding(), number);
@@ -220,7 +207,7 @@ fn stop_in_time(nodes: Vec<Node>) {
 }
 
 #[test]
-fn n13_node_stopped_under_load_resolves_all_submits() {
+fn node_stopped_under_load_resolves_all_submits() {
     const THREADS: u64 = 3;
     let mut nodes = EmbeddedNodes::start("stop", &small());
     let mut all = Vec::new();
@@ -235,11 +222,7 @@ fn n13_node_stopped_under_load_resolves_all_submits() {
                     scope.spawn(move || load(ring, session, committed))
                 })
                 .collect();
-            let until = Instant::now() + PATIENCE;
-            while committed.load(Ordering::Relaxed) < 1000 {
-                assert!(Instant::now() < until, "nothing commits");
-                std::thread::yield_now();
-            }
+            wait_for("records commit", || committed.load(Ordering::Relaxed) >= 1000);
             // First the leader alone; then all remaining nodes, of which none can transfer its leadership.
             let stopped = if round == 0 { vec![leader] } else { nodes.running() };
             stop_in_time(stopped.into_iter().map(|id| nodes.take_node(id)).collect());
