@@ -255,7 +255,6 @@ impl Source {
 mod tests {
     use std::io::Read as _;
     use std::net::TcpListener;
-    use std::path::PathBuf;
 
     use super::*;
     use crate::config::Config;
@@ -263,19 +262,14 @@ mod tests {
     use crate::node::checkpoints::tests::identity;
     use crate::node::tls::authority::Authority;
     use crate::node::tls::dial::PEER_TIMEOUT;
+    use crate::support::{TempDir, temp_dir};
 
     /// Certificates of one authority, and node 1 with its own. Only `node1.books` and `node2.books` are nodes.
-    struct Certificates(PathBuf);
+    struct Certificates(TempDir);
 
     impl Certificates {
-        fn new(name: &str) -> Certificates {
-            let path = std::env::temp_dir().join(format!("plimsoll-fetch-{name}-{}", std::process::id()));
-            let _ = fs::remove_dir_all(&path);
-            Certificates(path)
-        }
-
         fn of(&self, holder: &str) -> SharedSecurity {
-            let files = Authority::open(&self.0, "books").unwrap().issue_for_node(holder, None).unwrap();
+            let files = Authority::open(self.0.path(), "books").unwrap().issue_for_node(holder, None).unwrap();
             let nodes = ["node1.books", "node2.books"].map(|name| (name.to_owned(), RoleConfig::Node));
             let config = SecurityConfig {
                 ca: files.authorities,
@@ -288,22 +282,16 @@ mod tests {
         }
 
         fn connect(&self, peer: &TcpListener) -> io::Result<FrameSocket> {
-            let store = CheckpointStore::new(self.0.clone());
+            let store = CheckpointStore::new(self.0.path().to_owned());
             let fetcher = Fetcher::new(identity(1), Vec::new(), store, Some(self.of("node1")));
             fetcher.connect(NodeId(2), &peer.local_addr().unwrap().into())
-        }
-    }
-
-    impl Drop for Certificates {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
         }
     }
 
     /// Regression: after a handshake that took too long, the node continued without one.
     #[test]
     fn silent_peer_gets_no_plain_request() {
-        let certificates = Certificates::new("silent");
+        let certificates = Certificates(temp_dir());
         let peer = TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(certificates.connect(&peer).is_err());
         let (mut received, mut socket) = (Vec::new(), peer.accept().unwrap().0);
@@ -314,7 +302,7 @@ mod tests {
     /// Regression: a peer that sent single bytes held up the transfer, because the time limit applied to each read.
     #[test]
     fn handshake_with_a_slow_peer_ends_in_time() {
-        let certificates = Certificates::new("slow");
+        let certificates = Certificates(temp_dir());
         let peer = TcpListener::bind("127.0.0.1:0").unwrap();
         std::thread::scope(|scope| {
             let is_cut_off = scope.spawn(|| {
@@ -336,7 +324,7 @@ mod tests {
     /// Regression: every certificate of the authority was accepted.
     #[test]
     fn checkpoint_comes_only_from_a_certified_node() {
-        let certificates = Certificates::new("roles");
+        let certificates = Certificates(temp_dir());
         let peer = TcpListener::bind("127.0.0.1:0").unwrap();
         let security = certificates.of("engine");
         std::thread::scope(|scope| {
