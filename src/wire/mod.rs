@@ -13,7 +13,7 @@
 //!          28 crc         u32  CRC32C of bytes 0..28 and the table
 //! ```
 //! The frame's checksum covers the table, and the records' own checksums cover the body. So every byte is verified, and
-//! none is summed twice. All numbers are little-endian.
+//! none is summed twice. All numbers are little-endian. `docs/wire-protocol.md` describes all messages.
 
 pub mod attach;
 pub mod checkpoint;
@@ -60,5 +60,7 @@ pub enum DecodeError {
     Field(&'static str),
 }
 
+#[cfg(test)]
+mod manual_tests;
 #[cfg(test)]
 mod tests;
