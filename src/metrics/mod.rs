@@ -29,6 +29,8 @@
 mod families;
 mod health;
 mod lane_metrics;
+#[cfg(test)]
+mod manual_tests;
 mod pages;
 mod registry;
 mod server;

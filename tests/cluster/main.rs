@@ -21,6 +21,7 @@ mod links;
 #[path = "../loop_device/mod.rs"]
 mod loop_device;
 mod machines;
+mod manual;
 mod members;
 mod memory;
 mod metrics;
