@@ -130,7 +130,7 @@ inline void register_for_follower_par_id_return(plimsoll::mako::WatermarkCallbac
 }
 
 /// Registers the callbacks for snapshots of a partition's tables. Call it before `setup2`, in every process. Each process
-/// saves its snapshots whenever a quarter of the space was written, and restores the newest ones when it starts or lacks
+/// saves its snapshots when 30 % of its log cannot be overwritten, and restores the newest ones when it starts or lacks
 /// overwritten logs. Both callbacks run on the partition's worker.
 inline void register_snapshot_callbacks_for_partition(uint32_t par_id, janus::RaftCreateSnapshotFn create, janus::RaftPrepareSnapshotFn prepare) {
     plimsoll::mako::replication().use_snapshots(par_id, {std::move(create), std::move(prepare)});
