@@ -150,6 +150,9 @@ mod client {
     pub(crate) mod submitter;
 }
 mod compat;
+#[cfg(all(doctest, feature = "node"))]
+#[path = "../tests/guides/mod.rs"]
+mod guides;
 #[cfg(feature = "client")]
 mod health;
 #[cfg(all(test, feature = "client"))]

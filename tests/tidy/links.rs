@@ -58,7 +58,7 @@ fn missing_files_and_headings_are_found() {
 }
 
 /// Returns all Markdown files of the repository.
-fn pages() -> Vec<PathBuf> {
+pub(crate) fn pages() -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path()).collect();
     for top in ["bench", "deploy", "docs", "dpdk-bindings", "examples", "include", "src", "tests"] {
         collect(&root().join(top), &mut files);

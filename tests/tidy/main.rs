@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod configuration;
+mod guides;
 mod links;
 mod promises;
 mod prose;

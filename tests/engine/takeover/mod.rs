@@ -192,7 +192,7 @@ fn mistakes_are_named() {
 #[test]
 fn documented_example_runs() {
     let source = include_str!("documented.rs").replace("pub(crate) ", "");
-    assert!(include_str!("../../../docs/engines.md").contains(&format!("```rust\n{source}```")));
+    assert!(include_str!("../../../docs/engines.md").contains(&format!("```rust,no_run\n{source}```")));
     let cluster = with_streams("takeover-documented", small(1, 1));
     std::fs::copy(cluster.config_path(NODE), cluster.directory().join("node.toml")).unwrap();
     let output = std::process::Command::new(std::env::current_exe().unwrap())
