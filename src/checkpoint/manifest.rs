@@ -79,7 +79,8 @@ impl Manifest {
         if end != format!("end {:08x}\n", crc32c(body.as_bytes())) {
             return Err(damaged());
         }
-        let mut lines = body.lines();
+        // A file's name may end with a carriage return.
+        let mut lines = body.split_terminator('\n');
         if lines.next() != Some(TITLE) {
             return Err("its manifest has a format that this build does not read".to_owned());
         }
