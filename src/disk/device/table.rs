@@ -153,7 +153,8 @@ impl SegmentTable {
         *place = Some(segment);
         self.places.insert(segment, slot);
         let number = (slot / SLOTS_PER_BLOCK) as u32;
-        self.generations[number as usize] += 1;
+        // Between equal generations the first copy wins, and that is written first.
+        self.generations[number as usize] = self.generations[number as usize].saturating_add(1);
         number
     }
 
