@@ -55,7 +55,7 @@ struct Arguments {
     /// Explores every course of this number of steps in a small cluster
     #[arg(long, value_name = "STEPS")]
     explore: Option<u32>,
-    /// Fuzzes a target: wire, ethernet, log, raft, datagram, datagram-link, config or kafka; corpus: tests/corpus
+    /// Fuzzes a target of tests/fuzz/targets, such as wire or log, or all of them; corpus: tests/corpus
     #[arg(long, value_name = "TARGET")]
     fuzz: Option<String>,
     /// Duration of --fuzz in seconds
@@ -237,11 +237,11 @@ fn main() -> ExitCode {
 }
 
 fn campaign(arguments: &Arguments) -> fuzz::Campaign {
-    let length = match arguments.inputs {
-        Some(count) => fuzz::Length::Inputs(count),
-        None => fuzz::Length::Time(Duration::from_secs(arguments.seconds)),
+    let (inputs_max, time_max) = match arguments.inputs {
+        Some(count) => (count, Duration::MAX),
+        None => (u64::MAX, Duration::from_secs(arguments.seconds)),
     };
-    fuzz::Campaign { seed: arguments.seed.unwrap_or_else(|| std::process::id().into()), length }
+    fuzz::Campaign { seed: arguments.seed.unwrap_or_else(|| std::process::id().into()), inputs_max, time_max }
 }
 
 /// Reports a panic of the code under test like a violation: the seed first, then the trace.

@@ -20,6 +20,8 @@
 //! change: the log's format allows it, and everything here is aligned to 4 KiB.
 
 mod discard;
+#[cfg(feature = "sim")]
+pub mod fuzz;
 mod inspect;
 mod region;
 mod superblock;

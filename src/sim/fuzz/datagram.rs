@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::TargetParts;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::link::datagram::{Carrier, CarrierEvent, DatagramLink, DatagramOptions};
-use crate::types::random::Random;
 use crate::types::{ClusterId, LaneId, NodeId, StoreId, Time, crc32c, crc32c_append};
 use crate::wire::datagram::{
     Body, Fragmentation, HEADER_BYTES, HELLO_BYTES, Keepalive, NACK_BYTES_MAX, SessionHeader, SessionParameters,
@@ -16,6 +16,10 @@ use crate::wire::datagram::{
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::hello::{Greeting, HelloError};
 use crate::wire::identity::Identity;
+
+pub(super) const DECODER: TargetParts = TargetParts { samples, repair: reseal, attempt: try_decoder };
+pub(super) const LINK: TargetParts =
+    TargetParts { samples: || vec![sample_script()], repair: |_| {}, attempt: try_link };
 
 const BYTES_MAX: usize = 1472;
 
@@ -31,7 +35,7 @@ fn encode(place: SessionHeader, body: &Body<'_>, frame: &[u8]) -> Vec<u8> {
 }
 
 /// One datagram of each kind.
-pub(super) fn samples() -> Vec<Vec<u8>> {
+fn samples() -> Vec<Vec<u8>> {
     let place = SessionHeader { session: 77, number: 3, limit: 48 };
     let offer = SessionParameters { session: 99, datagram_bytes_max: 1472, received_bytes: 0 };
     let cut = Fragmentation { frame: 1, frame_bytes: 700, fragment_bytes: 256 };
@@ -61,7 +65,7 @@ pub(super) fn samples() -> Vec<Vec<u8>> {
 }
 
 /// Corrects the checksum of a datagram.
-pub(super) fn reseal(bytes: &mut [u8]) {
+fn reseal(bytes: &mut [u8]) {
     if bytes.len() < HEADER_BYTES {
         return;
     }
@@ -78,7 +82,7 @@ pub(super) fn reseal(bytes: &mut [u8]) {
 
 /// Checks that an accepted datagram encodes to the same bytes. Greetings ignore reserved fields, which later builds may
 /// use, so only their meaning must be the same.
-pub(super) fn try_decoder(input: &[u8]) -> bool {
+fn try_decoder(input: &[u8]) -> bool {
     let Ok((place, body)) = decode(input) else { return false };
     let rest = match body {
         Body::Data(frame) => frame,
@@ -180,7 +184,7 @@ impl Carrier for FuzzSocket {
 }
 
 /// Runs the events that the input encodes. Every byte sequence is valid.
-pub(super) fn try_link(input: &[u8]) -> bool {
+fn try_link(input: &[u8]) -> bool {
     let network = Rc::new(RefCell::new(FuzzNetwork::default()));
     let peers = vec![(NodeId(1), 1), (NodeId(3), 3)];
     let mut link = DatagramLink::new(DatagramOptions::new(identity(2), peers, 11), FuzzSocket(Rc::clone(&network)));
@@ -257,7 +261,7 @@ fn receive(network: &mut FuzzNetwork, op: u8, mut bytes: Vec<u8>) {
 }
 
 /// A script in which both peers connect and datagrams of all kinds arrive.
-pub(super) fn sample_script() -> Vec<u8> {
+fn sample_script() -> Vec<u8> {
     let mut course = vec![0, 1];
     let mut receive = |op: u8, bytes: &[u8]| {
         course.push(op);
@@ -279,27 +283,5 @@ pub(super) fn sample_script() -> Vec<u8> {
         receive(0x05, &encode(SessionHeader::default(), &Body::Fragment { cut, fragment, bytes }, bytes));
     }
     course.extend([0x12, 90, 1, 120, 0x12, 200, 1, 50]);
-    course
-}
-
-/// A random script of valid and mutated samples.
-pub(super) fn random_script(random: &mut Random) -> Vec<u8> {
-    let samples = samples();
-    let mut course = sample_script();
-    for _ in 0..random.between(1, 40) {
-        if random.chance(300_000) {
-            course.extend([random.below(5) as u8 | (random.draw() as u8) << 4, random.draw() as u8]);
-            continue;
-        }
-        let mut bytes = random.pick(&samples).clone();
-        if random.chance(500_000) {
-            let other = random.pick(&samples).clone();
-            super::mutate(&mut bytes, random, &other);
-        }
-        bytes.truncate(BYTES_MAX);
-        course.push(0x05 | (random.draw() as u8) & if random.chance(800_000) { 0x20 } else { 0xf0 });
-        course.extend((bytes.len() as u16).to_be_bytes());
-        course.extend(&bytes);
-    }
     course
 }

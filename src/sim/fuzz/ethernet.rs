@@ -2,16 +2,19 @@
 
 use core::net::{Ipv4Addr, SocketAddrV4};
 
+use super::TargetParts;
 use crate::wire::ethernet::{
     ArpOperation, ArpPacket, ChecksumOffload, ChecksumStatus, DecodedFrame, Mac, Packet, UDP_HEADERS_BYTES, UdpFlow,
     decode, encode_arp, write_udp_headers,
 };
 
+pub(super) const PARTS: TargetParts = TargetParts { samples, repair: reseal, attempt: try_ethernet };
+
 const LOCAL: Mac = Mac([2, 0, 0, 0, 0, 1]);
 const REMOTE: Mac = Mac([2, 0, 0, 0, 0, 2]);
 
 /// Frames of each kind.
-pub(super) fn samples() -> Vec<Vec<u8>> {
+fn samples() -> Vec<Vec<u8>> {
     let at = |last| SocketAddrV4::new(Ipv4Addr::new(10, 9, 0, last), 7100);
     let path = UdpFlow { from_mac: LOCAL, to_mac: REMOTE, from: at(1), to: at(2) };
     let arp = |operation| ArpPacket {
@@ -34,7 +37,7 @@ pub(super) fn samples() -> Vec<Vec<u8>> {
 }
 
 /// Corrects the checksums, so that the input passes the first checks. Both cover the lengths that the headers announce.
-pub(super) fn reseal(frame: &mut [u8]) {
+fn reseal(frame: &mut [u8]) {
     if frame.len() < UDP_HEADERS_BYTES {
         return;
     }
@@ -61,7 +64,7 @@ fn checksum(bytes: &[u8], before: u32) -> u16 {
 
 /// Checks that an accepted frame encodes to the same bytes. The decoder ignores some fields: service type,
 /// identification, the don't-fragment bit, time to live and padding.
-pub(super) fn try_ethernet(input: &[u8]) -> bool {
+fn try_ethernet(input: &[u8]) -> bool {
     let trusted = ChecksumOffload { ip: ChecksumStatus::Good, udp: ChecksumStatus::Good };
     let believed = decode(input, trusted);
     let Ok(DecodedFrame { to, from, packet }) = decode(input, ChecksumOffload::UNKNOWN) else { return false };

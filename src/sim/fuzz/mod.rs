@@ -1,18 +1,18 @@
 //! Fuzz targets: arbitrary bytes for every decoder, and arbitrary messages for the protocol. A target accepts or
 //! rejects its input and never panics. Accepted input must encode to the same bytes.
 //!
-//! Inputs are mutations of a corpus, without feedback from coverage. Most of them get valid checksums again, to reach
-//! the code behind that check.
+//! `tests/fuzz/targets` has the table of all targets, for libFuzzer and for `plimsoll-sim --fuzz`.
 
 mod datagram;
 mod ethernet;
+mod wire;
 
 use std::collections::BTreeMap;
 
 use super::model::ModelNode;
 use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
-use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX, FRAME_HEADER_BYTES};
+use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use crate::log::record::{self, RecordKind};
 use crate::log::{Log, LogEvent, LogOptions, NewEntry, POOL_CHUNKS_MIN, Reclaim};
 use crate::raft::effects::Span;
@@ -20,10 +20,8 @@ use crate::raft::message::{Ack, Grant};
 use crate::raft::{Input, Message};
 use crate::types::random::Random;
 use crate::types::{
-    ClusterId, EntryId, Epoch, FlushProof, Incarnation, Index, LaneId, NodeId, ShardId, Term, Timestamp, WriteSequence,
-    crc32c, crc32c_append,
+    ClusterId, EntryId, Epoch, FlushProof, Index, LaneId, NodeId, ShardId, Term, Timestamp, WriteSequence, crc32c,
 };
-use crate::wire::{self, frame};
 
 /// A fuzz target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,10 +40,46 @@ pub enum Target {
     DatagramLink,
 }
 
+/// The functions of a fuzz target.
+#[derive(Clone, Copy)]
+pub struct TargetParts {
+    /// Returns the first inputs to mutate.
+    pub samples: fn() -> Vec<Vec<u8>>,
+    /// Corrects the checksums of a mutated input, so that it reaches the code behind them.
+    pub repair: fn(&mut [u8]),
+    /// Tries one input, and returns whether it is accepted. Panics if the input reveals a bug.
+    pub attempt: fn(&[u8]) -> bool,
+}
+
+impl Target {
+    /// Returns the target's functions.
+    pub const fn parts(self) -> TargetParts {
+        match self {
+            Target::Wire => wire::PARTS,
+            Target::Ethernet => ethernet::PARTS,
+            Target::Log => TargetParts { samples: || vec![sample_log()], repair: |_| {}, attempt: try_log },
+            Target::Raft => TargetParts { samples: sample_events, repair: |_| {}, attempt: try_raft },
+            Target::Datagram => datagram::DECODER,
+            Target::DatagramLink => datagram::LINK,
+        }
+    }
+}
+
+impl TargetParts {
+    /// Returns a mutation of one input of `corpus`, without feedback from coverage.
+    pub fn next(&self, corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
+        let (mut bytes, other) = (random.pick(corpus).clone(), random.pick(corpus));
+        mutate(&mut bytes, random, other);
+        if random.chance(700_000) {
+            (self.repair)(&mut bytes);
+        }
+        bytes
+    }
+}
+
 /// A fuzz target and its corpus.
 pub struct Fuzzer {
-    target: Target,
-    pool: BufferPool,
+    parts: TargetParts,
     /// The inputs to mutate.
     pub corpus: Vec<Vec<u8>>,
     /// The number of accepted inputs.
@@ -55,41 +89,13 @@ pub struct Fuzzer {
 impl Fuzzer {
     /// Creates a fuzzer with built-in samples and those of `corpus`.
     pub fn new(target: Target, corpus: Vec<Vec<u8>>) -> Fuzzer {
-        let pool = BufferPool::new(POOL_CHUNKS_MIN + 1);
-        let mut corpus = corpus;
-        match target {
-            Target::Wire => corpus.extend(sample_frames()),
-            Target::Ethernet => corpus.extend(ethernet::samples()),
-            Target::Log => corpus.push(sample_log(&pool)),
-            Target::Raft => corpus.push(vec![0; 64]),
-            Target::Datagram => corpus.extend(datagram::samples()),
-            Target::DatagramLink => corpus.push(datagram::sample_script()),
-        }
-        Fuzzer { target, pool, corpus, accepted: 0 }
+        let parts = target.parts();
+        Fuzzer { parts, corpus: [corpus, (parts.samples)()].concat(), accepted: 0 }
     }
 
     /// Returns the next input.
     pub fn next(&self, random: &mut Random) -> Vec<u8> {
-        let mut bytes = random.pick(&self.corpus).clone();
-        if self.target == Target::Raft && random.chance(500_000) {
-            // Every byte sequence is a valid course of events. Long ones reach more states.
-            bytes = (0..random.between(10, 120) * 12).map(|_| random.draw() as u8).collect();
-        }
-        if self.target == Target::DatagramLink && random.chance(500_000) {
-            bytes = datagram::random_script(random);
-        }
-        let other = random.pick(&self.corpus);
-        mutate(&mut bytes, random, other);
-        if self.target == Target::Wire && random.chance(700_000) {
-            reseal(&mut bytes);
-        }
-        if self.target == Target::Datagram && random.chance(700_000) {
-            datagram::reseal(&mut bytes);
-        }
-        if self.target == Target::Ethernet && random.chance(700_000) {
-            ethernet::reseal(&mut bytes);
-        }
-        bytes
+        self.parts.next(&self.corpus, random)
     }
 
     /// Tries one input.
@@ -97,15 +103,7 @@ impl Fuzzer {
     /// # Panics
     /// If the input reveals a bug.
     pub fn attempt(&mut self, input: &[u8]) {
-        let accepted = match self.target {
-            Target::Wire => try_wire(input),
-            Target::Ethernet => ethernet::try_ethernet(input),
-            Target::Log => try_log(&self.pool, input),
-            Target::Raft => try_raft(input),
-            Target::Datagram => datagram::try_decoder(input),
-            Target::DatagramLink => datagram::try_link(input),
-        };
-        self.accepted += u64::from(accepted);
+        self.accepted += u64::from((self.parts.attempt)(input));
     }
 }
 
@@ -145,107 +143,8 @@ pub fn mutate(bytes: &mut Vec<u8>, random: &mut Random, other: &[u8]) {
     }
 }
 
-/// Corrects the length and the checksum of a frame.
-fn reseal(bytes: &mut [u8]) {
-    if bytes.len() < FRAME_HEADER_BYTES {
-        return;
-    }
-    let len = bytes.len() as u32;
-    bytes[4..8].copy_from_slice(&len.to_le_bytes());
-    let count = usize::from(u16::from_le_bytes([bytes[10], bytes[11]]));
-    let end = (FRAME_HEADER_BYTES + count * frame::ROW_BYTES).min(bytes.len());
-    let crc = crc32c_append(crc32c(&bytes[..28]), &bytes[FRAME_HEADER_BYTES..end]);
-    bytes[28..32].copy_from_slice(&crc.to_le_bytes());
-}
-
-fn try_wire(input: &[u8]) -> bool {
-    if let Some(head) = input.first_chunk::<FRAME_HEADER_BYTES>() {
-        let _ = frame::frame_len(head);
-    }
-    let mut accepted = wire::hello::Greeting::decode(input).is_ok();
-    if let Ok(handshake) = wire::rdma_handshake::RdmaHandshake::decode(input) {
-        accepted = true;
-        assert_eq!(handshake.encode(), input, "a handshake encodes to the same bytes");
-    }
-    if let Ok(raised) = wire::incarnation::decode(input) {
-        accepted = true;
-        assert_eq!(wire::incarnation::encode(raised), input, "an incarnation encodes to the same bytes");
-    }
-    if let Ok(messages) = wire::peer::decode(input) {
-        accepted = true;
-        for (shard, message, records) in messages {
-            let row = wire::peer::encode(shard, &message, records.len());
-            assert!(input.windows(row.len()).any(|bytes| bytes == row), "a row encodes to the same bytes");
-            let _ = record::check_append(records, shard, Index(1));
-        }
-    }
-    if let Ok(requests) = wire::client::decode_requests(input) {
-        accepted = true;
-        requests.for_each(|request| assert!(!request.encode().is_empty()));
-    }
-    if let Ok(replies) = wire::client::decode_replies(input) {
-        accepted = true;
-        for reply in replies {
-            let body = if let wire::client::Reply::Records { records, .. } = reply { records.len() } else { 0 };
-            assert!(!reply.encode(body).is_empty());
-        }
-    }
-    // A reply has the list behind a checksum, which mutations rarely match.
-    if let Ok(list) = core::str::from_utf8(input) {
-        accepted |= wire::client::decode_addresses(list).all(|member| member.is_ok());
-    }
-    accepted
-}
-
-fn sample_frames() -> Vec<Vec<u8>> {
-    let last = EntryId { term: Term(3), index: Index(7) };
-    let messages = [
-        Message::PreVote { term: Term(4), last },
-        Message::PreVoteReply { term: Term(4), granted: true },
-        Message::RequestVote { term: Term(4), last, transfer: false },
-        Message::VoteGranted(Grant::received(Term(4))),
-        Message::VoteRejected { term: Term(4) },
-        Message::Append {
-            term: Term(4),
-            previous: last,
-            is_beginning: false,
-            entries_term: Term(4),
-            count: 0,
-            commit: Index(7),
-            round: 1,
-            released: Index::ZERO,
-        },
-        Message::AppendAccepted(Ack::received(Term(4), Index(7), 1)),
-        Message::AppendRejected { term: Term(4), rejected: Index(7), hint: last, round: 1 },
-        Message::TimeoutNow { term: Term(4) },
-    ];
-    let mut peer_frame = frame::FrameBuilder::new(frame::FrameKind::Peer);
-    messages.iter().for_each(|message| peer_frame.push(&wire::peer::encode(ShardId(1), message, 0), 0));
-    let requests = [
-        wire::client::Request::Read { request: 1, shard: ShardId(0), from: Index(1), bytes_max: 1, wait: true },
-        wire::client::Request::Status { request: 2, shard: ShardId(0) },
-        wire::client::Request::Transfer { request: 3, shard: ShardId(0), to: NodeId(1) },
-        wire::client::Request::ReadIndex { request: 4, shard: ShardId(0) },
-        wire::client::Request::Addresses { request: 5, shard: ShardId(0) },
-        wire::client::Request::Latencies { request: 6, shard: ShardId(0) },
-        wire::client::Request::Health { request: 7, shard: ShardId(0) },
-        wire::client::Request::Change { request: 8, shard: ShardId(0), change: None },
-    ];
-    let mut request_frame = frame::FrameBuilder::new(frame::FrameKind::Request);
-    requests.iter().for_each(|request| request_frame.push(&request.encode(), 0));
-    let replies = [
-        wire::client::Reply::Outcome {
-            request: 1,
-            outcome: wire::client::Outcome::Busy(wire::client::BusyReason::Reads),
-        },
-        wire::client::Reply::ReadIndex { request: 2, index: Index(3) },
-        wire::client::Reply::Records { request: 3, next: Index(1), commit: Index(0), records: &[] },
-    ];
-    let mut reply_frame = frame::FrameBuilder::new(frame::FrameKind::Reply);
-    replies.iter().for_each(|reply| reply_frame.push(&reply.encode(0), 0));
-    let frames = [&mut peer_frame, &mut request_frame, &mut reply_frame].map(|frame| frame.finish().to_vec());
-    let raised = wire::incarnation::encode(Incarnation { number: 7, run: 9 }).to_vec();
-    frames.into_iter().chain([raised, b"1=10.0.0.1:7200,2=[2001:db8::1]:7200,64=db.example:1".to_vec()]).collect()
+thread_local! {
+    static POOL: BufferPool = BufferPool::new(POOL_CHUNKS_MIN + 1);
 }
 
 /// A disk in memory that completes writes at once.
@@ -253,6 +152,8 @@ fn sample_frames() -> Vec<Vec<u8>> {
 struct FuzzDisk {
     segments: BTreeMap<u64, Vec<u8>>,
     done: Vec<DiskEvent>,
+    /// End of the last write.
+    end: usize,
 }
 
 impl SegmentSource for FuzzDisk {
@@ -288,6 +189,7 @@ impl Disk for FuzzDisk {
         let (from, until) = (write.offset as usize, write.offset as usize + write.bytes.len());
         held.resize(held.len().max(until), 0);
         held[from..until].copy_from_slice(&write.bytes);
+        self.end = until;
         self.done.push(DiskEvent::Written(FlushProof::by_disk(write.sequence)));
         Ok(())
     }
@@ -347,8 +249,9 @@ fn append_one(log: &mut Log<FuzzDisk>, shard: ShardId, last: EntryId) -> EntryId
     id
 }
 
-fn sample_log(pool: &BufferPool) -> Vec<u8> {
-    let (mut log, _) = Log::open(FuzzDisk::default(), pool.clone(), log_options()).expect("an empty disk is a new log");
+fn sample_log() -> Vec<u8> {
+    let pool = POOL.with(BufferPool::clone);
+    let (mut log, _) = Log::open(FuzzDisk::default(), pool, log_options()).expect("an empty disk is a new log");
     for number in 0..12 {
         let shard = ShardId(number % 2);
         let last = log.last(shard);
@@ -360,26 +263,36 @@ fn sample_log(pool: &BufferPool) -> Vec<u8> {
 }
 
 /// Opens a log from arbitrary disk content. If it opens, it must accept an entry and open again.
-fn try_log(pool: &BufferPool, input: &[u8]) -> bool {
+fn try_log(input: &[u8]) -> bool {
+    let pool = POOL.with(BufferPool::clone);
     let image = input[..input.len().min(BATCH_BYTES_MAX)].to_vec();
-    let disk = FuzzDisk { segments: BTreeMap::from([(0, image)]), done: Vec::new() };
+    let disk = FuzzDisk { segments: BTreeMap::from([(0, image)]), ..FuzzDisk::default() };
     let Ok((mut log, shards)) = Log::open(disk, pool.clone(), log_options()) else { return false };
     let last = shards[0].last.get();
     let id = append_one(&mut log, ShardId(0), *last);
     log.submit();
     log.poll(&mut |_| {});
     let is_appended = log.last(ShardId(0)) == id && log.is_flushed();
-    let segments = log.disk().segments.clone();
+    let (segments, end) = (log.disk().segments.clone(), log.disk().end);
     drop(log);
-    let disk = FuzzDisk { segments, done: Vec::new() };
-    match Log::open(disk, pool.clone(), log_options()) {
+    let disk = FuzzDisk { segments, ..FuzzDisk::default() };
+    match Log::open(disk, pool, log_options()) {
         Ok((mut log, shards)) => {
             assert!(!is_appended || *shards[0].last.get() == id, "a durable entry is recovered");
             shards.iter().for_each(|shard| read_back(&mut log, shard.shard));
         }
+        Err(_) if has_forged_header(input.get(end..).unwrap_or_default()) => {}
         Err(error) => panic!("a log does not open again after a write: {error}"),
     }
     true
+}
+
+/// Returns whether a block begins with a valid header that the sample's log has not written. Such a header stays behind
+/// the log's end. It may stop a later opening: as a proof, or as a batch of another log or version.
+fn has_forged_header(blocks: &[u8]) -> bool {
+    let sample = sample_log();
+    let mut headers = blocks.chunks(512).filter_map(<[u8]>::first_chunk::<64>);
+    headers.any(|it| it[..4] == crc32c(&it[4..]).to_le_bytes() && !sample.chunks(512).any(|own| own.starts_with(it)))
 }
 
 /// Reads all entries that opening has found.
@@ -400,6 +313,13 @@ fn read_back(log: &mut Log<FuzzDisk>, shard: ShardId) {
             next = next.next();
         });
     }
+}
+
+/// Returns an append with a commit and its write, and random courses of events, which reach many states.
+fn sample_events() -> Vec<Vec<u8>> {
+    let mut random = Random::new(0);
+    let courses = (1..=120).map(|events| (0..events * 12).map(|_| random.draw() as u8).collect());
+    courses.chain([vec![6, 2, 5, 1, 0, 0, 0, 1, 1, 1, 1, 1, 1]]).collect()
 }
 
 /// Runs the events that the input encodes. Every byte sequence is valid.
