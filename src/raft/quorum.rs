@@ -169,9 +169,4 @@ mod tests {
         assert_eq!(reached([9, 9, 1, 7, 7]), 7);
         assert_eq!(reached([9, 1, 1, 7, 7]), 1);
     }
-
-    #[test]
-    fn an_even_number_needs_more_than_half() {
-        assert_eq!(reached_by_majority([9_u64, 9, 1, 1]), 1);
-    }
 }

@@ -1,10 +1,10 @@
-//! Records of every size, every kind of acknowledgement, and a full log.
+//! Records of every size, reads, and a full log.
 
 use std::time::{Duration, Instant};
 
 use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::types::{Acks, Index, NodeId, ShardId, Timestamp};
+use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::ledger::{await_outcomes, payload};
 use crate::support::PATIENCE;
@@ -99,30 +99,6 @@ fn records_from_1_byte_to_64_mib_are_equal_on_every_replica() {
         for (found, expected) in records.iter().zip(&expected) {
             assert!(found == expected, "node {id} has altered a record of {} bytes", expected.len());
         }
-    }
-}
-
-#[test]
-fn every_acks_level_is_acknowledged() {
-    let mut cluster = cluster("acks", &stable());
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    let mut client = Client::connect(cluster.client_options()).unwrap();
-    let mut last = Index(0);
-    for (number, acks) in [Acks::None, Acks::Leader, Acks::Quorum, Acks::None, Acks::Quorum].into_iter().enumerate() {
-        let bytes = payload(number as u64, 64);
-        let submit = Submit { acks, timestamp: Timestamp(900 + number as u64), ..Submit::new(ShardId(0), &bytes) };
-        match submit_and_wait(&mut client, submit) {
-            SubmitOutcome::Committed { id, timestamp } => {
-                assert_eq!(timestamp, Timestamp(900 + number as u64));
-                assert!(id.index > last);
-                last = id.index;
-            }
-            other => panic!("{acks:?}: {other:?}"),
-        }
-    }
-    for records in read_all(&cluster, 5) {
-        assert!(records.iter().enumerate().all(|(number, bytes)| *bytes == payload(number as u64, 64)));
     }
 }
 

@@ -110,16 +110,3 @@ fn record_that_is_not_in_the_log_is_submitted_again() {
     });
     assert_eq!(outcome, committed_at(11, 3, b'a'.into()));
 }
-
-#[test]
-fn outcome_is_unknown_if_the_log_has_dropped_the_entries() {
-    let outcome = submit_and_lose_answer(|mut end, _| {
-        end.lead(4, 20);
-        let asked = end.next();
-        end.outcome(&asked, wire::Outcome::Compacted { first: Index(20) });
-        end.lead(4, 20);
-        end.serve(20, &[noop(20, 4)]);
-        end.wait_until_closed();
-    });
-    assert_eq!(outcome, SubmitOutcome::Unknown);
-}

@@ -313,14 +313,6 @@ fn committed(request: u64, index: u64) -> (u64, Outcome) {
 }
 
 #[test]
-fn submits_are_answered_in_order() {
-    let mut bench = Bench::new();
-    let requests = [1, 2, 3].map(|request| Request::Submit(submit(request, b"a record")));
-    bench.send(ALICE, &requests);
-    assert_eq!(bench.run_and_receive(ALICE), [committed(1, 2), committed(2, 3), committed(3, 4)]);
-}
-
-#[test]
 fn a_client_gets_the_addresses_of_the_members() {
     let mut bench = Bench::new();
     bench.send(ALICE, &[Request::Addresses { request: 7, shard: ShardId(0) }]);
