@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 use crate::checkpoint::CheckpointStore;
 use crate::log::record::RecordHeader;
+use crate::log::tests::records;
 use crate::support::{TempDir, temp_dir};
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
@@ -41,18 +42,7 @@ impl Scratch {
 }
 
 fn entry(shard: ShardId, index: u64, payload: &[u8]) -> Vec<u8> {
-    let header = RecordHeader {
-        payload_crc: record::payload_crc(payload),
-        len_bytes: payload.len() as u32,
-        shard: shard.0,
-        term: 1,
-        index,
-        kind: RecordKind::Data as u8,
-        ..RecordHeader::default()
-    };
-    let mut bytes = vec![0; record::span_bytes(payload.len())];
-    record::encode(header, payload, &mut bytes);
-    bytes
+    records(shard.0, 1, index, &[payload])
 }
 
 const FILES: [&str; 6] =

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::log::record::{self, RecordHeader, RecordKind};
+use crate::log::tests::encode_record;
 use crate::raft::Role;
 use crate::types::EntryId;
 use crate::wire::client::{BusyReason, ShardStatus};
@@ -143,10 +144,7 @@ impl Script {
         for (index, &(term, serial)) in (from..).zip(entries) {
             let kind = RecordKind::Data as u8;
             let header = RecordHeader { index, term, session: SESSION, serial, kind, ..RecordHeader::default() };
-            let header = RecordHeader { payload_crc: record::payload_crc(b"same"), len_bytes: 4, ..header };
-            let mut entry = vec![0; record::span_bytes(4)];
-            record::encode(header, b"same", &mut entry);
-            records.extend(entry);
+            records.extend(encode_record(header, b"same"));
         }
         let next = Index(from + entries.len() as u64);
         self.submitter.on_reply(member, &Reply::Records { request, next, commit: next, records: &records }, self.now);

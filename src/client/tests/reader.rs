@@ -3,6 +3,7 @@
 use super::*;
 use crate::client::records::Cursor;
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordHeader, RecordKind as EntryKind};
+use crate::log::tests::encode_record;
 
 fn entry(index: u64, term: u64, kind: EntryKind, more: bool, payload: &[u8]) -> Vec<u8> {
     entry_with(index, term, kind, if more { FLAG_MORE } else { 0 }, payload)
@@ -20,11 +21,7 @@ fn entry_with(index: u64, term: u64, kind: EntryKind, flags: u8, payload: &[u8])
 
 /// Encodes an entry of shard 1.
 pub(super) fn entry_of(header: RecordHeader, payload: &[u8]) -> Vec<u8> {
-    let header =
-        RecordHeader { payload_crc: payload_crc(payload), len_bytes: payload.len() as u32, shard: 1, ..header };
-    let mut bytes = vec![0; record::span_bytes(payload.len())];
-    record::encode(header, payload, &mut bytes);
-    bytes
+    encode_record(RecordHeader { shard: 1, ..header }, payload)
 }
 
 /// Answers reads from these entries, two at a time.

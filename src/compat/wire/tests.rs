@@ -4,6 +4,7 @@ use alloc::vec;
 
 use super::*;
 use crate::log::record::{self, RecordHeader, RecordKind};
+use crate::log::tests::encode_record;
 use crate::raft::Message;
 use crate::raft::message::{Ack, Fitness};
 use crate::types::{ClusterId, EntryId, Index, Members, Term};
@@ -32,12 +33,7 @@ fn heartbeat(is_beginning: bool, released: u64) -> Message {
 }
 
 fn entry(index: u64, kind: RecordKind, payload: &[u8]) -> Vec<u8> {
-    let (len_bytes, payload_crc) = (payload.len() as u32, record::payload_crc(payload));
-    let header =
-        RecordHeader { shard: SHARD.0, term: 2, index, kind: kind as u8, len_bytes, payload_crc, ..Default::default() };
-    let mut bytes = vec![0; record::span_bytes(payload.len())];
-    record::encode(header, payload, &mut bytes);
-    bytes
+    encode_record(RecordHeader { shard: SHARD.0, term: 2, index, kind: kind as u8, ..Default::default() }, payload)
 }
 
 fn records_reply(next: u64, records: &[u8]) -> Vec<u8> {

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use super::peers::{THREE, TWO, entries};
 use super::streams::{cut, is_committed};
 use super::*;
+use crate::log::tests::encode_record;
 use crate::raft::message::Message;
 use crate::types::Stamp;
 use crate::watermark::epochs::Registry;
@@ -13,18 +14,8 @@ use crate::watermark::{ControlRecord, StreamBase, StreamPosition};
 
 /// Encodes the base of shard 0 after an entry of term 9.
 fn base_after(before: u64, state: &[u8]) -> Vec<u8> {
-    let header = record::RecordHeader {
-        payload_crc: payload_crc(state),
-        len_bytes: state.len() as u32,
-        term: 9,
-        session: 7,
-        serial: before,
-        kind: record::RecordKind::Base as u8,
-        ..record::RecordHeader::default()
-    };
-    let mut base = vec![0; record::span_bytes(state.len())];
-    record::encode(header, state, &mut base);
-    base
+    let kind = record::RecordKind::Base as u8;
+    encode_record(record::RecordHeader { term: 9, session: 7, serial: before, kind, ..Default::default() }, state)
 }
 
 /// Encodes the state of the registry shard after these control records, the last of which is at `scanned`.

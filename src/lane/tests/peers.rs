@@ -107,21 +107,7 @@ impl Bench {
 
 /// Encodes entries of one term from `first` on, as an append carries them.
 pub(super) fn entries(term: Term, first: u64, payloads: &[&[u8]]) -> Vec<u8> {
-    let mut all = Vec::new();
-    for (index, payload) in (first..).zip(payloads) {
-        let header = record::RecordHeader {
-            payload_crc: payload_crc(payload),
-            len_bytes: payload.len() as u32,
-            term: term.0,
-            index,
-            kind: record::RecordKind::Data as u8,
-            ..record::RecordHeader::default()
-        };
-        let begin = all.len();
-        all.resize(begin + record::span_bytes(payload.len()), 0);
-        record::encode(header, payload, &mut all[begin..]);
-    }
-    all
+    log::tests::records(0, term.0, first, payloads)
 }
 
 pub(super) fn append(term: Term, previous: EntryId, count: u32, commit: u64) -> Message {

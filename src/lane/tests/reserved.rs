@@ -2,6 +2,7 @@
 
 use super::peers::TWO;
 use super::*;
+use crate::log::tests::encode_record;
 use crate::raft::Message;
 
 const TERM: Term = Term(9);
@@ -16,17 +17,8 @@ const HEARTBEATS: usize = 5;
 
 /// Encodes an entry without a payload, as an append carries it.
 fn entry(shard: ShardId, index: u64) -> Vec<u8> {
-    let header = record::RecordHeader {
-        payload_crc: payload_crc(&[]),
-        shard: shard.0,
-        term: TERM.0,
-        index,
-        kind: record::RecordKind::Noop as u8,
-        ..record::RecordHeader::default()
-    };
-    let mut bytes = vec![0; record::span_bytes(0)];
-    record::encode(header, &[], &mut bytes);
-    bytes
+    let kind = record::RecordKind::Noop as u8;
+    encode_record(record::RecordHeader { shard: shard.0, term: TERM.0, index, kind, ..Default::default() }, &[])
 }
 
 /// A follower that returns with an empty log. The leader has released three entries of `BUSY` and two of `QUIET`.

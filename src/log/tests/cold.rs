@@ -16,9 +16,7 @@ fn extent_counts(log: &Log<MemDisk>, shard: u32) -> (usize, usize) {
 /// Appends each payload in a batch of its own and waits until that is durable.
 fn append_each(log: &mut Log<MemDisk>, shard: u32, term: u64, payloads: &[Vec<u8>]) {
     for payload in payloads {
-        append(log, shard, term, payload);
-        log.submit();
-        poll(log);
+        append_durably(log, shard, term, payload);
     }
 }
 
@@ -26,8 +24,7 @@ fn append_each(log: &mut Log<MemDisk>, shard: u32, term: u64, payloads: &[Vec<u8
 fn supersede(log: &mut Log<MemDisk>, shard: u32, term: u64, keep: u64, payloads: &[Vec<u8>]) {
     log.truncate_after(ShardId(shard), Index(keep));
     log.append_replicated(ShardId(shard), &records(shard, term, keep + 1, payloads));
-    log.submit();
-    poll(log);
+    submit_and_poll(log);
 }
 
 fn of_term(term: u64, payloads: &[Vec<u8>]) -> Vec<Entry> {
@@ -68,8 +65,7 @@ fn index_memory_grows_with_log_bytes_not_with_batches() {
             appended[at] += 1;
             append(&mut log, shard, 1, &appended[at].to_le_bytes());
         }
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
         memory_extents_max = memory_extents_max.max(extent_counts(&log, 1).1);
     }
     // A batch of one block takes 4 KiB of memory. Two chunks hold durable batches, and a third one is being filled.
@@ -108,8 +104,7 @@ fn index_memory_grows_with_log_bytes_not_with_batches() {
 
 #[test]
 fn a_span_goes_on_from_the_disk_into_memory_and_into_the_open_batch() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     append_each(&mut log, 1, 1, &numbered("on the disk", 0..10));
     log.evict_durable();
     assert_eq!(extent_counts(&log, 1), (1, 0));
@@ -133,8 +128,7 @@ fn a_span_goes_on_from_the_disk_into_memory_and_into_the_open_batch() {
 /// Regression: a span ended at a region that had to be read, and that read evicted the entries of the span.
 #[test]
 fn new_read_does_not_evict_what_was_promised_in_this_turn() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     let payloads: Vec<Vec<u8>> = (1..=150).map(|number| format_payload(number).into_bytes()).collect();
     append_each(&mut log, 1, 1, &payloads);
     log.evict_durable();
@@ -154,9 +148,8 @@ fn new_read_does_not_evict_what_was_promised_in_this_turn() {
 
 #[test]
 fn superseded_entries_around_live_ones_are_stepped_over() {
-    let pool = BufferPool::new(4);
     for folded in [false, true] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         append_each(&mut log, 1, 1, &numbered("first", 0..6));
         append_each(&mut log, 4, 1, &numbered("another shard's", 0..3));
         // Replaces the same indices repeatedly, with other terms, the last time in several batches.
@@ -177,9 +170,8 @@ fn superseded_entries_around_live_ones_are_stepped_over() {
 /// Figure 8 of the Raft paper: an old leader returns with entries that another leader's had superseded.
 #[test]
 fn superseded_entry_that_is_sent_again_is_found_once() {
-    let pool = BufferPool::new(4);
     for folded in [false, true] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         let old = numbered("of term 1", 0..6);
         append_each(&mut log, 1, 1, &old);
         supersede(&mut log, 1, 2, 2, &numbered("of term 2", 0..2));
@@ -197,9 +189,8 @@ fn superseded_entry_that_is_sent_again_is_found_once() {
 /// An old leader's entries are appended around entries of another term with the same indices.
 #[test]
 fn superseded_entries_of_another_term_are_skipped() {
-    let pool = BufferPool::new(4);
     for folded in [false, true] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         let old = numbered("of term 1", 0..6);
         append_each(&mut log, 1, 1, &old[..3]);
         supersede(&mut log, 1, 2, 2, &numbered("of term 2", 0..4));
@@ -215,10 +206,9 @@ fn superseded_entries_of_another_term_are_skipped() {
 
 #[test]
 fn log_truncated_into_entries_on_the_disk_continues() {
-    let pool = BufferPool::new(4);
     let old = numbered("old", 0..20);
     for keep in [0, 1, 7, 10, 11, 19] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         append_each(&mut log, 1, 1, &old[..10]);
         log.evict_durable();
         append_each(&mut log, 1, 2, &old[10..]);
@@ -242,13 +232,11 @@ fn log_truncated_into_entries_on_the_disk_continues() {
 /// Fetched entries are adjacent in memory, but only some of them are still valid.
 #[test]
 fn cached_entries_behind_a_truncation_are_not_returned() {
-    let pool = BufferPool::new(4);
     for keep in [1, 6, 9] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         let old = numbered("old", 0..10);
         log.append_replicated(ShardId(1), &records(1, 1, 1, &old));
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
         log.evict_durable();
         assert_eq!(read_all(&mut log, 1, 1 << 20), of_term(1, &old));
         supersede(&mut log, 1, 2, keep, &numbered("new", 0..3));
@@ -262,10 +250,9 @@ fn cached_entries_behind_a_truncation_are_not_returned() {
 /// While a read is in flight, its entries are extended, truncated or replaced.
 #[test]
 fn read_in_flight_returns_only_current_entries() {
-    let pool = BufferPool::new(4);
     let old = numbered("old", 0..10);
     for (keep, term) in [(10, 1), (10, 2), (6, 2), (1, 2), (0, 2)] {
-        let mut log = empty(&pool);
+        let mut log = new_log();
         append_each(&mut log, 1, 1, &old);
         log.evict_durable();
         assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
@@ -288,9 +275,7 @@ fn a_flipped_bit_on_the_disk_is_an_error_or_harmless_and_never_wrong_data() {
     let mut log = empty(&pool);
     for number in 0..12 {
         append(&mut log, 4, 1, format_payload(number).as_bytes());
-        append(&mut log, 1, 1, format!("payload {number}").as_bytes());
-        log.submit();
-        poll(&mut log);
+        append_durably(&mut log, 1, 1, format!("payload {number}").as_bytes());
     }
     supersede(&mut log, 1, 2, 6, &numbered("instead", 0..3));
     let mut expected = of_term(1, &numbered("payload", 0..6));
@@ -385,8 +370,7 @@ fn misplaced_or_unchained_batch_is_reported_as_damage() {
 
 #[test]
 fn disk_extent_ends_with_its_segment() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     let payloads: Vec<Vec<u8>> = (1..=300).map(|number| format_payload(number).into_bytes()).collect();
     append_each(&mut log, 1, 1, &payloads);
     log.evict_durable();
@@ -415,8 +399,7 @@ fn large_batches_and_large_entries_are_found() {
                 expected.push((1, payload));
             }
         }
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     log.evict_durable();
     for (shard, expected) in [1, 4, 7].into_iter().zip(&expected) {
@@ -431,8 +414,7 @@ fn large_batches_and_large_entries_are_found() {
     assert_eq!(extent_counts(&log, 4).0 - before, 3);
     expected[1].extend(of_term(1, &large));
     assert!(read_all(&mut log, 4, 1 << 20) == expected[1]);
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, _) = Log::open(MemDisk::with(image, 4096, 16 << 20), pool, options()).unwrap();
     for (shard, expected) in [1, 4, 7].into_iter().zip(&expected) {
         assert!(read_all(&mut log, shard, 1 << 20) == *expected, "shard {shard} after it was opened again");
@@ -447,12 +429,10 @@ fn orphaned_batch_before_a_larger_block_is_skipped() {
     append_each(&mut log, 1, 1, &numbered("durable", 0..3));
     log.disk_mut().eager = false;
     for (shard, payload) in [(4, b"lost"), (1, b"void")] {
-        append(&mut log, shard, 1, payload);
-        log.submit();
+        append_and_submit(&mut log, shard, 1, payload);
     }
     log.disk_mut().finish(1);
-    let mut image = log.disk().image.clone();
-    drop(log);
+    let mut image = close(log);
     let mut expected = of_term(1, &numbered("durable", 0..3));
     for block in [4096, 512] {
         let (mut log, _) = Log::open(MemDisk::with(image, block, SEGMENT_BYTES), pool.clone(), options()).unwrap();

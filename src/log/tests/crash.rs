@@ -52,10 +52,8 @@ fn a_log_cut_off_at_every_byte_of_its_end_opens_with_everything_before_the_cut()
         if lengths.insert(last) || cut % 64 == 0 {
             assert_eq!(read_all(&mut log, 1, 1 << 20), payloads(last), "cut at {cut}");
             append(&mut log, 1, 2, b"goes on");
-            log.submit();
-            assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(2, last + 1))]);
-            let image = log.disk().image.clone();
-            drop(log);
+            assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(2, last + 1))]);
+            let image = close(log);
             let (mut log, _) = open(image, &pool).unwrap();
             assert_eq!(read_all(&mut log, 1, 1 << 20)[last as usize..], [(2, b"goes on".to_vec())]);
         }
@@ -156,28 +154,22 @@ fn another_node_s_log_and_another_format_are_refused_and_named() {
 fn orphaned_batch_is_never_replayed() {
     let pool = BufferPool::new(4);
     let mut log = empty(&pool);
-    append(&mut log, 1, 1, b"durable");
-    log.submit();
-    poll(&mut log);
+    append_durably(&mut log, 1, 1, b"durable");
     log.disk_mut().eager = false;
     for payload in [b"lost", b"void", b"also"] {
-        append(&mut log, 1, 1, payload);
-        log.submit();
+        append_and_submit(&mut log, 1, 1, payload);
     }
     log.disk_mut().finish(1);
     log.disk_mut().finish(1);
     assert_eq!(poll(&mut log), []);
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
 
     // This batch equals the lost one, except for the incarnation. The batch after it on the disk stays orphaned.
     let (mut log, shards) = open(image, &pool).unwrap();
     assert_eq!(*shards[0].last.get(), id(1, 1));
     append(&mut log, 1, 1, b"lost");
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(1, 2))]);
-    let image = log.disk().image.clone();
-    drop(log);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(1, 2))]);
+    let image = close(log);
     assert!(matches!(report(&image, &pool).end, LogEnd::Torn { .. }));
     let (mut log, shards) = open(image, &pool).unwrap();
     assert_eq!(*shards[0].last.get(), id(1, 2));
@@ -213,9 +205,7 @@ fn a_log_moves_between_devices_of_different_blocks() {
         assert_eq!(shards[0].last.get().index.0, count);
         for _ in 0..37 {
             count += 1;
-            append(&mut log, 1, 1, format_payload(count).as_bytes());
-            log.submit();
-            poll(&mut log);
+            append_durably(&mut log, 1, 1, format_payload(count).as_bytes());
         }
         assert_eq!(read_all(&mut log, 1, 1 << 20), payloads(count));
         image = log.disk().image.clone();
@@ -233,9 +223,7 @@ fn verifying_counts_what_is_there_and_what_was_superseded() {
     log.append_vote(ShardId(7), vote(3, 2));
     log.submit();
     log.truncate_after(ShardId(1), Index(2));
-    append(&mut log, 1, 2, b"instead");
-    log.submit();
-    poll(&mut log);
+    append_durably(&mut log, 1, 2, b"instead");
     let found = report(&log.disk().image.clone(), &pool);
     assert_eq!((found.segments, found.batches, found.records, found.bytes), (2, 2, 8, 1024 + 512));
     assert_eq!((found.end_segment, found.end_offset, &found.end), (0, 1536, &LogEnd::Clean));

@@ -78,6 +78,15 @@ impl MemDisk {
         self.events.push_back(DiskEvent::Written(FlushProof::by_disk(write.sequence)));
     }
 
+    /// Finishes up to three writes, in any order.
+    pub(crate) fn finish_some(&mut self, random: &mut Random) {
+        for _ in 0..random.below(4) {
+            if !self.writes.is_empty() {
+                self.finish(random.below(self.writes.len() as u64) as usize);
+            }
+        }
+    }
+
     pub(crate) fn fail(&mut self) {
         let error = DiskError {
             operation: "write".into(),

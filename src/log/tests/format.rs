@@ -18,22 +18,18 @@ fn image(bytes: &[u8]) -> Image {
 
 /// Writes every kind of record, in batches of one and of several blocks.
 fn write_sample() -> Vec<u8> {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.append_vote(ShardId(1), vote(1, 2));
     log.append(NewEntry { kind: RecordKind::Noop, ..new_entry(1, id(1, 1), b"") }, b"");
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.append(NewEntry { flags: record::FLAG_MORE, ..new_entry(1, id(1, 2), b"first part, ") }, b"first part, ");
     log.append(NewEntry { flags: record::FLAG_CONTINUES, ..new_entry(1, id(1, 3), b"second part") }, b"second part");
     append(&mut log, 4, 1, &[0xAB; 700]);
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.truncate_after(ShardId(1), Index(2));
     log.append_replicated(ShardId(1), &records(1, 3, 3, &[b"of another leader".to_vec(), vec![]]));
     log.append_vote(ShardId(1), Vote { term: Term(4), candidate: None });
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     first_segment(&log)
 }
 
@@ -45,16 +41,11 @@ fn first_segment(log: &Log<MemDisk>) -> Vec<u8> {
 
 /// Writes the records that only version 2 has.
 fn write_circular_sample() -> Vec<u8> {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
-    append(&mut log, 1, 1, b"in version 1");
-    log.submit();
-    poll(&mut log);
+    let mut log = new_log();
+    append_durably(&mut log, 1, 1, b"in version 1");
     log.append(NewEntry { kind: RecordKind::Release, serial: 1, ..new_entry(1, id(1, 2), b"") }, b"");
     log.restart_after(ShardId(4), id(2, 40), BaseContent { members: None, state: b"state" });
-    append(&mut log, 4, 2, b"after the base");
-    log.submit();
-    poll(&mut log);
+    append_durably(&mut log, 4, 2, b"after the base");
     first_segment(&log)
 }
 

@@ -15,8 +15,7 @@ fn indexed(pool: &BufferPool, segments: usize) -> Image {
             log.append_vote(ShardId(7), vote(number, 2));
             log.truncate_after(ShardId(4), Index(log.last(ShardId(4)).index.0 - 3));
         }
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
         log.evict_durable();
     }
     (0..4).for_each(|_| drop(poll(&mut log)));
@@ -66,8 +65,7 @@ fn indexes_missing_after_a_restart_are_written_then() {
     image.0.values_mut().for_each(|segment| segment[offset..].fill(0));
     let (mut log, _) = open(image, &pool).unwrap();
     (0..40).for_each(|_| drop(poll(&mut log)));
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let with_index = image.0.values().filter(|segment| segment[offset..].iter().any(|byte| *byte != 0)).count();
     assert!(with_index >= 6, "{with_index} of 13 segments have an index");
 }

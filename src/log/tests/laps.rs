@@ -214,13 +214,7 @@ impl LapTest {
     }
 
     fn poll(&mut self) {
-        let disk = self.log.disk_mut();
-        for _ in 0..self.random.below(4) {
-            if !disk.writes.is_empty() {
-                let position = self.random.below(disk.writes.len() as u64) as usize;
-                disk.finish(position);
-            }
-        }
+        self.log.disk_mut().finish_some(&mut self.random);
         self.log.review_space(self.may_rewrite);
         let is_flushed = self.log.is_flushed();
         for event in poll(&mut self.log) {
@@ -341,17 +335,22 @@ impl LapTest {
     }
 }
 
+fn run_seed(seed: u64, pools: &[BufferPool; 2]) -> LapTest {
+    let mut test = LapTest::new(seed, pools);
+    let ended = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| {
+        (0..3000).for_each(|_| test.act());
+        test.crash();
+    }));
+    assert!(ended.is_ok(), "seed {seed} fails");
+    test
+}
+
 #[test]
 fn log_matches_model_over_many_laps_and_crashes() {
     let pools = [BufferPool::new(5), BufferPool::new(5)];
     let (mut laps, mut crashes, mut drops, mut full) = (0, 0, 0, 0);
     for seed in 1..=120 {
-        let mut test = LapTest::new(seed, &pools);
-        let ended = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| {
-            (0..3000).for_each(|_| test.act());
-            test.crash();
-        }));
-        assert!(ended.is_ok(), "seed {seed} fails");
+        let test = run_seed(seed, &pools);
         laps += test.log.disk().image.0.keys().next().unwrap() / test.options.segments_max;
         (crashes, drops, full) = (crashes + test.crashes, drops + test.drops, full + test.full);
     }
@@ -364,12 +363,7 @@ fn log_that_rewrites_entries_matches_model() {
     let pools = [BufferPool::new(5), BufferPool::new(5)];
     let mut rewritten_bytes = 0;
     for seed in SEEDS_WITHOUT_REWRITES + 1..=SEEDS_WITHOUT_REWRITES + 60 {
-        let mut test = LapTest::new(seed, &pools);
-        let ended = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| {
-            (0..3000).for_each(|_| test.act());
-            test.crash();
-        }));
-        assert!(ended.is_ok(), "seed {seed} fails");
+        let test = run_seed(seed, &pools);
         rewritten_bytes += test.rewritten_bytes;
     }
     assert!(rewritten_bytes > 30 * SEGMENT_BYTES, "only {rewritten_bytes} bytes were rewritten");

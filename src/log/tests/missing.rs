@@ -11,8 +11,7 @@ fn filled(pool: &BufferPool, segments: usize) -> Image {
     let mut log = empty(pool);
     while log.disk().image.0.len() <= segments {
         append(&mut log, 1, 1, &[7; 5000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     log.disk().image.clone()
 }
@@ -44,8 +43,7 @@ fn a_log_says_at_opening_that_it_cut_off_a_write() {
     let mut log = empty(&pool);
     for _ in 0..3 {
         append(&mut log, 1, 1, &[7; 5000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     let (mut image, end) = (log.disk().image.clone(), log.usage().used_bytes as usize);
     drop(log);

@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 
 use self::disk::{Image, MemDisk};
 use super::BaseContent;
-use super::record::{self, RecordKind};
+use super::record::{self, RecordHeader, RecordKind};
 use super::{Log, LogEvent, LogOptions, NewEntry, OpenError, Reclaim, RecoveredShard};
 use crate::io::pool::BufferPool;
 use crate::raft::effects::Span;
@@ -55,6 +55,16 @@ fn empty(pool: &BufferPool) -> Log<MemDisk> {
     open(Image::default(), pool).unwrap().0
 }
 
+/// Returns an empty log with a pool of its own.
+fn new_log() -> Log<MemDisk> {
+    empty(&BufferPool::new(4))
+}
+
+/// Ends a log, which frees the memory of its pool. Returns the content of its disk.
+fn close(log: Log<MemDisk>) -> Image {
+    log.disk().image.clone()
+}
+
 fn id(term: u64, index: u64) -> EntryId {
     EntryId { term: Term(term), index: Index(index) }
 }
@@ -83,24 +93,39 @@ fn append(log: &mut Log<MemDisk>, shard: u32, term: u64, payload: &[u8]) -> Entr
     id
 }
 
-/// Encodes records as a leader sends them.
-fn records(shard: u32, term: u64, first: u64, payloads: &[Vec<u8>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for (index, payload) in (first..).zip(payloads) {
-        let header = record::RecordHeader {
-            payload_crc: record::payload_crc(payload),
-            len_bytes: payload.len() as u32,
-            shard,
-            term,
-            index,
-            kind: RecordKind::Data as u8,
-            ..record::RecordHeader::default()
-        };
-        let at = bytes.len();
-        bytes.resize(at + record::span_bytes(payload.len()), 0);
-        record::encode(header, payload, &mut bytes[at..]);
-    }
+/// Appends an entry, and starts to write its batch.
+fn append_and_submit(log: &mut Log<MemDisk>, shard: u32, term: u64, payload: &[u8]) {
+    append(log, shard, term, payload);
+    log.submit();
+}
+
+/// Appends an entry, and writes its batch to a disk that answers at once.
+fn append_durably(log: &mut Log<MemDisk>, shard: u32, term: u64, payload: &[u8]) -> EntryId {
+    let id = append(log, shard, term, payload);
+    submit_and_poll(log);
+    id
+}
+
+fn submit_and_poll(log: &mut Log<MemDisk>) -> Vec<PollEvent> {
+    log.submit();
+    poll(log)
+}
+
+/// Encodes a record. Sets the length and the checksum of its payload.
+pub(crate) fn encode_record(header: RecordHeader, payload: &[u8]) -> Vec<u8> {
+    let header = RecordHeader { payload_crc: record::payload_crc(payload), len_bytes: payload.len() as u32, ..header };
+    let mut bytes = vec![0; record::span_bytes(payload.len())];
+    record::encode(header, payload, &mut bytes);
     bytes
+}
+
+/// Encodes records as a leader sends them.
+pub(crate) fn records(shard: u32, term: u64, first: u64, payloads: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let header = RecordHeader { shard, term, kind: RecordKind::Data as u8, ..RecordHeader::default() };
+    (first..)
+        .zip(payloads)
+        .flat_map(|(index, payload)| encode_record(RecordHeader { index, ..header }, payload.as_ref()))
+        .collect()
 }
 
 /// Event of a poll, in a form that is easy to compare.
@@ -182,8 +207,7 @@ fn image_of(batches: u64, pool: &BufferPool) -> Image {
     let mut log = empty(pool);
     for number in 1..=batches {
         append(&mut log, 1, 1, format_payload(number).as_bytes());
-        log.submit();
-        assert_eq!(poll(&mut log).last(), Some(&PollEvent::Entries(1, id(1, number))));
+        assert_eq!(submit_and_poll(&mut log).last(), Some(&PollEvent::Entries(1, id(1, number))));
     }
     log.disk().image.clone()
 }

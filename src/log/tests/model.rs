@@ -158,13 +158,7 @@ impl ModelTest {
     }
 
     fn poll(&mut self) {
-        let disk = self.log.disk_mut();
-        for _ in 0..self.random.below(4) {
-            if !disk.writes.is_empty() {
-                let position = self.random.below(disk.writes.len() as u64) as usize;
-                disk.finish(position);
-            }
-        }
+        self.log.disk_mut().finish_some(&mut self.random);
         for reported in poll(&mut self.log) {
             let place = match reported {
                 // An entry that was appended twice may be durable from the first time.

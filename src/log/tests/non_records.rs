@@ -18,8 +18,7 @@ fn restart(log: &Log<MemDisk>) -> Log<MemDisk> {
 }
 
 fn commit(log: &mut Log<MemDisk>) {
-    log.submit();
-    poll(log);
+    submit_and_poll(log);
     for shard in [ShardId(1), QUIET] {
         log.set_committed(shard, log.last(shard).index);
     }

@@ -11,9 +11,7 @@ fn flushed_log(pool: &BufferPool) -> Log<MemDisk> {
     let mut log = empty(pool);
     log.append_vote(ShardId(4), vote(1, 2));
     for payload in [b"first", PRECIOUS] {
-        append(&mut log, 4, 1, payload);
-        log.submit();
-        poll(&mut log);
+        append_durably(&mut log, 4, 1, payload);
     }
     log.set_committed(ShardId(4), Index(2));
     log
@@ -60,9 +58,7 @@ fn closed_log_notices_a_lost_block() {
 
     // The log continues behind the gap, and reads across it.
     let (mut log, _) = open(image.clone(), &pool).unwrap();
-    append(&mut log, 4, 1, b"third");
-    log.submit();
-    poll(&mut log);
+    append_durably(&mut log, 4, 1, b"third");
     log.evict_durable();
     assert_eq!(read_all(&mut log, 4, 1 << 20).len(), 3);
     drop(log);
@@ -76,8 +72,7 @@ fn closed_log_notices_a_lost_block() {
 fn proof_waits_for_writes_and_is_written_once() {
     let pool = BufferPool::new(4);
     let mut log = flushed_log(&pool);
-    append(&mut log, 4, 1, b"in flight");
-    log.submit();
+    append_and_submit(&mut log, 4, 1, b"in flight");
     assert_eq!(log.write_proof(), Err(NoRoom::Busy));
     poll(&mut log);
     let writes = log.metrics().writes;
@@ -97,9 +92,7 @@ fn full_log_is_proven_once_in_the_room_for_votes() {
     let options = LogOptions { segments_max: 1, ..options() };
     let (mut log, _) = Log::open(MemDisk::new(512, SEGMENT_BYTES), pool, options).unwrap();
     while log.room_for_release().is_ok() {
-        let last = append(&mut log, 4, 1, b"");
-        log.submit();
-        poll(&mut log);
+        let last = append_durably(&mut log, 4, 1, b"");
         log.set_committed(ShardId(4), last.index);
     }
     let writes = log.metrics().writes;

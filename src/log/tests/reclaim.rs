@@ -49,8 +49,7 @@ fn beyond_the_first_segment(pool: &BufferPool) -> Log<MemDisk> {
     let mut log = empty(pool);
     while last_segment(&log) < 1 {
         append(&mut log, 1, 1, &[1; 2000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     log
 }
@@ -76,8 +75,7 @@ fn shard_whose_whole_log_was_superseded_opens() {
     // The next leader replaces them all.
     log.truncate_after(ShardId(4), Index(3));
     log.append_replicated(ShardId(4), &records(4, 2, 4, &[b"new".to_vec()]));
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.set_committed(ShardId(4), Index(4));
     // Others continue, and segment 1 is overwritten.
     let (mut log, _) = start(log.disk().image.clone(), &BufferPool::new(4), circular(4)).unwrap();
@@ -101,8 +99,7 @@ fn restart_below_old_tail(base: u64) {
     }
     advance(&mut log, |log| last_segment(log) == 2);
     log.restart_after(ShardId(4), id(5, base), BaseContent { members: None, state: b"state" });
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.set_committed(ShardId(4), Index(base));
     advance(&mut log, |log| first_segment(log) == 1);
     let opened = start(log.disk().image.clone(), &BufferPool::new(4), circular(4));
@@ -136,8 +133,7 @@ fn superseded_entry_pins_nothing() {
     advance(&mut log, |log| last_segment(log) == 2);
     log.truncate_after(ShardId(4), Index(2));
     log.append_replicated(ShardId(4), &records(4, 2, 3, &[b"new".to_vec()]));
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.set_committed(ShardId(4), Index(3));
     advance(&mut log, |log| first_segment(log) == 1);
 }
@@ -150,8 +146,7 @@ fn index_does_not_commit_superseded_entries() {
     for _ in 0..10 {
         append(&mut log, 1, 1, &[1; 200]);
     }
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     let last = log.last(ShardId(1)).index.0;
     // A new leader replaces the last five entries by ten, which are committed elsewhere and released.
     log.disk_mut().eager = false;
@@ -179,8 +174,7 @@ fn overwritten_segment_gets_no_index() {
     while log.head.next.segment == 0 {
         append(&mut log, 1, 1, &[1; 2000]);
         if log.head.next.segment == 0 {
-            log.submit();
-            poll(&mut log);
+            submit_and_poll(&mut log);
         }
     }
     let last = log.last(ShardId(1)).index;
@@ -238,21 +232,18 @@ fn full_log_continues(shards: u32, votes: bool) {
         if log.room_for_replicated(&records).is_ok() {
             log.append_replicated(ShardId(1), &records);
         }
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     while votes && log.room_for_vote().is_ok() {
         log.append_vote(ShardId(1), vote(2, 1));
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     assert_eq!(first_segment(&log), 0);
     for shard in 1..=shards {
         log.set_committed(ShardId(shard), log.last(ShardId(shard)).index);
     }
     for _ in 0..100 {
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     assert!(first_segment(&log) > 0, "the log stays full for ever");
 }
@@ -275,11 +266,9 @@ fn full_log_after_many_elections_continues() {
 /// The old entries become durable after the log has begun anew. Their indexes mean nothing there.
 #[test]
 fn writes_of_a_replaced_log_are_never_reported() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
-    append(&mut log, 4, 1, b"being written");
-    log.submit();
+    append_and_submit(&mut log, 4, 1, b"being written");
     append(&mut log, 4, 1, b"not submitted yet");
     log.restart_after(ShardId(4), id(2, 40), BaseContent { members: None, state: b"state" });
     log.submit();
@@ -312,8 +301,7 @@ fn last_room_is_for_the_shard_that_pins_the_log() {
     let room_of = |log: &Log<MemDisk>, shard: u32| log.room_for_replicated(&records(shard, 1, 2, &[vec![7; 2000]]));
     while room_of(&log, 1).is_ok() {
         append(&mut log, 1, 1, &[7; 2000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
         let last = log.last(ShardId(1)).index;
         log.set_committed(ShardId(1), last);
     }
@@ -334,15 +322,12 @@ fn restarted_log_knows_which_entries_are_committed() {
     }
     log.set_committed(ShardId(1), Index(4));
     log.note_commits();
-    log.submit();
-    assert_eq!(poll(&mut log).len(), 2, "a vote and entries");
+    assert_eq!(submit_and_poll(&mut log).len(), 2, "a vote and entries");
     let writes = log.metrics().writes;
     log.note_commits();
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     assert_eq!(log.metrics().writes, writes, "nothing has changed since");
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (_, shards) = open(image, &pool).unwrap();
     let found = shards.iter().find(|found| found.shard == ShardId(1)).unwrap();
     assert_eq!((found.committed, *found.vote.get(), found.last.get().index), (Index(4), vote(1, 2), Index(5)));

@@ -41,9 +41,7 @@ fn mixed_image(pool: &BufferPool) -> Image {
     for term in 1..=3 {
         log.append_vote(ShardId(1), vote(term, 2));
         append(&mut log, 1, term, format_payload(term).as_bytes());
-        append(&mut log, 4, term, b"other");
-        log.submit();
-        poll(&mut log);
+        append_durably(&mut log, 4, term, b"other");
     }
     log.write_proof().unwrap();
     poll(&mut log);
@@ -104,16 +102,14 @@ fn repair_keeps_a_batch_that_is_written_meanwhile() {
     let mut log = open_with_peers(image_of(2, &pool), &pool).unwrap().0;
     log.disk_mut().image.0.get_mut(&0).unwrap()[512 + 24] ^= 1;
     log.disk_mut().eager = false;
-    append(&mut log, 1, 1, b"in the same block of 4 KiB");
-    log.submit();
+    append_and_submit(&mut log, 1, 1, b"in the same block of 4 KiB");
     log.repair(0, 512..1024);
     poll(&mut log);
     poll(&mut log);
     assert_eq!(log.disk().writes.len(), 2, "the repair has read the disk before the batch was there");
     log.disk_mut().eager = true;
     poll(&mut log);
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     assert_eq!(read_all(&mut open(image, &pool).unwrap().0, 1, 1 << 20).len(), 3);
 }
 
@@ -122,8 +118,7 @@ fn damaged_index_is_rebuilt_at_the_start() {
     let pool = BufferPool::new(8);
     let mut log = open(image_of(300, &pool), &pool).unwrap().0;
     repair(&mut log, &Image::default());
-    let whole = log.disk().image.clone();
-    drop(log);
+    let whole = close(log);
     let at = index_offset(SEGMENT_BYTES) as usize;
     assert_eq!(whole.0[&0][at + 4..at + 8], *b"PLI2");
     let mut image = whole.clone();
@@ -148,8 +143,7 @@ fn image_with_long_batch(shards: &[u32], pool: &BufferPool) -> Image {
     for (number, shard) in (0..12).zip(shards.iter().cycle()) {
         append(&mut log, *shard, 1, &[number; 200]);
     }
-    log.submit();
-    poll(&mut log);
+    submit_and_poll(&mut log);
     log.write_proof().unwrap();
     poll(&mut log);
     log.disk().image.clone()

@@ -28,8 +28,7 @@ fn restart(log: &Log<MemDisk>) -> Log<MemDisk> {
 }
 
 fn turn(log: &mut Log<MemDisk>) {
-    log.submit();
-    let events = poll(log);
+    let events = submit_and_poll(log);
     assert!(!events.iter().any(|event| matches!(event, PollEvent::Failed(_))), "{events:?}");
 }
 

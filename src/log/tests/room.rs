@@ -9,10 +9,7 @@ fn of_leader(payload_bytes: usize) -> Vec<u8> {
 
 /// Returns a record without a payload.
 fn of_kind(kind: RecordKind, index: u64) -> Vec<u8> {
-    let header = record::RecordHeader { shard: 1, term: 1, index, kind: kind as u8, ..record::RecordHeader::default() };
-    let mut bytes = vec![0; record::span_bytes(0)];
-    record::encode(header, &[], &mut bytes);
-    bytes
+    encode_record(RecordHeader { shard: 1, term: 1, index, kind: kind as u8, ..RecordHeader::default() }, &[])
 }
 
 #[test]
@@ -30,8 +27,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
         };
         appended += 1;
         full_for_leaders += usize::from(log.room_for(1000) == Err(NoRoom::Full));
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     };
     assert!(appended > 100, "{appended}");
     // An eighth of the log, minus the room for votes and no-ops.
@@ -42,16 +38,13 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
     for term in 2..8 {
         assert_eq!(log.room_for_vote(), Ok(()));
         log.append_vote(ShardId(1), vote(term, 2));
-        log.submit();
-        assert_eq!(poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
+        assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
     }
     let noop = id(8, full.index.0 + 1);
     log.append(NewEntry { kind: RecordKind::Noop, ..new_entry(1, noop, b"") }, b"");
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Entries(1, noop)]);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, noop)]);
 
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, shards) = Log::open(MemDisk::with(image, 512, SEGMENT_BYTES), pool, options).unwrap();
     assert_eq!((*shards[0].vote.get(), *shards[0].last.get()), (vote(7, 2), noop));
     assert_eq!(log.room_for(1000), Err(NoRoom::Full));
@@ -61,8 +54,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
     let mut last = Vec::new();
     for term in 9..200 {
         log.append_vote(ShardId(1), vote(term, 2));
-        log.submit();
-        last = poll(&mut log);
+        last = submit_and_poll(&mut log);
         if last.iter().any(|reported| matches!(reported, PollEvent::Failed(_))) {
             break;
         }
@@ -76,8 +68,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
 #[test]
 fn control_records_do_not_use_the_room_for_votes() {
     for kind in [RecordKind::Control, RecordKind::Data] {
-        let pool = BufferPool::new(4);
-        let mut log = empty(&pool);
+        let mut log = new_log();
         poll(&mut log);
         log.disk_mut().no_space = true;
         let mut appended = 0;
@@ -87,8 +78,7 @@ fn control_records_do_not_use_the_room_for_votes() {
                 break;
             }
             log.append_replicated(ShardId(1), &record);
-            log.submit();
-            let reported = poll(&mut log);
+            let reported = submit_and_poll(&mut log);
             assert!(
                 !reported.iter().any(|reported| matches!(reported, PollEvent::Failed(_))),
                 "after {appended}: {reported:?}"
@@ -101,8 +91,7 @@ fn control_records_do_not_use_the_room_for_votes() {
         assert_eq!(log.room_for_replicated(&of_kind(RecordKind::Noop, appended + 1)), Ok(()));
         for term in 2..8 {
             log.append_vote(ShardId(1), vote(term, 2));
-            log.submit();
-            assert_eq!(poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
+            assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
         }
     }
 }
@@ -110,16 +99,14 @@ fn control_records_do_not_use_the_room_for_votes() {
 /// Regression: a filesystem that was full when the next segment was needed made the log fail, and the node with it.
 #[test]
 fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     poll(&mut log);
     log.disk_mut().no_space = true;
     let (mut reported, mut full_for_leaders) = (Vec::new(), 0);
     while log.room_for_replicated(&of_leader(1000)) == Ok(()) {
         full_for_leaders += usize::from(log.room_for(1000) == Err(NoRoom::Full));
         append(&mut log, 1, 1, &[7; 1000]);
-        log.submit();
-        reported.extend(poll(&mut log));
+        reported.extend(submit_and_poll(&mut log));
     }
     assert_eq!(reported.iter().filter(|reported| **reported == PollEvent::NoSpace).count(), 1, "{reported:?}");
     assert!(full_for_leaders > 1, "a leader stops before its followers have to");
@@ -129,19 +116,16 @@ fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
     assert_eq!(read_all(&mut log, 1, 1 << 20).len() as u64, full.index.0);
     assert_eq!(log.room_for_vote(), Ok(()));
     log.append_vote(ShardId(1), vote(2, 2));
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Vote(1, vote(2, 2))]);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(2, 2))]);
     let noop = id(3, full.index.0 + 1);
     log.append(NewEntry { kind: RecordKind::Noop, ..new_entry(1, noop, b"") }, b"");
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Entries(1, noop)]);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, noop)]);
 
     log.disk_mut().no_space = false;
     assert_eq!(poll(&mut log), [PollEvent::SpaceAgain]);
     assert_eq!((log.room_for(1000), log.room_for_replicated(&of_leader(1000))), (Ok(()), Ok(())));
     append(&mut log, 1, 3, &[7; 1000]);
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(3, full.index.0 + 2))]);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(3, full.index.0 + 2))]);
 }
 
 /// Appends this many segments' worth of entries, and commits them.
@@ -149,8 +133,7 @@ fn write_segments(log: &mut Log<MemDisk>, segments: u32) -> Vec<PollEvent> {
     let mut reported = Vec::new();
     for _ in 0..segments * 32 {
         for _ in 0..4 {
-            log.submit();
-            reported.extend(poll(log));
+            reported.extend(submit_and_poll(log));
         }
         assert_eq!(log.room_for(1900), Ok(()), "{:?}", log.usage());
         let last = append(log, 1, 1, &[7; 1900]);
@@ -166,7 +149,7 @@ fn reopen(log: &Log<MemDisk>, segments_max: u64) -> Log<MemDisk> {
 
 #[test]
 fn log_on_a_full_filesystem_overwrites_its_oldest_segment() {
-    let mut log = reopen(&empty(&BufferPool::new(4)), 16);
+    let mut log = reopen(&new_log(), 16);
     while log.disk().image.0.len() < 5 {
         poll(&mut log);
     }
@@ -184,7 +167,7 @@ fn log_on_a_full_filesystem_overwrites_its_oldest_segment() {
 
 #[test]
 fn lower_capacity_deletes_unused_segments_first_and_then_the_oldest() {
-    let mut log = reopen(&empty(&BufferPool::new(4)), 12);
+    let mut log = reopen(&new_log(), 12);
     write_segments(&mut log, 5);
     let mut log = reopen(&log, 8);
     poll(&mut log);
@@ -194,8 +177,7 @@ fn lower_capacity_deletes_unused_segments_first_and_then_the_oldest() {
     let last = log.last(ShardId(1));
     for is_committed in [false, true] {
         for _ in 0..20 {
-            log.submit();
-            poll(&mut log);
+            submit_and_poll(&mut log);
         }
         assert_eq!(log.disk().image.0.len() == 3, is_committed, "needed entries stay");
         log.set_committed(ShardId(1), last.index);
@@ -209,9 +191,7 @@ fn smallest_pool_writes_indexes() {
     let mut log = empty(&BufferPool::new(crate::log::POOL_CHUNKS_MIN));
     // Each batch takes 4 KiB of memory, so the first ones leave it.
     for _ in 0..3000 {
-        append(&mut log, 1, 1, b"short");
-        log.submit();
-        poll(&mut log);
+        append_durably(&mut log, 1, 1, b"short");
     }
     let at = crate::log::index::index_offset(SEGMENT_BYTES) as usize + 4;
     assert_eq!(log.disk().image.0[&0][at..at + 4], *b"PLI2");

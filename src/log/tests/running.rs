@@ -24,8 +24,7 @@ fn entries_are_readable_before_and_after_flush_and_reopen() {
     assert!(log.is_flushed());
     assert_eq!(read_all(&mut log, 1, 1 << 20), expected);
 
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, shards) = open(image, &pool).unwrap();
     assert_eq!(read_all(&mut log, 1, 1 << 20), expected);
     assert_eq!(read_all(&mut log, 4, 1 << 20), vec![(1, b"other".to_vec())]);
@@ -37,8 +36,7 @@ fn entries_are_readable_before_and_after_flush_and_reopen() {
 
 #[test]
 fn submit_without_records_writes_nothing() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     poll(&mut log);
     let before = log.disk().operations;
     log.submit();
@@ -47,12 +45,10 @@ fn submit_without_records_writes_nothing() {
 
 #[test]
 fn only_the_contiguous_prefix_is_reported_durable() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
     for _ in 0..4 {
-        append(&mut log, 1, 1, b"entry");
-        log.submit();
+        append_and_submit(&mut log, 1, 1, b"entry");
     }
     log.disk_mut().finish(3);
     log.disk_mut().finish(1);
@@ -69,12 +65,10 @@ fn only_the_contiguous_prefix_is_reported_durable() {
 /// flight when they were superseded, and its completion reported them as durable.
 #[test]
 fn superseded_entries_in_flight_are_never_reported_durable() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
     for _ in 0..5 {
-        append(&mut log, 1, 1, b"old");
-        log.submit();
+        append_and_submit(&mut log, 1, 1, b"old");
     }
     append(&mut log, 1, 1, b"old, not submitted");
     log.truncate_after(ShardId(1), Index(2));
@@ -99,8 +93,7 @@ fn superseded_entries_in_flight_are_never_reported_durable() {
 
 #[test]
 fn truncated_extent_is_read_up_to_the_truncation() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     for number in 0..10 {
         append(&mut log, 1, 1, &[number; 20]);
     }
@@ -113,8 +106,7 @@ fn truncated_extent_is_read_up_to_the_truncation() {
     }
     log.truncate_after(ShardId(1), Index(4));
     append(&mut log, 1, 4, b"last");
-    log.submit();
-    assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(4, 5))]);
+    assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(4, 5))]);
     let mut expected = (0..4).map(|number| (3, vec![number; 21])).collect::<Vec<_>>();
     expected.push((4, b"last".to_vec()));
     for bytes_max in [88, 100, 200, 1 << 20] {
@@ -126,13 +118,11 @@ fn truncated_extent_is_read_up_to_the_truncation() {
 
 #[test]
 fn with_all_writes_in_flight_records_gather_in_one_batch() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
     for number in 0..100 {
         assert_eq!(log.room_for(8), Ok(()), "{number}");
-        append(&mut log, 1, 1, b"gathered");
-        log.submit();
+        append_and_submit(&mut log, 1, 1, b"gathered");
     }
     assert_eq!(log.disk().writes.len(), WRITES_IN_FLIGHT_MAX);
     assert_eq!(log.room_for(52 << 10), Err(NoRoom::Busy));
@@ -149,13 +139,11 @@ fn with_all_writes_in_flight_records_gather_in_one_batch() {
 /// Filesystems write parts of their blocks slowly. Padding a short batch would cost more than that.
 #[test]
 fn long_batches_take_whole_blocks_of_the_filesystem() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
     let payloads = [10, 17_000, 17_000, 10, 10].map(|len| vec![7; len]);
     for payload in &payloads {
-        append(&mut log, 1, 1, payload);
-        log.submit();
+        append_and_submit(&mut log, 1, 1, payload);
     }
     let writes: Vec<_> = log.disk().writes.iter().map(|write| (write.offset, write.bytes.len())).collect();
     // The first long batch follows a short one, and aligns the next.
@@ -168,12 +156,10 @@ fn long_batches_take_whole_blocks_of_the_filesystem() {
 
 #[test]
 fn a_disk_that_refuses_gets_its_writes_later_and_in_order() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     (log.disk_mut().eager, log.disk_mut().writes_max) = (false, 2);
     for _ in 0..6 {
-        append(&mut log, 1, 1, b"entry");
-        log.submit();
+        append_and_submit(&mut log, 1, 1, b"entry");
     }
     assert_eq!(log.disk().writes.len(), 2);
     for number in 1..=6 {
@@ -185,13 +171,10 @@ fn a_disk_that_refuses_gets_its_writes_later_and_in_order() {
 
 #[test]
 fn a_failed_disk_ends_all_promises_and_is_left_alone() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     log.disk_mut().eager = false;
-    append(&mut log, 1, 1, b"before");
-    log.submit();
-    append(&mut log, 1, 1, b"never");
-    log.submit();
+    append_and_submit(&mut log, 1, 1, b"before");
+    append_and_submit(&mut log, 1, 1, b"never");
     log.disk_mut().finish(0);
     log.disk_mut().fail();
     log.disk_mut().finish(0);
@@ -226,15 +209,12 @@ fn payload_checksum_is_checked_on_the_copy() {
             .unwrap();
         log.cancel_reserved(reserved);
         append(&mut log, 1, 1, b"short");
-        log.submit();
-        assert_eq!(poll(&mut log), [PollEvent::Entries(1, id(1, 2 * round))]);
+        assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(1, 2 * round))]);
     }
     assert_eq!(log.reserve([][..].into(), 7).err(), Some(ChecksumMismatch));
-    log.submit();
-    assert!(poll(&mut log).is_empty(), "an empty batch is not written");
+    assert!(submit_and_poll(&mut log).is_empty(), "an empty batch is not written");
 
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, shards) = Log::open(MemDisk::with(image, 512, SEGMENT_BYTES), pool, options()).unwrap();
     assert_eq!(*shards[0].last.get(), id(1, 6));
     assert_eq!(read_all(&mut log, 1, 1 << 20).len(), 6);
@@ -242,15 +222,13 @@ fn payload_checksum_is_checked_on_the_copy() {
 
 #[test]
 fn entries_are_counted_within_a_bound_and_the_first_always() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     let payloads: Vec<Vec<u8>> = (1..200).map(|n| vec![7; 1 + n * 37 % 900]).collect();
     for batch in payloads.chunks(23) {
         for payload in batch {
             append(&mut log, 1, 1, payload);
         }
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     for from in [1, 2, 100, 199] {
         let Span::Ready { count, bytes } = log.span(ShardId(1), Index(from), 1 << 20) else { panic!() };
@@ -268,14 +246,12 @@ fn entries_are_counted_within_a_bound_and_the_first_always() {
 
 #[test]
 fn the_next_segment_not_being_ready_is_busy_and_not_full() {
-    let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
+    let mut log = new_log();
     poll(&mut log);
     log.disk_mut().prepares = false;
     while log.room_for(1000) == Ok(()) {
         append(&mut log, 1, 1, &[7; 1000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
     }
     assert_eq!(log.room_for(1000), Err(NoRoom::Busy));
     assert_eq!(log.room_for_vote(), Ok(()));
@@ -295,14 +271,11 @@ fn leader_is_not_busy_while_no_segment_is_being_created() {
     let mut segments = 0;
     for number in 0..48 {
         assert_eq!(log.room_for(half_segment.len()), Ok(()), "entry {number}: the disk answers at once");
-        append(&mut log, 1, 1, &half_segment);
-        log.submit();
-        poll(&mut log);
+        append_durably(&mut log, 1, 1, &half_segment);
         // This moves the position of the next long entry.
         assert_eq!(log.room_for(1000), Ok(()), "entry {number}");
         append(&mut log, 1, 1, &[7; 1000]);
-        log.submit();
-        poll(&mut log);
+        submit_and_poll(&mut log);
         segments = log.disk().image.0.len();
     }
     assert!(segments > 32, "{segments} segments were used");
@@ -351,8 +324,7 @@ fn corruption_without_peers_makes_only_its_entry_unreadable() {
     assert_eq!(poll(&mut log), [PollEvent::Damaged, PollEvent::Fetched]);
     assert!(log.is_damaged() && log.is_unreadable(ShardId(1), Index(1)));
     append(&mut log, 1, 1, b"after the damage");
-    log.submit();
-    let reported = poll(&mut log);
+    let reported = submit_and_poll(&mut log);
     let [PollEvent::Repair(crate::log::RepairNote::Failed(what)), PollEvent::Entries(1, _), ..] = &reported[..] else {
         panic!("{reported:?}")
     };
@@ -381,8 +353,7 @@ fn many_shards_share_one_write() {
         let expected = shards.iter().map(|shard| PollEvent::Entries(shard.0, id(1, round)));
         assert_eq!(reported, expected.collect::<Vec<_>>());
     }
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, recovered) = Log::open(MemDisk::with(image, 512, 1 << 20), pool, options).unwrap();
     assert_eq!(recovered.len(), 500);
     for shard in shards {
@@ -402,8 +373,7 @@ fn batches_in_flight_are_never_read_from_the_disk() {
         if log.room_for(8) == Ok(()) {
             let shard = number % 3;
             appended[shard] += 1;
-            append(&mut log, [1, 4, 7][shard], 1, &appended[shard].to_le_bytes());
-            log.submit();
+            append_and_submit(&mut log, [1, 4, 7][shard], 1, &appended[shard].to_le_bytes());
         }
         if log.disk().writes.len() > 10 {
             log.disk_mut().finish(number % 3);
@@ -433,8 +403,7 @@ fn lagging_readers_of_several_shards_take_turns() {
         }
         poll(&mut log);
     }
-    let image = log.disk().image.clone();
-    drop(log);
+    let image = close(log);
     let (mut log, _) = Log::open(MemDisk::with(image, 512, 16 << 20), pool, options).unwrap();
     let mut next = [1u64; 3];
     for turn in 0.. {
@@ -472,15 +441,13 @@ fn stalled_disk_rejects_entries_and_accepts_votes() {
         while log.room_for(500_000) == Ok(()) {
             append(&mut log, 1, 1, &vec![round; 500_000]);
             appended += 1;
-            log.submit();
-            poll(&mut log);
+            submit_and_poll(&mut log);
         }
         assert_eq!(log.room_for(500_000), Err(NoRoom::Busy));
         assert!(appended >= 16, "{appended} in round {round}");
         for term in 1..=200 {
             log.append_vote(ShardId(4), vote(term, 3));
-            log.submit();
-            assert_eq!(poll(&mut log), []);
+            assert_eq!(submit_and_poll(&mut log), []);
         }
         let last = log.last(ShardId(1));
         log.disk_mut().eager = true;
