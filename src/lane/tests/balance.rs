@@ -7,15 +7,6 @@ use crate::raft::message::Message;
 
 const ONE_SECOND: usize = 100;
 
-/// A lane of three shards that leads all of them.
-fn leader_of_three_shards() -> Bench {
-    let mut bench = Bench::with_shards(3, 3, 16);
-    while (0..3).any(|shard| bench.lane.status(ShardId(shard)).unwrap().commit == Index(0)) {
-        bench.run_turns(1, &[TWO, THREE]);
-    }
-    bench
-}
-
 /// The shard's leader transfers leadership to this node.
 fn be_requested_to_lead(bench: &mut Bench, leader: NodeId, shard: ShardId) {
     let term = Term(bench.lane.status(shard).unwrap().term.0 + 1);
@@ -27,7 +18,7 @@ fn be_requested_to_lead(bench: &mut Bench, leader: NodeId, shard: ShardId) {
 
 #[test]
 fn shards_return_to_nodes_that_have_been_present_for_a_while() {
-    let mut bench = leader_of_three_shards();
+    let mut bench = Bench::with_shards(3, 3, 16).elected();
     assert_eq!(bench.run_turns(5 * ONE_SECOND, &[TWO, THREE]), []);
     // Node 3 goes away, so only shard 1 returns.
     assert!(bench.run_turns(2 * ONE_SECOND, &[TWO]).iter().all(|to| *to == TWO));

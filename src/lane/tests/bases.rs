@@ -209,10 +209,7 @@ fn log_keeps_entries_whose_checkpoint_was_deleted() {
 /// then no checkpoint was good enough.
 #[test]
 fn dropped_no_ops_require_no_checkpoint() {
-    let mut bench = Bench::with_shards(1, 2, 4);
-    while (0..2).any(|shard| bench.lane.status(ShardId(shard)).unwrap().commit == Index(0)) {
-        bench.run_turns(1, &[]);
-    }
+    let mut bench = Bench::with_shards(1, 2, 4).elected();
     let table = Arc::new(WatermarkTable::new(2));
     bench.lane.serve_engine(Arc::clone(&table));
     let payload = vec![1; ENTRY_PAYLOAD_BYTES_MAX];

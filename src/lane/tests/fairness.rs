@@ -20,7 +20,7 @@ impl Bench {
 
     /// Runs turns. Returns the client's answered requests, and those answered as busy.
     fn answered(&mut self, client: ClientId) -> (BTreeSet<u64>, BTreeSet<u64>) {
-        (0..64).for_each(|_| self.turn().unwrap());
+        self.take_turns(64);
         let (mut answered, mut busy) = (BTreeSet::new(), BTreeSet::new());
         for (_, frame) in self.transport.0.borrow().outbox.iter().filter(|(to, _)| *to == client) {
             for reply in decode_replies(frame).unwrap() {
@@ -114,9 +114,7 @@ fn longest_record_is_rejected_in_favour_of_shorter_ones() {
     let others = ASSEMBLY_BYTES_MAX - 4500;
     bench.lane.context.admission.assembling_bytes += others;
     bench.send(CAROL, &[Request::Submit(part(1, &[1; 600], 10)), Request::Submit(part(1, &[1; 10], 0))]);
-    for _ in 0..8 {
-        bench.turn().unwrap();
-    }
+    bench.take_turns(8);
     let replies = bench.transport.0.borrow().outbox.iter().map(|(to, _)| *to).collect::<BTreeSet<_>>();
     assert_eq!(replies, BTreeSet::from([ALICE, CAROL]));
     assert_eq!(bench.received(CAROL), [committed(1, 3)]);

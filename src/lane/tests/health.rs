@@ -11,12 +11,20 @@ const TEN_MS: Duration = Duration::from_millis(10);
 
 /// A leader that has led for longer than [`crate::lane::shard::health`] protects a new one.
 pub(super) fn settled_leader(segments_max: u64) -> Bench {
-    let mut bench = Bench::with_voters(3, segments_max);
-    while bench.lane.status(ShardId(0)).unwrap().commit == Index(0) {
-        bench.run_turns(1, &[TWO, THREE]);
-    }
+    let mut bench = Bench::with_voters(3, segments_max).elected();
     assert_eq!(bench.run_turns(60, &[TWO, THREE]), [], "a healthy leader stays");
     bench
+}
+
+/// Runs a turn. The followers answer every append, and have written nothing beyond `written`.
+fn turn_with_stuck_followers(bench: &mut Bench, written: Index, fitness: Fitness) {
+    bench.advance_clock(TEN_MS);
+    bench.turn().unwrap();
+    for (to, message) in bench.sent() {
+        let Message::Append { term, round, .. } = message else { continue };
+        let ack = Ack::received(term, written, round).with_fitness(fitness);
+        bench.deliver(to, &Message::AppendAccepted(ack), &[]);
+    }
 }
 
 fn role(bench: &Bench) -> Role {
@@ -104,13 +112,7 @@ fn stopping_node_steps_down_if_its_followers_cannot_write() {
         for (timeouts, expected) in [(6, Role::Leader), (2, expected)] {
             let until = bench.clock.now().plus(timeouts * bench.lane.context.options.election_timeout);
             while bench.clock.now() < until {
-                bench.advance_clock(TEN_MS);
-                bench.turn().unwrap();
-                for (to, message) in bench.sent() {
-                    let Message::Append { term, round, .. } = message else { continue };
-                    let ack = Ack::received(term, written, round).with_fitness(fitness);
-                    bench.deliver(to, &Message::AppendAccepted(ack), &[]);
-                }
+                turn_with_stuck_followers(&mut bench, written, fitness);
             }
             assert_eq!(role(&bench), expected, "{fitness:?}");
         }
@@ -123,12 +125,8 @@ fn leadership_does_not_return_to_a_stopping_node() {
     let mut follower = Bench::with_voters(3, 16);
     let report = |bench: &mut Bench| {
         bench.deliver(TWO, &append(Term(1), EntryId::default(), 0, 0), &[]);
-        (0..4).for_each(|_| bench.turn().unwrap());
-        let fitness = bench.sent().into_iter().find_map(|(_, message)| match message {
-            Message::AppendAccepted(ack) => Some(ack.fitness()),
-            _ => None,
-        });
-        fitness.expect("a follower answers its leader")
+        bench.take_turns(4);
+        bench.sent_acks().first().expect("a follower answers its leader").1.fitness()
     };
     assert_eq!(report(&mut follower), Fitness::Fit);
     follower.lane.drain();
@@ -228,7 +226,7 @@ fn follower_without_room_for_the_longest_entry_says_so_at_once() {
         assert_eq!(fitness, Fitness::Fit);
         let last = bench.lane.status(ShardId(0)).unwrap().last;
         bench.deliver(TWO, &append(term, last, 1, 0), &entries(term, last.index.0 + 1, &[&payload]));
-        (0..4).for_each(|_| bench.turn().unwrap());
+        bench.take_turns(4);
         let Some((_, Message::AppendAccepted(ack))) = bench.sent().pop() else { panic!("no acknowledgement") };
         fitness = ack.fitness();
     }
@@ -269,7 +267,7 @@ fn follower_reports_hung_disk_to_its_leader() {
     let mut bench = Bench::with_voters(3, 16);
     let term = Term(1);
     bench.deliver(TWO, &append(term, EntryId::default(), 1, 0), &entries(term, 1, &[b"first"]));
-    (0..8).for_each(|_| bench.turn().unwrap());
+    bench.take_turns(8);
     bench.disk().eager = false;
     let first = EntryId { term, index: Index(1) };
     bench.deliver(TWO, &append(term, first, 1, 0), &entries(term, 2, &[b"second"]));
@@ -278,10 +276,7 @@ fn follower_reports_hung_disk_to_its_leader() {
         bench.advance_clock(TEN_MS);
         bench.deliver(TWO, &append(term, first, 0, 0), &[]);
         bench.turn().unwrap();
-        reported.extend(bench.sent().into_iter().filter_map(|(_, message)| match message {
-            Message::AppendAccepted(ack) => Some(ack.fitness()),
-            _ => None,
-        }));
+        reported.extend(bench.sent_acks().iter().map(|(_, ack)| ack.fitness()));
     }
     assert_eq!((reported.first(), reported.last()), (Some(&Fitness::Fit), Some(&Fitness::Stalled)));
 }
@@ -325,12 +320,7 @@ fn leader_reports_commits_that_stall_although_its_followers_answer() {
     bench.send(ALICE, &[Request::Submit(submit(1, b"on no follower's disk"))]);
     for (turns, is_stalled) in [(250, false), (200, true)] {
         for _ in 0..turns {
-            bench.advance_clock(TEN_MS);
-            bench.turn().unwrap();
-            for (to, message) in bench.sent() {
-                let Message::Append { term, round, .. } = message else { continue };
-                bench.deliver(to, &Message::AppendAccepted(Ack::received(term, written, round)), &[]);
-            }
+            turn_with_stuck_followers(&mut bench, written, Fitness::Fit);
         }
         assert_eq!(report(&bench).has(Symptom::CommitStalled), is_stalled);
     }

@@ -192,12 +192,7 @@ impl Bench {
     }
 
     fn with_segments(segments_max: u64) -> Bench {
-        let mut bench = Bench::with_voters(1, segments_max);
-        while bench.lane.status(ShardId(0)).unwrap().commit == Index(0) {
-            bench.clock.0.set(bench.clock.0.get() + 10_000_000);
-            bench.turn().unwrap();
-        }
-        bench
+        Bench::with_voters(1, segments_max).elected()
     }
 
     /// A lane with `voters` voters that has not elected a leader.
@@ -245,6 +240,12 @@ impl Bench {
         self.lane.turn().map(drop)
     }
 
+    fn take_turns(&mut self, turns: usize) {
+        for _ in 0..turns {
+            self.turn().unwrap();
+        }
+    }
+
     fn send(&self, client: ClientId, requests: &[Request<'_>]) {
         let mut head = FrameBuilder::new(FrameKind::Request);
         let mut body = Vec::new();
@@ -259,9 +260,7 @@ impl Bench {
 
     /// Runs turns until the lane has nothing more to do. Returns the outcomes that this client received.
     fn run_and_receive(&mut self, client: ClientId) -> Vec<(u64, Outcome)> {
-        for _ in 0..64 {
-            self.turn().unwrap();
-        }
+        self.take_turns(64);
         self.received(client)
     }
 
@@ -486,9 +485,7 @@ fn deferred_submit_does_not_delay_other_clients() {
 
     bench.disk().eager = true;
     let mut replies = Vec::new();
-    for _ in 0..64 {
-        bench.turn().unwrap();
-    }
+    bench.take_turns(64);
     let frames = core::mem::take(&mut bench.transport.0.borrow_mut().outbox);
     for (client, frame) in &frames {
         replies.extend(decode_replies(frame).unwrap().map(|reply| match reply {

@@ -16,9 +16,7 @@ impl Bench {
     fn stream_leader() -> Bench {
         let mut bench = Bench::with_notice(3, 1, 16, Duration::ZERO);
         bench.lane.serve_engine(Arc::new(WatermarkTable::new(1)));
-        while bench.lane.status(ShardId(0)).unwrap().commit == Index(0) {
-            bench.run_turns(1, &[TWO, THREE]);
-        }
+        let mut bench = bench.elected();
         bench.settle();
         bench
     }
@@ -180,11 +178,7 @@ fn commit_waits_for_no_timer() {
         bench.deliver(TWO, &message, &entries(Term(1), index, &[b"a record"]));
         last = EntryId { term: Term(1), index: Index(index) };
         (0..2).for_each(|_| assert!(bench.lane.turn().unwrap().work > 0));
-        let mut acks = bench.sent().into_iter().filter_map(|(to, message)| match message {
-            Message::AppendAccepted(ack) => Some((to, ack.matched())),
-            _ => None,
-        });
-        assert_eq!(acks.next_back(), Some((TWO, Index(index))));
+        assert_eq!(bench.sent_acks().pop().map(|(to, ack)| (to, ack.matched())), Some((TWO, Index(index))));
     }
     assert_eq!(bench.clock.0.get(), now);
 }
@@ -192,11 +186,8 @@ fn commit_waits_for_no_timer() {
 /// One of two shards has no quorum.
 #[test]
 fn shard_without_quorum_delays_no_other_shard_of_its_lane() {
-    let mut bench = Bench::with_shards(3, 2, 16);
+    let mut bench = Bench::with_shards(3, 2, 16).elected();
     let (stalled, goes_on) = (ShardId(0), ShardId(1));
-    while [stalled, goes_on].iter().any(|shard| bench.lane.status(*shard).unwrap().commit == Index(0)) {
-        bench.run_turns(1, &[TWO, THREE]);
-    }
     bench.settle();
     // From now on the peers ignore all messages about the stalled shard.
     bench.send(ALICE, &[Request::Submit(SubmitRequest { shard: stalled, ..submit(1000, b"waits") })]);

@@ -26,6 +26,12 @@ impl Bench {
         self.sent_of_shards().into_iter().map(|(to, _, message)| (to, message)).collect()
     }
 
+    /// The acknowledgements that the lane has sent since the last call.
+    pub(super) fn sent_acks(&mut self) -> Vec<(NodeId, Ack)> {
+        let ack = |(to, message)| if let Message::AppendAccepted(ack) = message { Some((to, ack)) } else { None };
+        self.sent().into_iter().filter_map(ack).collect()
+    }
+
     pub(super) fn sent_of_shards(&mut self) -> Vec<(NodeId, ShardId, Message)> {
         let frames = core::mem::take(&mut self.lane.link_mut().outbox);
         let messages = |(to, frame): (NodeId, Vec<u8>)| {
@@ -50,12 +56,12 @@ impl Bench {
         Bench::with_voters(3, 16).elected()
     }
 
-    fn elected(self) -> Bench {
-        let mut bench = self;
-        while bench.lane.status(ShardId(0)).unwrap().commit == Index(0) {
-            bench.run_turns(1, &[TWO, THREE]);
+    /// Runs until the lane leads all its shards, and has committed an entry in each.
+    pub(super) fn elected(mut self) -> Bench {
+        while self.lane.shards.iter().any(|shard| shard.raft.commit() == Index(0)) {
+            self.run_turns(1, &[TWO, THREE]);
         }
-        bench
+        self
     }
 
     /// Runs turns ten milliseconds apart. The peers of `there` respond. Returns those that were asked to lead.
@@ -123,23 +129,19 @@ fn append_replaces_conflicting_entries_and_commits() {
     let (old, new) = (Term(1), Term(2));
     let records = entries(old, 1, &[b"kept", b"superseded", b"superseded too"]);
     bench.deliver(TWO, &append(old, EntryId::default(), 3, 1), &records);
-    (0..8).for_each(|_| bench.turn().unwrap());
+    bench.take_turns(8);
     let status = bench.lane.status(ShardId(0)).unwrap();
     assert_eq!((status.last, status.commit), (EntryId { term: old, index: Index(3) }, Index(1)));
     bench.sent();
 
     let records = entries(new, 2, &[b"committed"]);
     bench.deliver(THREE, &append(new, EntryId { term: old, index: Index(1) }, 1, 2), &records);
-    (0..8).for_each(|_| bench.turn().unwrap());
+    bench.take_turns(8);
     let status = bench.lane.status(ShardId(0)).unwrap();
     let last = EntryId { term: new, index: Index(2) };
     assert_eq!((status.last, status.commit, status.durable), (last, Index(2), Index(2)));
     assert_eq!(bench.lane.peek(ShardId(0), Index(2)).unwrap().payload_crc, payload_crc(b"committed"));
-    let mut matched = bench.sent().into_iter().filter_map(|(to, message)| match message {
-        Message::AppendAccepted(ack) => Some((to, ack.matched())),
-        _ => None,
-    });
-    assert_eq!(matched.next_back(), Some((THREE, Index(2))));
+    assert_eq!(bench.sent_acks().pop().map(|(to, ack)| (to, ack.matched())), Some((THREE, Index(2))));
 }
 
 /// Nodes were restarted one after the other. A leader was stopped while the previous node was still starting. Its
@@ -337,9 +339,7 @@ fn append_with_new_term_leaves_room_for_its_records() {
         }
         assert_eq!(bench.lane.status(ShardId(0)).unwrap().term, Term(2));
         bench.disk().eager = true;
-        for _ in 0..8 {
-            bench.turn().unwrap();
-        }
+        bench.take_turns(8);
         assert!(hear(&mut bench, 2, &[PAYLOAD; 10]), "the leader repeats it");
     }
     assert!(accepted_at_once > 0 && deferred > 0, "{accepted_at_once} at once, {deferred} deferred");

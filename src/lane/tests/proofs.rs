@@ -101,9 +101,7 @@ fn follower_reports_and_keeps_committed_entries_that_a_leader_lacks() {
     // A leader's probe carries no entries.
     bench.sent();
     bench.deliver(THREE, &append(Term(4), EntryId { term: Term(3), index: Index(3) }, 0, 0), &[]);
-    for _ in 0..3 {
-        bench.turn().unwrap();
-    }
+    bench.take_turns(3);
     assert_eq!(bench.lane.observer().0[1..], [LostCommit { leader: THREE, term: Term(4), first: Index(3), ..loss }]);
     assert_eq!(bench.sent(), []);
     assert_eq!(bench.lane.term_at(ShardId(0), Index(3)), Some(Term(1)));

@@ -69,11 +69,7 @@ fn release_needs_no_room() {
 /// An idle shard has only the no-op of its leader. No client ever releases that.
 #[test]
 fn idle_shard_does_not_keep_a_released_log_full() {
-    let mut bench = Bench::with_shards(1, 2, 2);
-    while (0..2).any(|shard| bench.lane.status(ShardId(shard)).unwrap().commit == Index(0)) {
-        bench.clock.0.set(bench.clock.0.get() + 10_000_000);
-        bench.turn().unwrap();
-    }
+    let mut bench = Bench::with_shards(1, 2, 2).elected();
     let payload = vec![7; ENTRY_PAYLOAD_BYTES_MAX];
     for request in 1..100 {
         bench.send(ALICE, &[Request::Submit(submit(request, &payload))]);

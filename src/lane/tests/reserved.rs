@@ -49,9 +49,7 @@ impl ReturningFollower {
             Message::Append { term, previous, is_beginning, entries_term: term, count, commit, round: 0, released };
         let records: Vec<u8> = (previous.index.0 + 1..=through).flat_map(|index| entry(shard, index)).collect();
         self.0.deliver_to_shard(TWO, shard, &append, &records);
-        for _ in 0..4 {
-            self.0.turn().unwrap();
-        }
+        self.0.take_turns(4);
     }
 
     /// Lets election timeouts pass, with heartbeats of these shards. The leader keeps sending all entries of `QUIET`.

@@ -21,11 +21,15 @@ struct Engine {
 }
 
 impl Engine {
-    fn start() -> Engine {
+    fn unregistered() -> Engine {
         let mut bench = Bench::new();
         let table = Arc::new(WatermarkTable::new(2));
         bench.lane.serve_engine(Arc::clone(&table));
-        let mut engine = Engine { bench, table, next_request: 1 };
+        Engine { bench, table, next_request: 1 }
+    }
+
+    fn start() -> Engine {
+        let mut engine = Engine::unregistered();
         assert_eq!(engine.request(StreamRequest::CutEpoch(Epoch(0))), Outcome::Unregistered);
         assert!(is_committed(engine.request(StreamRequest::Register(ShardId(0)))));
         engine
@@ -44,25 +48,31 @@ impl Engine {
     }
 
     fn submit(&mut self, epoch: u32, timestamp: u64) -> Outcome {
-        let request = self.next_request;
-        self.next_request += 1;
-        let stamped =
-            SubmitRequest { epoch: Epoch(epoch), timestamp: Timestamp(timestamp), ..submit(request, b"data") };
-        self.bench.send(ALICE, &[Request::Submit(stamped)]);
-        self.outcome_of(request)
+        self.submit_with_checksum(epoch, timestamp, payload_crc(b"data"))
     }
 
     fn submit_corrupt(&mut self, epoch: u32, timestamp: u64) -> Outcome {
+        self.submit_with_checksum(epoch, timestamp, 0)
+    }
+
+    fn submit_with_checksum(&mut self, epoch: u32, timestamp: u64, payload_crc: u32) -> Outcome {
         let request = self.next_request;
         self.next_request += 1;
         let stamped = SubmitRequest {
             epoch: Epoch(epoch),
             timestamp: Timestamp(timestamp),
-            payload_crc: 0,
+            payload_crc,
             ..submit(request, b"data")
         };
         self.bench.send(ALICE, &[Request::Submit(stamped)]);
         self.outcome_of(request)
+    }
+
+    /// Ends epoch 0 in stream 1, which lives in another lane.
+    fn cut_other_stream(&self) {
+        let mut position = StreamPosition::default();
+        position.apply(&cut(0));
+        self.table.publish(ShardId(1), &position);
     }
 
     fn outcome_of(&mut self, request: u64) -> Outcome {
@@ -76,7 +86,7 @@ impl Engine {
 
     /// Runs turns and returns the statuses and closed epochs that BOB received. Drops all other replies.
     fn run_and_receive_bob(&mut self, turns: usize) -> (Vec<StreamStatus>, Vec<Stamp>) {
-        (0..turns).for_each(|_| self.bench.turn().unwrap());
+        self.bench.take_turns(turns);
         let (mut statuses, mut ends) = (Vec::new(), Vec::new());
         let frames = core::mem::take(&mut self.bench.transport.0.borrow_mut().outbox);
         for (_, frame) in frames.into_iter().filter(|(to, _)| *to == BOB) {
@@ -158,10 +168,7 @@ fn leader_appends_no_cut_after_end_of_stream() {
     engine.bench.disk().eager = false;
     let request = engine.send(StreamRequest::EndOfStream);
     engine.bench.turn().unwrap();
-    // Stream 1 lives in another lane, where the epoch ends.
-    let mut position = StreamPosition::default();
-    position.apply(&cut(0));
-    engine.table.publish(ShardId(1), &position);
+    engine.cut_other_stream();
     let grace = engine.bench.lane.context.options.epoch_grace;
     for _ in 0..4 {
         engine.bench.clock.0.set(engine.bench.clock.0.get() + grace.as_nanos() as u64);
@@ -176,10 +183,7 @@ fn leader_appends_no_cut_after_end_of_stream() {
 /// complete. But the engine then sees the stream open, and would lose the transactions that it begins.
 #[test]
 fn stream_that_opens_while_its_epoch_ends_is_cut() {
-    let mut bench = Bench::new();
-    let table = Arc::new(WatermarkTable::new(2));
-    bench.lane.serve_engine(Arc::clone(&table));
-    let mut engine = Engine { bench, table, next_request: 1 };
+    let mut engine = Engine::unregistered();
     engine.subscribe();
     engine.run_and_receive_bob(8);
     engine.bench.disk().eager = false;
@@ -188,10 +192,7 @@ fn stream_that_opens_while_its_epoch_ends_is_cut() {
     engine.run_and_receive_bob(2);
     let opening = [ControlRecord::Open { floor: Stamp::ZERO }];
     assert_eq!(engine.control_records(), opening, "appended, and not committed");
-    // Stream 1 lives in another lane, where the epoch ends.
-    let mut position = StreamPosition::default();
-    position.apply(&cut(0));
-    engine.table.publish(ShardId(1), &position);
+    engine.cut_other_stream();
     engine.run_and_receive_bob(4);
     assert_eq!(engine.control_records(), opening);
     engine.bench.disk().eager = true;
@@ -242,10 +243,7 @@ fn advance_or_cut_gives_up_a_rejected_record() {
 /// A record rejected before registration, or with an old stamp, leaves no gap and delays nothing.
 #[test]
 fn rejected_stale_stamp_does_not_block_stream() {
-    let mut bench = Bench::new();
-    let table = Arc::new(WatermarkTable::new(2));
-    bench.lane.serve_engine(Arc::clone(&table));
-    let mut engine = Engine { bench, table, next_request: 1 };
+    let mut engine = Engine::unregistered();
     assert_eq!(engine.submit_corrupt(0, 3), Outcome::Invalid);
     assert!(is_committed(engine.request(StreamRequest::Register(ShardId(0)))));
     assert!(is_committed(engine.submit(0, 5)));
@@ -361,10 +359,7 @@ fn nothing_is_appended_after_every_stream_has_ended() {
 /// A stream registered before the registry stream counted alone, and the watermark later went back.
 #[test]
 fn registry_stream_must_be_registered_first() {
-    let mut bench = Bench::new();
-    let table = Arc::new(WatermarkTable::new(2));
-    bench.lane.serve_engine(Arc::clone(&table));
-    let mut engine = Engine { bench, table, next_request: 1 };
+    let mut engine = Engine::unregistered();
     let first = engine.request(StreamRequest::Register(ShardId(1)));
     let mut position = StreamPosition::default();
     position.apply(&ControlRecord::Open { floor: Stamp::ZERO });
@@ -428,10 +423,7 @@ fn records_of_next_epoch_wait_for_one_rejected_before_it_opened() {
     assert!(is_committed(engine.request(StreamRequest::EndOfEpoch(Epoch(0)))));
     assert_eq!(engine.submit(2, 5), Outcome::EpochClosed { open: Epoch(0) });
     assert_eq!(engine.submit(1, 5), NOT_YET);
-    // Stream 1 lives in another lane, where the epoch ends too.
-    let mut position = StreamPosition::default();
-    position.apply(&cut(0));
-    engine.table.publish(ShardId(1), &position);
+    engine.cut_other_stream();
     engine.run_and_receive_bob(4);
     assert_eq!(engine.table.open_epoch(), Epoch(1));
     assert_eq!(engine.submit(1, 6), NOT_YET, "its transaction may have read from the rejected record");
