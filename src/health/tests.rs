@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::*;
-use crate::types::{EntryId, Term};
+use crate::types::EntryId;
 
 const LEADER: usize = 1;
 
@@ -14,18 +14,8 @@ fn set(nodes: &[u32]) -> NodeSet {
 
 /// A sound follower of node 2.
 pub(crate) fn follower(node: u32) -> Witness {
-    let (all, node, index) = (set(&[1, 2, 3]), NodeId(node), Index(100));
-    let status = ShardStatus {
-        shard: ShardId(0),
-        role: Role::Follower,
-        term: Term(4),
-        leader: Some(NodeId(2)),
-        last: EntryId { term: Term(4), index },
-        commit: index,
-        durable: index,
-        elections: 1,
-        log_used_permille: 0,
-    };
+    let (all, node) = (set(&[1, 2, 3]), NodeId(node));
+    let status = ShardStatus { role: Role::Follower, leader: Some(NodeId(2)), ..ShardStatus::of_leader(4, 100) };
     let report =
         HealthReport { voters: all, members: all, connected: all.difference(only(node)), ..HealthReport::default() };
     Witness { node, status, report: Some(report) }

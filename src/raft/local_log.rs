@@ -83,10 +83,7 @@ impl LocalLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn entry(term: u64, index: u64) -> EntryId {
-        EntryId { term: Term(term), index: Index(index) }
-    }
+    use crate::raft::tests::entry;
 
     #[test]
     fn truncation_lowers_the_durable_index_and_late_reports_do_not_raise_it() {

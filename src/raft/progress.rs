@@ -403,15 +403,20 @@ mod tests {
         assert_eq!((progress.next(), progress.inflight()), (Index(8), (0, 0)));
     }
 
-    #[test]
-    fn the_window_bounds_bytes() {
+    /// Returns a follower whose acknowledgements have opened the window in appends to its maximum.
+    fn with_open_window() -> Progress {
         let mut progress = Progress::new(NodeId(2), Index(0), Time(0));
         progress.record_ack(Index(0));
-        // Acknowledgements open the window in appends to its maximum.
         for index in 1..20 {
             progress.record_sent(Time(0), 1, 100);
             progress.record_ack(Index(index));
         }
+        progress
+    }
+
+    #[test]
+    fn the_window_bounds_bytes() {
+        let mut progress = with_open_window();
         let mut appends = 0;
         while let Some(budget) = progress.budget() {
             progress.record_sent(Time(0), 1, budget);
@@ -424,12 +429,7 @@ mod tests {
 
     #[test]
     fn the_window_bounds_appends() {
-        let mut progress = Progress::new(NodeId(2), Index(0), Time(0));
-        progress.record_ack(Index(0));
-        for index in 1..20 {
-            progress.record_sent(Time(0), 1, 100);
-            progress.record_ack(Index(index));
-        }
+        let mut progress = with_open_window();
         let mut appends = 0;
         while progress.budget().is_some() {
             progress.record_sent(Time(0), 1, 100);

@@ -7,20 +7,10 @@ use alloc::vec::Vec;
 extern crate std;
 
 use super::*;
+use crate::types::random::Random;
 
 const SMALL: RingSizes = RingSizes { submit_bytes: 1024, completion_bytes: 1024 };
 const ROUNDS: u64 = if cfg!(miri) { 2_000 } else { 40_000 };
-
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self, below: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 8) % below
-    }
-}
 
 fn pattern(len_bytes: usize, seed: u64) -> Vec<u8> {
     (0..len_bytes as u64).map(|at| (seed.wrapping_mul(31).wrapping_add(at * 7)) as u8).collect()
@@ -29,13 +19,13 @@ fn pattern(len_bytes: usize, seed: u64) -> Vec<u8> {
 #[test]
 fn a_ring_is_a_queue() {
     for seed in 1..=4 {
-        let mut random = Random(seed << 40 | seed);
+        let mut random = Random::new(seed << 40 | seed);
         let (mut engine, mut lane) = pair(RingRegion::allocate(SMALL));
         let mut model: VecDeque<Vec<u8>> = VecDeque::new();
         let (mut full, mut taken) = (0, 0);
         for round in 0..ROUNDS / 4 {
-            if random.next(2) == 0 {
-                let len = 1 + random.next(engine.submits.len_max() as u64) as usize;
+            if random.below(2) == 0 {
+                let len = 1 + random.below(engine.submits.len_max() as u64) as usize;
                 match engine.submits.reserve(len) {
                     Ok(mut reserved) => {
                         // Written in two parts, the later one first.
@@ -44,7 +34,7 @@ fn a_ring_is_a_queue() {
                         reserved.write(0, &record[..len / 3]);
                         assert_eq!(reserved.bytes().to_vec(), record);
                         // One record in eight is discarded.
-                        if random.next(8) > 0 {
+                        if random.below(8) > 0 {
                             model.push_back(record);
                             reserved.publish();
                         }
@@ -60,7 +50,7 @@ fn a_ring_is_a_queue() {
                 assert_eq!(found.as_ref(), model.front());
                 let again = lane.submits.peek().unwrap().map(SharedBytes::to_vec);
                 assert_eq!(again, found, "peek does not consume");
-                if found.is_some() && random.next(4) > 0 {
+                if found.is_some() && random.below(4) > 0 {
                     lane.submits.advance();
                     model.pop_front();
                     taken += 1;
@@ -76,9 +66,9 @@ fn two_threads_lose_nothing_and_mix_nothing_up() {
     let (mut engine, mut lane) = pair(RingRegion::allocate(SMALL));
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let mut random = Random(11);
+            let mut random = Random::new(11);
             for round in 0..ROUNDS {
-                let len = 1 + random.next(300) as usize;
+                let len = 1 + random.below(300) as usize;
                 loop {
                     match engine.submits.reserve(len) {
                         Ok(mut reserved) => {
@@ -92,9 +82,9 @@ fn two_threads_lose_nothing_and_mix_nothing_up() {
                 }
             }
         });
-        let mut random = Random(11);
+        let mut random = Random::new(11);
         for round in 0..ROUNDS {
-            let len = 1 + random.next(300) as usize;
+            let len = 1 + random.below(300) as usize;
             let expected = pattern(len, round);
             loop {
                 if let Some(found) = lane.submits.peek().unwrap() {
@@ -129,19 +119,19 @@ fn nothing_is_written_beyond_a_record() {
 /// Any word as header or consumer position must cause an error or a record inside the ring, and end every loop.
 #[test]
 fn garbage_ends_in_an_error_and_reaches_nothing() {
-    let mut random = Random(77);
+    let mut random = Random::new(77);
     let mut seen = [0; 3];
     for _ in 0..ROUNDS / 8 {
         let (mut engine, mut lane) = pair(RingRegion::allocate(SMALL));
-        for _ in 0..random.next(6) {
-            engine.submits.reserve(1 + random.next(200) as usize).unwrap().publish();
+        for _ in 0..random.below(6) {
+            engine.submits.reserve(1 + random.below(200) as usize).unwrap().publish();
             lane.submits.peek().unwrap();
             lane.submits.advance();
         }
         let position = lane.submits.position;
-        let len_bytes = random.next(8).min(1) * random.next(1200);
-        let len = len_bytes as u32 | if random.next(3) == 0 { PADDING } else { 0 };
-        let found = if random.next(2) == 0 { header_word(position, len) } else { random.next(u64::MAX) };
+        let len_bytes = random.below(8).min(1) * random.below(1200);
+        let len = len_bytes as u32 | if random.below(3) == 0 { PADDING } else { 0 };
+        let found = if random.below(2) == 0 { header_word(position, len) } else { random.below(u64::MAX) };
         let at = offset(&lane.submits.lines, position);
         engine.submits.lines.header(at).store(found, Ordering::Release);
         match lane.submits.peek() {
@@ -153,7 +143,7 @@ fn garbage_ends_in_an_error_and_reaches_nothing() {
             Err(Corrupt::Header(_)) => seen[2] += 1,
             Err(other) => panic!("{other:?}"),
         }
-        engine.submits.lines.consumed().store(random.next(u64::MAX) | 1, Ordering::Release);
+        engine.submits.lines.consumed().store(random.below(u64::MAX) | 1, Ordering::Release);
         let answer = (0..8).map(|_| engine.submits.reserve(400).map(ReservedRecord::publish));
         assert!(answer.into_iter().any(|end| matches!(end, Err(ReserveError::Corrupt(Corrupt::Consumed(_))))));
     }

@@ -4,19 +4,10 @@ use std::time::Duration;
 
 use plimsoll::local::ClusterOptions;
 use plimsoll::types::NodeId;
+use plimsoll::types::random::Random;
 
 use crate::ledger::Ledger;
 use crate::{cluster, small};
-
-/// A simple generator. The run is not repeatable, but its seed is printed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) % bound
-    }
-}
 
 /// The client looks each record up whose answer was lost, and submits it again if the log lacks it.
 #[test]
@@ -25,8 +16,10 @@ fn every_record_is_in_the_log_once_after_50_random_kills() {
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let mut ledger = Ledger::open(&cluster, 0);
-    let mut random = Random(0x5eed_0050 ^ u64::from(std::process::id()));
-    println!("random nodes from seed {:#x}", random.0);
+    // The run is not repeatable, but its seed is printed.
+    let seed = 0x5eed_0050 ^ u64::from(std::process::id());
+    println!("random nodes from seed {seed:#x}");
+    let mut random = Random::new(seed);
 
     for kill in 0..50 {
         let before = ledger.acknowledged.len();

@@ -17,6 +17,7 @@ mod outages;
 mod overview;
 mod process;
 mod records;
+#[allow(dead_code, reason = "the tests of the benchmarks use the rest")]
 #[path = "../reports/mod.rs"]
 mod reports;
 mod setup;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::log::record::{self, RecordHeader, RecordKind};
+use crate::log::record::{RecordHeader, RecordKind};
 use crate::log::tests::encode_record;
 use crate::raft::Role;
 use crate::types::EntryId;
@@ -120,14 +120,14 @@ impl Script {
     /// Answers the next request with the status of a leader that has committed its whole log.
     #[track_caller]
     fn lead(&mut self, member: usize, term: u64, last: u64) {
-        self.report(member, leader_status(term, last));
+        self.report(member, ShardStatus::of_leader(term, last));
     }
 
     /// Answers the next request with the status of a follower of the member `leader`.
     #[track_caller]
     fn follow(&mut self, member: usize, leader: u32, term: u64, last: u64) {
         let leader = Some(NodeId(leader + 1));
-        self.report(member, ShardStatus { role: Role::Follower, leader, ..leader_status(term, last) });
+        self.report(member, ShardStatus { role: Role::Follower, leader, ..ShardStatus::of_leader(term, last) });
     }
 
     #[track_caller]
@@ -177,7 +177,7 @@ impl Script {
 fn new_leader_is_followed_at_once_although_the_former_one_stays_connected() {
     let (mut script, _) = Script::with_submits(2);
     let watch = script.watch(2, 3);
-    script.announce(2, watch, leader_status(4, 11));
+    script.announce(2, watch, ShardStatus::of_leader(4, 11));
     script.expect(2, Sent::Watch { after: 4 });
     script.serve(2, 10, &[(3, 1), (4, 0)]);
     script.expect(2, Sent::Submit { serial: 2, term: 4 });
@@ -190,7 +190,7 @@ fn new_leader_is_followed_at_once_although_the_former_one_stays_connected() {
 fn leader_of_an_earlier_term_does_not_disturb_submits() {
     let (mut script, _) = Script::with_submits(1);
     let watch = script.watch(1, 3);
-    script.announce(1, watch, leader_status(2, 5));
+    script.announce(1, watch, ShardStatus::of_leader(2, 5));
     script.expect(1, Sent::Watch { after: 3 });
     assert!(script.wire.0.is_empty() && !script.submitter.is_looking_up(SHARD));
     assert_eq!(script.submitter.presumed_leader(SHARD), Some(0));
@@ -213,17 +213,20 @@ fn connection_for_watches_is_opened_again_after_growing_pauses() {
     script.watch(1, 3);
 }
 
-fn leader_status(term: u64, last: u64) -> ShardStatus {
-    ShardStatus {
-        shard: SHARD,
-        role: Role::Leader,
-        term: Term(term),
-        leader: None,
-        last: EntryId { term: Term(term), index: Index(last) },
-        commit: Index(last),
-        durable: Index(last),
-        elections: 1,
-        log_used_permille: 0,
+impl ShardStatus {
+    /// Returns the status of a leader of shard 0 that has committed its whole log, for tests.
+    pub(crate) fn of_leader(term: u64, last: u64) -> ShardStatus {
+        ShardStatus {
+            shard: SHARD,
+            role: Role::Leader,
+            term: Term(term),
+            leader: None,
+            last: EntryId { term: Term(term), index: Index(last) },
+            commit: Index(last),
+            durable: Index(last),
+            elections: 1,
+            log_used_permille: 0,
+        }
     }
 }
 
@@ -328,7 +331,7 @@ fn leaders_that_are_deposed_or_have_committed_nothing_prove_nothing() {
     let (mut script, _) = Script::with_submits(1);
     script.disconnect(0);
     script.lead(1, 2, 8);
-    script.report(2, ShardStatus { commit: Index(8), ..leader_status(4, 9) });
+    script.report(2, ShardStatus { commit: Index(8), ..ShardStatus::of_leader(4, 9) });
     script.disconnect(2);
     script.lead(0, 5, 11);
     script.serve(0, 10, &[(3, 1), (5, 0)]);
@@ -399,7 +402,7 @@ fn without_any_answer_the_client_sleeps_and_reports_unknown_at_the_deadline() {
 fn pause_that_has_ended_meanwhile_wakes_the_client() {
     let (mut script, _) = Script::with_submits(1);
     script.disconnect(0);
-    script.report(1, ShardStatus { commit: Index(9), ..leader_status(4, 10) });
+    script.report(1, ShardStatus { commit: Index(9), ..ShardStatus::of_leader(4, 10) });
     script.step();
     let later = script.now.plus(OPTIONS.retry_pause);
     assert!(script.submitter.next_wake(later) <= later);

@@ -22,20 +22,8 @@ fn accept_fallback(listener: &TcpListener, dialect: Dialect) -> FakeConnection {
 /// Answers a request for the status as the leader. Panics at any other request.
 fn answer_status(end: &mut FakeConnection) {
     let ReceivedRequest::Status { request } = end.next() else { panic!("a legacy node knows no such request") };
-    let status = ShardStatus {
-        shard: ShardId(0),
-        role: Role::Leader,
-        term: Term(1),
-        leader: Some(NodeId(1)),
-        last: EntryId { term: Term(1), index: Index(5) },
-        commit: Index(5),
-        durable: Index(5),
-        elections: 1,
-        log_used_permille: 0,
-    };
-    let mut frame = FrameBuilder::new(FrameKind::Reply);
-    frame.push(&Reply::Status { request, status }.encode(0), 0);
-    end.stream.write_all(frame.finish()).unwrap();
+    let status = ShardStatus { leader: Some(NodeId(1)), ..ShardStatus::of_leader(1, 5) };
+    end.reply(&Reply::Status { request, status }, &[]);
 }
 
 #[test]

@@ -16,17 +16,7 @@ fn accept(fake: &FakeNode) -> FakeConnection {
 impl FakeConnection {
     /// Says that the node leads in this term, and that its log ends with `last`.
     pub(super) fn lead(&mut self, term: u64, last: u64) {
-        let status = ShardStatus {
-            shard: ShardId(1),
-            role: Role::Leader,
-            term: Term(term),
-            leader: Some(NodeId(2)),
-            last: EntryId { term: Term(term), index: Index(last) },
-            commit: Index(last),
-            durable: Index(last),
-            elections: 1,
-            log_used_permille: 3,
-        };
+        let status = ShardStatus { shard: ShardId(1), leader: Some(NodeId(2)), ..ShardStatus::of_leader(term, last) };
         let asked = self.next();
         assert!(matches!(asked, ReceivedRequest::Status { .. }), "{asked:?}");
         self.reply(&Reply::Status { request: asked.request(), status }, &[]);

@@ -143,22 +143,7 @@ impl FakeConnection {
                     Request::Transfer { request, .. } => ReceivedRequest::Transfer { request },
                     Request::ReadIndex { request, .. } => ReceivedRequest::ReadIndex { request },
                     Request::Addresses { request, .. } => ReceivedRequest::Addresses { request },
-                    Request::Stream { .. }
-                    | Request::Subscribe { .. }
-                    | Request::Release { .. }
-                    | Request::Members { .. }
-                    | Request::SetMembers { .. }
-                    | Request::Latencies { .. }
-                    | Request::Health { .. }
-                    | Request::Change { .. }
-                    | Request::Founding { .. }
-                    | Request::Idle { .. }
-                    | Request::Relay { .. }
-                    | Request::Inbox { .. }
-                    | Request::Leadership { .. }
-                    | Request::Base { .. } => {
-                        unreachable!("no test sends this request")
-                    }
+                    other => unreachable!("no test sends {other:?}"),
                 });
             }
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::records::Cursor;
-use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordHeader, RecordKind as EntryKind};
+use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordHeader, RecordKind as EntryKind};
 use crate::log::tests::encode_record;
 
 fn entry(index: u64, term: u64, kind: EntryKind, more: bool, payload: &[u8]) -> Vec<u8> {

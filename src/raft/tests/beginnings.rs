@@ -6,10 +6,7 @@ use std::vec::Vec;
 use super::super::message::{Ack, Grant};
 use super::super::*;
 use super::cluster::{ELECTION_TIMEOUT, HEARTBEAT};
-
-fn entry(term: u64, index: u64) -> EntryId {
-    EntryId { term: Term(term), index: Index(index) }
-}
+use crate::raft::tests::entry;
 
 /// Creates node 1 of three. Its log holds entries of term 3 from after `before` up to `last`.
 fn node(before: EntryId, last: EntryId) -> Raft {

@@ -7,11 +7,8 @@ use super::super::message::{Ack, Grant};
 use super::super::*;
 use super::cluster::{Cluster, ELECTION_TIMEOUT, HEARTBEAT};
 use crate::limits::{INDEX_MAX, READ_INDEXES_WAITING_MAX, TERM_JUMP_MAX, TERM_MAX};
+use crate::raft::tests::entry;
 use crate::types::random::Random;
-
-fn entry(term: u64, index: u64) -> EntryId {
-    EntryId { term: Term(term), index: Index(index) }
-}
 
 fn append(term: u64, previous: EntryId, entries_term: u64, count: u32) -> Message {
     let (term, entries_term) = (Term(term), Term(entries_term));

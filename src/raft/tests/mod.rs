@@ -6,3 +6,9 @@ mod cluster;
 mod malformed;
 mod random;
 mod transcripts;
+
+use crate::types::{EntryId, Index, Term};
+
+pub(super) fn entry(term: u64, index: u64) -> EntryId {
+    EntryId { term: Term(term), index: Index(index) }
+}

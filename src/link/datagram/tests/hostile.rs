@@ -62,8 +62,7 @@ fn datagrams_of_earlier_sessions_are_dropped() {
 
 #[test]
 fn duplicate_datagrams_are_dropped() {
-    let mut world = World::<false>::new(2, 22, CALM);
-    world.meet();
+    let mut world = connected(22);
     world.net.borrow_mut().tapped = Some(Vec::new());
     for at in 0..50 {
         world.send(0, 1, &frame(at, 200 + 100 * at as usize));
@@ -99,8 +98,7 @@ fn hello_with(who: Identity, offer: SessionParameters, limit: u64) -> ([u8; 48],
 
 #[test]
 fn forged_hellos_neither_end_nor_prevent_a_session() {
-    let mut world = World::<false>::new(2, 23, CALM);
-    world.meet();
+    let mut world = connected(23);
     let storm = |world: &mut World<false>, rounds: u64| {
         for round in 0..rounds {
             for at in 0..10 {
@@ -135,8 +133,7 @@ fn greet(world: &mut World<false>, from: u16, hellos: usize) {
 /// Once, each such hello was answered by a datagram of equal length, and other peers had to wait half as long again.
 #[test]
 fn hellos_in_the_name_of_a_live_peer_are_rarely_answered() {
-    let mut world = World::<false>::new(2, 30, CALM);
-    world.meet();
+    let mut world = connected(30);
     world.advance(MS);
     let before = world.counters(1);
     for _ in 0..1_000 {
@@ -157,8 +154,7 @@ fn restarted_peer_reconnects_despite_forged_hellos() {
     // two keepalive intervals. Its next hello after that is answered.
     for (from, within_ms) in [(5_000, 2), (address(0), 200 + 200 + 20)] {
         for seed in 0..5 {
-            let mut world = World::<false>::new(2, seed, CALM);
-            world.meet();
+            let mut world = connected(seed);
             // Replies about unknown sessions are lost, so silence is the only sign of the restart.
             world.net.borrow_mut().filter = |sent| sent.bytes[4] == 9;
             (0..10).for_each(|_| {
@@ -182,8 +178,7 @@ fn restarted_peer_reconnects_despite_forged_hellos() {
 /// Once, each datagram was answered, which cost more than all other work for it.
 #[test]
 fn a_flood_of_strangers_is_dropped_without_an_answer_to_each() {
-    let mut world = World::<false>::new(2, 29, CALM);
-    world.meet();
+    let mut world = connected(29);
     let before = world.counters(1);
     for round in 0..1_000 {
         let other = Identity { cluster: crate::types::ClusterId(1_000 + round), ..identity(0) };
@@ -220,8 +215,7 @@ fn hellos_with_invalid_parameters_are_dropped() {
 #[test]
 fn flood_of_first_fragments_uses_bounded_memory() {
     for frame_bytes in [4 << 20, 100_000, 1_500] {
-        let mut world = World::<false>::new(2, 25, CALM);
-        world.meet();
+        let mut world = connected(25);
         for at in 0..20_000_u32 {
             let cut = Fragmentation { frame: at, frame_bytes, fragment_bytes: 1424 };
             inject_fragment(&mut world, cut, 0, &[7; 1424]);
@@ -249,8 +243,7 @@ fn flood_of_first_fragments_uses_bounded_memory() {
 /// Once, such frames were requested again and again, which cost more than receiving their fragments.
 #[test]
 fn incomplete_frames_are_rarely_requested() {
-    let mut world = World::<false>::new(2, 31, CALM);
-    world.meet();
+    let mut world = connected(31);
     let begun = (world.counters(1), world.now());
     let cut = |frame| Fragmentation { frame, frame_bytes: 100_000, fragment_bytes: 1424 };
     for at in 0..20_000_u32 {
@@ -281,8 +274,7 @@ fn incomplete_frames_are_rarely_requested() {
 /// without credits are dropped unread, and useful ones are soon accepted again.
 #[test]
 fn flood_of_useless_datagrams_gets_few_credits() {
-    let mut world = World::<false>::new(2, 32, CALM);
-    world.meet();
+    let mut world = connected(32);
     let begun = world.counters(1);
     let limit = |world: &mut World<false>| world.link(1).state.peers[0].receive_window.advertise();
     let granted = limit(&mut world);
@@ -323,8 +315,7 @@ fn flood_of_useless_datagrams_gets_few_credits() {
 /// anyone.
 #[test]
 fn contradicting_fragments_are_not_combined() {
-    let mut world = World::<false>::new(2, 26, CALM);
-    world.meet();
+    let mut world = connected(26);
     let sent = frame(1, 3_000);
     let piece = |world: &mut World<false>, cut: Fragmentation, fragment: usize, bytes: &[u8]| {
         inject_fragment(world, cut, fragment, bytes);
@@ -349,8 +340,7 @@ fn contradicting_fragments_are_not_combined() {
 
 #[test]
 fn out_of_range_fields_are_counted_and_ignored() {
-    let mut world = World::<false>::new(2, 27, CALM);
-    world.meet();
+    let mut world = connected(27);
     let place = next_place(&mut world);
     let far = SessionHeader { number: place.number + 10_000, ..place };
     let credit = Body::Keepalive(Keepalive::default());

@@ -352,6 +352,13 @@ impl<const RELIABLE: bool> World<RELIABLE> {
     }
 }
 
+/// Returns two nodes that have met over a path without faults.
+pub(super) fn connected(seed: u64) -> World<false> {
+    let mut world = World::new(2, seed, CALM);
+    world.meet();
+    world
+}
+
 /// Returns a valid frame of this length, with its own content.
 pub(in crate::link) fn frame(number: u64, len_bytes: usize) -> Vec<u8> {
     let mut builder = FrameBuilder::new(FrameKind::Peer);

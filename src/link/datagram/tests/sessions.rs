@@ -49,8 +49,7 @@ fn a_silent_session_stays_up() {
 
 #[test]
 fn silent_peer_goes_down_and_reconnects() {
-    let mut world = World::<false>::new(2, 3, CALM);
-    world.meet();
+    let mut world = connected(3);
     world.net.borrow_mut().adversary.loss = 1_000_000;
     assert!(world.until(3_000 * MS, |world| !world.is_up(0, 1) && !world.is_up(1, 0)));
     assert!(world.events[0].contains(&TestEvent::Down(id(1), false)));
@@ -62,8 +61,7 @@ fn silent_peer_goes_down_and_reconnects() {
 #[test]
 fn killed_peer_is_detected_at_once_and_reconnects() {
     for killed in [0, 1] {
-        let mut world = World::<false>::new(2, 4, CALM);
-        world.meet();
+        let mut world = connected(4);
         let other = 1 - killed;
         world.kill(killed);
         // Send to it, as heartbeats do.
@@ -80,8 +78,7 @@ fn killed_peer_is_detected_at_once_and_reconnects() {
 #[test]
 fn unnoticed_restart_ends_the_old_session() {
     for restarted in [0, 1] {
-        let mut world = World::<false>::new(2, 5, CALM);
-        world.meet();
+        let mut world = connected(5);
         let other = 1 - restarted;
         world.kill(restarted);
         world.start(restarted, identity(restarted));
@@ -124,8 +121,7 @@ fn handshake_on_a_new_path_is_retried_soon() {
 
 #[test]
 fn closing_a_link_ends_its_sessions_at_once() {
-    let mut world = World::<false>::new(2, 6, CALM);
-    world.meet();
+    let mut world = connected(6);
     world.links[1] = None;
     assert!(world.until(MS, |world| !world.is_up(0, 1)));
     assert_eq!(world.events[0].last(), Some(&TestEvent::Down(id(1), true)));
@@ -173,8 +169,7 @@ fn exhausted_credits_lead_to_a_new_session() {
 /// A node without a second link tolerates longer silence than a peer that has one. The peer must still hear from it.
 #[test]
 fn longer_idle_timeout_keeps_the_keepalive_interval() {
-    let mut world = World::<false>::new(2, 23, CALM);
-    world.meet();
+    let mut world = connected(23);
     for node in 0..2 {
         let link = world.link(node);
         link.set_idle_timeout(Duration::from_millis(80));
@@ -396,8 +391,7 @@ fn a_path_that_loses_much_is_not_taken_for_narrow() {
 #[test]
 fn broken_path_is_not_a_peer_exit() {
     for (also_gone, by_peer) in [(false, false), (true, true)] {
-        let mut world = World::<false>::new(2, 14, CALM);
-        world.meet();
+        let mut world = connected(14);
         world.net.borrow_mut().adversary.loss = 1_000_000;
         world.link(0).carrier_mut().hints.push(CarrierEvent::PathBroken(address(1)));
         world.advance(MS / 2);
@@ -415,8 +409,7 @@ fn broken_path_is_not_a_peer_exit() {
 /// is alive, so there must be no election.
 #[test]
 fn abandoned_session_is_not_a_peer_exit() {
-    let mut world = World::<false>::new(2, 12, CALM);
-    world.meet();
+    let mut world = connected(12);
     // Settings for an election timeout of 150 ms and a second link.
     for node in 0..2 {
         let link = world.link(node);

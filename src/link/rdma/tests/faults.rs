@@ -23,10 +23,7 @@ pub(super) fn exchange_some(nodes: &mut [Node; 2], round: usize) {
 
 #[test]
 fn queue_pair_in_error_is_replaced() {
-    if !has_device() {
-        return;
-    }
-    let mut nodes = connected(|_| ());
+    let Some(mut nodes) = require_connected(|_| ()) else { return };
     exchange_some(&mut nodes, 0);
     let slots_at = |nodes: &mut [Node; 2]| nodes.each_mut().map(|node| node.carrier.queue_pair().slots_ptr());
     let before = slots_at(&mut nodes);

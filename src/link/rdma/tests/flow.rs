@@ -7,10 +7,7 @@ use super::*;
 
 #[test]
 fn datagrams_of_every_length_arrive_whole_and_in_order_both_ways() {
-    if !has_device() {
-        return;
-    }
-    let mut nodes = connected(|_| ());
+    let Some(mut nodes) = require_connected(|_| ()) else { return };
     let longest = nodes[0].carrier.datagram_bytes_max();
     let mut lengths = vec![0, 1, 63, 64, 65, 219, 220, 221, 255, 256, 257, 1023, 1024, 1025, 4096, 5000];
     lengths.extend([longest / 2 + 1, longest - 1, longest]);
@@ -34,10 +31,7 @@ fn datagrams_of_every_length_arrive_whole_and_in_order_both_ways() {
 /// Records are sent from the pool without a copy. Their memory is released even if nothing is sent later.
 #[test]
 fn pool_memory_is_sent_without_a_copy_and_released() {
-    if !has_device() {
-        return;
-    }
-    let mut nodes = connected(|_| ());
+    let Some(mut nodes) = require_connected(|_| ()) else { return };
     assert_eq!(
         nodes[0].count_notices(|notice| matches!(notice, RdmaNotice::PoolNotRegistered(_))),
         0,
@@ -70,11 +64,8 @@ fn pool_memory_is_sent_without_a_copy_and_released() {
 /// Few sends request a completion, yet that frees the queue for many rounds.
 #[test]
 fn small_datagrams_go_inline_and_few_are_confirmed() {
-    if !has_device() {
-        return;
-    }
     const COUNT: usize = 5000;
-    let mut nodes = connected(|_| ());
+    let Some(mut nodes) = require_connected(|_| ()) else { return };
     let window = nodes[0].carrier.window();
     let mut sent = 0;
     pump(&mut nodes, |nodes| {
@@ -100,10 +91,7 @@ fn small_datagrams_go_inline_and_few_are_confirmed() {
 /// Full queues reject a datagram as a whole, and all accepted ones arrive.
 #[test]
 fn a_burst_is_refused_when_the_queues_are_full_and_nothing_of_it_is_lost() {
-    if !has_device() {
-        return;
-    }
-    let mut nodes = connected(|_| ());
+    let Some(mut nodes) = require_connected(|_| ()) else { return };
     let longest = nodes[0].carrier.datagram_bytes_max();
     let mut taken = Vec::new();
     // Nothing is polled in between. Long datagrams fill the staging ring, short ones the queue.

@@ -183,6 +183,11 @@ fn connected(change: impl Fn(&mut RdmaOptions)) -> [Node; 2] {
     nodes
 }
 
+/// Returns two connected nodes. Skips without a device.
+fn require_connected(change: impl Fn(&mut RdmaOptions)) -> Option<[Node; 2]> {
+    has_device().then(|| connected(change))
+}
+
 /// Bytes that depend on the datagram's number and length.
 fn pattern(number: usize, len_bytes: usize) -> Vec<u8> {
     (0..len_bytes).map(|at| (at * 31 + number * 7 + len_bytes) as u8).collect()

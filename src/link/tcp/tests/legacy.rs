@@ -3,17 +3,9 @@
 use super::clients::TestServer;
 use super::*;
 use crate::compat::wire::Dialect;
-use crate::wire::identity::PeerRecords;
 
 /// Offset of the extensions in the frame of a hello or a welcome.
 const EXTENSIONS: usize = FRAME_HEADER_BYTES + 28;
-
-fn link(reactor: Reactor, node: u32, peer: (u32, SocketAddr)) -> TestNode<TcpLink> {
-    let (source, registry) = (ConnectionSource::Listener(listener()), PeerRecords::unshared());
-    let peers = vec![(NodeId(peer.0), peer.1.into())];
-    let options = TcpLinkOptions { identity: identity(node), source, peers, registry };
-    TestNode::over(TcpLink::new(options, reactor.clone()).unwrap(), reactor)
-}
 
 /// Runs the link until it has dialled and greeted. Returns the connection, and whether the hello has extensions.
 fn accept(node: &mut TestNode<TcpLink>, listener: &TcpListener) -> (TcpStream, bool) {
@@ -32,7 +24,7 @@ fn accept(node: &mut TestNode<TcpLink>, listener: &TcpListener) -> (TcpStream, b
 fn dialer_falls_back_once_and_uses_only_a_legacy_welcome() {
     on_every_reactor(|reactor| {
         let two = listener();
-        let mut one = link(reactor(), 1, (2, two.local_addr().unwrap()));
+        let mut one = TestNode::<TcpLink>::new(reactor(), identity(1), listener(), &[(2, two.local_addr().unwrap())]);
         for (dialect, ups) in [(Dialect::Current, 0), (Dialect::Legacy, 1)] {
             assert!(accept(&mut one, &two).1, "each attempt begins with the extensions");
             let (mut socket, has_extensions) = accept(&mut one, &two);
@@ -47,7 +39,8 @@ fn dialer_falls_back_once_and_uses_only_a_legacy_welcome() {
 #[test]
 fn legacy_peer_is_welcomed_but_a_fallback_is_not() {
     on_every_reactor(|reactor| {
-        let mut two = link(reactor(), 2, (1, "127.0.0.1:1".parse().unwrap()));
+        let mut two =
+            TestNode::<TcpLink>::new(reactor(), identity(2), listener(), &[(1, "127.0.0.1:1".parse().unwrap())]);
         let address = two.link.acceptor.address().unwrap();
         let fallback = Dialect::Legacy.peer_hello(identity(1).hello(NodeId(2)));
         let mut later = TcpStream::connect(address).unwrap();

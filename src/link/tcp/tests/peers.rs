@@ -8,7 +8,12 @@ use crate::wire::rdma_handshake::{HandshakeMessage, PeerAttemptId, RdmaHandshake
 type Node = TestNode<TcpLink>;
 
 impl Node {
-    fn new(reactor: Reactor, identity: Identity, listener: TcpListener, peers: &[(u32, SocketAddr)]) -> Node {
+    pub(super) fn new(
+        reactor: Reactor,
+        identity: Identity,
+        listener: TcpListener,
+        peers: &[(u32, SocketAddr)],
+    ) -> Node {
         let peers = peers.iter().map(|(id, address)| (NodeId(*id), (*address).into())).collect();
         let (source, registry) = (ConnectionSource::Listener(listener), PeerRecords::unshared());
         let options = TcpLinkOptions { identity, source, peers, registry };
