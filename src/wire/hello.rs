@@ -31,7 +31,7 @@
 //!          55 flags                 u8   bit 0: the sender knows that the cluster exists; bit 1: a lifeline
 //!          56 run                   u64  random number of the sender's process
 //!
-//! reject    0 reason    u8   1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
+//! reject    0 reason    u64  1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
 //!                            8 settings, 9 rolled back, 10 already running, 11 version, 12 not secured, 13 founding,
 //!                            14 shape; other numbers are valid
 //!           8 expected  u64  0 for reasons 1, 4, 6, 10 and 12: a stranger must not learn the cluster's id

@@ -130,7 +130,10 @@ fn read_logs(
             SalvagedEnd::Clean => {}
             SalvagedEnd::Torn(what) => report.torn.push(format!("lane {lane}, {what}")),
             SalvagedEnd::Damaged(what) => {
-                report.damage.push(format!("lane {lane}, {what}. The backup lacks this lane's entries from there on"));
+                report.damage.push(format!(
+                    "lane {lane}, {what}. The backup lacks this lane's entries from there on, and any old entries that \
+                     the log had rewritten there; prefer the backup of another node"
+                ));
             }
         }
         salvaged.push(log);
