@@ -2,6 +2,7 @@
 //!
 //! Names, types and help texts come from the text that a registry renders, so the page also has the metrics without a
 //! [`Family`].
+#![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
 use std::fs;

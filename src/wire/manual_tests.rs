@@ -1,4 +1,5 @@
 //! Holds the example and the numbers of `docs/wire-protocol.md` against the decoders.
+#![allow(clippy::unwrap_used)]
 
 use alloc::format;
 use alloc::string::String;

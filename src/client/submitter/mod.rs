@@ -201,7 +201,7 @@ impl Submitter {
     }
 
     /// Whether submits of the shard are in doubt.
-    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    #[cfg(any(feature = "sim", test))]
     pub(crate) fn is_looking_up(&self, shard: ShardId) -> bool {
         self.routes.get(&shard).is_some_and(|route| !route.doubtful.is_empty())
     }
