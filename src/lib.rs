@@ -50,7 +50,7 @@ extern crate alloc;
 #[doc(inline)]
 pub use self::client::{AppendError, AsyncClient};
 #[doc(inline)]
-pub use self::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
+pub use self::types::{Acks, ClusterId, EntryId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
 #[cfg(feature = "client")]
 #[doc(inline)]
 pub use self::{
@@ -66,7 +66,7 @@ pub use self::{
 #[cfg(feature = "node")]
 #[doc(inline)]
 pub use self::{
-    config::{Config, ConfigError, load_client},
+    config::{Config, ConfigError, Member, load_client},
     local::{Cluster, ClusterOptions},
     node::{Node, NodeError, StartError, Stopper},
 };

@@ -38,9 +38,9 @@
 //!
 //! The order rests on three things. A shard's route keeps it over redirects. A lane drops a client's earlier connection
 //! before it serves a new one. Each submit is for the leader of one term, so a later one does not accept it.
-//!
-//! `submitter/` decides all of this, as a state machine without I/O that the simulator runs too. [`Client`] gives it
-//! sockets and a clock.
+
+// `submitter/` decides all of this, as a state machine without I/O that the simulator runs too. `Client` gives it
+// sockets and a clock.
 
 #[cfg(feature = "async")]
 mod asynchronous;

@@ -5,6 +5,7 @@
 macro_rules! aliases {
     ($($legacy:ident $(<$lifetime:lifetime>)? = $($path:ident)::+;)*) => {$(
         #[deprecated(note = "use the type that this alias names")]
+        #[cfg_attr(not(internals), doc(hidden))]
         pub type $legacy $(<$lifetime>)? = crate::$($path)::+ $(<$lifetime>)?;
     )*};
 }

@@ -2,7 +2,11 @@
 //!
 //! An engine implements [`Engine`] and submits records through a [`Takeover`]. The takeover registers the streams,
 //! advances idle streams, resubmits rejected records in order, ends epochs, replays the log before the engine leads,
-//! saves checkpoints, and brings all leaderships to one engine that has caught up. `docs/engines.md` has an example.
+//! saves checkpoints, and brings all leaderships to one engine that has caught up. `docs/engines.md` is the guide.
+//!
+//! ```no_run
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../tests/engine/takeover/documented.rs"))]
+//! ```
 //!
 //! # Guarantees
 //! - **One order.** The takeover stamps all records from one clock. Every engine applies the same records in the order
@@ -10,19 +14,17 @@
 //! - **No gap.** The records of an epoch that live are a prefix of its submits, over all streams. An engine therefore
 //!   submits a transaction before other transactions can read its writes.
 //! - **One leader for each epoch.** It has applied all earlier epochs before it starts to lead.
-//!
-//! # Parts
-//! ```text
-//! buffer.rs      the uncommitted records of a stream, and their resubmission
-//! streams.rs     the clock, and the buffers of all streams
-//! leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
-//! fetch.rs       fetching the leaderships to an engine that has caught up
-//! applier.rs     the order of the callbacks, and the time for a checkpoint
-//! ledger.rs      the state that these parts share, and the fate of each record
-//! shell/         rings, threads, files and the clock
-//! ```
-//! Only `shell` does I/O. The simulator runs all other parts. A *tenure* is the time in which an engine leads: it
-//! spans one epoch.
+
+// buffer.rs      the uncommitted records of a stream, and their resubmission
+// streams.rs     the clock, and the buffers of all streams
+// leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
+// fetch.rs       fetching the leaderships to an engine that has caught up
+// applier.rs     the order of the callbacks, and the time for a checkpoint
+// ledger.rs      the state that these parts share, and the fate of each record
+// shell/         rings, threads, files and the clock
+//
+// Only `shell` does I/O. The simulator runs all other parts. A *tenure* is the time in which an engine leads: it
+// spans one epoch.
 
 pub(crate) mod applier;
 pub(crate) mod buffer;

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
+pub use rustix::process::Signal;
+use rustix::process::{Pid, WaitId, WaitIdOptions};
 
 use crate::client::{Client, ClientOptions};
 #[cfg_attr(not(internals), doc(hidden))]
@@ -39,6 +40,7 @@ pub const SEALED_VARIABLE: &str = "PLIMSOLL_SEALED";
 /// Environment variable for emulated machines: how many times slower than hardware they run, 1 to 20. Multiplies the
 /// election timeout, the heartbeat and the clients' deadline of local clusters. Without it, sending a few MiB would
 /// take longer than an election timeout. Only `tests/vm` sets it.
+#[cfg_attr(not(internals), doc(hidden))]
 pub const SLOWNESS_VARIABLE: &str = "PLIMSOLL_EMULATED_SLOWNESS";
 
 /// Options of a [`Cluster`].

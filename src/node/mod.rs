@@ -80,7 +80,7 @@ pub use crate::config::{Config, ConfigError};
 pub use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;
 pub use crate::lane::DRAIN_BOUND;
-pub use crate::log::OpenError;
+pub use crate::log::{Gap, OpenError};
 pub use crate::logging::{FLUSH_BOUND, Level, LogSink, log_fatal, log_info, set_log_sink};
 use crate::logging::{log, start_log_writer};
 use crate::metrics;

@@ -51,6 +51,7 @@ impl ControlRecord {
     ///
     /// # Errors
     /// The entry is a control record with an invalid field.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn decode(header: &RecordHeader) -> Result<Option<ControlRecord>, RecordError> {
         let stamp = Stamp::new(Epoch(header.epoch), Timestamp(header.timestamp));
         match header.kind() {
@@ -92,6 +93,7 @@ impl ControlRecord {
     ///
     /// # Panics
     /// If this is [`ControlRecord::Data`], whose header comes from the engine.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn encode(&self) -> (Stamp, u64, u64) {
         match *self {
             ControlRecord::Data(_) => unreachable!("data records are appended as they were submitted"),

@@ -67,6 +67,7 @@
 //! 2025), with its replicated configuration kept in the registry shard's log.
 
 pub mod control;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod encoding;
 pub mod epochs;
 pub mod replay;

@@ -57,6 +57,7 @@ pub use crate::ring::attach::{AttachError, AttachPoint};
 use crate::ring::transport::REQUEST_ROW_BYTES;
 use crate::ring::{EngineEnd, ReserveError, ReservedRecord};
 use crate::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, SharedBytes, Term, Timestamp};
+pub use crate::wire::DecodeError;
 pub use crate::wire::attach::AttachRejection;
 use crate::wire::client::{self as wire, Request};
 pub use crate::wire::client::{Outcome, Reply, StreamRequest, StreamStatus, decode_addresses, decode_latencies};
