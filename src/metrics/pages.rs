@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Version};
 
 use super::registry::MetricRegistry;
@@ -64,13 +64,14 @@ pub(super) fn render(registry: &MetricRegistry, page: Endpoint) -> PageResponse 
 
 pub(super) fn refusal(status: StatusCode, text: &'static str) -> PageResponse {
     let mut response = response(status, PLAIN_TEXT, text);
+    response.headers_mut().insert(CONTENT_LENGTH, text.len().into());
     if status == StatusCode::METHOD_NOT_ALLOWED {
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     }
     response
 }
 
-/// Encodes the refusal of an incomplete request, which hyper does not answer.
+/// Encodes the refusal of a request that hyper does not answer: an incomplete request, or HTTP/2.
 pub(super) fn encode_refusal(status: StatusCode, text: &str) -> String {
     let headers = format!("Content-Type: {PLAIN_TEXT}\r\nContent-Length: {}\r\nConnection: close", text.len());
     format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{text}")

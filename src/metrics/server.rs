@@ -17,7 +17,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -235,7 +235,7 @@ impl HttpSite {
                 pages::encode_refusal(StatusCode::REQUEST_TIMEOUT, "no complete request arrived in time\n")
             }
             (None, _) => return,
-            (Some(Err(error)), HttpPhase::Idle) if error.is_incomplete_message() => {
+            (Some(Err(error)), HttpPhase::Idle) if error.is_incomplete_message() || error.is_parse_version_h2() => {
                 pages::encode_refusal(StatusCode::BAD_REQUEST, "not a valid HTTP/1.1 request\n")
             }
             (Some(_), _) => String::new(),
@@ -264,6 +264,7 @@ impl HttpSite {
                 self.has_waiting.notify_one();
                 response.await?
             }
+            Err((status, _)) if request.method() == Method::HEAD => pages::refusal(status, ""),
             Err((status, text)) => pages::refusal(status, text),
         };
         progress.set((HttpPhase::Writing, Instant::now()));
@@ -351,6 +352,7 @@ mod tests {
             ("GET /metrics HTTP/1.1\r\n\r\n", 400, "not a valid"),
             ("GET /metrics HTTP/1.1\r\nHost: a\r\n", 400, "not a valid"),
             ("GET /metrics HTTP/2.0\r\nHost: a\r\n\r\n", 400, "Bad Request"),
+            ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 400, "not a valid"),
             ("GET /metrics\r\n\r\n", 400, "Bad Request"),
             ("\u{1}\u{2}\u{3}", 400, "Bad Request"),
             ("GET /metrics HTTP/1.1\r\nHost\u{0}: a\r\n\r\n", 400, "Bad Request"),
