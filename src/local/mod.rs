@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+#[doc(no_inline)]
 pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions};
 
@@ -435,6 +436,7 @@ pub fn relax_timeouts(config: &mut Config) {
 }
 
 /// The factor that [`SLOWNESS_VARIABLE`] sets, 1 without it. Panics if it is not a number from 1 to 20.
+#[cfg_attr(not(internals), doc(hidden))]
 pub fn slowness() -> u32 {
     let Ok(named) = std::env::var(SLOWNESS_VARIABLE) else { return 1 };
     let slowness = named.parse().ok().filter(|slowness| (1..=20).contains(slowness));
