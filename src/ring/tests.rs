@@ -121,7 +121,7 @@ fn nothing_is_written_beyond_a_record() {
 fn garbage_ends_in_an_error_and_reaches_nothing() {
     let mut random = Random::new(77);
     let mut seen = [0; 3];
-    for _ in 0..ROUNDS / 8 {
+    for _ in 0..ROUNDS / 2 {
         let (mut engine, mut lane) = pair(RingRegion::allocate(SMALL));
         for _ in 0..random.below(6) {
             engine.submits.reserve(1 + random.below(200) as usize).unwrap().publish();
