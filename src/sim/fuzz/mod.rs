@@ -152,8 +152,6 @@ thread_local! {
 struct FuzzDisk {
     segments: BTreeMap<u64, Vec<u8>>,
     done: Vec<DiskEvent>,
-    /// End of the last write.
-    end: usize,
 }
 
 impl SegmentSource for FuzzDisk {
@@ -189,7 +187,6 @@ impl Disk for FuzzDisk {
         let (from, until) = (write.offset as usize, write.offset as usize + write.bytes.len());
         held.resize(held.len().max(until), 0);
         held[from..until].copy_from_slice(&write.bytes);
-        self.end = until;
         self.done.push(DiskEvent::Written(FlushProof::by_disk(write.sequence)));
         Ok(())
     }
@@ -273,7 +270,7 @@ fn try_log(input: &[u8]) -> bool {
     log.submit();
     log.poll(&mut |_| {});
     let is_appended = log.last(ShardId(0)) == id && log.is_flushed();
-    let (segments, end) = (log.disk().segments.clone(), log.disk().end);
+    let segments = log.disk().segments.clone();
     drop(log);
     let disk = FuzzDisk { segments, ..FuzzDisk::default() };
     match Log::open(disk, pool, log_options()) {
@@ -281,18 +278,9 @@ fn try_log(input: &[u8]) -> bool {
             assert!(!is_appended || *shards[0].last.get() == id, "a durable entry is recovered");
             shards.iter().for_each(|shard| read_back(&mut log, shard.shard));
         }
-        Err(_) if has_forged_header(input.get(end..).unwrap_or_default()) => {}
         Err(error) => panic!("a log does not open again after a write: {error}"),
     }
     true
-}
-
-/// Returns whether a block begins with a valid header that the sample's log has not written. Such a header stays behind
-/// the log's end. It may stop a later opening: as a proof, or as a batch of another log or version.
-fn has_forged_header(blocks: &[u8]) -> bool {
-    let sample = sample_log();
-    let mut headers = blocks.chunks(512).filter_map(<[u8]>::first_chunk::<64>);
-    headers.any(|it| it[..4] == crc32c(&it[4..]).to_le_bytes() && !sample.chunks(512).any(|own| own.starts_with(it)))
 }
 
 /// Reads all entries that opening has found.
