@@ -56,8 +56,8 @@ pub const LIFELINES_SINCE: u8 = 4;
 
 /// Versions that a build supports.
 ///
-/// A new wire version adds messages, which `docs/wire-protocol.md` lists. Both ends may send those of their
-/// newest common version. The version in each frame's header is that of the header's layout, and stays 1.
+/// A new wire version adds messages, which `docs/wire-protocol.md` lists. Both ends may send the messages of their
+/// newest common version. Each frame's header has the version of its own layout, which stays 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub struct Versions {
