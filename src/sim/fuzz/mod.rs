@@ -20,7 +20,7 @@ use crate::raft::message::{Ack, Grant};
 use crate::raft::{Input, Message};
 use crate::types::random::Random;
 use crate::types::{
-    ClusterId, EntryId, Epoch, FlushProof, Index, LaneId, NodeId, ShardId, Term, Timestamp, WriteSequence, crc32c,
+    ClusterId, EntryId, Epoch, FlushProof, Index, LaneId, NodeId, ShardId, Term, Timestamp, WriteSequence,
 };
 
 /// A fuzz target.
