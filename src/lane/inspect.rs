@@ -82,6 +82,29 @@ impl<P: Platform> Lane<P> {
         self.context.log.evict_durable();
     }
 
+    /// Describes the log and each shard, a line each, for the report of a failed run of the simulator.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn describe(&self) -> alloc::vec::Vec<alloc::string::String> {
+        let log = &self.context.log;
+        let mut lines = alloc::vec![log.describe_space()];
+        for shard in &self.shards {
+            let raft = &shard.raft;
+            let Members { voters, outgoing, target, learners, .. } = raft.members();
+            let matched: alloc::vec::Vec<_> = raft.progress().map(|(node, last)| (node.0, last.0)).collect();
+            lines.push(alloc::format!(
+                "shard {}: {:?} in term {}, commit {}, followers {matched:?}; {}; entry {} names the voters {voters}, \
+                 outgoing {outgoing}, target {target}, learners {learners}",
+                shard.id,
+                raft.role(),
+                raft.term(),
+                raft.commit(),
+                log.describe_shard(shard.id),
+                raft.members_index(),
+            ));
+        }
+        lines
+    }
+
     /// The number of requests without an answer, over all shards. For simulator and tests.
     pub fn pending_requests(&self) -> usize {
         self.shards.iter().map(|shard| shard.pending_submits() + shard.reads.len()).sum()

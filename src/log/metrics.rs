@@ -140,3 +140,41 @@ impl<D: Disk> Log<D> {
         }
     }
 }
+
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
+impl<D: Disk> Log<D> {
+    /// Describes the segments and the room that is left, for the report of a failed run of the simulator.
+    pub(crate) fn describe_space(&self) -> alloc::string::String {
+        let head = &self.head;
+        alloc::format!(
+            "segments {}..{}, needed from {} for shard {:?}, next write at {:?}; room for a record {:?}, a release \
+             {:?}, a vote {:?}; rewrites possible {}, active {}, keep {} bytes; damage {:?}",
+            head.first,
+            head.end,
+            head.needed,
+            self.pinned_by().map(|shard| shard.0),
+            (head.next.segment, head.next.offset),
+            self.room_for(0),
+            self.room_for_release(),
+            self.room_for_vote(),
+            self.can_rewrite(),
+            self.rewrites.is_active,
+            self.rewrites.kept_bytes,
+            self.shard_damage().map(|damage| (damage.shard.0, damage.first.0)).collect::<alloc::vec::Vec<_>>(),
+        )
+    }
+
+    /// Describes a shard's entries, for the report of a failed run of the simulator.
+    pub(crate) fn describe_shard(&self, shard: ShardId) -> alloc::string::String {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        alloc::format!(
+            "entries after {} up to {}, released {}, saved {}, droppable {}, needs segment {:?}",
+            log.before,
+            log.last,
+            log.released,
+            log.saved,
+            log.droppable,
+            log.oldest_needed_segment(),
+        )
+    }
+}

@@ -74,7 +74,7 @@ pub struct Run {
     pub simulated_ns: u64,
     /// A hash over all events of the run.
     pub hash: u64,
-    /// The last events of each node. Empty unless the run failed.
+    /// The last events of each node, and its state at the end. Empty unless the run failed.
     pub trace: Vec<String>,
     /// The requests and replies of clients as JSON lines. Empty unless requested.
     pub history: Vec<String>,
@@ -100,14 +100,15 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
     CURRENT.set(Some((seed, Rc::clone(&simulator.env))));
     simulator.run();
     CURRENT.set(None);
+    let violation = simulator.env.borrow().oracle.violation.clone();
+    let states = if violation.is_some() { simulator.describe_nodes() } else { Vec::new() };
     let env = simulator.env.borrow();
-    let violation = env.oracle.violation.clone();
     Run {
         seed,
         counts: env.oracle.counts,
         simulated_ns: env.now_ns,
         hash: env.hash(),
-        trace: if violation.is_some() { env.trace.lines() } else { Vec::new() },
+        trace: if violation.is_some() { [env.trace.lines(), states].concat() } else { Vec::new() },
         history: if options.history { history::json_lines(&env.oracle) } else { Vec::new() },
         violation,
     }
