@@ -4,7 +4,7 @@
 # Each configuration is built once, so the compiler's cache for later builds would only cost time.
 export CARGO_INCREMENTAL=0
 # A test that cannot run on this machine fails instead of being skipped.
-export CI=true
+export PLIMSOLL_NO_SKIPS=1
 
 scratch=$(mktemp -d)
 # Commands that undo a step's changes when the script ends, in any way.

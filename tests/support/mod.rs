@@ -103,13 +103,13 @@ pub(crate) fn resident_bytes(pid: u32) -> u64 {
 }
 
 /// Reports that the current test, or a part of it, does not run because the machine lacks something. With
-/// `CI=true` the test fails instead.
+/// `PLIMSOLL_NO_SKIPS=1` the test fails instead.
 #[track_caller]
 pub(crate) fn skip(lacks: impl Display) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
-    let is_required = std::env::var("CI").is_ok_and(|value| value == "true");
-    assert!(!is_required, "{test} needs {lacks}; with CI=true no test may be skipped");
+    let is_required = std::env::var("PLIMSOLL_NO_SKIPS").is_ok_and(|value| value == "1");
+    assert!(!is_required, "{test} needs {lacks}; with PLIMSOLL_NO_SKIPS=1 no test may be skipped");
     // The harness captures the print macros, but no direct write.
     let _ = std::io::stderr().write_all(format!("SKIPPED {test}: needs {lacks}\n").as_bytes());
 }
