@@ -78,6 +78,20 @@ impl BatchHeader {
             && self.incarnation >= previous.incarnation
     }
 
+    /// Returns whether this batch was sealed when the batch after `previous` was durable. A batch of an earlier
+    /// incarnation than `previous` is a remnant that an opening has cut off.
+    pub(super) fn proves_successor_of(&self, previous: &BatchHeader) -> bool {
+        self.durable > previous.sequence && self.incarnation >= previous.incarnation
+    }
+
+    /// Returns whether `inner` may be a part of this batch's payloads. Otherwise it lies elsewhere, or a later process
+    /// has written it over this batch.
+    pub(super) fn may_carry(&self, inner: &BatchHeader) -> bool {
+        let offsets = self.offset as usize..self.offset as usize + self.span_bytes();
+        let is_within = inner.segment == self.segment && offsets.contains(&(inner.offset as usize));
+        is_within && inner.incarnation < self.incarnation.saturating_add(1)
+    }
+
     /// Returns the `owner` field of a circular log.
     pub(super) fn circular_owner(log_id: u32, first_segment: u32) -> u64 {
         u64::from(log_id) | u64::from(first_segment) << 32
@@ -98,8 +112,13 @@ impl BatchHeader {
         self
     }
 
+    /// Reads the fields at the front of a block, without any check.
+    pub(super) fn read(block: &[u8]) -> BatchHeader {
+        bytemuck::pod_read_unaligned(&block[..HEADER_BYTES])
+    }
+
     pub(super) fn decode(block: &[u8], identity: &LogIdentity, segment: u64, offset: u64) -> DecodedHeader {
-        let header: BatchHeader = bytemuck::pod_read_unaligned(&block[..HEADER_BYTES]);
+        let header = BatchHeader::read(block);
         if header.magic != MAGIC || header.seal().header_crc != header.header_crc {
             return if is_zero(block) { DecodedHeader::Blank } else { DecodedHeader::Garbage };
         }

@@ -14,9 +14,12 @@
 //! a header, damaged records    torn tail             corrupt
 //! an orphaned batch            torn tail             corrupt
 //! another log's, first place   foreign               foreign
-//! another log's, elsewhere     corrupt               corrupt
-//! another version's            version               version
+//! another log's, elsewhere     torn tail             corrupt
+//! another version's, chained   version               version
 //! ```
+//! The payloads of a torn write stay after the end, and may hold any header. So nothing but a proof, or a header that
+//! names the checksum of the last good batch, keeps a log from opening there.
+//!
 //! A log with peers continues behind a corrupt batch if it can restore all headers of that batch ([`super::mend`]).
 //! It then knows every entry and vote, and repairs the batch once it is open.
 //!
@@ -78,10 +81,10 @@ pub(super) fn decide(evidence: &Evidence) -> EndKind {
         (BatchStatus::Good(_), ..) => unreachable!("a good batch does not end a log"),
         (BatchStatus::Version(_), ..) => EndKind::Version,
         (BatchStatus::Foreign(_), true, _) => EndKind::Foreign,
-        (BatchStatus::Foreign(_), false, _) => EndKind::Corrupt,
         (_, _, true) => EndKind::Corrupt,
         (BatchStatus::Blank | BatchStatus::Stale, _, false) => EndKind::Clean,
         (BatchStatus::Garbage | BatchStatus::Torn { .. } | BatchStatus::Orphaned, _, false) => EndKind::Torn,
+        (BatchStatus::Foreign(_), false, false) => EndKind::Torn,
     }
 }
 
@@ -391,7 +394,7 @@ mod tests {
                 [Torn, Torn, Corrupt, Corrupt],
             ),
             (BatchStatus::Orphaned, [Torn, Torn, Corrupt, Corrupt]),
-            (BatchStatus::Foreign(other), [Corrupt, Foreign, Corrupt, Foreign]),
+            (BatchStatus::Foreign(other), [Torn, Foreign, Corrupt, Foreign]),
             (BatchStatus::Version(4), [Version; 4]),
         ];
         for (status, verdicts) in table {

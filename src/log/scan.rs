@@ -37,7 +37,7 @@ pub(super) enum BatchStatus {
     Orphaned,
     /// A valid header of another log.
     Foreign(LogIdentity),
-    /// A header with another format version.
+    /// A header with another format version, which follows the last good batch.
     Version(u16),
 }
 
@@ -103,14 +103,11 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         let here = self.next;
         let status = self.find_batch()?;
         let BatchStatus::Good(header) = status else {
-            let beyond = match &status {
-                BatchStatus::Torn { span_bytes, .. } => *span_bytes as u64,
-                BatchStatus::Orphaned => 0,
-                _ => BLOCK_BYTES_MIN as u64,
+            let torn = match status {
+                BatchStatus::Torn { .. } => self.header_at(here)?,
+                _ => None,
             };
-            let expected = self.previous.map_or(1, |previous| previous.sequence + 1);
-            let behind = ScanPosition { offset: here.offset + beyond, ..here };
-            let proof = self.find_proof(behind, expected)?;
+            let proof = self.find_proof(here, torn)?;
             return Ok(ScanStep::End(here, Evidence { status, first: self.previous.is_none(), proof }));
         };
         let (segment, begin) = (u64::from(header.segment), self.next.offset);
@@ -126,7 +123,7 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         let status = self.check_batch(here)?;
         if !matches!(status, BatchStatus::Good(_)) && here.offset > 0 {
             for there in self.other_positions(here) {
-                if let found @ BatchStatus::Good(_) = self.check_batch(there)? {
+                if let found @ (BatchStatus::Good(_) | BatchStatus::Version(_)) = self.check_batch(there)? {
                     self.next = there;
                     return Ok(found);
                 }
@@ -172,10 +169,13 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         }
         let identity = self.identity;
         let is_circular = identity.log_id.is_some();
+        let previous_crc = self.previous.map(|previous| previous.header_crc);
         let block = self.bytes(here.segment, here.offset, BLOCK_BYTES_MIN)?;
+        // The payload of a torn write may hold a header of any version. That header does not continue the chain.
+        let is_chained = previous_crc.is_none_or(|crc| crc == BatchHeader::read(block).previous_crc);
         let header = match BatchHeader::decode(block, &identity, here.segment, here.offset) {
             DecodedHeader::Blank => return Ok(BatchStatus::Blank),
-            DecodedHeader::Version(version) if !is_circular || version > VERSION.into() => {
+            DecodedHeader::Version(version) if is_chained && (!is_circular || version > VERSION.into()) => {
                 return Ok(BatchStatus::Version(version));
             }
             DecodedHeader::Foreign(header) if !is_circular => return Ok(BatchStatus::Foreign(identity.of(&header))),
@@ -204,8 +204,10 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         }
     }
 
-    /// Searches every block from `from` on for a whole batch whose header says that the write `expected` was durable.
-    fn find_proof(&mut self, from: ScanPosition, expected: u64) -> Result<Option<ScanPosition>, DiskError> {
+    /// Searches every block from `from` on for a whole batch whose header says that the next batch was durable. `torn`
+    /// is the header at `from`, if only its records are damaged.
+    fn find_proof(&mut self, from: ScanPosition, torn: Option<BatchHeader>) -> Result<Option<ScanPosition>, DiskError> {
+        let previous = self.previous.unwrap_or_default();
         let size = self.disk.segment_bytes();
         let identity = self.identity;
         let behind = |segment: &&u64| **segment >= from.segment;
@@ -227,7 +229,7 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
                     let batch = self.bytes(segment, offset, span_bytes)?;
                     header.check_records(&batch[HEADER_BYTES..HEADER_BYTES + header.len_bytes as usize]).is_ok()
                 };
-                if whole && header.sequence > expected && header.durable >= expected {
+                if whole && header.proves_successor_of(&previous) && torn.is_none_or(|torn| !torn.may_carry(&header)) {
                     return Ok(Some(ScanPosition { segment, offset }));
                 }
                 offset += if whole { span_bytes } else { BLOCK_BYTES_MIN } as u64;

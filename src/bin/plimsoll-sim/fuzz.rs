@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use plimsoll::sim::fuzz::{Target, TargetParts};
+use plimsoll::sim::fuzz::TargetParts;
 use plimsoll::types::random::{Random, mix};
 
 thread_local! {
@@ -52,8 +52,6 @@ pub(crate) fn run(name: &str, campaign: Campaign) -> bool {
 
 fn run_target(name: &str, parts: TargetParts, campaign: Campaign) -> bool {
     println!("{name}: seed {}", campaign.seed);
-    // Corrected checksums in a log reach a known fault of recovery, which docs/testing.md describes.
-    let parts = if name == "log" { Target::Log.parts() } else { parts };
     let corpus = targets::first_inputs(name, parts);
     let begin = Instant::now();
     let mut random = Random::new(campaign.seed);

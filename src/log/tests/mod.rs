@@ -12,6 +12,7 @@ mod model;
 mod non_records;
 mod proof;
 mod reclaim;
+mod remnants;
 mod repair;
 mod rewrite;
 mod room;
