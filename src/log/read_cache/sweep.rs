@@ -6,13 +6,13 @@
 //!
 //! An *offset* here counts bytes from the beginning of segment 0.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::{CachedRead, InFlightRead};
 use crate::io::pool::Slice;
 use crate::io::{Disk, DiskRead, SegmentId};
-use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, RECORD_HEADER_BYTES};
+use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
 use crate::log::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
 use crate::log::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::memory_extent::{LogPosition, MemoryExtent};
@@ -24,6 +24,9 @@ use crate::types::{EntryId, Index, ShardId, Term};
 
 /// Room for the padding of a batch and the headers that follow it.
 const SLACK_BYTES: usize = 2 * BLOCK_BYTES_MAX;
+
+/// Number of missed entries that are remembered. Each lagging peer waits for one.
+const MISSED_MAX: usize = NODE_ID_MAX as usize;
 
 /// A place between two records.
 #[derive(Clone, Copy, Debug)]
@@ -52,8 +55,8 @@ pub(super) struct Sweeps {
     cursor: Option<SweepCursor>,
     /// The first index after the cursor, for each shard that the sweeps have met.
     unseen: BTreeMap<usize, Index>,
-    /// An entry that a sweep has not found in its disk extent, and its shard.
-    missed: Option<(usize, EntryId)>,
+    /// The last entries that sweeps have not found in their disk extents, each with its shard.
+    missed: VecDeque<(usize, EntryId)>,
 }
 
 impl Sweeps {
@@ -135,7 +138,7 @@ impl<D: Disk> Log<D> {
         let id = EntryId { term: Term(extent.term), index };
         let cache = &mut self.read_cache;
         let token = cache.next_token;
-        if extent.is_rewritten || cache.sweeps.missed == Some((position, id)) {
+        if extent.is_rewritten || cache.sweeps.missed.contains(&(position, id)) {
             cache.start(&mut self.disk, &self.pool, position, log, index);
         } else if cache.sweeps.in_flight.is_none() && cache.may_start(position) {
             self.start_sweep(position, id, &extent, wanted_bytes);
@@ -207,7 +210,8 @@ impl<D: Disk> Log<D> {
         if let Some((shard, id)) = sweep.expected
             && read.find_extent(shard, id).is_none()
         {
-            sweeps.missed = sweep.expected;
+            sweeps.missed.truncate(MISSED_MAX - 1);
+            sweeps.missed.push_front((shard, id));
         }
         cache.cached.push_back(read);
         true

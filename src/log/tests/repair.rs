@@ -188,3 +188,23 @@ fn torn_batch_that_the_scrubber_reports_is_no_damage() {
         assert!(!log.is_damaged());
     }
 }
+
+/// Two lagging peers wait for entries of different shards, and each sweep ends at damage before its entry.
+#[test]
+fn sweeps_that_miss_in_turn_give_way_to_reads_for_single_shards() {
+    let pool = BufferPool::new(4);
+    let mut log = empty(&pool);
+    for (shard, payload) in [(1, &b"first"[..]), (4, b"first"), (7, b"damaged"), (1, b"wanted"), (4, b"wanted")] {
+        append_durably(&mut log, shard, 1, payload);
+    }
+    log.disk_mut().image.flip_last(b"damaged");
+    log.evict_durable();
+    let mut found = Vec::new();
+    for shard in [1, 4, 1, 4].map(ShardId) {
+        poll(&mut log);
+        assert!(log.sweep_from(shard, Index(2), 1 << 20));
+        poll(&mut log);
+        found.push(log.is_in_memory(shard, Index(2)));
+    }
+    assert_eq!(found, [false, false, true, true]);
+}
