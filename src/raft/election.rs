@@ -35,7 +35,8 @@ impl Raft {
     pub(super) fn on_election_timeout(&mut self, now: Time, effects: &mut Effects) {
         let is_own_vote_pending =
             matches!(self.state, RoleState::Candidate(_)) && *self.vote_durable.get() != self.vote;
-        if is_own_vote_pending || self.fitness == Fitness::Stalled || !self.may_campaign() {
+        let cannot_lead = self.fitness == Fitness::Stalled || now < self.abstains_until;
+        if is_own_vote_pending || cannot_lead || !self.may_campaign() {
             // A higher term would only wait for the same disk, if no vote was requested yet.
             self.reset_election_timer(now);
         } else {

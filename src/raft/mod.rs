@@ -40,6 +40,7 @@ mod rest;
 mod suspicion;
 mod terms;
 mod transfer;
+mod unreadable;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -141,6 +142,8 @@ pub struct Raft {
     /// The term of the last append, and when it arrived.
     last_append: (Term, Time),
     election_at: Time,
+    /// The time before which this node starts no election of its own accord.
+    abstains_until: Time,
     suspicion: Option<LostLeader>,
     state: RoleState,
     fitness: Fitness,
@@ -200,6 +203,7 @@ impl Raft {
             leader: None,
             last_append: (Term(0), now),
             election_at: now,
+            abstains_until: Time(0),
             suspicion: None,
             state: RoleState::Follower(Follower::new(recovered.committed)),
             fitness: Fitness::Fit,
@@ -226,6 +230,7 @@ impl Raft {
             Input::DurableVote(vote) => self.on_vote_durable(now, vote, effects),
             Input::Transfer { to } => self.on_transfer(now, to, effects),
             Input::StepDown => self.on_step_down(now, effects),
+            Input::Unreadable(index) => self.on_unreadable(now, index, effects),
             Input::ReadIndex(read) => self.on_read_index(read, effects),
         }
         if self.contradictions > contradictions

@@ -1,8 +1,11 @@
 //! A leader with a damaged entry, among peers that send no copy.
 
 use super::peers::{THREE, TWO};
+use super::trio::{TIMEOUT, Trio};
 use super::*;
-use crate::raft::Role;
+use crate::lane::shard::entry_of;
+use crate::raft::message::{Ack, Message};
+use crate::raft::{Input, Role};
 
 /// Returns a leader whose second entry is damaged. The peers of `holders` have that entry.
 fn damaged_leader(holders: &[NodeId]) -> Bench {
@@ -16,7 +19,6 @@ fn damaged_leader(holders: &[NodeId]) -> Bench {
 
 /// Runs a turn in which node 3 reports that it has only the first entry. Returns the peers that were asked to lead.
 fn turn_with_lagging_peer(bench: &mut Bench, others: &[NodeId]) -> Vec<NodeId> {
-    use crate::raft::message::{Ack, Message};
     let term = bench.lane.status(ShardId(0)).unwrap().term;
     bench.advance_clock(Duration::from_millis(10));
     bench.turn().unwrap();
@@ -58,4 +60,29 @@ fn leader_steps_down_and_keeps_an_entry_that_no_majority_can_get() {
     }
     let status = bench.lane.status(ShardId(0)).unwrap();
     assert_eq!((status.role, status.last.index, status.commit), (Role::Follower, Index(2), Index(1)));
+}
+
+/// Two leaders in turn have appended an entry that no other node has, and both entries are damaged. Neither node can
+/// lead with its entry, and neither votes for the third node, whose log is shorter.
+#[test]
+fn shard_commits_again_after_two_leaders_have_lost_uncommitted_entries() {
+    let mut trio = Trio::new(1, NodeSet::default());
+    trio.drops_entries_of = Some(ShardId(0));
+    for node in [0, 1] {
+        let Lane { shards, context: cx, .. } = &mut trio.lanes[node];
+        shards[0].append(cx, entry_of(&submit(1, b"needle")), b"needle"[..].into()).unwrap();
+        trio.isolate(node);
+        trio.run_for(TIMEOUT / 10);
+        trio.lanes[node].evict_durable();
+        trio.lanes[node].context.log.disk_mut().image.flip_last(b"needle");
+        if node == 0 {
+            let Lane { shards, context: cx, .. } = &mut trio.lanes[1];
+            let message = Message::TimeoutNow { term: shards[0].raft.term() };
+            shards[0].step(cx, Input::Peer { from: NodeId(1), message }, &[]);
+            trio.run_until(TIMEOUT, |trio| trio.leads_all(1));
+        }
+    }
+    trio.cuts.clear();
+    trio.drops_entries_of = None;
+    trio.run_until(20 * TIMEOUT, |trio| (0..3).flat_map(|node| trio.statuses(node)).all(|it| it.commit > Index(2)));
 }
