@@ -86,6 +86,20 @@ impl<D: Disk> Log<D> {
         log.non_records.last_record(log.before.index)
     }
 
+    /// Returns the last entry that the shard's log may drop, or has dropped.
+    pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.droppable.max(log.before.index)
+    }
+
+    /// Reports that the shard's entry at `index` is a record, although the log may not have it yet. No-ops before it
+    /// then stay as long as that record would.
+    pub(crate) fn expect_record(&mut self, shard: ShardId, index: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        log.expected_data = log.expected_data.max(index);
+    }
+
     /// Returns whether the shard holds a part of a state machine's stored state that is not released.
     pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
         self.shards.logs[self.shards.position_of(shard)].holds_state()

@@ -39,6 +39,8 @@ pub(super) struct ShardLog {
     pub(super) released: Index,
     /// The last entry with data, or a later one. Empty entries of leaders and releases need no release.
     pub(super) last_data: Index,
+    /// A committed entry with data that the log may not have received yet.
+    pub(super) expected_data: Index,
     /// The last part of a state machine's stored state, or a later entry.
     pub(super) last_state: Index,
     pub(super) non_records: NonRecords,
@@ -83,6 +85,7 @@ impl ShardLog {
             noted_commit: Index::ZERO,
             released: Index::ZERO,
             last_data: Index::ZERO,
+            expected_data: Index::ZERO,
             last_state: Index::ZERO,
             non_records: NonRecords::default(),
             saved: Index::ZERO,
@@ -267,7 +270,7 @@ impl ShardLog {
         let reclaim = if self.holds_state() { Reclaim::Saved } else { reclaim };
         let reclaim = if self.needs_release { Reclaim::Saved } else { reclaim };
         self.committed = self.committed.max(commit);
-        let is_all_released = self.last_data <= self.droppable.max(self.before.index);
+        let is_all_released = self.last_data.max(self.expected_data) <= self.droppable.max(self.before.index);
         let droppable = if reclaim == Reclaim::Oldest || is_all_released { commit } else { self.released.min(commit) };
         self.droppable = self.droppable.max(droppable);
     }

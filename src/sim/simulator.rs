@@ -384,7 +384,9 @@ impl Simulator {
     /// Describes the state of each running node.
     pub(super) fn describe_nodes(&self) -> Vec<String> {
         let lanes = self.lanes.iter().enumerate().filter_map(|(node, lane)| Some((node + 1, lane.as_ref()?)));
-        lanes.flat_map(|(node, lane)| lane.describe().into_iter().map(move |line| format!("node {node}  {line}"))).collect()
+        lanes
+            .flat_map(|(node, lane)| lane.describe().into_iter().map(move |line| format!("node {node}  {line}")))
+            .collect()
     }
 
     pub(super) fn log_options(&self, node: usize) -> log::LogOptions {

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use super::peers::{THREE, TWO, entries};
 use super::streams::{cut, is_committed};
 use super::*;
+use crate::lane::shard::streams::LaneStreams;
 use crate::log::tests::encode_record;
 use crate::raft::message::Message;
 use crate::types::Stamp;
@@ -212,15 +213,61 @@ fn dropped_no_ops_require_no_checkpoint() {
     let mut bench = Bench::with_shards(1, 2, 4).elected();
     let table = Arc::new(WatermarkTable::new(2));
     bench.lane.serve_engine(Arc::clone(&table));
+    wrap_around(&mut bench, &table);
+    bench.run_and_receive(ALICE);
+    assert!(bench.lane.context.log.first(ShardId(0)) > Index(1), "the log was overwritten");
+    assert_eq!(table.missing_checkpoint(), None);
+}
+
+/// Submits long records to shard 0 until the log has overwritten its segments. Checkpoints cover only that shard.
+fn wrap_around(bench: &mut Bench, table: &WatermarkTable) {
     let payload = vec![1; ENTRY_PAYLOAD_BYTES_MAX];
     for request in 1..=60 {
+        // Rewrites begin after some heartbeats.
+        bench.advance_clock(Duration::from_millis(30));
         let record = SubmitRequest { timestamp: Timestamp(0), ..submit(request, &payload) };
         bench.send(ALICE, &[Request::Submit(record)]);
         assert!(is_committed(bench.run_and_receive(ALICE)[0].1));
         let last = bench.lane.status(ShardId(0)).unwrap().commit;
         table.set_saved([(ShardId(0), last), (ShardId(1), Index::ZERO)].into_iter());
     }
-    bench.run_and_receive(ALICE);
-    assert!(bench.lane.context.log.first(ShardId(0)) > Index(1), "the log was overwritten");
-    assert_eq!(table.missing_checkpoint(), None);
+}
+
+/// Shard 1 has a no-op, which the log may drop, and then a record that no checkpoint covers. The log drops the no-op
+/// before or after that record arrives, and writes the base again in each lap.
+#[test]
+fn later_records_make_a_dropped_no_op_require_no_checkpoint() {
+    for is_dropped_first in [true, false] {
+        let mut bench = Bench::with_shards(1, 2, 4).elected();
+        let table = Arc::new(WatermarkTable::new(2));
+        bench.lane.serve_engine(Arc::clone(&table));
+        bench.run_and_receive(ALICE);
+        if is_dropped_first {
+            wrap_around(&mut bench, &table);
+        }
+        let record = SubmitRequest { shard: ShardId(1), timestamp: Timestamp(0), ..submit(1, b"needed") };
+        bench.send(ALICE, &[Request::Submit(record)]);
+        assert!(is_committed(bench.run_and_receive(ALICE)[0].1));
+        wrap_around(&mut bench, &table);
+
+        let log = &bench.lane.context.log;
+        assert_eq!(log.first(ShardId(1)), Index(2));
+        assert_eq!(table.missing_checkpoint(), None, "this node needs no checkpoint of the no-op");
+        let needed = LaneStreams::check_base(ShardId(1), Index(1), log.base_state(ShardId(1)));
+        assert_eq!(needed, Some(Index::ZERO), "a new member or a restarted engine needs none either");
+    }
+}
+
+/// The state in the leader's base names a record that this follower has not received yet.
+#[test]
+fn follower_keeps_no_ops_that_its_state_counts_as_used() {
+    let mut follower = LateFollower::new(true);
+    follower.table.as_ref().unwrap().set_saved([(ShardId(0), Index(40))].into_iter());
+    assert_eq!(follower.begin(&state_after(&[], 50)), Index(41));
+    let kind = record::RecordKind::Noop as u8;
+    let noop = encode_record(record::RecordHeader { term: 9, index: 41, kind, ..Default::default() }, &[]);
+    follower.deliver(40, false, 1, 0, &noop);
+    follower.deliver(41, false, 0, 0, &[]);
+    assert_eq!(follower.bench.lane.status(ShardId(0)).unwrap().commit, Index(41));
+    assert_eq!(follower.bench.lane.context.log.last_droppable(ShardId(0)), Index(40));
 }

@@ -68,8 +68,17 @@ pub(crate) struct ShardStream {
     reported: Index,
     /// The position lacks the ends of earlier epochs, so it is not published before this one has opened here.
     published_from: Epoch,
+    idle: Option<IdleState>,
     leader: Option<StreamLeader>,
     subscribers: Vec<Subscriber>,
+}
+
+/// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry this state.
+/// A later state names a later used entry, so the base would require a checkpoint of the no-ops, which no node has.
+struct IdleState {
+    scanned: Index,
+    last_used: Index,
+    encoded: Vec<u8>,
 }
 
 impl LaneStreams {
@@ -158,6 +167,10 @@ impl Shard {
         // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
         streams.covers(&cx.log, self.id, last_dropped(&cx.log, self.id));
         let StreamBase { scanned, last_used, open_epoch, position, registry } = base;
+        let is_idle = last_used < cx.log.first(self.id).previous();
+        self.stream.idle =
+            is_idle.then(|| IdleState { scanned, last_used, encoded: cx.log.base_state(self.id).to_vec() });
+        cx.log.expect_record(self.id, last_used);
         if scanned < self.stream.scanned {
             // The leader has dropped its last segment earlier than this node has read on.
             return;
@@ -211,6 +224,9 @@ impl LaneStreams {
         if shard.stream.reported >= commit {
             return;
         }
+        if cx.log.last_droppable(shard.id) > shard.stream.last_used && !cx.log.needs_release(shard.id) {
+            self.keep_idle_state(shard);
+        }
         let LaneStreams { table, registry, .. } = self;
         let is_registry = shard.id == REGISTRY_SHARD;
         let has_moved = shard.stream.scan(shard.id, commit, &mut cx.log, |position, control| {
@@ -230,15 +246,32 @@ impl LaneStreams {
         }
     }
 
+    /// Keeps the present state for the log's next bases, before the scan passes another used entry.
+    #[cold]
+    fn keep_idle_state(&self, shard: &mut Shard) {
+        let ShardStream { scanned, last_used, .. } = shard.stream;
+        let mut encoded = Vec::new();
+        self.encode_state(shard, &mut encoded);
+        shard.stream.idle = Some(IdleState { scanned, last_used, encoded });
+    }
+
     /// Lets the log drop the scanned entries that nobody needs.
-    fn release<D: Disk>(&self, shard: &Shard, log: &mut Log<D>) {
+    fn release<D: Disk>(&self, shard: &mut Shard, log: &mut Log<D>) {
         let reported = shard.stream.reported;
         log.set_saved(shard.id, self.table.saved(shard.id).min(reported));
         log.set_committed(shard.id, reported);
+        shard.stream.idle.take_if(|idle| idle.scanned < log.last_droppable(shard.id));
     }
 
     /// Appends the state of a shard's stream, for the base of its log.
     pub(crate) fn encode_base(&self, shard: &Shard, into: &mut Vec<u8>) {
+        match &shard.stream.idle {
+            Some(idle) => into.extend_from_slice(&idle.encoded),
+            None => self.encode_state(shard, into),
+        }
+    }
+
+    fn encode_state(&self, shard: &Shard, into: &mut Vec<u8>) {
         let ShardStream { position, scanned, last_used, published_from, .. } = &shard.stream;
         let open_epoch = self.table.open_epoch().max(*published_from);
         let registry = (shard.id == REGISTRY_SHARD).then_some(&self.registry);
@@ -265,7 +298,8 @@ impl LaneStreams {
 
     /// Notes that the log has dropped the shard's entries up to `before`.
     pub(crate) fn on_dropped<D: Disk>(&self, log: &Log<D>, shard: &Shard, before: Index) {
-        self.covers(log, shard.id, shard.stream.last_used.min(before));
+        let last_used = shard.stream.idle.as_ref().map_or(shard.stream.last_used, |idle| idle.last_used);
+        self.covers(log, shard.id, last_used.min(before));
     }
 
     /// Requests a newer checkpoint if most of the log is filled with entries that none on this disk covers, or if the
@@ -291,7 +325,7 @@ impl LaneStreams {
         let checkpoints = self.table.checkpoints();
         if self.checkpoints != checkpoints {
             self.checkpoints = checkpoints;
-            for shard in &*shards {
+            for shard in &mut *shards {
                 self.release(shard, log);
                 // The newest checkpoint may have been deleted.
                 self.covers(log, shard.id, last_dropped(log, shard.id));
