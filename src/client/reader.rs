@@ -50,6 +50,8 @@ pub struct Reader {
     commit: Index,
     /// Everything up to this index is certainly committed. A node that lacks some of it is behind.
     confirmed: Index,
+    /// Number of times that the reader has passed over dropped entries.
+    gaps: u64,
     cursor: Cursor,
 }
 
@@ -81,7 +83,19 @@ impl Reader {
         }
         let (commit, confirmed, cursor) = (Index::ZERO, Index::ZERO, Cursor::new(shard, from.max(Index(1))));
         let (errors, lookout) = (Vec::new(), Lookout::default());
-        Ok(Reader { client, nodes, uses_all: false, current: 0, errors, lookout, shard, commit, confirmed, cursor })
+        Ok(Reader {
+            client,
+            nodes,
+            uses_all: false,
+            current: 0,
+            errors,
+            lookout,
+            shard,
+            commit,
+            confirmed,
+            gaps: 0,
+            cursor,
+        })
     }
 
     /// Requests the current commit index from the shard's leader, which confirms it with a majority.
@@ -162,6 +176,12 @@ impl Reader {
         self.commit.max(self.confirmed)
     }
 
+    /// Returns how often the reader has passed over dropped entries. They were no records, but may have been parts of a
+    /// stored state.
+    pub(crate) fn gaps(&self) -> u64 {
+        self.gaps
+    }
+
     /// Returns the last entry that was read. `None` within a record in parts.
     pub(crate) fn last_read(&self) -> Option<Index> {
         (!self.cursor.is_within_record()).then(|| self.position().previous())
@@ -214,6 +234,7 @@ impl Reader {
         };
         self.commit = self.commit.max(records.commit);
         self.cursor.refill(&records.bytes, records.next.min(records.commit.next()));
+        self.gaps += u64::from(self.position() > next);
         Ok(true)
     }
 

@@ -138,7 +138,7 @@ impl<M: StateMachine> Replicated<M> {
         self.reader.expect(index);
         self.current_at = None;
         while self.applied < index {
-            let Ok(Some(applied)) = self.apply_record(Duration::ZERO) else { break };
+            let Ok(Some(applied)) = self.apply_or_skip(Duration::ZERO) else { break };
             if (applied.session, applied.serial) == (self.client.session(), self.serial) {
                 self.current_at = Some(Instant::now());
                 return Ok(applied.answer);
@@ -183,14 +183,11 @@ impl<M: StateMachine> Replicated<M> {
     /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored
     /// state.
     pub fn apply_next(&mut self, wait: Duration) -> Result<Option<(Index, M::Answer)>, MachineError> {
-        if self.applied == Index::ZERO {
+        let applied = if self.applied == Index::ZERO {
             self.begin()?;
-        }
-        let applied = match self.apply_record(wait) {
-            Err(MachineError::Missing { applied: Index::ZERO, first }) if self.skip_to_stored(Some(first))? => {
-                self.apply_record(wait)
-            }
-            applied => applied,
+            self.apply_or_skip(wait)
+        } else {
+            self.apply_record(wait)
         };
         Ok(applied?.map(|applied| (applied.index, applied.answer)))
     }
@@ -232,11 +229,8 @@ impl<M: StateMachine> Replicated<M> {
         self.reader.expect(through);
         self.begin()?;
         while self.reader.position() <= through {
-            match self.apply_record(Duration::ZERO) {
-                Ok(Some(_)) => {}
-                Ok(None) => break,
-                Err(MachineError::Missing { first, .. }) if self.skip_to_stored(Some(first))? => {}
-                Err(error) => return Err(error),
+            if self.apply_or_skip(Duration::ZERO)?.is_none() {
+                break;
             }
         }
         self.current_at = Some(Instant::now());
@@ -282,6 +276,17 @@ impl<M: StateMachine> Replicated<M> {
                 return Err(if is_unknown { MachineError::Unknown } else { MachineError::Rejected(outcome) });
             }
             self.client.poll(RETRY_INTERVAL, &mut completions);
+        }
+    }
+
+    /// Applies the next command that the log still has. Skips to a stored state as often as the log drops commands,
+    /// because other processes may store and release again at any time.
+    fn apply_or_skip(&mut self, wait: Duration) -> Result<Option<Applied<M::Answer>>, MachineError> {
+        loop {
+            match self.apply_record(wait) {
+                Err(MachineError::Missing { first, .. }) if self.skip_to_stored(Some(first))? => {}
+                applied => return applied,
+            }
         }
     }
 

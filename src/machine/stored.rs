@@ -29,6 +29,19 @@ struct FoundState {
     last_part: Index,
 }
 
+/// Progress of the search for a complete state.
+struct StateSearch {
+    states: StateAssembler,
+    /// The last record that the search has read.
+    last_record: Index,
+}
+
+impl StateSearch {
+    fn new(from: Index) -> StateSearch {
+        StateSearch { states: StateAssembler::new(from), last_record: Index::ZERO }
+    }
+}
+
 impl<M: StateMachine> Replicated<M> {
     /// Stores the state in the shard, and releases the commands before it. New copies then begin there without a file,
     /// also in a cluster that was restored from a backup. Applies everything that is committed first.
@@ -231,18 +244,44 @@ impl<M: StateMachine> Replicated<M> {
         Ok(true)
     }
 
-    /// Reads from the beginning of `history` on until a state is complete, at most up to the present commit index.
+    /// Reads from the beginning of `history` on until a state is complete. Returns `None` if the shard has none there.
+    ///
+    /// The release that let the log drop an entry follows a complete state. That state may end after every index that
+    /// this copy knows, and after the commit index of a lagging node. So the search gives up only at an index that the
+    /// leader has confirmed after the last dropped entry was noticed.
     fn find_state(&mut self, history: &mut History) -> Result<Option<FoundState>, MachineError> {
-        let mut states = StateAssembler::new(history.from);
-        let (mut last_record, mut end) = (Index::ZERO, None);
+        let mut search = StateSearch::new(history.from);
+        let mut confirmed_after = None;
         self.reader.seek(history.from);
+        loop {
+            if let Some(found) = self.continue_search(&mut search, history)? {
+                return Ok(Some(found));
+            }
+            let dropped = Some((history.from, self.reader.gaps()));
+            if dropped == confirmed_after {
+                return Ok(None);
+            }
+            self.reader.confirm(self.deadline)?;
+            confirmed_after = dropped;
+        }
+    }
+
+    /// Reads on until a state is complete, at most up to the commit index that the reader knows after one answer.
+    fn continue_search(
+        &mut self,
+        search: &mut StateSearch,
+        history: &mut History,
+    ) -> Result<Option<FoundState>, MachineError> {
+        let mut end = None;
         while end.is_none_or(|end| self.reader.position() <= end) {
             let record = match self.reader.next_record(Duration::ZERO) {
                 Ok(Some(record)) => record,
                 Ok(None) => break,
                 // Another process has stored a later state meanwhile, and released this one.
                 Err(ClientError::Compacted { first, .. }) => {
-                    (*history, states, end) = (History::new(first), StateAssembler::new(first), None);
+                    *history = History::new(first);
+                    *search = StateSearch::new(first);
+                    end = None;
                     self.reader.seek(first);
                     continue;
                 }
@@ -251,11 +290,11 @@ impl<M: StateMachine> Replicated<M> {
             history.note::<M>(&record);
             if record.is_state_part() {
                 let part = Part::decode(M::kind_name(), record.payload).map_err(|why| unusable(self.shard, why))?;
-                if let Some(bytes) = states.push(&part) {
-                    return Ok(Some(FoundState { bytes, last_record, last_part: record.id.index }));
+                if let Some(bytes) = search.states.push(&part) {
+                    return Ok(Some(FoundState { bytes, last_record: search.last_record, last_part: record.id.index }));
                 }
             } else {
-                last_record = record.id.index;
+                search.last_record = record.id.index;
             }
             end.get_or_insert(self.reader.known_commit());
         }

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod dropped;
+mod scripted_node;
+
 use std::collections::BTreeMap;
 
 use super::saved::{SavedState, decode, encode};

@@ -1,0 +1,162 @@
+//! A node with one shard, whose log a script changes between any two requests of a copy.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use super::super::parts;
+use super::super::saved::{SavedState, encode};
+use super::super::sessions::Sessions;
+use super::{CLUSTER, SHARD};
+use crate::client::ClientOptions;
+use crate::limits::FRAME_HEADER_BYTES;
+use crate::log::record::{FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
+use crate::log::tests::encode_record;
+use crate::machine::{KeyValueStore, Replicated, StateMachine as _};
+use crate::support::PATIENCE;
+use crate::types::{ClusterId, EntryId, Index, NodeId, StoreId, Term};
+use crate::wire::client::{Outcome, Reply, Request, decode_requests};
+use crate::wire::frame::{self, FrameBuilder, FrameKind};
+use crate::wire::hello::{Extensions, Greeting, Versions, Welcome};
+
+/// The committed entries of the shard.
+#[derive(Default)]
+pub(super) struct ScriptedLog {
+    entries: Vec<Vec<u8>>,
+    /// The state after all entries.
+    store: KeyValueStore,
+    last_command: Index,
+    last_dropped: Index,
+    last_dropped_command: Index,
+    /// The commit index of a node that lags. It catches up when a read waits.
+    pub(super) lags_at: Option<Index>,
+}
+
+impl ScriptedLog {
+    pub(super) fn last(&self) -> Index {
+        Index(self.entries.len() as u64)
+    }
+
+    fn append(&mut self, header: RecordHeader, payload: &[u8]) -> Index {
+        let index = self.last().next();
+        let header = RecordHeader { shard: SHARD.0, term: 1, index: index.0, kind: RecordKind::Data as u8, ..header };
+        self.entries.push(encode_record(header, payload));
+        index
+    }
+
+    /// Appends a command of another process.
+    pub(super) fn append_command(&mut self, command: &[u8]) {
+        self.append_in_session(0, 0, command);
+    }
+
+    fn append_in_session(&mut self, session: u64, serial: u64, command: &[u8]) -> Index {
+        self.last_command = self.append(RecordHeader { session, serial, ..RecordHeader::default() }, command);
+        self.store.apply(self.last_command, command);
+        self.last_command
+    }
+
+    /// Drops all entries.
+    pub(super) fn drop_entries(&mut self) {
+        self.last_dropped = self.last();
+        self.last_dropped_command = self.last_command;
+    }
+
+    /// Drops all entries, and appends a marker and a state. Returns the marker's index.
+    pub(super) fn replace_by_state(&mut self) -> Index {
+        self.drop_entries();
+        let name = KeyValueStore::kind_name();
+        let header = RecordHeader { session: STATE_SESSION, flags: FLAG_MORE, ..RecordHeader::default() };
+        let marker = self.append(header, &parts::marker(name));
+        let state = SavedState { applied: marker, sessions: Sessions::default(), machine: &self.store.save() };
+        for (part, _) in parts::split(name, marker, &encode(ClusterId(0), SHARD, &state)) {
+            self.append(header, &part);
+        }
+        marker
+    }
+
+    /// Returns the frame that answers a request.
+    fn answer(&mut self, request: &Request<'_>) -> Vec<u8> {
+        match *request {
+            Request::Read { request, from, wait, .. } => self.answer_read(request, from, wait),
+            Request::ReadIndex { request, .. } => frame_of(&Reply::ReadIndex { request, index: self.last() }, &[]),
+            Request::Submit(submit) => {
+                let index = self.append_in_session(submit.session, submit.serial, &submit.payload.to_vec());
+                let outcome = Outcome::Committed { id: EntryId { term: Term(1), index }, timestamp: submit.timestamp };
+                frame_of(&Reply::Outcome { request: submit.request, outcome }, &[])
+            }
+            other => unreachable!("no copy sends {other:?} to a node of the first wire version"),
+        }
+    }
+
+    /// Answers with at most one entry. Like a real node, it passes over dropped entries that were no records.
+    fn answer_read(&mut self, request: u64, from: Index, wait: bool) -> Vec<u8> {
+        if wait && self.lags_at.is_some_and(|commit| from > commit) {
+            self.lags_at = None;
+        }
+        let first = self.last_dropped.next();
+        let commit = self.lags_at.unwrap_or(self.last());
+        if from <= self.last_dropped_command {
+            return frame_of(&Reply::Outcome { request, outcome: Outcome::Compacted { first } }, &[]);
+        }
+        if from < first || from > commit {
+            return frame_of(&Reply::Records { request, next: from.max(first), commit, records: &[] }, &[]);
+        }
+        let entry = &self.entries[from.0 as usize - 1];
+        frame_of(&Reply::Records { request, next: from.next(), commit, records: &[] }, entry)
+    }
+}
+
+type Script = dyn FnMut(&mut ScriptedLog, &Request<'_>) + Send;
+
+/// The log, and the script that runs before each answer.
+type SharedScript = Arc<Mutex<(ScriptedLog, Box<Script>)>>;
+
+/// Opens a new copy on a node with this log. The node has the first wire version, and so reports no released index.
+pub(super) fn open_copy(
+    log: ScriptedLog,
+    script: impl FnMut(&mut ScriptedLog, &Request<'_>) + Send + 'static,
+) -> Replicated<KeyValueStore> {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let members = vec![(NodeId(1), listener.local_addr().unwrap().into())];
+    let shared: SharedScript = Arc::new(Mutex::new((log, Box::new(script))));
+    std::thread::spawn(move || {
+        // A copy has one connection for reads, and one for submits.
+        for stream in listener.incoming().take(2) {
+            let shared = Arc::clone(&shared);
+            std::thread::spawn(move || serve(stream.unwrap(), &shared));
+        }
+    });
+    let options =
+        ClientOptions { deadline: PATIENCE, connect_timeout: PATIENCE, ..ClientOptions::new(CLUSTER, members) };
+    Replicated::open(options, SHARD, KeyValueStore::default(), None).unwrap()
+}
+
+/// Answers requests until the connection ends.
+fn serve(mut stream: TcpStream, shared: &SharedScript) -> std::io::Result<()> {
+    let Greeting::Hello(hello) = Greeting::decode(&read_frame(&mut stream)?).unwrap() else { panic!("no hello") };
+    let extensions = Extensions { versions: Versions { wire_max: 1, ..Versions::OWN }, ..Extensions::CLIENT };
+    let welcome = Welcome { node: NodeId(1), store: StoreId(1), lane: hello.lane, lanes: 1, shards: 4, extensions };
+    stream.write_all(&Greeting::Welcome(welcome).encode())?;
+    loop {
+        let frame = read_frame(&mut stream)?;
+        for request in decode_requests(&frame).unwrap() {
+            let (log, script) = &mut *shared.lock().unwrap();
+            script(log, &request);
+            stream.write_all(&log.answer(&request))?;
+        }
+    }
+}
+
+fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let mut bytes = vec![0; FRAME_HEADER_BYTES];
+    stream.read_exact(&mut bytes)?;
+    bytes.resize(frame::frame_len(bytes.first_chunk().unwrap()).unwrap(), 0);
+    stream.read_exact(&mut bytes[FRAME_HEADER_BYTES..])?;
+    Ok(bytes)
+}
+
+fn frame_of(reply: &Reply<'_>, body: &[u8]) -> Vec<u8> {
+    let mut builder = FrameBuilder::new(FrameKind::Reply);
+    builder.push(&reply.encode(body.len()), body.len());
+    [builder.finish(), body].concat()
+}
