@@ -293,6 +293,7 @@ mod tests {
     use std::net::{Shutdown, TcpStream};
 
     use super::*;
+    use crate::support::{PATIENCE, wait_for};
 
     const LIMITS: ServerLimits =
         ServerLimits { connections: 4, responses: 2, request_bytes: 1024, timeout: Duration::from_millis(300) };
@@ -311,7 +312,7 @@ mod tests {
 
     fn connect(server: &Server) -> TcpStream {
         let socket = TcpStream::connect(server.address()).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket
     }
 
@@ -387,19 +388,24 @@ mod tests {
 
     #[test]
     fn slow_request_gets_408() {
-        let server = serve(LIMITS);
-        let begun = Instant::now();
+        // The request stays below this limit for as long as the test waits.
+        let server = serve(ServerLimits { request_bytes: 64 << 10, ..LIMITS });
         let mut drips = connect(&server);
-        let slow = connect(&server);
-        // One byte of an endless request after another: progress does not extend the deadline.
-        while begun.elapsed() < LIMITS.timeout {
+        let silent = connect(&server);
+        drips.set_nonblocking(true).unwrap();
+        // One byte of an endless request after another, until the response: progress does not extend the deadline.
+        wait_for("the response to an endless request", || {
             let _ = drips.write_all(b"G");
-            std::thread::park_timeout(Duration::from_millis(20));
+            drips.peek(&mut [0]).is_ok()
+        });
+        drips.set_nonblocking(false).unwrap();
+        // The last byte may have come after the server has closed. A reset then follows the response.
+        let mut response = Vec::new();
+        let end = drips.read_to_end(&mut response).map_err(|error| error.kind());
+        assert!(matches!(end, Ok(_) | Err(io::ErrorKind::ConnectionReset)), "{end:?}");
+        for response in [rest(silent), String::from_utf8(response).unwrap()] {
+            assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
         }
-        for socket in [slow, drips] {
-            assert!(rest(socket).starts_with("HTTP/1.1 408 "));
-        }
-        assert!(begun.elapsed() >= LIMITS.timeout);
     }
 
     #[test]

@@ -222,7 +222,7 @@ fn finish<C>(client: C, nodes: impl IntoIterator<Item = JoinHandle<()>>) {
 }
 
 fn options(members: &[(NodeId, SocketAddr)]) -> ClientOptions {
-    ClientOptions { deadline: PATIENCE, ..ClientOptions::new(CLUSTER, addresses(members)) }
+    ClientOptions { deadline: PATIENCE, connect_timeout: PATIENCE, ..ClientOptions::new(CLUSTER, addresses(members)) }
 }
 
 fn addresses(members: &[(NodeId, SocketAddr)]) -> Vec<(NodeId, Address)> {

@@ -1,29 +1,67 @@
 //! Deadlines, silent nodes and waiting reads.
 
+use std::sync::mpsc::{Receiver, channel};
+
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::super::requests::Records;
 use super::*;
+use crate::support::wait_for;
 
-fn impatient() -> ClientOptions {
-    ClientOptions { deadline: Duration::from_millis(100), ..options(&[]) }
+/// Polls the client until `is_true` returns true. No submit may end meanwhile.
+#[track_caller]
+fn poll_until(client: &mut Client, what: &str, is_true: impl Fn(&Client) -> bool) {
+    wait_for(what, || {
+        let mut completions = Vec::new();
+        client.poll(Duration::ZERO, &mut completions);
+        assert_eq!(completions, [], "before {what}");
+        is_true(client)
+    });
+}
+
+/// Polls the client until the node's script reports an arrival.
+#[track_caller]
+fn await_arrival(client: &mut Client, arrivals: &Receiver<()>) {
+    poll_until(client, "the record arrives", |_| arrivals.try_recv().is_ok());
+}
+
+/// Moves the clock of the client's submits forward by one deadline. Returns the outcome that follows without a wait.
+#[track_caller]
+fn outcome_after_deadline(client: &mut Client) -> SubmitOutcome {
+    client.created -= client.options.deadline;
+    let mut completions = Vec::new();
+    assert_eq!(client.poll(Duration::ZERO, &mut completions), 1, "the deadline ends the submit");
+    completions[0].outcome
 }
 
 #[test]
 fn outcome_after_a_deadline_tells_if_the_record_was_sent() {
-    let (mut client, node) = connect(impatient(), |mut end, listener| {
-        end.next();
+    let (arrived, arrivals) = channel();
+    let (paused, pauses) = channel();
+    let (mut client, node) = connect(options(&[]), move |mut end, listener| {
+        assert_eq!(end.next().payload(), b"a");
+        arrived.send(()).unwrap();
         let mut again = FakeConnection::accept(&listener, 1);
         end.wait_until_closed();
         let asked = again.next();
+        assert_eq!(asked.payload(), b"b");
+        arrived.send(()).unwrap();
+        pauses.recv().unwrap();
+        drop(listener);
         again.outcome(&asked, wire::Outcome::NotLeader { leader: None });
-        drop((listener, again));
     });
     submit(&mut client, b"a");
-    assert_eq!(ends(&mut client, 1)[0].1, SubmitOutcome::Deadline, "sent and never answered");
+    await_arrival(&mut client, &arrivals);
+    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::Deadline, "sent and never answered");
+
     submit(&mut client, b"b");
-    assert_eq!(ends(&mut client, 1)[0].1, SubmitOutcome::NotLeader { leader: None }, "never accepted");
+    await_arrival(&mut client, &arrivals);
+    // The node answers and closes while the client does not run, so the client cannot send the record again.
+    paused.send(()).unwrap();
     node.join().unwrap();
+    let failures = client.slots[0].failures;
+    poll_until(&mut client, "the connection ends", |client| client.slots[0].failures > failures);
+    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::NotLeader { leader: None }, "never accepted");
 }
 
 /// Regression: the kernel kept sending an abandoned record while the node's end was open. It arrived minutes later,
@@ -31,8 +69,11 @@ fn outcome_after_a_deadline_tells_if_the_record_was_sent() {
 #[test]
 fn abandoned_record_does_not_arrive_later() {
     const RECORD_BYTES: usize = 32 << 20;
-    let (given_up, abandoned) = std::sync::mpsc::channel();
-    let (mut client, node) = connect(impatient(), move |mut end, listener| {
+    let (arrived, arrivals) = channel();
+    let (given_up, abandoned) = channel();
+    let (mut client, node) = connect(options(&[]), move |mut end, listener| {
+        end.stream.peek(&mut [0]).unwrap();
+        arrived.send(()).unwrap();
         abandoned.recv().unwrap();
         drop(listener);
         // The socket buffers fill up. Then the connection breaks, before the record is complete.
@@ -46,8 +87,9 @@ fn abandoned_record_does_not_arrive_later() {
         }
     });
     submit(&mut client, &vec![1; RECORD_BYTES]);
+    await_arrival(&mut client, &arrivals);
     let outcome = SubmitOutcome::NotLeader { leader: None };
-    assert_eq!(ends(&mut client, 1)[0].1, outcome, "no node can have a record that was not sent whole");
+    assert_eq!(outcome_after_deadline(&mut client), outcome, "no node can have a record that was not sent whole");
     given_up.send(()).unwrap();
     let (came, broken) = node.join().unwrap();
     assert_eq!(broken, Some(std::io::ErrorKind::ConnectionReset), "{came} bytes came");
@@ -71,7 +113,7 @@ fn a_deadline_starts_when_the_record_is_first_sent() {
 /// Regression: the first submit after the node had closed an idle connection was sent over that connection and lost.
 #[test]
 fn a_submit_does_not_go_out_over_a_connection_that_has_ended() {
-    let (settled, has_settled) = std::sync::mpsc::channel();
+    let (settled, has_settled) = channel();
     let (mut client, node) = connect(options(&[]), move |mut end, listener| {
         settle_at(&mut end);
         has_settled.recv().unwrap();
@@ -136,16 +178,31 @@ fn silent_node_is_disconnected() {
 fn frozen_node_does_not_block_requests_to_the_leader() {
     let (one, two) = (fake(1), fake(2));
     let members = [one.member, two.member];
-    let first = play(one, |end, _listener| end.wait_until_closed());
-    let mut client = connect_to_first(&members);
-    let second = play(two, |mut end, _listener| {
-        let asked = end.next();
-        assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }), "{asked:?}");
-        end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(8) }, &[]);
-        end.wait_until_closed();
+    let frozen = play(one, |mut end, _listener| {
+        let requests = core::iter::from_fn(|| end.next_or_closed());
+        requests.filter(|asked| matches!(asked, ReceivedRequest::ReadIndex { .. })).count()
     });
-    assert_eq!(client.read_index(ShardId(1), Duration::from_secs(2)), Ok((NodeId(2), Index(8))));
-    finish(client, [first, second]);
+    let mut client = connect_to_first(&members);
+    let leader = play(two, |mut end, _listener| {
+        while let Some(asked) = end.next_or_closed() {
+            assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }), "{asked:?}");
+            end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(8) }, &[]);
+        }
+    });
+    // On a busy machine the leader may miss its share of a timeout. Without a share, it answers within no timeout.
+    let mut timeout = Duration::from_millis(100);
+    let mut attempts = 1;
+    let answer = loop {
+        match client.read_index(ShardId(1), timeout) {
+            Ok(answer) => break answer,
+            Err(error) => assert!(timeout < PATIENCE / 4, "{error}"),
+        }
+        timeout *= 2;
+        attempts += 1;
+    };
+    assert_eq!(answer, (NodeId(2), Index(8)));
+    finish(client, [leader]);
+    assert_eq!(frozen.join().unwrap(), attempts, "each attempt begins with the frozen node");
 }
 
 /// Regression: the client went back and forth between a dead leader and a node that still named it.
@@ -164,7 +221,7 @@ fn node_that_names_a_dead_leader_does_not_block_requests() {
         end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(8) }, &[]);
         end.wait_until_closed();
     });
-    let mut client = Client::connect(ClientOptions { connect_timeout: PATIENCE, ..options(&members) }).unwrap();
+    let mut client = Client::connect(options(&members)).unwrap();
     assert_eq!(client.read_index(ShardId(1), PATIENCE), Ok((NodeId(3), Index(8))));
     assert_eq!(client.slots[0].failures, 1, "the dead leader was asked again");
     finish(client, [dead, cut_off, leader]);

@@ -38,7 +38,7 @@ fn serve_reads(mut end: FakeConnection, entries: Vec<Vec<u8>>) {
 }
 
 impl FakeConnection {
-    fn next_or_closed(&mut self) -> Option<ReceivedRequest> {
+    pub(super) fn next_or_closed(&mut self) -> Option<ReceivedRequest> {
         let closed = self.asked.is_empty() && self.stream.peek(&mut [0]).unwrap_or(0) == 0;
         (!closed).then(|| self.next())
     }

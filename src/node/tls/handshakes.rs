@@ -531,15 +531,22 @@ mod tests {
     #[test]
     fn peer_without_keys_is_reported_once() {
         let (mut handshakes, port) = handshakes();
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        for _ in 0..3 {
-            let request = DialRequest { port: 0, peer: NodeId(2), address: closed.into(), is_for_datagrams: true };
+        // The port of a connection's own end refuses connections, and no other test can take it.
+        let holder = TcpStream::connect(port.address).unwrap();
+        let closed = holder.local_addr().unwrap();
+        let mut reported = Vec::new();
+        for peer in [2, 2, 3, 2, 3].map(NodeId) {
+            let request = DialRequest { port: 0, peer, address: closed.into(), is_for_datagrams: true };
             port.dialler.send(request).unwrap();
             handshakes.take_requests();
-            handshakes.wait();
-            handshakes.advance(0, true, handshakes.next_report);
+            crate::support::wait_for("the connection is refused", || handshakes.wait()[2]);
+            // The interval allows a report at this time, and a report begins the next interval.
+            let now = handshakes.next_report;
+            handshakes.advance(0, true, now);
+            assert!(handshakes.pending.is_empty(), "the handshake has failed");
+            reported.push(handshakes.next_report != now);
         }
-        assert!(handshakes.next_report < Instant::now() + 2 * REPORT_INTERVAL);
+        assert_eq!(reported, [true, false, true, false, false]);
     }
 
     /// Regression: the end of any other handshake could make the newest one look like the oldest.
