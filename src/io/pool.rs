@@ -12,7 +12,7 @@
 //! them. So no `&mut` ever covers more than the bytes that are about to be written.
 #![allow(unsafe_code, reason = "one writer and many readers of disjoint parts of one allocation")]
 
-use alloc::alloc::{alloc, dealloc, handle_alloc_error};
+use alloc::alloc::handle_alloc_error;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -226,15 +226,7 @@ struct ChunkMemory {
 
 impl ChunkMemory {
     fn allocate(index: usize) -> NonNull<ChunkMemory> {
-        // SAFETY: LAYOUT is not of size zero.
-        let Some(base) = NonNull::new(unsafe { alloc(LAYOUT) }) else { handle_alloc_error(LAYOUT) };
-        #[cfg(feature = "client")]
-        if WANTS_HUGE_PAGES {
-            let advice = rustix::mm::Advice::LinuxHugepage;
-            // SAFETY: the range is this allocation, and the advice changes no contents. A system without transparent
-            // huge pages rejects it, and provides small pages.
-            let _ = unsafe { rustix::mm::madvise(base.as_ptr().cast(), CHUNK_BYTES, advice) };
-        }
+        let Some(base) = pages::allocate() else { handle_alloc_error(LAYOUT) };
         // SAFETY: the allocation is CHUNK_BYTES long, and nobody else has its address. Writing the zeros also makes the
         // system provide the pages now, and not in the middle of a turn.
         unsafe { base.as_ptr().write_bytes(0, CHUNK_BYTES) };
@@ -252,11 +244,79 @@ impl ChunkMemory {
             return;
         }
         fence(Ordering::Acquire);
-        // SAFETY: the count is zero, so this was the last holder. `allocate` leaked the box, and used the same layout.
+        // SAFETY: the count is zero, so this was the last holder. `allocate` leaked the box, and took the pages.
         unsafe {
             let region = Box::from_raw(this.as_ptr());
-            dealloc(region.base.as_ptr(), LAYOUT);
+            pages::free(region.base);
         }
+    }
+}
+
+/// Memory for chunks, mapped directly.
+///
+/// An allocator aligns a chunk with up to a huge page of padding, and writes its own header there. A kernel that gives
+/// huge pages to all memory later makes that padding resident, which is half as much memory again.
+#[cfg(all(feature = "client", not(miri)))]
+mod pages {
+    use core::ptr::{NonNull, null_mut};
+
+    use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+
+    use super::{ALIGN_BYTES, CHUNK_BYTES};
+
+    /// Maps [`CHUNK_BYTES`] at a multiple of [`ALIGN_BYTES`]. Returns `None` if the system has no memory.
+    pub(super) fn allocate() -> Option<NonNull<u8>> {
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        // SAFETY: the system chooses the address, so the mapping replaces nothing.
+        let mapped =
+            unsafe { mmap_anonymous(null_mut(), ALIGN_BYTES + CHUNK_BYTES, access, MapFlags::PRIVATE) }.ok()?;
+        let before_bytes = mapped.addr().next_multiple_of(ALIGN_BYTES) - mapped.addr();
+        let base = mapped.wrapping_byte_add(before_bytes);
+        let after = base.wrapping_byte_add(CHUNK_BYTES);
+        for (padding, len_bytes) in [(mapped, before_bytes), (after, ALIGN_BYTES - before_bytes)] {
+            if len_bytes > 0 {
+                // SAFETY: the padding consists of whole pages of the new mapping, outside the chunk. If the call fails,
+                // the padding stays mapped and is never touched.
+                let _ = unsafe { munmap(padding, len_bytes) };
+            }
+        }
+        // SAFETY: the range is the chunk, and the advice changes no contents. A system without transparent huge pages
+        // rejects it, and provides small pages.
+        let _ = unsafe { madvise(base, CHUNK_BYTES, Advice::LinuxHugepage) };
+        NonNull::new(base.cast())
+    }
+
+    /// Returns a chunk's memory to the system.
+    ///
+    /// # Safety
+    /// `base` must come from [`allocate`], and nobody may use the memory afterwards.
+    pub(super) unsafe fn free(base: NonNull<u8>) {
+        // SAFETY: the caller guarantees that the range is a chunk that nobody uses.
+        let _ = unsafe { munmap(base.as_ptr().cast(), CHUNK_BYTES) };
+    }
+}
+
+/// Memory for chunks, from the allocator.
+#[cfg(not(all(feature = "client", not(miri))))]
+mod pages {
+    use alloc::alloc::{alloc, dealloc};
+    use core::ptr::NonNull;
+
+    use super::LAYOUT;
+
+    /// Allocates the memory of a chunk. Returns `None` if there is none.
+    pub(super) fn allocate() -> Option<NonNull<u8>> {
+        // SAFETY: LAYOUT is not of size zero.
+        NonNull::new(unsafe { alloc(LAYOUT) })
+    }
+
+    /// Returns a chunk's memory to the allocator.
+    ///
+    /// # Safety
+    /// `base` must come from [`allocate`], and nobody may use the memory afterwards.
+    pub(super) unsafe fn free(base: NonNull<u8>) {
+        // SAFETY: the caller guarantees that `base` was allocated with this layout.
+        unsafe { dealloc(base.as_ptr(), LAYOUT) };
     }
 }
 

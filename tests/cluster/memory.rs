@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use plimsoll::client::{Client, Submit};
 use plimsoll::limits::{CHUNK_BYTES, FRAME_BYTES_MAX};
-use plimsoll::local::Cluster;
+use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::ShardId;
 
 use crate::support::resident_bytes;
@@ -61,4 +61,23 @@ fn memory_does_not_grow_with_the_length_of_the_run() {
         assert!(all < 4 * FRAME_BYTES_MAX as u64, "memory has grown by more than a few buffers: {after:?}");
     }
     cluster.check_running().unwrap();
+}
+
+/// Starts a node with this many buffers. Returns the bytes of its private, writable mappings, resident or not.
+fn mapped_bytes(chunks: usize) -> usize {
+    let mut cluster = cluster("mapped", &ClusterOptions { nodes: 1, chunks, ..stable() });
+    cluster.start_all().unwrap();
+    let node = cluster.await_leaders().unwrap()[0];
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node).unwrap())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmData:")).unwrap();
+    1024 * line.trim().trim_end_matches(" kB").parse::<usize>().unwrap()
+}
+
+/// Regression: each buffer had 2 MiB of padding. With transparent huge pages set to `always`, the kernel made the
+/// padding resident some time after the start.
+#[test]
+fn buffers_map_no_more_memory_than_they_hold() {
+    const ADDED: usize = 64;
+    let per_buffer = (mapped_bytes(8 + ADDED) - mapped_bytes(8)) / ADDED;
+    assert!(per_buffer.abs_diff(CHUNK_BYTES) < CHUNK_BYTES / 8, "a buffer maps {per_buffer} bytes");
 }
