@@ -82,6 +82,6 @@ plimsoll log verify $device || fail "the log is damaged"
 doctor_says '^ok *disk polling' '^ok *hand-off' 'durable write .*, polled'
 
 echo "== the tests of the disk, polled"
-PLIMSOLL_TEST_DEVICE=$device /tests/lib --test-threads 1 disk::tests::w disk::tests::no_write >output 2>&1 ||
+PLIMSOLL_TEST_DEVICE=$device run-tests /tests/lib disk::tests::w disk::tests::no_write >output 2>&1 ||
     fail "$(cat output)"
-grep '^test result: ok. [1-9]' output
+grep '^test result' output

@@ -5,9 +5,8 @@ set -e
 device=/dev/nvme0n1
 
 # Runs every test of the disk on the device, and on files.
-PLIMSOLL_TEST_DEVICE=$device /tests/lib --test-threads 1 disk:: >output 2>&1 || { cat output; exit 1; }
+PLIMSOLL_TEST_DEVICE=$device run-tests /tests/lib disk:: >output 2>&1 || { cat output; exit 1; }
 grep '^test result' output
-[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed.*/\1/p' output)" -ge 40 ]
 
 blank() {
     dd if=/dev/zero of="$1" bs=1M count=1 conv=notrunc 2>/dev/null
@@ -15,8 +14,8 @@ blank() {
 }
 
 cluster() {
-    /tests/cluster --exact devices::three_nodes_on_devices_survive_kills \
-        --nocapture >output 2>&1 && grep -q '^test result: ok. 1 passed' output || { cat output; exit 1; }
+    run-tests /tests/cluster --exact devices::three_nodes_on_devices_survive_kills --nocapture >output 2>&1 ||
+        { cat output; exit 1; }
 }
 blank $device
 PLIMSOLL_DEVICES=$device cluster

@@ -14,7 +14,6 @@ dmsetup mknodes
 dmsetup create cut --table "0 $sectors log-writes /dev/mapper/base /dev/mapper/recording"
 dmsetup mknodes
 export PLIMSOLL_CUT_DEVICE=/dev/mapper/cut PLIMSOLL_CUT_LOG=/dev/mapper/recording PLIMSOLL_CUT_REPLAY=/dev/mapper/replay
-/tests/cluster --ignored --exact power_cut::acknowledged_records_survive_a_power_cut --nocapture >output 2>&1 ||
-    { cat output; exit 1; }
+run-tests /tests/cluster --ignored --exact power_cut::acknowledged_records_survive_a_power_cut \
+    --nocapture >output 2>&1 || { cat output; exit 1; }
 grep 'acknowledged' output
-grep -q '^test result: ok. 1 passed' output

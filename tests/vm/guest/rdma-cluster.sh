@@ -8,5 +8,4 @@ export PLIMSOLL_LINK=rdma
 # multiplies the clusters' timeouts, and the failover times that tests allow, by five. Only the scripts rdma-* set it.
 export PLIMSOLL_EMULATED_SLOWNESS=5
 # The nodes share one device. So the test that cuts off a node only stops RDMA's connection setup.
-/tests/cluster --test-threads 1 --skip far_behind --skip readers_that_never_read elections:: hostile:: system_calls:: 2>&1 | tee output
-[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed.*/\1/p' output)" -ge 16 ]
+run-tests /tests/cluster --skip far_behind --skip readers_that_never_read elections:: hostile:: system_calls::

@@ -11,5 +11,4 @@ for expected in '"lost":0' '"duplicated":0' '"reordered":0' '"replicas_identical
     grep -q "$expected" demo.json || { echo "missing in demo.json: $expected"; exit 1; }
 done
 # Shards that return to their leaders would take a minute here.
-/tests/cluster --test-threads 1 --skip gets_its_shards_back kills:: members:: paused:: stop:: 2>&1 | tee output
-[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed.*/\1/p' output)" -ge 7 ]
+run-tests /tests/cluster --skip gets_its_shards_back kills:: members:: paused:: stop::

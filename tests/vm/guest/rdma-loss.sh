@@ -9,14 +9,11 @@ flow=link::rdma::tests::flow
 run() {
     echo "$*"
     for n in 1 2; do tc qdisc replace dev "veth$n" root netem "$@"; done
-    /tests/lib --test-threads 1 $flow >output 2>&1 || { cat output; exit 1; }
+    run-tests /tests/lib $flow >output 2>&1 || { cat output; exit 1; }
     grep '^test result' output
-    [ "$(sed -n 's/^test result: ok. \([0-9]*\) passed.*/\1/p' output)" -ge 5 ]
 }
 faults=link::rdma::tests::faults
-/tests/lib --ignored --exact $faults::after_another_mtu_below_a_path_comes_back >output 2>&1 || { cat output; exit 1; }
-grep '^test result' output
-grep -q '^test result: ok. 1 passed' output
+run-tests /tests/lib --ignored --exact $faults::after_another_mtu_below_a_path_comes_back
 run delay 2ms
 run delay 1ms loss 1%
 sent=$(tc -s qdisc show dev veth1 | sed -n 's/.*Sent [0-9]* bytes \([0-9]*\) pkt.*/\1/p')

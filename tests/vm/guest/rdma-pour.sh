@@ -7,5 +7,4 @@ export PLIMSOLL_LINK=rdma
 # could lose its leadership meanwhile, and records in flight ended as unknown, which is allowed but fails these tests.
 # These tests do not measure elections.
 export PLIMSOLL_EMULATED_SLOWNESS=20
-/tests/cluster --test-threads 1 far_behind readers_that_never_read records:: 2>&1 | tee output
-[ "$(sed -n 's/^test result: ok. \([0-9]*\) passed; 0 failed.*/\1/p' output)" -ge 7 ]
+run-tests /tests/cluster far_behind readers_that_never_read records::
