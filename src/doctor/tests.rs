@@ -86,7 +86,9 @@ fn relative_data_dir_starts_at_the_working_directory() {
     storage::directory(&Machine::this(), "no-such/data".as_ref(), "data_dir", None, &mut report);
     let found = &one(&report, "data_dir").found;
     assert!(found.starts_with(&format!("{} is ", here.display())), "{found}");
-    assert!(report.unmet.is_empty(), "{:?}", report.unmet);
+    // In a container the clone may belong to another user.
+    let is_writable = tempfile::tempfile_in(&here).is_ok();
+    assert_eq!(report.unmet.is_empty(), is_writable, "{:?}", report.unmet);
 }
 
 #[test]
