@@ -13,7 +13,7 @@ fn demo(arguments: &[&str]) -> serde_json::Value {
     let directory = within.path().display().to_string();
     let result = json(&run_expecting(0, &[&["demo", "--json", "--dir", &directory], arguments].concat()));
     assert_eq!(fs::read_dir(&within).unwrap().count(), 0, "files were left behind");
-    for what in ["lost", "duplicated", "reordered"] {
+    for what in ["lost", "duplicated", "reordered", "unknown"] {
         assert_eq!(result[what], 0, "{what}: {result}");
     }
     assert_eq!(result["replicas_identical"], true, "{result}");
@@ -31,8 +31,7 @@ fn file_is_replicated_without_errors_across_two_killed_leaders() {
     assert_eq!(result["kills"], 2, "{result}");
     assert_eq!(result["failover_ms"].as_array().unwrap().len(), 2, "{result}");
     assert_eq!(result["submitted"], 2001, "{result}");
-    // Submits in flight to a killed leader are unknown at first, and are looked up later.
-    assert!(result["acknowledged"].as_u64() >= Some(1000), "{result}");
+    assert_eq!(result["acknowledged"], 2001, "{result}");
     assert_figures(&result["commit_us"]);
 }
 

@@ -68,7 +68,7 @@ pub(super) fn check_replicas(
             read(load, node, shard, end, &mut replica, interrupt)?;
         }
         for (missing, (state, seen)) in missing.iter_mut().zip(states.iter().zip(&replica.seen)) {
-            *missing |= (state.acknowledged || state.found) && *seen == 0;
+            *missing |= state.acknowledged && *seen == 0;
         }
         findings.duplicated = findings.duplicated.max(replica.duplicated);
         findings.reordered = findings.reordered.max(replica.reordered);
@@ -165,8 +165,7 @@ mod tests {
     /// Checks a replica that holds these of five submitted records, the one at position `spoil` with a wrong byte.
     fn found(numbers: &[u64], spoil: Option<usize>) -> (u64, u64, Vec<u8>, u64) {
         let source = RecordSource::Generated { seed: 3 };
-        let states: Vec<_> =
-            (1..=5).map(|sequence| RecordState { sequence, acknowledged: true, found: false }).collect();
+        let states: Vec<_> = (1..=5).map(|sequence| RecordState { sequence, acknowledged: true }).collect();
         let mut replica = ReplicaScan::new(&states, &source);
         for (at, number) in numbers.iter().enumerate() {
             let mut payload = Vec::new();

@@ -1,15 +1,14 @@
 //! Submits the records and tracks the outcome of each.
 //!
-//! A record whose submit had an unknown outcome may be in the log or not. Its shard then submits nothing new until all
-//! submits in flight have ended. Next it commits a marker and reads the log up to it: that part is final. Records found
-//! there count as present. The others are submitted again, in order, before the rest. So the log holds every record
-//! once and in order, whatever happened to its leaders.
+//! The client finds out what became of a submit whose answer is lost. The demo only counts the outcomes that stay
+//! unknown, and never repeats such a submit. After a rejection, the shard submits nothing until all its submits in
+//! flight have ended. The rejected records then go first, in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use plimsoll::client::{Client, ClientOptions, Completion, Reader, RequestId, Submit, SubmitError, SubmitOutcome};
+use plimsoll::client::{Client, ClientOptions, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use plimsoll::local::Cluster;
 use plimsoll::types::{Index, ShardId, Term, Timestamp};
 
@@ -17,7 +16,7 @@ use super::progress::ProgressPrinter;
 use crate::source::{NUMBER_BYTES, RecordSource};
 use plimsoll::local::program::{CommandError, Interrupt, histogram, record};
 
-/// Record number of a marker; no record has it.
+/// Record number of a marker, whose commit shows that a shard has a leader. No record has this number.
 pub(super) const MARKER: u64 = u64::MAX;
 /// Maximum time without a leader before the demo fails.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -29,14 +28,13 @@ pub(super) struct RecordState {
     pub(super) sequence: u64,
     /// Whether a submit of this record was acknowledged as committed.
     pub(super) acknowledged: bool,
-    /// Whether this record was found in the log before a committed marker.
-    pub(super) found: bool,
 }
 
 pub(super) struct Totals {
     pub(super) submitted: u64,
     pub(super) acknowledged: u64,
     pub(super) unknown: u64,
+    pub(super) resubmitted: u64,
     pub(super) latencies: Histogram<u64>,
 }
 
@@ -52,6 +50,7 @@ pub(super) struct Load<'a> {
     sequence: u64,
     started: Instant,
     unknown: u64,
+    resubmitted: u64,
     latencies: Histogram<u64>,
     payload: Vec<u8>,
     stopped: bool,
@@ -62,15 +61,13 @@ struct InFlightSubmit {
     shard: usize,
     /// Number of the record, or [`MARKER`].
     number: u64,
-    /// Last acknowledged index at the time of the submit. The record's index can only be higher.
-    after: Index,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ShardPhase {
     #[default]
     Submitting,
-    /// A submit failed. Nothing new is submitted until all in flight have ended.
+    /// A submit was rejected. Nothing new is submitted until all in flight have ended.
     Draining,
     /// The next submit is a marker.
     Marking,
@@ -87,10 +84,6 @@ struct ShardLoad {
     next: u64,
     /// Records to submit again before `next`.
     retries: BTreeSet<u64>,
-    /// Records that may be in the log or not.
-    unknown: BTreeSet<u64>,
-    /// Index that the records of `unknown` are behind, if they are in the log.
-    unknown_after: Index,
     /// Highest index and term that were acknowledged.
     last: Index,
     term: Term,
@@ -112,7 +105,6 @@ impl<'a> Load<'a> {
         let shards = (0..client.shards()).map(|shard| ShardLoad {
             id: ShardId(shard),
             next: shard.into(),
-            unknown_after: Index(u64::MAX),
             ..ShardLoad::default()
         });
         Ok(Load {
@@ -127,6 +119,7 @@ impl<'a> Load<'a> {
             sequence: 0,
             started: Instant::now(),
             unknown: 0,
+            resubmitted: 0,
             latencies: histogram(),
             payload: Vec::new(),
             stopped: false,
@@ -197,7 +190,7 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    /// Whether all records are submitted, and no outcome is missing or unknown.
+    /// Whether all records are submitted, and every submit has ended.
     pub(super) fn is_done(&self) -> bool {
         let count = self.source.count();
         self.in_flight.is_empty()
@@ -213,6 +206,7 @@ impl<'a> Load<'a> {
             submitted: count(|state| state.sequence > 0),
             acknowledged: count(|state| state.acknowledged),
             unknown: self.unknown,
+            resubmitted: self.resubmitted,
             latencies: self.latencies.clone(),
         }
     }
@@ -261,13 +255,15 @@ impl<'a> Load<'a> {
             Err(SubmitError::Full) => return Ok(false),
             Err(error) => return Err(CommandError::new(error)),
         };
-        self.in_flight.insert(request, InFlightSubmit { shard: at, number, after: shard.last });
+        self.in_flight.insert(request, InFlightSubmit { shard: at, number });
         shard.in_flight += 1;
         if number == MARKER {
             shard.phase = ShardPhase::Marked;
             return Ok(true);
         }
-        if shard.retries.pop_first().is_none() {
+        if shard.retries.pop_first().is_some() {
+            self.resubmitted += 1;
+        } else {
             shard.next += stride;
         }
         let position = number as usize;
@@ -288,7 +284,7 @@ impl<'a> Load<'a> {
                 shard.last = shard.last.max(id.index);
                 shard.term = shard.term.max(id.term);
                 if submit.number == MARKER {
-                    self.resolve_unknown(submit.shard, id.index)?;
+                    shard.phase = ShardPhase::Submitting;
                 } else {
                     self.states[submit.number as usize].acknowledged = true;
                     record(&mut self.latencies, completion.latency);
@@ -299,59 +295,27 @@ impl<'a> Load<'a> {
                 return Err(CommandError(format!("shard {shard}: {}{}", completion.outcome, self.last_error())));
             }
             _ if submit.number == MARKER => shard.phase = ShardPhase::Marking,
-            outcome => {
+            // A second submit could put the record into the log twice.
+            outcome if outcome.is_unknown() => {}
+            _ => {
                 shard.phase = ShardPhase::Draining;
-                if outcome.is_unknown() {
-                    shard.unknown.insert(submit.number);
-                    shard.unknown_after = shard.unknown_after.min(submit.after);
-                    self.unknown += 1;
-                } else {
-                    shard.retries.insert(submit.number);
-                }
+                shard.retries.insert(submit.number);
             }
         }
-        let shard = &mut self.shards[submit.shard];
         if shard.phase == ShardPhase::Draining && shard.in_flight == 0 {
-            shard.phase = if shard.unknown.is_empty() { ShardPhase::Submitting } else { ShardPhase::Marking };
+            shard.phase = ShardPhase::Submitting;
+        }
+        if completion.outcome.is_unknown() {
+            self.on_unknown(completion);
         }
         Ok(())
     }
 
-    /// Looks for the records with an unknown outcome before a committed marker.
-    fn resolve_unknown(&mut self, at: usize, marker: Index) -> Result<(), CommandError> {
-        let shard = &mut self.shards[at];
-        shard.phase = ShardPhase::Submitting;
-        if shard.unknown.is_empty() {
-            return Ok(());
+    fn on_unknown(&mut self, completion: &Completion) {
+        self.unknown += 1;
+        if self.unknown == 1 {
+            self.printer.print(&format!("shard {}: {}{}", completion.shard, completion.outcome, self.last_error()));
         }
-        let (id, count) = (shard.id, shard.unknown.len());
-        let mut missing = core::mem::take(&mut shard.unknown);
-        let from = core::mem::replace(&mut shard.unknown_after, Index(u64::MAX)).next();
-        let mut reader = Reader::open_any(self.options.clone(), id, from)?;
-        let until = Instant::now() + PATIENCE;
-        loop {
-            match reader.next_record(Duration::from_millis(100)) {
-                Ok(Some(record)) => {
-                    if let Some(number) = number_of(record.payload).filter(|number| missing.remove(number)) {
-                        self.states[number as usize].found = true;
-                    }
-                    if record.id.index >= marker {
-                        break;
-                    }
-                }
-                outcome if Instant::now() > until => {
-                    return Err(CommandError(format!("shard {id} cannot be read up to {marker}: {outcome:?}")));
-                }
-                // The next call continues here, after an error with another node.
-                _ => {}
-            }
-        }
-        self.printer.print(&format!(
-            "shard {id}: {count} records had an unknown outcome; {} are in the log, the others are submitted again",
-            count - missing.len()
-        ));
-        self.shards[at].retries.append(&mut missing);
-        Ok(())
     }
 
     fn last_error(&self) -> String {

@@ -90,6 +90,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         submitted: totals.submitted,
         acknowledged: totals.acknowledged,
         unknown: totals.unknown,
+        resubmitted: totals.resubmitted,
         latencies: totals.latencies,
         failovers_ms: kills.failovers_ms(),
         findings,
@@ -97,16 +98,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         flips,
     };
     report.print(arguments.json);
-    let is_repaired = flips.is_none_or(|counts| counts.repaired == counts.flipped);
-    Ok(if report.findings.is_clean() && is_repaired { CommandResult::Passed } else { CommandResult::Failed })
+    Ok(report.result())
 }
 
 /// The result of a run.
 struct Report {
     submitted: u64,
     acknowledged: u64,
-    /// Records whose first submit had no certain outcome.
+    /// Submits whose outcome stayed unknown.
     unknown: u64,
+    /// Repeated submits of records that were rejected, or were dead after a change of leader.
+    resubmitted: u64,
     latencies: Histogram<u64>,
     /// Time from each kill of a leader to the next commit.
     failovers_ms: Vec<f64>,
@@ -149,13 +151,22 @@ fn run_load<'a>(
 }
 
 impl Report {
+    /// Judges the run. An unknown outcome fails it, because that record may be missing.
+    fn result(&self) -> CommandResult {
+        let is_repaired = self.flips.is_none_or(|counts| counts.repaired == counts.flipped);
+        let is_whole = self.findings.is_clean() && self.unknown == 0;
+        if is_whole && is_repaired { CommandResult::Passed } else { CommandResult::Failed }
+    }
+
     fn print(&self, as_json: bool) {
-        let Report { submitted, acknowledged, unknown, latencies, failovers_ms, findings, laps, flips } = self;
+        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, laps, flips } =
+            self;
         if as_json {
             let mut result = json!({
                 "submitted": submitted,
                 "acknowledged": acknowledged,
                 "unknown": unknown,
+                "resubmitted": resubmitted,
                 "lost": findings.lost,
                 "duplicated": findings.duplicated,
                 "reordered": findings.reordered,
@@ -184,7 +195,7 @@ impl Report {
         }
         print_line("");
         print_line(&format!(
-            "submitted {submitted}, acknowledged {acknowledged}, unknown {unknown} (looked up, and submitted again where missing)"
+            "submitted {submitted}, acknowledged {acknowledged}, unknown {unknown}, submitted again {resubmitted}"
         ));
         if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = laps {
             print_line(&format!(
@@ -206,4 +217,29 @@ impl Report {
 
 fn seed() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use plimsoll::local::program::histogram;
+
+    #[test]
+    fn unknown_outcome_fails_the_run() {
+        let mut report = Report {
+            submitted: 2,
+            acknowledged: 2,
+            unknown: 0,
+            resubmitted: 1,
+            latencies: histogram(),
+            failovers_ms: Vec::new(),
+            findings: Findings { replicas_identical: true, ..Findings::default() },
+            laps: None,
+            flips: None,
+        };
+        assert!(matches!(report.result(), CommandResult::Passed));
+        report.acknowledged = 1;
+        report.unknown = 1;
+        assert!(matches!(report.result(), CommandResult::Failed));
+    }
 }

@@ -103,7 +103,7 @@ pub(super) fn run(arguments: &Arguments, laps: u32, interrupt: &Interrupt) -> Re
     let report = demo.report();
     printer.finish();
     report.print(arguments.json);
-    Ok(if report.findings.is_clean() { CommandResult::Passed } else { CommandResult::Failed })
+    Ok(report.result())
 }
 
 impl Demo<'_> {
@@ -218,7 +218,8 @@ impl Demo<'_> {
         Report {
             submitted: self.load.submitted(),
             acknowledged: self.load.acknowledged(),
-            unknown: self.load.resubmitted(),
+            unknown: self.load.submitted() - self.load.acknowledged(),
+            resubmitted: self.load.resubmitted(),
             latencies: self.load.latencies().clone(),
             findings,
             failovers_ms: self.failovers.iter().map(|time| (time.as_secs_f64() * 1e4).round() / 10.0).collect(),
