@@ -39,6 +39,8 @@ struct FaultBudget {
     duplicates: u32,
     crashes: u32,
     timeouts: u32,
+    /// Steps in which a node drops its committed entries, or a leader cannot read its first other entry.
+    losses: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -68,6 +70,8 @@ enum Transition {
     Propose(usize),
     ChangeVoters(usize),
     Written(usize),
+    DropCommitted(usize),
+    Unreadable(usize),
     Deliver { message: usize, duplicate: bool },
     Crash { node: usize, kept: usize },
 }
@@ -93,7 +97,7 @@ struct Preparation {
 /// # Errors
 /// The first course that violates an invariant.
 pub fn explore(depth: u32) -> Result<Exploration, String> {
-    let mut explorer = Explorer::new(FaultBudget { proposals: 2, duplicates: 1, crashes: 1, timeouts: 3 });
+    let mut explorer = Explorer::new(FaultBudget { proposals: 2, duplicates: 1, crashes: 1, timeouts: 3, losses: 0 });
     let mut cluster = Preparation::new(3, None);
     explorer.explore("an empty cluster", &cluster, depth)?;
     cluster.run(&[Transition::TimeOut(0)], 0, &[1], Some(Role::Leader))?;
@@ -110,7 +114,7 @@ pub fn explore(depth: u32) -> Result<Exploration, String> {
 /// The first course that violates an invariant.
 pub fn explore_change(depth: u32) -> Result<Exploration, String> {
     use Transition::{ChangeVoters, TimeOut};
-    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 1, crashes: 1, timeouts: 1 });
+    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 1, crashes: 1, timeouts: 1, losses: 0 });
     for target in [[1, 2, 4], [2, 3, 4]] {
         let mut cluster = Preparation::new(4, Some(target.map(NodeId).into_iter().collect()));
         cluster.run(&[TimeOut(0)], 0, &[1, 2], None)?;
@@ -135,11 +139,54 @@ pub fn explore_change(depth: u32) -> Result<Exploration, String> {
     Ok(explorer.finish())
 }
 
+/// Explores all courses of `depth` steps of three nodes that drop committed entries, and whose leaders cannot read
+/// other entries.
+///
+/// Starts when a new leader has an entry that it does not know as committed, when a former leader has a conflicting
+/// entry between its own base and its successor's, and when a leader's base arrives late.
+///
+/// # Errors
+/// The first course that violates an invariant.
+pub fn explore_losses(depth: u32) -> Result<Exploration, String> {
+    use Transition::{DropCommitted, Propose, TimeOut};
+    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 0, crashes: 1, timeouts: 1, losses: 1 });
+    let mut cluster = Preparation::new(3, None);
+    cluster.run(&[TimeOut(0)], 0, &[1, 2], None)?;
+
+    let mut inherited = cluster.clone();
+    inherited.run(&[Propose(0)], 0, &[1], None)?;
+    inherited.state.messages.clear();
+    let inherited = inherited.elect(1, [0, 2], Role::Leader)?;
+    explorer.explore("a leader with an inherited entry", &inherited, depth)?;
+
+    cluster.run(&[DropCommitted(0), Propose(0)], 0, &[], None)?;
+    cluster.state.messages.clear();
+    let mut cluster = cluster.elect(1, [2, 2], Role::Leader)?;
+    cluster.run(&[], 1, &[2], None)?;
+    // The first timeout sends a commit notice, and the second a heartbeat with the base.
+    cluster.run(&[DropCommitted(1), TimeOut(1), TimeOut(1)], 1, &[2], None)?;
+    assert!(cluster.state.messages.iter().any(InFlightMessage::is_base), "no base is in transit");
+    explorer.explore("a conflict between two bases", &cluster, depth)?;
+
+    cluster.run(&[], 1, &[0], None)?;
+    cluster.run(&[Propose(1)], 1, &[0], None)?;
+    explorer.explore("a late base", &cluster, depth)?;
+    Ok(explorer.finish())
+}
+
+impl InFlightMessage {
+    fn is_base(&self) -> bool {
+        matches!(self.message, Message::Append { is_beginning: true, .. })
+    }
+}
+
 impl Preparation {
     /// Starts nodes of which the first three are voters.
     fn new(nodes: usize, target: Option<NodeSet>) -> Preparation {
         let nodes = (0..nodes).map(|id| ModelNode::new(id, 3)).map(|node| (Rc::new(node.clone()), fingerprint(&node)));
-        let budget = FaultBudget { proposals: 0, duplicates: 0, crashes: u32::MAX, timeouts: u32::MAX };
+        let plenty = u32::MAX;
+        let budget =
+            FaultBudget { proposals: plenty, duplicates: 0, crashes: plenty, timeouts: plenty, losses: plenty };
         let state = ClusterState { nodes: nodes.collect(), messages: Vec::new(), budget, target };
         Preparation { state, history: PathHistory::default() }
     }
@@ -153,7 +200,7 @@ impl Preparation {
     }
 
     /// Takes these steps. Then completes writes and delivers messages between one node and some others, until that node
-    /// has the role or nothing is left to do.
+    /// has the role or nothing is left to do. Bases stay in transit.
     fn run(&mut self, steps: &[Transition], hub: usize, others: &[usize], role: Option<Role>) -> Result<(), String> {
         let mut steps = steps.iter().copied();
         for _ in 0..200 {
@@ -166,7 +213,7 @@ impl Preparation {
                 let is_between = |sent: &InFlightMessage| {
                     sent.from == hub && others.contains(&sent.to) || sent.to == hub && others.contains(&sent.from)
                 };
-                let message = messages.iter().position(is_between);
+                let message = messages.iter().position(|sent| is_between(sent) && !sent.is_base());
                 let delivery = message.map(|message| Transition::Deliver { message, duplicate: false });
                 others.iter().copied().chain([hub]).find(has_writes).map(Transition::Written).or(delivery)
             });
@@ -252,6 +299,12 @@ fn steps(state: &ClusterState) -> Vec<Transition> {
         if target.is_some() && state.raft.role() == Role::Leader {
             steps.push(Transition::ChangeVoters(node));
         }
+        if budget.losses > 0 && state.can_drop() {
+            steps.push(Transition::DropCommitted(node));
+        }
+        if budget.losses > 0 && state.raft.role() == Role::Leader && state.raft.commit() < state.last().index {
+            steps.push(Transition::Unreadable(node));
+        }
         if budget.crashes > 0 {
             steps.push(Transition::Crash { node, kept: 0 });
             if state.has_writes() {
@@ -269,6 +322,8 @@ fn apply(state: &mut ClusterState, step: Transition) {
         | Transition::Propose(node)
         | Transition::ChangeVoters(node)
         | Transition::Written(node)
+        | Transition::DropCommitted(node)
+        | Transition::Unreadable(node)
         | Transition::Crash { node, .. } => node,
         Transition::Deliver { message, .. } => messages[message].to,
     };
@@ -285,6 +340,14 @@ fn apply(state: &mut ClusterState, step: Transition) {
         }
         Transition::ChangeVoters(_) => node.change_voters(target.unwrap_or_default()),
         Transition::Written(_) => node.complete_write(),
+        Transition::DropCommitted(_) => {
+            budget.losses -= 1;
+            node.drop_committed()
+        }
+        Transition::Unreadable(_) => {
+            budget.losses -= 1;
+            node.step(Input::Unreadable(node.raft.commit().next()), &[])
+        }
         Transition::Deliver { message, duplicate } => {
             let received = if duplicate {
                 budget.duplicates -= 1;

@@ -15,6 +15,8 @@ pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// The term of each entry, and the members that some of them name.
 #[derive(Clone, Default)]
 struct ModelLog {
+    /// The last dropped entry. The terms before it mean nothing.
+    before: EntryId,
     terms: Vec<Term>,
     members: MembersHistory,
 }
@@ -22,7 +24,13 @@ struct ModelLog {
 /// Leaves out the members: only one leader names some in each term, so that the terms identify them.
 impl fmt::Debug for ModelLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        (&self.terms, self.members.last().map(|named| named.index)).fmt(f)
+        (self.before, &self.terms, self.members.last().map(|named| named.index)).fmt(f)
+    }
+}
+
+impl ModelLog {
+    fn holds(&self, entry: EntryId) -> bool {
+        entry.index < self.before.index || self.terms.get(entry.index.0 as usize - 1) == Some(&entry.term)
     }
 }
 
@@ -115,6 +123,20 @@ impl ModelNode {
         }
     }
 
+    /// Drops the committed entries, if no write is in flight.
+    pub(super) fn drop_committed(&mut self) -> Vec<(NodeId, Message)> {
+        if self.can_drop() {
+            self.log.before = last_entry(&self.log.terms[..self.raft.commit().0 as usize]);
+            self.raft.drop_through(self.log.before);
+            self.writes.push_back(ModelWrite { vote: None, log: self.log.clone(), last: None });
+        }
+        self.replicate(Effects::default())
+    }
+
+    pub(super) fn can_drop(&self) -> bool {
+        self.raft.commit() > self.log.before.index && !self.has_writes()
+    }
+
     /// Returns the members that the entries of an append name.
     pub(super) fn members_in(&self, message: &Message) -> Vec<NamedMembers> {
         let &Message::Append { previous, count, .. } = message else { return Vec::new() };
@@ -158,19 +180,30 @@ impl ModelNode {
         self.update_members();
     }
 
-    /// The term of each entry up to the commit index.
-    pub(super) fn committed(&self) -> &[Term] {
-        &self.log.terms[..self.raft.commit().0 as usize]
+    /// The entries up to the commit index, from the last dropped entry on.
+    pub(super) fn committed(&self) -> impl Iterator<Item = EntryId> {
+        let indexes = self.log.before.index.0.max(1)..=self.raft.commit().0;
+        indexes.map(|index| last_entry(&self.log.terms[..index as usize]))
     }
 
-    /// The term of each entry.
-    pub(super) fn log(&self) -> &[Term] {
-        &self.log.terms
+    /// The last entry.
+    pub(super) fn last(&self) -> EntryId {
+        last_entry(&self.log.terms)
     }
 
-    /// The vote and the term of each entry on the disk.
-    pub(super) fn disk(&self) -> (Vote, &[Term]) {
-        (self.disk.0, &self.disk.1.terms)
+    /// Whether the log has this entry, or begins after it.
+    pub(super) fn holds(&self, entry: EntryId) -> bool {
+        self.log.holds(entry)
+    }
+
+    /// Whether the log on the disk has this entry, or begins after it.
+    pub(super) fn holds_durably(&self, entry: EntryId) -> bool {
+        self.disk.1.holds(entry)
+    }
+
+    /// The vote on the disk.
+    pub(super) fn durable_vote(&self) -> Vote {
+        self.disk.0
     }
 
     /// The members while the log names none.
@@ -184,8 +217,8 @@ impl ModelNode {
             self.writes.push_back(ModelWrite { vote: Some(vote), log, last: None });
         }
         if let Some(before) = effects.restart_after.take() {
-            // The model has no bases. Entries of the same term stand for those that are gone.
-            self.log = ModelLog { terms: vec![before.term; before.index.0 as usize], ..ModelLog::default() };
+            // The model's bases name no members.
+            self.log = ModelLog { before, terms: vec![before.term; before.index.0 as usize], ..ModelLog::default() };
             self.writes.iter_mut().for_each(|write| write.last = None);
             self.write_log();
         }
@@ -249,7 +282,7 @@ fn start(id: usize, members: Members, disk: &(Vote, ModelLog), now: Time) -> Raf
     let proof = FlushProof::by_disk(WriteSequence(1));
     let (vote, log) = disk;
     let mut terms: Vec<EntryId> = Vec::new();
-    for (index, &term) in (1..).zip(&log.terms) {
+    for (index, &term) in (1..).zip(&log.terms).skip(log.before.index.0 as usize) {
         if terms.last().is_none_or(|last| last.term != term) {
             terms.push(EntryId { term, index: Index(index) });
         }
@@ -265,8 +298,8 @@ fn start(id: usize, members: Members, disk: &(Vote, ModelLog), now: Time) -> Raf
     };
     let recovered = InitialState {
         vote: Durable::covered_by(&proof, *vote),
-        before: EntryId::default(),
-        committed: Index::ZERO,
+        before: log.before,
+        committed: log.before.index,
         last: Durable::covered_by(&proof, last_entry(&log.terms)),
         terms,
     };

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use super::model::ModelNode;
 use crate::raft::Role;
-use crate::types::{EntryId, Index, Members, NodeId, NodeSet, Term};
+use crate::types::{EntryId, Index, Members, NodeId, NodeSet, Term, Vote};
 
 /// Events on the current path with which later states must agree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathHistory {
     leaders: BTreeMap<Term, NodeId>,
-    /// The term of each committed entry, and the term in which it committed.
-    committed: Vec<(Term, Term)>,
+    /// Each committed entry, and the term in which it committed.
+    committed: Vec<(EntryId, Term)>,
+    /// The last committed entry that each node has had on its disk, in the term of the commit or a later one.
+    kept: BTreeMap<NodeId, EntryId>,
     /// The nodes whose disks have held a vote for this candidate.
     votes: BTreeMap<(Term, NodeId), NodeSet>,
     /// The members that an entry names.
@@ -28,30 +30,55 @@ impl PathHistory {
     pub(super) fn check<'a>(&mut self, nodes: impl Iterator<Item = &'a ModelNode> + Clone) -> Result<(), String> {
         let nodes = || (1..).map(NodeId).zip(nodes.clone());
         for (id, node) in nodes() {
-            if let (vote, Some(candidate)) = (node.disk().0, node.disk().0.candidate) {
-                self.votes.entry((vote.term, candidate)).or_default().insert(id);
+            if let Vote { term, candidate: Some(candidate) } = node.durable_vote() {
+                self.votes.entry((term, candidate)).or_default().insert(id);
+            }
+            if node.raft.last() != node.last() {
+                return Err(format!(
+                    "node {id} takes {} for its last entry, which is {}",
+                    node.raft.last(),
+                    node.last()
+                ));
             }
             self.check_members(id, node)?;
         }
         for (id, node) in nodes() {
-            for (at, &entry) in node.committed().iter().enumerate() {
+            for entry in node.committed() {
+                let at = entry.index.0 as usize - 1;
                 if at == self.committed.len() {
-                    let holders = nodes().filter(|(_, node)| node.disk().1.get(at) == Some(&entry));
+                    let holders = nodes().filter(|(_, node)| node.holds_durably(entry));
                     let holders = holders.map(|(id, _)| id).collect();
                     if !is_quorum(node.raft.members(), holders) {
-                        return Err(format!("node {id} commits {}@{entry}, which only {holders} hold", at + 1));
+                        return Err(format!("node {id} commits {entry}, which only {holders} hold"));
                     }
                     self.committed.push((entry, node.raft.term()));
                 }
                 let (known, _) = self.committed[at];
                 if known != entry {
-                    return Err(format!("node {id} commits {}@{entry}, but {known} was committed there", at + 1));
+                    return Err(format!("node {id} commits {entry}, but {known} was committed there"));
                 }
             }
+        }
+        for (id, node) in nodes() {
+            self.check_kept(id, node)?;
         }
         nodes()
             .filter(|(_, node)| node.raft.role() == Role::Leader)
             .try_for_each(|(id, node)| self.check_leader(id, node))
+    }
+
+    /// Checks that a node loses no committed entry. Only a leader of a term before the commit may replace it.
+    fn check_kept(&mut self, id: NodeId, node: &ModelNode) -> Result<(), String> {
+        if let Some(lost) = self.kept.get(&id).filter(|entry| !node.holds(**entry)) {
+            return Err(format!("node {id} loses the committed entry {lost}"));
+        }
+        let is_kept = |&&(entry, in_term): &&(EntryId, Term)| {
+            in_term <= node.durable_vote().term && node.holds(entry) && node.holds_durably(entry)
+        };
+        if let Some((entry, _)) = self.committed.iter().rfind(is_kept).filter(|_| !node.has_writes()) {
+            self.kept.insert(id, *entry);
+        }
+        Ok(())
     }
 
     /// Checks that the term has one leader, that a quorum elected it, and that it has all committed entries.
@@ -65,9 +92,9 @@ impl PathHistory {
         if leader != id {
             return Err(format!("nodes {leader} and {id} lead in term {term}"));
         }
-        let mut earlier = self.committed.iter().enumerate().filter(|(_, (_, in_term))| *in_term < term);
-        if let Some((at, _)) = earlier.find(|(at, (entry, _))| node.log().get(*at) != Some(entry)) {
-            return Err(format!("node {id} leads without the committed entry {}", at + 1));
+        if let Some((entry, _)) = self.committed.iter().find(|(entry, in_term)| *in_term < term && !node.holds(*entry))
+        {
+            return Err(format!("node {id} leads without the committed entry {entry}"));
         }
         Ok(())
     }
@@ -76,11 +103,10 @@ impl PathHistory {
     /// them.
     fn check_members(&mut self, id: NodeId, node: &ModelNode) -> Result<(), String> {
         let (index, members) = (node.raft.members_index(), *node.raft.members());
-        let holds = |entry: &EntryId| node.log().get(entry.index.0 as usize - 1) == Some(&entry.term);
-        let last = self.named.iter().rfind(|(entry, _)| holds(entry));
+        let last = self.named.iter().rfind(|(entry, _)| node.holds(**entry));
         let known = last.map_or((Index::ZERO, node.first_members()), |(entry, named)| (entry.index, *named));
         let own = EntryId { term: node.raft.term(), index };
-        if node.raft.role() == Role::Leader && index > known.0 && holds(&own) {
+        if node.raft.role() == Role::Leader && index > known.0 && node.holds(own) {
             self.named.insert(own, members);
             return self.check_change(id, known, members);
         }

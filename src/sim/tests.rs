@@ -155,6 +155,12 @@ fn no_short_course_of_a_change_of_voters_violates_an_invariant() {
 }
 
 #[test]
+fn no_short_course_with_dropped_or_unreadable_entries_violates_an_invariant() {
+    let explored = explore::explore_losses(3).unwrap();
+    assert!(explored.states > 1_000, "{explored:?}");
+}
+
+#[test]
 fn shrinking_keeps_only_what_the_failure_needs() {
     let needed = 1 << super::plan::Fault::Kill as u8;
     let fails =
