@@ -307,7 +307,7 @@ impl Simulator {
             }
         }
         if let Some(table) = &self.watermark_tables[node] {
-            self.engine.observe(env, node, Some(table.watermark()));
+            self.engine.observe(env, node, Some(table));
         }
         let segments = env.nodes[node].disk.segment_count();
         if let Some(capacity) = self.plan.disk.segments_max.filter(|&capacity| segments > capacity) {

@@ -1,5 +1,6 @@
 //! Invariants of the engine:
 //! - No watermark passes a registered stream or goes back.
+//! - No stream's position passes the stream's end of an epoch.
 //! - Every replica replays the same entries in order, and no dead one. That also holds for merged replicas.
 //! - If a transaction is lost, all later ones of its epoch are dead.
 
@@ -10,6 +11,7 @@ use crate::sim::oracle::CommittedEntry;
 use crate::types::random::Random;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 use crate::watermark::replay::{ENTRY_OVERHEAD_BYTES, ReplayQueue};
+use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, EpochState, StreamPosition, Visibility};
 
 pub(super) const RECORD_BYTES: usize = 40;
@@ -21,6 +23,8 @@ pub(super) struct EngineChecker {
     latest: BTreeMap<Epoch, Timestamp>,
     /// The largest watermark that any node reported in each epoch.
     max_watermarks: BTreeMap<Epoch, Timestamp>,
+    /// The largest position that any node reported for each stream and epoch.
+    max_positions: BTreeMap<(ShardId, Epoch), Stamp>,
     /// The last live timestamp of each closed epoch, as reported by the first node.
     epoch_ends: BTreeMap<Epoch, Timestamp>,
     /// The watermark of each running process.
@@ -63,6 +67,17 @@ impl EngineChecker {
         *reported = (*reported).max(watermark.timestamp);
     }
 
+    /// Notes the positions of the streams that a node reports after a turn.
+    pub(super) fn observe_positions(&mut self, table: &WatermarkTable) {
+        for (stream, stamp) in table.vector() {
+            // The table raises each position to its floor and to the start of the open epoch.
+            if stamp > Stamp::epoch_start(stamp.epoch) && Some(stamp) > table.floor(stream) {
+                let reported = self.max_positions.entry((stream, stamp.epoch)).or_default();
+                *reported = stamp.max(*reported);
+            }
+        }
+    }
+
     /// Checks that all nodes report the same end of an epoch.
     pub(super) fn on_epoch_closed(&mut self, env: &mut Environment, last: Stamp) {
         let known = *self.epoch_ends.entry(last.epoch).or_insert(last.timestamp);
@@ -76,6 +91,7 @@ impl EngineChecker {
         // Logs that drop entries may have lost some before anything has read them.
         let Some(logs) = committed_logs(env) else { return Ok(()) };
         let truth = check_overtaken(&logs)?;
+        self.check_positions(&logs)?;
         for (&epoch, &reported) in &self.max_watermarks {
             if truth.registry().last_live(epoch).is_some_and(|last| reported > last) {
                 return Err(format!("epoch {epoch}: the reported watermark {reported} covers dead entries"));
@@ -103,6 +119,22 @@ impl EngineChecker {
         counts.replayed += first.iter().map(|stream| stream.len() as u64).sum::<u64>();
         counts.dead += dead;
         counts.epochs += u64::from(truth.registry().open_epoch().0);
+        Ok(())
+    }
+
+    fn check_positions(&self, logs: &[StreamLog]) -> Result<(), String> {
+        let mut positions = vec![StreamPosition::default(); logs.len()];
+        for (position, log) in positions.iter_mut().zip(logs) {
+            for (record, _) in log {
+                position.apply(record);
+            }
+        }
+        for (&(stream, epoch), &reported) in &self.max_positions {
+            let end = positions[stream.0 as usize].stamp_in(epoch);
+            if reported > end {
+                return Err(format!("stream {stream}: the reported position {reported} is after its end {end}"));
+            }
+        }
         Ok(())
     }
 

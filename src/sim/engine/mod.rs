@@ -19,6 +19,7 @@ use crate::log::record;
 use crate::raft::Role;
 use crate::types::{Acks, ShardId, Stamp, Term, Timestamp};
 use crate::watermark::REGISTRY_SHARD;
+use crate::watermark::table::WatermarkTable;
 use crate::wire::client::{Outcome, Reply, Request, StreamRequest, StreamStatus, SubmitRequest, decode_replies};
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
@@ -452,9 +453,12 @@ impl SimEngine {
         }
     }
 
-    /// Checks the watermark that a node reports after a turn. `None`: the node has just started.
-    pub(super) fn observe(&mut self, env: &mut Environment, node: usize, watermark: Option<Stamp>) {
-        self.checker.observe(env, node, watermark);
+    /// Checks the watermark and the positions that a node reports after a turn. `None`: the node has just started.
+    pub(super) fn observe(&mut self, env: &mut Environment, node: usize, table: Option<&WatermarkTable>) {
+        self.checker.observe(env, node, table.map(WatermarkTable::watermark));
+        if let Some(table) = table {
+            self.checker.observe_positions(table);
+        }
     }
 
     pub(super) fn check(&self, env: &mut Environment) -> Result<(), String> {
