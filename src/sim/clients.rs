@@ -182,7 +182,7 @@ impl SimClients {
         }
     }
 
-    fn submit(
+    pub(super) fn submit(
         &mut self,
         env: &mut Environment,
         client: usize,

@@ -1,7 +1,8 @@
 //! A drill of failover, with which some runs begin. Their network and disks are fast, so it can check times.
 //!
-//! False signals must leave the leader in its term. Then the leader is killed or stopped, with all its connections
-//! open. The production client's submits must commit long before any timeout of the cluster or of the client.
+//! False signals must leave the leader in its term. Then one leader after the other is killed or stopped, with all
+//! its connections open. The production client's submits must commit long before any timeout of the cluster or of the
+//! client.
 
 use super::plan::{Bounds, Plan, US};
 use super::simulator::Simulator;
@@ -17,9 +18,15 @@ const DRILLS_PPM: u32 = 200_000;
 const EARLY_SUSPICION_PPM: u32 = 300_000;
 
 /// The longest delay of a frame, and the longest write, in runs with the drill.
-const STEP_NS: u64 = 200 * US;
+pub(super) const STEP_NS: u64 = 200 * US;
 
-const SHARD: ShardId = ShardId(0);
+/// The number of leaders that one drill loses. Most races of a failover need many attempts.
+const LOSSES: usize = 8;
+
+/// Election timeouts after which the client connects to a restarted node again, for its watch.
+const REDIAL_TIMEOUTS: u64 = 3;
+
+pub(super) const SHARD: ShardId = ShardId(0);
 
 impl Plan {
     /// Gives some runs the drill, and lets some suspect a silent leader early.
@@ -28,7 +35,11 @@ impl Plan {
         let is_plain = !self.engine && !self.changes_members && self.misconfigured.is_none() && self.graph.is_none();
         let has_drill = random.chance(DRILLS_PPM) && bounds.disabled_faults != u32::MAX;
         if has_drill && is_plain && !self.rots && (3..=5).contains(&self.nodes) {
+            self.has_failover_drill = true;
+            self.net.datagrams = None;
             self.prepare_drill(random);
+        } else if is_plain && !self.rots && bounds.disabled_faults != u32::MAX {
+            self.draw_link_drill();
         }
         // Over datagrams, heartbeats may wait behind long frames.
         if self.net.datagrams.is_none() && random.chance(EARLY_SUSPICION_PPM) {
@@ -36,8 +47,8 @@ impl Plan {
         }
     }
 
-    fn prepare_drill(&mut self, random: &mut Random) {
-        self.has_failover_drill = true;
+    /// Gives the run one shard, and a network and disks that are fast and lose nothing.
+    pub(super) fn prepare_drill(&mut self, random: &mut Random) {
         self.shards = 1;
         self.start_ns.fill(0);
         self.load.large_ppm = 0;
@@ -46,7 +57,6 @@ impl Plan {
         net.delay_min_ns = 10 * US;
         net.delay_max_ns = random.between(20 * US, STEP_NS);
         net.ordered = true;
-        net.datagrams = None;
         self.disk.write_min_ns = 5 * US;
         self.disk.write_max_ns = random.between(10 * US, STEP_NS);
         // A full log would reject the client's submits.
@@ -56,28 +66,46 @@ impl Plan {
 }
 
 impl Simulator {
-    /// Runs the drill, if the plan has one.
+    /// Runs the drill of failover, if the plan has it.
     pub(super) fn drill_failover(&mut self) {
-        if !self.plan.has_failover_drill {
-            return;
+        if self.plan.has_failover_drill {
+            self.drill("failover is drilled", Simulator::lose_leaders);
         }
+    }
+
+    /// Runs the steps of a drill without any other fault.
+    pub(super) fn drill(&mut self, name: &'static str, steps: fn(&mut Simulator) -> Result<(), String>) {
         self.env.borrow_mut().calm = true;
-        self.env.borrow_mut().record_event(0, TraceEvent::Phase { name: "failover is drilled" });
-        if let Err(why) = self.run_drill() {
+        self.env.borrow_mut().record_event(0, TraceEvent::Phase { name });
+        if let Err(why) = steps(self) {
             self.env.borrow_mut().oracle.fail(why);
         }
         self.env.borrow_mut().calm = false;
     }
 
-    fn run_drill(&mut self) -> Result<(), String> {
-        let election_ns = self.plan.election_ns;
-        if !self.submit_and_await(20 * election_ns) {
-            return Err("a new cluster without faults does not serve".to_owned());
+    /// Waits until the cluster has served for an election timeout. Returns its leader.
+    pub(super) fn await_steady_leader(&mut self) -> Result<usize, String> {
+        if !self.submit_and_await(20 * self.plan.election_ns) {
+            return Err("a cluster without faults does not serve".to_owned());
         }
-        self.run_for(election_ns);
-        let leader = self.env.borrow().oracle.leader(SHARD).ok_or("a shard with commits has no leader")?;
-        self.send_false_signals(leader)?;
+        self.run_for(self.plan.election_ns);
+        Ok(self.env.borrow().oracle.leader(SHARD).ok_or("a shard with commits has no leader")?)
+    }
 
+    fn lose_leaders(&mut self) -> Result<(), String> {
+        let leader = self.await_steady_leader()?;
+        self.send_false_signals(leader)?;
+        for _ in 0..LOSSES {
+            let leader = self.await_steady_leader()?;
+            self.lose_leader(leader)?;
+            self.start(leader);
+            self.run_for(REDIAL_TIMEOUTS * self.plan.election_ns);
+        }
+        Ok(())
+    }
+
+    fn lose_leader(&mut self, leader: usize) -> Result<(), String> {
+        let election_ns = self.plan.election_ns;
         self.producer.submit_now(&mut self.env.borrow_mut());
         let after_ns = self.env.borrow_mut().random.below(5 * STEP_NS);
         self.run_for(after_ns);
@@ -139,7 +167,7 @@ impl Simulator {
         self.run_until(until_ns, |simulator| simulator.producer.is_idle())
     }
 
-    fn run_for(&mut self, duration_ns: u64) {
+    pub(super) fn run_for(&mut self, duration_ns: u64) {
         let until_ns = self.env.borrow().now_ns + duration_ns;
         self.run_until(until_ns, |_| false);
     }
@@ -160,7 +188,7 @@ mod tests {
             simulator.drill_failover();
             let env = simulator.env.borrow();
             assert_eq!(env.oracle.violation, None, "seed {seed}:\n{}", env.trace.lines().join("\n"));
-            assert_eq!(env.oracle.counts.crashes, 1, "seed {seed}: the drill has ended early");
+            assert_eq!(env.oracle.counts.crashes, LOSSES as u64, "seed {seed}: the drill has ended early");
         }
     }
 }

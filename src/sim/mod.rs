@@ -10,6 +10,7 @@
 //! - `takeover` runs the production takeover, with an engine beside every node.
 //! - `members` and `founding` are an operator who makes mistakes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
+//! - `link_drill` checks how fast a datagram link recovers.
 //! - `oracle`, `history` and `proofs` check the results.
 //! - [`shrink`] looks for a shorter run with the same failure.
 //!
@@ -36,6 +37,7 @@ mod founding;
 mod heartbeats;
 mod history;
 mod lifelines;
+mod link_drill;
 mod members;
 mod model;
 mod net;

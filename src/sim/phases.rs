@@ -31,6 +31,7 @@ impl Simulator {
 
     fn run_and_check(&mut self) {
         self.drill_failover();
+        self.drill_link();
         self.run_faults();
         if self.plan.graph.is_some() {
             self.check_graph_liveness();
@@ -64,8 +65,10 @@ impl Simulator {
             Some(_) => 12 * self.plan.election_ns,
             None => self.plan.fault_gap_ns,
         };
-        self.env.borrow_mut().schedule(begin_ns, SimEvent::Fault);
-        let until_ns = self.plan.horizon_ns.max(begin_ns + 1);
+        // A drill takes no time from the faults.
+        let drilled_ns = self.env.borrow().now_ns;
+        self.env.borrow_mut().schedule(drilled_ns + begin_ns, SimEvent::Fault);
+        let until_ns = drilled_ns + self.plan.horizon_ns.max(begin_ns + 1);
         let last_ns = self.late_drain_ns().map(|before_ns| until_ns.saturating_sub(before_ns));
         if let Some(at_ns) = last_ns {
             self.run_until(at_ns, |_| false);

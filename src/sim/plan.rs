@@ -120,7 +120,7 @@ pub struct Plan {
     pub election_ns: u64,
     /// The heartbeat interval of the cluster.
     pub heartbeat_ns: u64,
-    /// The time at which faults end.
+    /// The time at which faults end, counted from the end of a drill.
     pub horizon_ns: u64,
     /// The start time of each node.
     pub start_ns: Vec<u64>,
@@ -156,6 +156,8 @@ pub struct Plan {
     pub suspect_after_ns: Option<u64>,
     /// Whether the run begins with a drill of failover.
     pub has_failover_drill: bool,
+    /// Whether the run begins with a drill of the datagram link.
+    pub has_link_drill: bool,
 }
 
 /// The network without injected faults. Shares are in parts per million.
@@ -292,6 +294,7 @@ impl Plan {
             graph: bounds.graph,
             suspect_after_ns: None,
             has_failover_drill: false,
+            has_link_drill: false,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
@@ -498,7 +501,7 @@ impl DatagramPlan {
         }
     }
 
-    fn draw(random: &mut Random, election_ns: u64, large: bool) -> DatagramPlan {
+    pub(super) fn draw(random: &mut Random, election_ns: u64, large: bool) -> DatagramPlan {
         // Records of megabytes in fragments of half a kilobyte would only cost time.
         let bytes_max = *random.pick(if large { &LONG_DATAGRAMS[..] } else { &[548, 576, 1200, 1472, 4096, 8972] });
         let narrow = random.chance(200_000);
