@@ -30,6 +30,9 @@ pub(crate) const VALUES: [(&str, &str); 2] = [("colour", "green"), ("size", "42"
 /// Offset that the consumer group has committed.
 pub(crate) const GROUP_OFFSET: i64 = 7;
 
+/// Length of a value whose batch is longer than an entry.
+pub(crate) const LONG_VALUE_BYTES: usize = 1_048_516;
+
 /// The content of a fixture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -45,6 +48,12 @@ pub(crate) enum Kind {
     Machine,
     /// Topics, a producer and a consumer group.
     Kafka,
+    /// Log format 3: the records of shard 1 exist only as rewritten entries.
+    Rewritten,
+    /// A key-value store whose first commands are dropped. A state in its shard covers them.
+    Stored,
+    /// Version 2 of the gateway's records: a deleted topic, its reused shard, a setting and a long batch.
+    Journal,
 }
 
 impl Kind {
@@ -75,7 +84,8 @@ impl Kind {
         match self {
             Kind::Records => ClusterOptions { nodes: 3, lanes: 2, shards: 3, ..single },
             Kind::Device => ClusterOptions { lanes: 2, shards: 2, ..single },
-            Kind::Kafka => ClusterOptions { shards: 2, kafka_shards: 2, ..single },
+            Kind::Kafka | Kind::Journal => ClusterOptions { shards: 2, kafka_shards: 2, ..single },
+            Kind::Rewritten | Kind::Stored => ClusterOptions { shards: 2, ..single },
             Kind::Wrapped | Kind::Engine | Kind::Machine => single,
         }
     }
@@ -86,7 +96,7 @@ impl Kind {
             Kind::Wrapped => config.log.reclaim = Reclaim::Oldest,
             Kind::Device => config.log.capacity_mib = None,
             Kind::Engine => config.engine.streams = true,
-            Kind::Records | Kind::Machine | Kind::Kafka => {}
+            Kind::Records | Kind::Machine | Kind::Kafka | Kind::Rewritten | Kind::Stored | Kind::Journal => {}
         }
     }
 }

@@ -22,10 +22,14 @@ use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
 use plimsoll::node::Node;
 use plimsoll::types::{Index, NodeId, ShardId};
+use toml::{Table, Value};
 
-use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};
+use crate::fixture::{
+    DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, command, output_of, record_line,
+};
 use crate::kafka::{CROWDED_PATIENCE, PROGRAM, ResponseError, retry};
 use crate::loop_device::LoopDevice;
+use crate::support::wait_for_some;
 
 const NODE: NodeId = NodeId(1);
 
@@ -97,17 +101,63 @@ fn continues(cluster: &mut Cluster) {
 
 #[test]
 fn data_directories_open() {
-    check_each(Kind::Records, &["55a4f9f", "6ba5879"], continues);
+    check_each(Kind::Records, &["55a4f9f", "6ba5879", "89933f13"], continues);
 }
 
 #[test]
 fn logs_that_have_wrapped_around_open() {
-    check_each(Kind::Wrapped, &["6ba5879"], continues);
+    check_each(Kind::Wrapped, &["6ba5879", "89933f13"], continues);
+}
+
+/// Whether a segment of the first node's first lane contains these bytes.
+fn log_contains(cluster: &Cluster, bytes: &[u8]) -> bool {
+    let mut files = fs::read_dir(&cluster.lane_directories(NODE)[0]).unwrap();
+    files.any(|file| fs::read(file.unwrap().path()).unwrap().windows(bytes.len()).any(|window| window == bytes))
+}
+
+#[test]
+fn logs_with_rewritten_entries_open() {
+    for archive in archives(Kind::Rewritten, &["89933f13"]) {
+        let cluster = unpack(Kind::Rewritten, &archive, "fixture");
+        assert!(log_contains(&cluster, b"PLMB\x03"), "a batch has format 3");
+        assert!(!cluster.lane_directories(NODE)[0].join("segment-00000000.log").exists());
+        // 29 records were in that segment, and 10 followed their rewrite.
+        assert_eq!(fs::read_to_string(cluster.directory().join("records-1")).unwrap().lines().count(), 39);
+    }
+    check_each(Kind::Rewritten, &["89933f13"], continues);
+}
+
+fn history(cluster: &Cluster) -> Table {
+    fs::read_to_string(cluster.config(NODE).data_dir.join("history.toml")).unwrap().parse().unwrap()
+}
+
+/// Returns the newest run of a peer that a `history.toml` has.
+fn run_of(history: &Table, peer: i64) -> &Value {
+    history["run"].as_array().unwrap().iter().find(|run| run["node"].as_integer() == Some(peer)).unwrap()
+}
+
+/// Node 3 stays down, so only the release's file tells node 1 about it.
+#[test]
+fn nodes_keep_the_history_of_their_peers() {
+    let mut cluster = unpack(Kind::Records, &Kind::Records.archive("89933f13"), "fixture");
+    let before = history(&cluster);
+    assert_eq!(before["rewrite_readers"], Value::from(vec![2, 3]));
+    assert_ne!(u64::from_str_radix(before["founding"].as_str().unwrap(), 16), Ok(0));
+    cluster.start(NODE).unwrap();
+    cluster.start(NodeId(2)).unwrap();
+    let now = wait_for_some("node 1 saves the new run of node 2", || {
+        Some(history(&cluster)).filter(|now| run_of(now, 2) != run_of(&before, 2))
+    });
+    assert_eq!(run_of(&now, 2)["store"], run_of(&before, 2)["store"]);
+    assert_eq!(run_of(&now, 3), run_of(&before, 3));
+    for key in ["founding", "cluster_exists", "rewrite_readers"] {
+        assert_eq!(now[key], before[key], "{key}");
+    }
 }
 
 #[test]
 fn devices_open() {
-    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879"]) {
+    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879", "89933f13"]) {
         let Some(device) = LoopDevice::attach(DEVICE_MIB, 512) else { return };
         let mut cluster = unpack(Kind::Device, &archive, "fixture");
         fs::write(device.path(), fs::read(cluster.directory().join("device")).unwrap()).unwrap();
@@ -119,7 +169,7 @@ fn devices_open() {
 
 #[test]
 fn engines_resume_from_their_checkpoints() {
-    check_each(Kind::Engine, &["6ba5879"], |cluster| {
+    check_each(Kind::Engine, &["6ba5879", "89933f13"], |cluster| {
         let node = Node::start(cluster.config(NODE).clone()).unwrap();
         let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(0), 9);
         let mut replica = Replica::new([Attachment::embedded(&node.attach_point(), options).unwrap()], 1 << 20);
@@ -134,7 +184,7 @@ fn engines_resume_from_their_checkpoints() {
             replica.wait(Duration::from_millis(100));
             let replayed = replica.poll(|_, _, effect| {
                 applied += 1;
-                assert_eq!(effect, applied.to_string().as_bytes());
+                assert_eq!(effect.trim_ascii_end(), applied.to_string().as_bytes());
             });
             replayed.unwrap();
         }
@@ -142,24 +192,42 @@ fn engines_resume_from_their_checkpoints() {
     });
 }
 
+/// Checks the content of the key-value store with the command `get`.
+fn assert_values(cluster: &Cluster, get: &str) {
+    for (key, value) in VALUES {
+        assert_eq!(output_of(command(cluster, get).arg(key)).trim_end(), value);
+    }
+    assert_eq!(command(cluster, get).arg("deleted").output().unwrap().status.code(), Some(1));
+}
+
+#[test]
+fn state_machines_continue_from_their_stored_states() {
+    check_each(Kind::Stored, &["89933f13"], |cluster| {
+        let commands = fs::read_to_string(cluster.directory().join("records-0")).unwrap();
+        assert_eq!(commands.lines().count(), 1, "only the state has the earlier commands");
+        start(cluster);
+        assert_records(cluster);
+        assert_values(cluster, "kv get --timeout 60");
+        output_of(&mut command(cluster, "kv store --timeout 60"));
+        assert_values(cluster, "kv get --timeout 60");
+    });
+}
+
 #[test]
 fn state_machines_continue_from_their_saved_states() {
-    for archive in archives(Kind::Machine, &["6ba5879"]) {
+    for archive in archives(Kind::Machine, &["6ba5879", "89933f13"]) {
         let mut cluster = unpack(Kind::Machine, &archive, "fixture");
         start(&mut cluster);
         // Without the file, the store applies the stored commands.
         for get in ["kv get --timeout 60 --state state", "kv get --timeout 60"] {
-            for (key, value) in VALUES {
-                assert_eq!(output_of(command(&cluster, get).arg(key)).trim_end(), value);
-            }
-            assert_eq!(command(&cluster, get).arg("deleted").output().unwrap().status.code(), Some(1));
+            assert_values(&cluster, get);
         }
     }
 }
 
 #[test]
 fn kafka_topics_producers_and_groups_continue() {
-    check_each(Kind::Kafka, &["6ba5879"], |cluster| {
+    check_each(Kind::Kafka, &["6ba5879", "89933f13"], |cluster| {
         start(cluster);
         assert_records(cluster);
         let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();
@@ -172,5 +240,26 @@ fn kafka_topics_producers_and_groups_continue() {
         assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(Some(GROUP_OFFSET)));
         let stranger = retry(cluster, |it| it.commit("audit", ("", -1), 9, ""));
         assert_eq!(stranger, Err(ResponseError::UnknownMemberId), "the group keeps its member");
+    });
+}
+
+#[test]
+fn kafka_journals_of_version_2_open() {
+    for archive in archives(Kind::Journal, &["89933f13"]) {
+        assert!(log_contains(&unpack(Kind::Journal, &archive, "fixture"), b"kafka\0\0\x02"), "a record has version 2");
+    }
+    check_each(Kind::Journal, &["89933f13"], |cluster| {
+        start(cluster);
+        assert_records(cluster);
+        let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();
+        assert!(kafka::decode(batches)[0].value == Some(kafka::value(0, LONG_VALUE_BYTES)), "the long batch is whole");
+        let batches = retry(cluster, |it| it.fetch("orders", 1)).unwrap();
+        assert_eq!(kafka::decode(batches)[0].value, Some(kafka::value(1, 100)));
+        assert_eq!(retry(cluster, |it| it.offset("orders", kafka::LATEST)), Ok(2), "the deleted records stay away");
+        assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(None), "the deleted offset stays away");
+
+        let too_long = retry(cluster, |it| it.produce("orders", kafka::batch(2..3, 9000)));
+        assert_eq!(too_long, Err(ResponseError::MessageTooLarge), "the topic keeps its setting");
+        assert_eq!(retry(cluster, |it| it.produce("orders", kafka::batch(2..3, 100))), Ok(2));
     });
 }

@@ -1,29 +1,35 @@
-//! Writes the fixtures of a release with its own command and library: `tests/releases/run fixtures RELEASE`.
+//! Writes the fixtures of a release with its own command and library: `tests/releases/run fixtures`.
 
 use std::fs;
 use std::process::{Command, Stdio};
 
+use plimsoll::client::Client;
 use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
-use plimsoll::types::NodeId;
+use plimsoll::types::{NodeId, ShardId};
 
 use crate::configuration::remove_later_keys;
-use crate::fixture::{DEVICE_MIB, GROUP_OFFSET, Kind, TRANSACTIONS, VALUES, command, output_of, record_line};
+use crate::fixture::{
+    DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, command, output_of, record_line,
+};
 use crate::kafka::{self, retry};
 use crate::loop_device::LoopDevice;
-use crate::support::wait_for;
+use crate::support::{PATIENCE, wait_for};
 use crate::{earlier, release, release_directory, release_has};
 
 const NODE: NodeId = NodeId(1);
 
 /// Each kind of fixture, with the subcommand that a release needs for it.
-const KINDS: [(Kind, &str); 6] = [
+const KINDS: [(Kind, &str); 9] = [
     (Kind::Records, "append"),
     (Kind::Device, "append"),
     (Kind::Wrapped, "release"),
     (Kind::Engine, "backup"),
     (Kind::Machine, "kv"),
     (Kind::Kafka, "backup"),
+    (Kind::Rewritten, "kv store"),
+    (Kind::Stored, "kv store"),
+    (Kind::Journal, "kv store"),
 ];
 
 #[test]
@@ -43,9 +49,7 @@ fn write_fixture(kind: Kind) {
     cluster.reconfigure(NODE, |config| config.log.device = paths).unwrap();
     remove_later_keys(&cluster);
     if kind == Kind::Engine {
-        let mut engine = Command::new(release_directory().join("engine"));
-        engine.env("LD_LIBRARY_PATH", release_directory().join("lib"));
-        output_of(engine.arg(cluster.config_path(NODE)).arg(TRANSACTIONS.to_string()).stdin(Stdio::null()));
+        run_engine(&cluster);
     }
     restart(&mut cluster);
     match kind {
@@ -54,6 +58,9 @@ fn write_fixture(kind: Kind) {
         Kind::Engine => {}
         Kind::Machine => write_values(&cluster),
         Kind::Kafka => use_gateway(&mut cluster),
+        Kind::Rewritten => write_quiet_shard(&mut cluster),
+        Kind::Stored => store_values(&cluster),
+        Kind::Journal => reuse_topic(&mut cluster),
     }
     if release_has("backup") && !matches!(kind, Kind::Device | Kind::Machine) {
         output_of(&mut command(&cluster, "backup backup"));
@@ -64,6 +71,18 @@ fn write_fixture(kind: Kind) {
         fs::write(cluster.directory().join("device"), fs::read(device.path()).unwrap()).unwrap();
     }
     pack(&cluster, kind);
+}
+
+/// Runs the release's C++ example on the release's library.
+fn run_engine(cluster: &Cluster) {
+    let mut engine = Command::new(release_directory().join("engine"));
+    engine.env("LD_LIBRARY_PATH", release_directory().join("lib")).stdin(Stdio::null());
+    engine.arg(cluster.config_path(NODE)).arg(TRANSACTIONS.to_string());
+    // The takeover saves a checkpoint only when the log fills, so its records are padded with spaces.
+    if release_directory().join("source/include/plimsoll/takeover.hpp").exists() {
+        engine.arg("12000");
+    }
+    output_of(&mut engine);
 }
 
 fn kill(cluster: &mut Cluster) {
@@ -108,6 +127,50 @@ fn write_values(cluster: &Cluster) {
     output_of(command(cluster, "kv put --absent --state state").args(saved));
     output_of(&mut command(cluster, "kv delete deleted --expect soon --state state"));
     output_of(command(cluster, "kv put").args(later));
+}
+
+/// Appends and releases records of a shard until the log has overwritten its first segment.
+fn wrap_around(cluster: &Cluster, shard: u32) {
+    let first_segment = cluster.lane_directories(NODE)[0].join("segment-00000000.log");
+    assert!(first_segment.exists());
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("the first segment is overwritten", || {
+        append(cluster, shard, 4 << 20, 200_000);
+        let commit = client.status(NODE, ShardId(shard), PATIENCE).unwrap().commit;
+        output_of(&mut command(cluster, &format!("release --timeout 60 --shard {shard} --through {commit}")));
+        !first_segment.exists()
+    });
+}
+
+/// Shard 1 gets records of two terms in the first segment, and further records after their rewrite.
+fn write_quiet_shard(cluster: &mut Cluster) {
+    append_in_two_terms(cluster);
+    wrap_around(cluster, 0);
+    append(cluster, 1, 100, 10);
+}
+
+/// The stored state lacks the last value.
+fn store_values(cluster: &Cluster) {
+    let [stored, later] = VALUES.map(|(key, value)| [key, value]);
+    output_of(&mut command(cluster, "kv put deleted soon"));
+    output_of(command(cluster, "kv put").args(stored));
+    output_of(&mut command(cluster, "kv delete deleted"));
+    output_of(&mut command(cluster, "kv store"));
+    wrap_around(cluster, 1);
+    output_of(command(cluster, "kv put").args(later));
+}
+
+/// Deletes a topic with records and an offset, and creates it again. A restart puts version 2 into snapshots, too.
+fn reuse_topic(cluster: &mut Cluster) {
+    kafka::create_topic(cluster, "orders", 1);
+    retry(cluster, |it| it.produce("orders", kafka::batch(0..50, 8))).unwrap();
+    retry(cluster, |it| it.commit("audit", ("", -1), GROUP_OFFSET, "")).unwrap();
+    kafka::delete_topic(cluster, "orders");
+    retry(cluster, |it| it.create_topic("orders", 1, ("retention.ms", "86400000"))).unwrap();
+    retry(cluster, |it| it.produce("orders", kafka::batch(0..1, LONG_VALUE_BYTES))).unwrap();
+    restart(cluster);
+    retry(cluster, |it| it.produce("orders", kafka::batch(1..2, 100))).unwrap();
+    retry(cluster, |it| it.alter("orders", "max.message.bytes", Some("9000"))).unwrap();
 }
 
 /// Writes before and after a restart, so that the journals hold snapshots and changes.

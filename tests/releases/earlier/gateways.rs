@@ -5,8 +5,9 @@ use std::path::Path;
 use plimsoll::client::Client;
 use plimsoll::local::relax_timeouts;
 
+use crate::fixture::LONG_VALUE_BYTES;
 use crate::kafka::*;
-use crate::{cluster, earlier, release_has, today};
+use crate::{cluster, earlier, release_has, release_stores_states, today};
 
 /// The shards of the topic `orders` and of the catalog.
 const SHARDS: [ShardId; 2] = [ShardId(6), ShardId(7)];
@@ -16,6 +17,18 @@ fn install(cluster: &mut Cluster, node: u32, program: &Path) {
     cluster.set_program(program);
     cluster.start(NodeId(node)).unwrap();
     cluster.await_leaders().unwrap();
+}
+
+/// Fetches all records of `orders`. A long batch fills an answer.
+fn count_records(client: &mut Connection) -> i64 {
+    let end = client.offset("orders", LATEST).unwrap();
+    let mut count = 0;
+    while count < end {
+        let records = decode(client.fetch("orders", count).unwrap());
+        assert_eq!(records[0].offset, count);
+        count += records.len() as i64;
+    }
+    count
 }
 
 /// Lets a node lead, and checks that it has all `written` batches and commits. Adds one of each.
@@ -31,9 +44,25 @@ fn serve_from(cluster: &Cluster, node: u32, written: &mut i32) -> Connection {
     assert_eq!(committed.unwrap_or(0), i64::from(*written));
     assert_eq!(client.produce("orders", batch(*written..*written + 1, 8)), Ok(i64::from(*written)));
     *written += 1;
-    assert_eq!(decode(client.fetch("orders", 0).unwrap()).len(), *written as usize);
+    assert_eq!(count_records(&mut client), i64::from(*written));
     assert_eq!(client.commit("audit", ("", -1), (*written).into(), ""), Ok(()));
     client
+}
+
+/// Today's gateway refuses the changes that the release cannot read.
+fn assert_version_2_waits(client: &mut Connection, written: i32) {
+    assert_eq!(client.delete_topic("orders"), Err(ResponseError::PolicyViolation));
+    let long = batch(written..written + 1, LONG_VALUE_BYTES);
+    assert_eq!(client.produce("orders", long), Err(ResponseError::MessageTooLarge));
+}
+
+/// Today's gateway deletes `orders` and creates it again with a long batch, which the release must serve next.
+fn use_version_2(cluster: &Cluster, client: &mut Connection, written: &mut i32) {
+    assert_eq!(client.delete_topic("orders"), Ok(()));
+    assert_eq!(client.create_topic("orders", 1, ("retention.ms", "60000")), Ok(()));
+    assert_eq!(retry(cluster, |it| it.produce("orders", batch(0..1, LONG_VALUE_BYTES))), Ok(0));
+    *written = 1;
+    assert_eq!(retry(cluster, |it| it.commit("audit", ("", -1), 1, "")), Ok(()));
 }
 
 #[test]
@@ -52,11 +81,11 @@ fn gateways_serve_during_an_upgrade_and_on_the_way_back() {
         assert_eq!(client.metadata("orders").brokers.len(), 3);
         assert_eq!(client.create_topic(&format!("of-{node}"), 1, ("segment.ms", "5")), Ok(()));
         assert_eq!(client.alter("orders", "retention.ms", Some("60000")), Ok(()));
-        assert_eq!(client.delete_topic("orders"), Err(ResponseError::PolicyViolation));
-        assert_eq!(
-            client.produce("orders", batch(written..written + 1, 1_048_516)),
-            Err(ResponseError::MessageTooLarge)
-        );
+        if release_stores_states() {
+            use_version_2(&cluster, &mut client, &mut written);
+        } else {
+            assert_version_2_waits(&mut client, written);
+        }
         let mut old = serve_from(&cluster, 3, &mut written);
         assert_eq!(
             old.create_topic(&format!("of-{node}"), 1, ("retention.ms", "0")),

@@ -59,6 +59,11 @@ fn release_has(arguments: &str) -> bool {
     Command::new(earlier()).args(arguments.split(' ')).arg("--help").output().unwrap().status.success()
 }
 
+/// Whether the release stores states in shards. Log format 3 and version 2 of the gateway's records came with them.
+fn release_stores_states() -> bool {
+    release_has("kv store")
+}
+
 /// Creates a cluster with configurations that a user of the release could have written. Starts no node.
 fn cluster(program: &Path, options: &ClusterOptions) -> Cluster {
     let cluster = Cluster::new(program, &cluster_dir("release"), options).unwrap();
