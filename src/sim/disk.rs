@@ -13,7 +13,7 @@ use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::log::record;
 use crate::types::random::Random;
-use crate::types::{FlushProof, WriteSequence};
+use crate::types::{FlushProof, ShardId, WriteSequence};
 
 /// The unit that a device writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -268,6 +268,19 @@ impl Environment {
         self.schedule(at_ns, SimEvent::Disk { node, generation, op: number });
     }
 
+    /// Keeps the headers of a batch's entries for the checks of the engine.
+    fn note_entries(&mut self, write: &DiskWrite) {
+        let mut rest = &write.bytes[BATCH_HEADER_BYTES..];
+        while self.plan.engine
+            && let Ok((header, span_bytes)) = record::decode_header(rest)
+        {
+            if header.is_entry() {
+                self.written.insert((ShardId(header.shard), header.id()), header);
+            }
+            rest = &rest[span_bytes..];
+        }
+    }
+
     /// Completes an operation, if its process still runs.
     pub(super) fn finish_op(&mut self, node: usize, generation: u32, number: u64) {
         if self.nodes[node].generation != generation || !self.nodes[node].up {
@@ -378,6 +391,7 @@ impl Disk for SimDisk {
             return Err(Full(write));
         }
         self.env.borrow_mut().note_rewrite(self.node, &write);
+        self.env.borrow_mut().note_entries(&write);
         self.start(DiskOp::Write(write));
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::rc::Rc;
 
 use super::clock::ClockState;
@@ -15,8 +15,9 @@ use super::plan::Plan;
 use super::trace::{Trace, TraceEvent};
 use crate::io::{ClientId, LifelineEvent};
 use crate::link::datagram::DatagramSession;
+use crate::log::record::RecordHeader;
 use crate::types::random::{Random, mix};
-use crate::types::{Incarnation, NodeSet, ShardId, StoreId};
+use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId};
 use crate::wire::founding::FoundingState;
 use crate::wire::identity::PeerRecords;
 
@@ -155,6 +156,8 @@ pub(super) struct Environment {
     pub(super) oracle: Oracle,
     /// Frames that the datagram links may still deliver.
     pub(super) deliveries: ExpectedFrames,
+    /// The header of every entry that a node with an engine has begun to write. Logs may drop an entry unread.
+    pub(super) written: BTreeMap<(ShardId, EntryId), RecordHeader>,
     pub(super) trace: Trace,
     /// The last arrival on each connection, per direction.
     pub(super) last_arrival_ns: Vec<u64>,
@@ -180,6 +183,7 @@ impl Environment {
             net: SimNetwork::new(&plan, &mut random),
             oracle: Oracle::new(&plan),
             deliveries: ExpectedFrames::default(),
+            written: BTreeMap::new(),
             trace: Trace::new(plan.nodes, verbose),
             queue: BinaryHeap::new(),
             events: Vec::new(),

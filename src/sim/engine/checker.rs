@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 
 use crate::sim::environment::Environment;
-use crate::sim::oracle::CommittedEntry;
 use crate::types::random::Random;
-use crate::types::{Epoch, ShardId, Stamp, Timestamp};
+use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::watermark::replay::{ENTRY_OVERHEAD_BYTES, ReplayQueue};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, EpochState, StreamPosition, Visibility};
@@ -86,10 +85,9 @@ impl EngineChecker {
         }
     }
 
-    /// Checks all reports against the committed logs, which have been read back completely.
+    /// Checks all reports against the committed logs.
     pub(super) fn check(&self, env: &mut Environment) -> Result<(), String> {
-        // Logs that drop entries may have lost some before anything has read them.
-        let Some(logs) = committed_logs(env) else { return Ok(()) };
+        let logs = committed_logs(env)?;
         let truth = check_overtaken(&logs)?;
         self.check_positions(&logs)?;
         for (&epoch, &reported) in &self.max_watermarks {
@@ -202,16 +200,19 @@ fn check_replayed(logs: &[StreamLog], truth: &EpochState, replayed: &[Vec<Stamp>
     Ok(dead)
 }
 
-fn committed_logs(env: &Environment) -> Option<Vec<StreamLog>> {
-    let of = |entry: &CommittedEntry| {
-        let record = ControlRecord::decode(&entry.content?.header()).ok().flatten();
-        Some(record.map(|record| (record, entry.watermark_before)))
-    };
-    let log_of = |log: &Vec<CommittedEntry>| {
-        let records: Option<Vec<_>> = log.iter().map(of).collect();
-        Some(records?.into_iter().flatten().collect())
-    };
-    env.oracle.shards.iter().map(log_of).collect()
+fn committed_logs(env: &Environment) -> Result<Vec<StreamLog>, String> {
+    let mut logs = Vec::new();
+    for (shard, entries) in (0..).map(ShardId).zip(&env.oracle.shards) {
+        let mut log = StreamLog::new();
+        for (index, entry) in (1..).map(Index).zip(entries) {
+            let id = EntryId { term: entry.term, index };
+            let header = env.written.get(&(shard, id)).ok_or(format!("shard {shard}: no disk has had {id}"))?;
+            let record = ControlRecord::decode(header).ok().flatten();
+            log.extend(record.map(|record| (record, entry.watermark_before)));
+        }
+        logs.push(log);
+    }
+    Ok(logs)
 }
 
 /// A replica that reads the streams in random order, often with one stream behind the others and with little memory.
