@@ -13,6 +13,7 @@ use super::{CompletedRequest, DiskRequest, spawn_thread};
 use crate::io::DiskError;
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::os::reactor::{Reactor, Waker};
+use crate::os::spin;
 
 /// Number of threads that write.
 const WRITERS: usize = 3;
@@ -137,6 +138,6 @@ impl BlockingQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().expect("nothing panics under the queue's lock")
+        spin::lock(&self.state)
     }
 }

@@ -5,11 +5,12 @@ use core::fmt;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::transport::{AttachGuard, AttachQueue, RingUser, SessionLock};
 use super::{EngineEnd, LaneEnd, RingRegion, RingSizes};
 use crate::os::reactor::Waker;
+use crate::os::spin;
 use crate::types::{ClusterId, ShardId};
 use crate::wire::attach::AttachRejection;
 
@@ -70,7 +71,7 @@ impl SessionLock for HeldSession {}
 
 impl Drop for HeldSession {
     fn drop(&mut self) {
-        let mut table = self.session_table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = spin::lock(&self.session_table);
         table.sessions.remove(&self.key);
         table.ring_bytes -= self.ring_bytes;
     }
@@ -147,7 +148,7 @@ impl AttachPoint {
             return Err(AttachRejection::Sizes);
         }
         let (key, ring_bytes) = ((shard, session), RingRegion::bytes_for(sizes));
-        let mut table = self.session_table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = spin::lock(&self.session_table);
         if table.sessions.contains(&key) {
             return Err(AttachRejection::Held);
         }

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use crate::logging::{Level, log};
 use crate::node::error::StartError;
 use crate::node::event::LaneEvent;
 use crate::os::durable_file;
+use crate::os::spin;
 use crate::types::random::mix;
 use crate::types::{FoundingId, Incarnation, NodeId, NodeSet};
 use crate::wire::founding::{FoundingState, Origin, SavedFounding};
@@ -143,7 +144,7 @@ impl SharedFounding {
 
     fn lock(&self) -> MutexGuard<'_, TimedFounding> {
         // No operation leaves the state half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        spin::lock(&self.0)
     }
 
     /// Changes the state, and has the supervisor save it if necessary.

@@ -20,7 +20,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,7 @@ use crate::config::{Config, MemberRole, lane_directory};
 use crate::node::error::StartError;
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
+use crate::os::spin;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::wire::settings::ClusterSettings;
@@ -77,7 +78,7 @@ pub(crate) struct SharedPeerRecords {
 impl SharedPeerRecords {
     pub(crate) fn lock(&self) -> MutexGuard<'_, PeerRecords> {
         // No operation leaves the records half changed.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        spin::lock(&self.records)
     }
 }
 

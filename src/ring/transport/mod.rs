@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 use rustix::thread::futex;
@@ -33,6 +33,7 @@ use crate::limits::{
 };
 use crate::logging::Reporter;
 use crate::os::reactor::Waker;
+use crate::os::spin;
 use crate::types::{Access, Time};
 
 /// Bytes of a request's row that are written to the ring. The last 8 bytes are reserved and zero. The ring's header
@@ -115,7 +116,7 @@ impl AttachQueue {
         session_lock: Box<dyn SessionLock>,
     ) -> Option<AttachGuard> {
         let detached = Arc::new(AtomicBool::new(false));
-        let mut arrivals = self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut arrivals = spin::lock(&self.shared.requests);
         if self.shared.closed.load(Ordering::Acquire) {
             return None;
         }
@@ -259,7 +260,7 @@ impl RingClientTransport {
         self.shared.has_changes.store(false, Ordering::Relaxed);
         // Fence before reading the requests: an engine that attaches later sets the flag again.
         std::sync::atomic::fence(Ordering::SeqCst);
-        let arrivals = std::mem::take(&mut *self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner));
+        let arrivals = std::mem::take(&mut *spin::lock(&self.shared.requests));
         arrivals.into_iter().for_each(|arrival| self.accept(arrival));
         for slot in 0..self.engines.len() {
             let is_detached = |engine: &&AttachedEngine| engine.detached.load(Ordering::Acquire);
@@ -557,7 +558,7 @@ impl ClientTransport for RingClientTransport {
 
 impl Drop for RingClientTransport {
     fn drop(&mut self) {
-        let mut arrivals = self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut arrivals = spin::lock(&self.shared.requests);
         self.shared.closed.store(true, Ordering::Release);
         arrivals.drain(..).for_each(|arrival| arrival.end.close());
     }

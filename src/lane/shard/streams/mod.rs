@@ -73,8 +73,8 @@ pub(crate) struct ShardStream {
     subscribers: Vec<Subscriber>,
 }
 
-/// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry this state.
-/// A later state names a later used entry, so the base would require a checkpoint of the no-ops, which no node has.
+/// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry it. A
+/// later state names a later used entry, so the base would require a checkpoint of the no-ops, which no node has.
 struct IdleState {
     scanned: Index,
     last_used: Index,
