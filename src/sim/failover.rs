@@ -9,7 +9,7 @@ use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::io::LifelineEvent;
 use crate::types::random::Random;
-use crate::types::{ShardId, Term};
+use crate::types::{EntryId, ShardId, Term};
 
 /// The share of suitable runs with the drill, in parts per million.
 const DRILLS_PPM: u32 = 200_000;
@@ -107,8 +107,7 @@ impl Simulator {
     fn lose_leader(&mut self, leader: usize) -> Result<(), String> {
         let election_ns = self.plan.election_ns;
         self.producer.submit_now(&mut self.env.borrow_mut());
-        let after_ns = self.env.borrow_mut().random.below(5 * STEP_NS);
-        self.run_for(after_ns);
+        self.await_moment_of_loss(leader);
         let is_killed = self.plan.suspect_after_ns.is_none() || self.env.borrow_mut().random.chance(300_000);
         self.env.borrow_mut().nodes[leader].paused = true;
         if is_killed {
@@ -120,6 +119,20 @@ impl Simulator {
         self.crash(leader, false);
         let how = if is_killed { "killed" } else { "stopped" };
         has_served.then_some(()).ok_or(format!("no commit within {bound_ns} ns after node {} was {how}", leader + 1))
+    }
+
+    /// Lets the leader work on a submit. Every second time it ends right after its appends have left, so that they race
+    /// with the signal of its end.
+    fn await_moment_of_loss(&mut self, leader: usize) {
+        let last = self.last_entry(leader);
+        let is_race = self.env.borrow_mut().random.chance(500_000);
+        let after_ns = if is_race { 5 * STEP_NS } else { self.env.borrow_mut().random.below(5 * STEP_NS) };
+        let until_ns = self.env.borrow().now_ns + after_ns;
+        self.run_until(until_ns, |simulator| is_race && simulator.last_entry(leader) != last);
+    }
+
+    fn last_entry(&self, node: usize) -> Option<EntryId> {
+        Some(self.lanes[node].as_ref()?.status(SHARD)?.last)
     }
 
     fn send_false_signals(&mut self, leader: usize) -> Result<(), String> {
