@@ -122,13 +122,25 @@ impl Simulator {
     }
 
     /// Lets the leader work on a submit. Every second time it ends right after its appends have left, so that they race
-    /// with the signal of its end.
+    /// with the signal of its end. Some of those appends have not left yet.
     fn await_moment_of_loss(&mut self, leader: usize) {
         let last = self.last_entry(leader);
         let is_race = self.env.borrow_mut().random.chance(500_000);
         let after_ns = if is_race { 5 * STEP_NS } else { self.env.borrow_mut().random.below(5 * STEP_NS) };
         let until_ns = self.env.borrow().now_ns + after_ns;
+        for follower in 0..self.plan.nodes {
+            let env = &mut *self.env.borrow_mut();
+            let is_left_out = is_race && env.random.chance(300_000);
+            env.net.cut(leader, follower, is_left_out);
+        }
         self.run_until(until_ns, |simulator| is_race && simulator.last_entry(leader) != last);
+        self.cut_links_from(leader, false);
+    }
+
+    pub(super) fn cut_links_from(&mut self, node: usize, is_cut: bool) {
+        for other in 0..self.plan.nodes {
+            self.env.borrow_mut().net.cut(node, other, is_cut);
+        }
     }
 
     fn last_entry(&self, node: usize) -> Option<EntryId> {

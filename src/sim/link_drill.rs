@@ -58,12 +58,6 @@ impl Simulator {
         Err(format!("node {} has lost a window of datagrams, and does not go on within {RECOVERY_NS} ns", leader + 1))
     }
 
-    fn cut_links_from(&mut self, node: usize, is_cut: bool) {
-        for other in 0..self.plan.nodes {
-            self.env.borrow_mut().net.cut(node, other, is_cut);
-        }
-    }
-
     /// Restarts one follower after the other. Their peers must not keep their sessions until those time out.
     fn restart_followers(&mut self) -> Result<(), String> {
         let leader = self.await_steady_leader()?;
