@@ -33,21 +33,6 @@ impl EntryContent {
         let RecordHeader { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags, .. } = *header;
         EntryContent { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags }
     }
-
-    pub(super) fn header(&self) -> RecordHeader {
-        let EntryContent { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags } = *self;
-        RecordHeader {
-            payload_crc,
-            len_bytes,
-            session,
-            serial,
-            timestamp,
-            epoch,
-            kind,
-            flags,
-            ..RecordHeader::default()
-        }
-    }
 }
 
 /// A committed entry. Its content can become known later than its commit.
