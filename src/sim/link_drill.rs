@@ -1,5 +1,5 @@
-//! A drill of the datagram link, with which some runs begin. Keepalives and timeouts end every stall sooner or later, so
-//! only a network that is fast and loses nothing shows whether the link recovers by itself.
+//! A drill of the datagram link, with which some runs begin. Keepalives and timeouts end every stall sooner or later,
+//! so only a network that is fast and loses nothing shows whether the link recovers by itself.
 
 use super::failover::{SHARD, STEP_NS};
 use super::plan::{DatagramPlan, MS, Plan};
