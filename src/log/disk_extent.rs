@@ -224,8 +224,8 @@ impl ReadRegion<'_> {
         previous: Option<BatchHeader>,
     ) -> Option<BatchHeader> {
         let elsewhere = previous.into_iter().flat_map(|_| batch::later_beginnings(u64::from(end.offset)));
-        let mut places = core::iter::once(u64::from(end.offset)).chain(elsewhere);
-        places.find_map(|offset| {
+        let places = core::iter::once(u64::from(end.offset)).chain(elsewhere);
+        let successors = places.filter_map(|offset| {
             let block = self.bytes_from(LogPosition { offset: u32::try_from(offset).ok()?, ..end });
             let block = block.get(..BLOCK_BYTES_MIN).unwrap_or(block);
             if block.len() < HEADER_BYTES {
@@ -236,7 +236,9 @@ impl ReadRegion<'_> {
                 return None;
             };
             previous.is_none_or(|previous| header.follows(&previous)).then_some(header)
-        })
+        });
+        // The header of a torn batch stays if its replacement begins at a larger block.
+        successors.max_by_key(|header| header.incarnation)
     }
 
     /// Returns the region's bytes from `place` on, or nothing if `place` is outside.

@@ -42,8 +42,6 @@ pub enum Input {
     },
     /// Ends this node's leadership although no successor has caught up. The others elect a leader at once.
     StepDown,
-    /// Ends this node's leadership, because it cannot read this entry and commits nothing without it.
-    Unreadable(Index),
     /// Requests the index at which a linearizable read may be answered (Ongaro's thesis, 6.4).
     ReadIndex(ReadId),
 }

@@ -60,8 +60,6 @@ pub(super) struct Progress {
     window_appends: usize,
     /// Rejections since the last acknowledgement that advanced.
     pub(super) rejections: u8,
-    /// The last entry that earlier leaders can have committed with this follower, as its rejections show.
-    pub(super) inherited_max: Index,
     /// The follower's last report; impaired until the first one.
     pub(super) fitness: Fitness,
     pub(super) heard_at: Time,
@@ -89,7 +87,6 @@ impl Progress {
             inflight_bytes: 0,
             window_appends: INITIAL_WINDOW,
             rejections: 0,
-            inherited_max: Index(u64::MAX),
             fitness: Fitness::Impaired,
             heard_at: now,
             round_echoed: 0,

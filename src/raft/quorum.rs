@@ -16,7 +16,7 @@ pub(super) fn reached_by_quorum<T: Copy + Ord + Default>(members: &Members, valu
 }
 
 /// Returns the highest value that a majority has reached, given one value per voter.
-pub(super) fn reached_by_majority<T: Copy + Ord + Default>(values: impl IntoIterator<Item = T>) -> T {
+fn reached_by_majority<T: Copy + Ord + Default>(values: impl IntoIterator<Item = T>) -> T {
     let mut sorted = [T::default(); VOTERS_MAX];
     let mut count = 0;
     for value in values {

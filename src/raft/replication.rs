@@ -221,10 +221,6 @@ impl Raft {
         if !is_reordered && follower.is_reject_new(rejected) {
             // The logs may agree before the first entry of this one.
             let agreed = self.log.terms().find_conflict_by_term(hint.index, hint.term).index.min(hint.index);
-            // The answer to an append of an earlier term has an empty hint, which says nothing about the log.
-            if hint != EntryId::default() {
-                follower.inherited_max = follower.inherited_max.min(agreed);
-            }
             if let Some(acknowledged) = follower.record_reject(rejected, agreed) {
                 self.contradictions += 1;
                 effects.lost_entries = Some(LostEntries { follower: from, acknowledged, missing: rejected });

@@ -32,6 +32,9 @@ const ATTACHED_TICKS: u32 = 10;
 /// Ticks without a commit after which a leader steps down, if a follower waits for an overdue entry.
 const STUCK_TICKS: u32 = 2;
 
+/// Election timeouts for which a leader that has stepped down leaves the election to the others.
+const ABSTAIN_TIMEOUTS: u32 = 4;
+
 /// Election timeouts between two attempts to transfer leadership. The shard accepts no records during an attempt.
 const RETRY_TIMEOUTS: u32 = 8;
 
@@ -165,8 +168,8 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, lane_fitness: Fi
 
 impl Shard {
     /// Lets another node lead, because this leader cannot read the entry `index`. A transfer needs a follower with that
-    /// entry. If the entry keeps everything from committing, the leader steps down. It drops the entry only if its
-    /// followers have shown that the entry is not committed.
+    /// entry. If the entry keeps everything from committing, the leader steps down. It still votes with the entry, so
+    /// the others elect a leader without the entry only if it cannot have committed.
     fn give_way<P: Platform>(&mut self, cx: &mut Context<P>, index: Index, state: &mut ImpairedShard) {
         let commit = self.raft.commit();
         let is_stuck = commit == state.commit && commit < self.raft.last().index;
@@ -176,7 +179,8 @@ impl Shard {
         let successor = self.raft.fit_transfer_targets(cx.now, false).into_iter().find(|node| holders.contains(*node));
         if state.stuck_ticks >= STUCK_TICKS && !self.is_only_elector(cx) {
             cx.observer.leadership_released(self.id, None, Impairment::LogDamaged);
-            self.step(cx, Input::Unreadable(index), &[]);
+            self.step(cx, Input::StepDown, &[]);
+            self.raft.extend_deadlines(ABSTAIN_TIMEOUTS * cx.options.election_timeout);
         } else if let Some(to) = successor.filter(|_| cx.now >= state.next_transfer) {
             state.next_transfer = cx.now.plus(RETRY_TIMEOUTS * cx.options.election_timeout);
             cx.observer.leadership_released(self.id, Some(to), Impairment::LogDamaged);

@@ -76,3 +76,18 @@ fn torn_batch_hides_no_proof_that_was_written_over_it() {
     assert_eq!(log.last(ShardId(1)), id(1, 2));
     assert_eq!(read_all(&mut log, 1, 1 << 20)[1], (1, b"acknowledged".to_vec()));
 }
+
+#[test]
+fn reads_pass_over_a_torn_batch_whose_replacement_begins_later() {
+    let pool = BufferPool::new(4);
+    let mut image = image_of(3, &pool);
+    image.flip_last(b"payload number 3");
+    let mut log = open(image, &pool).unwrap().0;
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    append_durably(&mut log, 1, 1, b"after the stop");
+    log.evict_durable();
+    let entries = read_all(&mut log, 1, 1 << 20);
+    assert_eq!((entries.len(), &entries[2].1[..]), (3, &b"after the stop"[..]));
+    assert!(!log.is_damaged());
+}

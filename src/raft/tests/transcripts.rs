@@ -20,7 +20,6 @@
 //! read-later ID NAME    requests a read without ending the turn
 //! transfer ID TO        transfers leadership to TO
 //! step-down ID          ends the node's leadership
-//! unreadable ID INDEX   reports to a leader that it cannot read this entry
 //! members ID 1,2,4      starts to change the voters
 //! members ID            takes the next step of that change, if one is due
 //! down ID PEER          reports to the node that its connection to PEER has closed
@@ -156,7 +155,6 @@ fn run(cluster: &mut Cluster, line: &str) -> Result<(), String> {
         }
         "transfer" => input(cluster, number(1)?, Input::Transfer { to: NodeId(number(2)?) }),
         "step-down" => input(cluster, number(1)?, Input::StepDown),
-        "unreadable" => input(cluster, number(1)?, Input::Unreadable(Index(number(2)?.into()))),
         "members" => {
             let parse =
                 |list: &&str| list.split(',').map(|id| Some(NodeId(id.parse().ok()?))).collect::<Option<NodeSet>>();
