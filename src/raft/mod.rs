@@ -40,7 +40,6 @@ mod rest;
 mod suspicion;
 mod terms;
 mod transfer;
-mod unreadable;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -230,7 +229,6 @@ impl Raft {
             Input::DurableVote(vote) => self.on_vote_durable(now, vote, effects),
             Input::Transfer { to } => self.on_transfer(now, to, effects),
             Input::StepDown => self.on_step_down(now, effects),
-            Input::Unreadable(index) => self.on_unreadable(now, index, effects),
             Input::ReadIndex(read) => self.on_read_index(read, effects),
         }
         if self.contradictions > contradictions
@@ -250,6 +248,11 @@ impl Raft {
     /// successor. A stalled node starts no elections: it could not win one, and might delay those of others.
     pub fn set_fitness(&mut self, fitness: Fitness) {
         self.fitness = fitness;
+    }
+
+    /// Starts no election before `until`, whatever terms this node sees meanwhile. It still votes.
+    pub(crate) fn abstain_until(&mut self, until: Time) {
+        self.abstains_until = until;
     }
 
     /// Reports from now on that this node cannot lead, because it is stopping. It still votes.

@@ -39,8 +39,7 @@ struct FaultBudget {
     duplicates: u32,
     crashes: u32,
     timeouts: u32,
-    /// Steps in which a node drops its committed entries, or a leader cannot read its first other entry.
-    losses: u32,
+    drops: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -71,7 +70,6 @@ enum Transition {
     ChangeVoters(usize),
     Written(usize),
     DropCommitted(usize),
-    Unreadable(usize),
     Deliver { message: usize, duplicate: bool },
     Crash { node: usize, kept: usize },
 }
@@ -97,7 +95,7 @@ struct Preparation {
 /// # Errors
 /// The first course that violates an invariant.
 pub fn explore(depth: u32) -> Result<Exploration, String> {
-    let mut explorer = Explorer::new(FaultBudget { proposals: 2, duplicates: 1, crashes: 1, timeouts: 3, losses: 0 });
+    let mut explorer = Explorer::new(FaultBudget { proposals: 2, duplicates: 1, crashes: 1, timeouts: 3, drops: 0 });
     let mut cluster = Preparation::new(3, None);
     explorer.explore("an empty cluster", &cluster, depth)?;
     cluster.run(&[Transition::TimeOut(0)], 0, &[1], Some(Role::Leader))?;
@@ -114,7 +112,7 @@ pub fn explore(depth: u32) -> Result<Exploration, String> {
 /// The first course that violates an invariant.
 pub fn explore_change(depth: u32) -> Result<Exploration, String> {
     use Transition::{ChangeVoters, TimeOut};
-    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 1, crashes: 1, timeouts: 1, losses: 0 });
+    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 1, crashes: 1, timeouts: 1, drops: 0 });
     for target in [[1, 2, 4], [2, 3, 4]] {
         let mut cluster = Preparation::new(4, Some(target.map(NodeId).into_iter().collect()));
         cluster.run(&[TimeOut(0)], 0, &[1, 2], None)?;
@@ -139,25 +137,18 @@ pub fn explore_change(depth: u32) -> Result<Exploration, String> {
     Ok(explorer.finish())
 }
 
-/// Explores all courses of `depth` steps of three nodes that drop committed entries, and whose leaders cannot read
-/// other entries.
+/// Explores all courses of `depth` steps of three nodes that drop committed entries.
 ///
-/// Starts when a new leader has an entry that it does not know as committed, when a former leader has a conflicting
-/// entry between its own base and its successor's, and when a leader's base arrives late.
+/// Starts when a former leader has a conflicting entry between its own base and its successor's, and when a leader's
+/// base arrives late.
 ///
 /// # Errors
 /// The first course that violates an invariant.
-pub fn explore_losses(depth: u32) -> Result<Exploration, String> {
+pub fn explore_bases(depth: u32) -> Result<Exploration, String> {
     use Transition::{DropCommitted, Propose, TimeOut};
-    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 0, crashes: 1, timeouts: 1, losses: 1 });
+    let mut explorer = Explorer::new(FaultBudget { proposals: 0, duplicates: 0, crashes: 1, timeouts: 1, drops: 1 });
     let mut cluster = Preparation::new(3, None);
     cluster.run(&[TimeOut(0)], 0, &[1, 2], None)?;
-
-    let mut inherited = cluster.clone();
-    inherited.run(&[Propose(0)], 0, &[1], None)?;
-    inherited.state.messages.clear();
-    let inherited = inherited.elect(1, [0, 2], Role::Leader)?;
-    explorer.explore("a leader with an inherited entry", &inherited, depth)?;
 
     cluster.run(&[DropCommitted(0), Propose(0)], 0, &[], None)?;
     cluster.state.messages.clear();
@@ -185,8 +176,7 @@ impl Preparation {
     fn new(nodes: usize, target: Option<NodeSet>) -> Preparation {
         let nodes = (0..nodes).map(|id| ModelNode::new(id, 3)).map(|node| (Rc::new(node.clone()), fingerprint(&node)));
         let plenty = u32::MAX;
-        let budget =
-            FaultBudget { proposals: plenty, duplicates: 0, crashes: plenty, timeouts: plenty, losses: plenty };
+        let budget = FaultBudget { proposals: plenty, duplicates: 0, crashes: plenty, timeouts: plenty, drops: plenty };
         let state = ClusterState { nodes: nodes.collect(), messages: Vec::new(), budget, target };
         Preparation { state, history: PathHistory::default() }
     }
@@ -299,11 +289,8 @@ fn steps(state: &ClusterState) -> Vec<Transition> {
         if target.is_some() && state.raft.role() == Role::Leader {
             steps.push(Transition::ChangeVoters(node));
         }
-        if budget.losses > 0 && state.can_drop() {
+        if budget.drops > 0 && state.can_drop() {
             steps.push(Transition::DropCommitted(node));
-        }
-        if budget.losses > 0 && state.raft.role() == Role::Leader && state.raft.commit() < state.last().index {
-            steps.push(Transition::Unreadable(node));
         }
         if budget.crashes > 0 {
             steps.push(Transition::Crash { node, kept: 0 });
@@ -323,7 +310,6 @@ fn apply(state: &mut ClusterState, step: Transition) {
         | Transition::ChangeVoters(node)
         | Transition::Written(node)
         | Transition::DropCommitted(node)
-        | Transition::Unreadable(node)
         | Transition::Crash { node, .. } => node,
         Transition::Deliver { message, .. } => messages[message].to,
     };
@@ -341,12 +327,8 @@ fn apply(state: &mut ClusterState, step: Transition) {
         Transition::ChangeVoters(_) => node.change_voters(target.unwrap_or_default()),
         Transition::Written(_) => node.complete_write(),
         Transition::DropCommitted(_) => {
-            budget.losses -= 1;
+            budget.drops -= 1;
             node.drop_committed()
-        }
-        Transition::Unreadable(_) => {
-            budget.losses -= 1;
-            node.step(Input::Unreadable(node.raft.commit().next()), &[])
         }
         Transition::Deliver { message, duplicate } => {
             let received = if duplicate {

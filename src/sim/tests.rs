@@ -155,8 +155,8 @@ fn no_short_course_of_a_change_of_voters_violates_an_invariant() {
 }
 
 #[test]
-fn no_short_course_with_dropped_or_unreadable_entries_violates_an_invariant() {
-    let explored = explore::explore_losses(3).unwrap();
+fn no_short_course_with_dropped_entries_violates_an_invariant() {
+    let explored = explore::explore_bases(4).unwrap();
     assert!(explored.states > 1_000, "{explored:?}");
 }
 

@@ -361,7 +361,7 @@ fn graphs(json: bool) -> bool {
 
 fn explore(depth: u32) -> bool {
     print_exploration("three nodes", || explore::explore(depth))
-        && print_exploration("dropped and unreadable entries", || explore::explore_losses(depth))
+        && print_exploration("dropped entries", || explore::explore_bases(depth))
         && print_exploration("a change of voters", || explore::explore_change(depth))
 }
 

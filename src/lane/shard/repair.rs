@@ -180,7 +180,7 @@ impl Shard {
         if state.stuck_ticks >= STUCK_TICKS && !self.is_only_elector(cx) {
             cx.observer.leadership_released(self.id, None, Impairment::LogDamaged);
             self.step(cx, Input::StepDown, &[]);
-            self.raft.extend_deadlines(ABSTAIN_TIMEOUTS * cx.options.election_timeout);
+            self.raft.abstain_until(cx.now.plus(ABSTAIN_TIMEOUTS * cx.options.election_timeout));
         } else if let Some(to) = successor.filter(|_| cx.now >= state.next_transfer) {
             state.next_transfer = cx.now.plus(RETRY_TIMEOUTS * cx.options.election_timeout);
             cx.observer.leadership_released(self.id, Some(to), Impairment::LogDamaged);

@@ -62,27 +62,56 @@ fn leader_steps_down_and_keeps_an_entry_that_no_majority_can_get() {
     assert_eq!((status.role, status.last.index, status.commit), (Role::Follower, Index(2), Index(1)));
 }
 
+/// Lets a leader append an entry that reaches no other node, and damages that entry.
+fn append_and_damage(trio: &mut Trio, node: usize) {
+    let Lane { shards, context: cx, .. } = &mut trio.lanes[node];
+    shards[0].append(cx, entry_of(&submit(1, b"needle")), b"needle"[..].into()).unwrap();
+    trio.isolate(node);
+    trio.run_for(TIMEOUT / 10);
+    trio.lanes[node].evict_durable();
+    trio.lanes[node].context.log.disk_mut().image.flip_last(b"needle");
+}
+
 /// Two leaders in turn have appended an entry that no other node has, and both entries are damaged. Neither node can
-/// lead with its entry, and neither votes for the third node, whose log is shorter.
+/// lead with its entry, and at first neither votes for the third node, whose log ends in an earlier term.
 #[test]
 fn shard_commits_again_after_two_leaders_have_lost_uncommitted_entries() {
+    let last = |trio: &Trio, node| trio.statuses(node).next().unwrap().last;
     let mut trio = Trio::new(1, NodeSet::default());
     trio.drops_entries_of = Some(ShardId(0));
-    for node in [0, 1] {
-        let Lane { shards, context: cx, .. } = &mut trio.lanes[node];
-        shards[0].append(cx, entry_of(&submit(1, b"needle")), b"needle"[..].into()).unwrap();
-        trio.isolate(node);
-        trio.run_for(TIMEOUT / 10);
-        trio.lanes[node].evict_durable();
-        trio.lanes[node].context.log.disk_mut().image.flip_last(b"needle");
-        if node == 0 {
-            let Lane { shards, context: cx, .. } = &mut trio.lanes[1];
-            let message = Message::TimeoutNow { term: shards[0].raft.term() };
-            shards[0].step(cx, Input::Peer { from: NodeId(1), message }, &[]);
-            trio.run_until(TIMEOUT, |trio| trio.leads_all(1));
-        }
-    }
-    trio.cuts.clear();
+    append_and_damage(&mut trio, 0);
+    let Lane { shards, context: cx, .. } = &mut trio.lanes[1];
+    shards[0].step(cx, Input::Peer { from: NodeId(1), message: Message::TimeoutNow { term: Term(1) } }, &[]);
+    trio.run_until(TIMEOUT, |trio| trio.leads_all(1));
+    append_and_damage(&mut trio, 1);
+
+    trio.run_until(20 * TIMEOUT, |trio| last(trio, 0).term > Term(2));
+    trio.isolate(0);
+    trio.run_until(20 * TIMEOUT, |trio| last(trio, 1).term > last(trio, 0).term);
     trio.drops_entries_of = None;
-    trio.run_until(20 * TIMEOUT, |trio| (0..3).flat_map(|node| trio.statuses(node)).all(|it| it.commit > Index(2)));
+    trio.run_until(20 * TIMEOUT, |trio| last(trio, 2).term == Term(2));
+    assert!(last(&trio, 2) < last(&trio, 0) && last(&trio, 2) < last(&trio, 1));
+
+    trio.cuts.clear();
+    trio.run_until(40 * TIMEOUT, |trio| (0..3).flat_map(|node| trio.statuses(node)).all(|it| it.commit > Index(1)));
+}
+
+/// The follower that is asked to lead loses its election, because its log is short. Its term reaches the former leader.
+#[test]
+fn former_leader_with_a_damaged_entry_abstains_although_the_term_rises() {
+    let mut bench = damaged_leader(&[]);
+    while bench.lane.status(ShardId(0)).unwrap().role == Role::Leader {
+        turn_with_lagging_peer(&mut bench, &[]);
+    }
+    let last = EntryId { term: Term(1), index: Index(1) };
+    bench.deliver(THREE, &Message::RequestVote { term: Term(2), last, transfer: true }, &[]);
+    let mut abstained = Duration::ZERO;
+    while !bench.sent().iter().any(|(_, message)| matches!(message, Message::PreVote { .. })) {
+        assert!(abstained < 10 * TIMEOUT, "the node never starts an election again");
+        bench.advance_clock(TIMEOUT / 10);
+        abstained += TIMEOUT / 10;
+        bench.turn().unwrap();
+    }
+    assert_eq!(bench.lane.status(ShardId(0)).unwrap().term, Term(2));
+    assert!(abstained > 3 * TIMEOUT, "{abstained:?}");
 }
