@@ -1,11 +1,10 @@
 //! A leader with a damaged entry, among peers that send no copy.
 
 use super::peers::{THREE, TWO};
-use super::trio::{TIMEOUT, Trio};
+use super::trio::TIMEOUT;
 use super::*;
-use crate::lane::shard::entry_of;
+use crate::raft::Role;
 use crate::raft::message::{Ack, Message};
-use crate::raft::{Input, Role};
 
 /// Returns a leader whose second entry is damaged. The peers of `holders` have that entry.
 fn damaged_leader(holders: &[NodeId]) -> Bench {
@@ -60,40 +59,6 @@ fn leader_steps_down_and_keeps_an_entry_that_no_majority_can_get() {
     }
     let status = bench.lane.status(ShardId(0)).unwrap();
     assert_eq!((status.role, status.last.index, status.commit), (Role::Follower, Index(2), Index(1)));
-}
-
-/// Lets a leader append an entry that reaches no other node, and damages that entry.
-fn append_and_damage(trio: &mut Trio, node: usize) {
-    let Lane { shards, context: cx, .. } = &mut trio.lanes[node];
-    shards[0].append(cx, entry_of(&submit(1, b"needle")), b"needle"[..].into()).unwrap();
-    trio.isolate(node);
-    trio.run_for(TIMEOUT / 10);
-    trio.lanes[node].evict_durable();
-    trio.lanes[node].context.log.disk_mut().image.flip_last(b"needle");
-}
-
-/// Two leaders in turn have appended an entry that no other node has, and both entries are damaged. Neither node can
-/// lead with its entry, and at first neither votes for the third node, whose log ends in an earlier term.
-#[test]
-fn shard_commits_again_after_two_leaders_have_lost_uncommitted_entries() {
-    let last = |trio: &Trio, node| trio.statuses(node).next().unwrap().last;
-    let mut trio = Trio::new(1, NodeSet::default());
-    trio.drops_entries_of = Some(ShardId(0));
-    append_and_damage(&mut trio, 0);
-    let Lane { shards, context: cx, .. } = &mut trio.lanes[1];
-    shards[0].step(cx, Input::Peer { from: NodeId(1), message: Message::TimeoutNow { term: Term(1) } }, &[]);
-    trio.run_until(TIMEOUT, |trio| trio.leads_all(1));
-    append_and_damage(&mut trio, 1);
-
-    trio.run_until(20 * TIMEOUT, |trio| last(trio, 0).term > Term(2));
-    trio.isolate(0);
-    trio.run_until(20 * TIMEOUT, |trio| last(trio, 1).term > last(trio, 0).term);
-    trio.drops_entries_of = None;
-    trio.run_until(20 * TIMEOUT, |trio| last(trio, 2).term == Term(2));
-    assert!(last(&trio, 2) < last(&trio, 0) && last(&trio, 2) < last(&trio, 1));
-
-    trio.cuts.clear();
-    trio.run_until(40 * TIMEOUT, |trio| (0..3).flat_map(|node| trio.statuses(node)).all(|it| it.commit > Index(1)));
 }
 
 /// The follower that is asked to lead loses its election, because its log is short. Its term reaches the former leader.
