@@ -423,6 +423,8 @@ fn one_sealed_node(name: &str) -> (Cluster, PathBuf) {
     secure(&mut cluster, NodeId(1), &directory, true);
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
+    // The start ends with this thread. A node that lacks descriptors before that fails to start.
+    thread_of_node(&cluster, "reload");
     (cluster, directory)
 }
 
