@@ -55,6 +55,12 @@ impl ClientTransport for SimClientTransport {
         env.send_to_client(self.node, client, ClientInput::Frame(to, bytes));
     }
 
+    fn is_attached(&self, client: ClientId) -> bool {
+        let env = self.env.borrow();
+        let connections = &env.nodes[self.node].connections;
+        connections.iter().any(|(id, owner)| *id == client && env.attached_clients.contains(owner))
+    }
+
     fn close(&mut self, client: ClientId, why: &str) {
         let mut env = self.env.borrow_mut();
         let node = self.node + 1;

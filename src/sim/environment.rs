@@ -162,6 +162,8 @@ pub(super) struct Environment {
     /// The last arrival on each connection, per direction.
     pub(super) last_arrival_ns: Vec<u64>,
     pub(super) next_connection: u64,
+    /// The clients that share memory with their node.
+    pub(super) attached_clients: core::ops::Range<usize>,
     pub(super) lifelines: Vec<SimLifelines>,
     /// Whether the network has no more random faults. Cut links stay cut.
     pub(super) calm: bool,
@@ -191,6 +193,7 @@ impl Environment {
             sequence: 0,
             last_arrival_ns: Vec::new(),
             next_connection: 1,
+            attached_clients: 0..0,
             lifelines: Vec::new(),
             calm: false,
             pending_isolation: None,

@@ -43,6 +43,8 @@ pub struct WatermarkTable {
     /// A log fills up with entries that no checkpoint of this node covers.
     is_log_filling: CachePadded<AtomicBool>,
     has_damaged_checkpoint: AtomicBool,
+    /// The number of lanes that cannot scan a stream, because an entry is damaged.
+    stuck_scans: AtomicU32,
 }
 
 /// The state of all registered streams, from one consistent view.
@@ -118,6 +120,7 @@ impl WatermarkTable {
             checkpoints: CachePadded::default(),
             is_log_filling: CachePadded::default(),
             has_damaged_checkpoint: AtomicBool::new(false),
+            stuck_scans: AtomicU32::new(0),
         }
     }
 
@@ -215,6 +218,21 @@ impl WatermarkTable {
     /// Returns whether the node's newest checkpoint was found to be damaged, and no sound checkpoint has replaced it.
     pub fn has_damaged_checkpoint(&self) -> bool {
         self.has_damaged_checkpoint.load(Ordering::Relaxed)
+    }
+
+    /// Reports that the scan of a lane has become stuck at a damaged entry, or that it continues.
+    pub(crate) fn count_stuck_scan(&self, is_stuck: bool) {
+        if is_stuck {
+            self.stuck_scans.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.stuck_scans.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the position of a stream stands still on this node, because an entry is damaged.
+    #[inline]
+    pub(crate) fn has_stuck_scan(&self) -> bool {
+        self.stuck_scans.load(Ordering::Relaxed) > 0
     }
 
     /// Opens this epoch. Called by the registry shard's lane, before it publishes the registry stream's position.

@@ -2,7 +2,9 @@
 //! peers, and gives up a leadership that needs an entry which no peer supplies.
 //!
 //! Every peer is asked, whether it leads or follows. Entries with the same shard, term and index are equal, so a copy
-//! need not be committed. Without damage on any node, a turn pays three comparisons for this module.
+//! need not be committed. Without damage on any node, a turn pays four comparisons for this module.
+//!
+//! A node that cannot scan one stream sees no further end of an epoch. It therefore gives up all its streams.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -49,6 +51,8 @@ pub(crate) struct LaneRepairs {
     requests: Vec<(NodeId, ShardId, EntryId)>,
     /// Shards with an overdue entry.
     impaired: Vec<ImpairedShard>,
+    /// Whether the scan of a stream of this lane waits for an overdue entry.
+    has_stuck_scan: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -93,11 +97,29 @@ pub(crate) fn poll<P: Platform>(
     if !cx.repairs.requests.is_empty() {
         answer_requests(shards, cx, link);
     }
-    if cx.log.has_repairs() || !cx.repairs.impaired.is_empty() {
+    if cx.log.has_repairs() || !cx.repairs.impaired.is_empty() || is_any_scan_stuck(cx) {
         if cx.now >= cx.repairs.next_tick {
             tick(shards, cx, health.impairment().map_or(Fitness::Fit, Impairment::fitness));
         }
         request_copies(cx, link);
+    }
+}
+
+/// Whether the scan of a stream waits for an overdue entry, in any lane of this node.
+#[inline]
+fn is_any_scan_stuck<P: Platform>(cx: &Context<P>) -> bool {
+    cx.streams.as_ref().is_some_and(|streams| streams.table.has_stuck_scan())
+}
+
+/// Tells the other lanes whether a scan of this lane is stuck.
+fn report_stuck_scan<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
+    let Some(streams) = &cx.streams else { return };
+    let is_stuck = shards.iter().any(|shard| {
+        let ticks = shard.stream.unreadable_next(shard.id, &cx.log);
+        cx.is_stream(shard.id) && ticks.is_some_and(|ticks| ticks >= OVERDUE_TICKS)
+    });
+    if core::mem::replace(&mut cx.repairs.has_stuck_scan, is_stuck) != is_stuck {
+        streams.table.count_stuck_scan(is_stuck);
     }
 }
 
@@ -148,7 +170,12 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, lane_fitness: Fi
     for impaired in &before {
         shards[impaired.position].raft.set_fitness(lane_fitness);
     }
-    for shard in shards.iter_mut().filter(|shard| overdue.iter().any(|damage| damage.shard == shard.id)) {
+    report_stuck_scan(shards, cx);
+    for shard in shards {
+        let misses_epochs = is_any_scan_stuck(cx) && cx.is_stream(shard.id);
+        if !misses_epochs && overdue.iter().all(|damage| damage.shard != shard.id) {
+            continue;
+        }
         // A resting shard reports nothing.
         shard.wake(cx);
         shard.raft.set_fitness(lane_fitness.max(Fitness::Impaired));
@@ -156,7 +183,7 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, lane_fitness: Fi
         let earlier = before.iter().find(|it| it.position == position).copied();
         let mut impaired = earlier.unwrap_or(ImpairedShard { position, ..ImpairedShard::default() });
         let needed = overdue.iter().filter(|damage| damage.shard == shard.id && damage.is_needed);
-        match needed.map(|damage| damage.first).max() {
+        match needed.map(|damage| damage.first).max().or(misses_epochs.then_some(Index::ZERO)) {
             Some(index) if shard.raft.role() == Role::Leader => shard.give_way(cx, index, &mut impaired),
             _ => impaired.stuck_ticks = 0,
         }
@@ -203,7 +230,15 @@ impl Shard {
         }
         let is_overdue = self.is_repair_overdue(cx, read.from, is_attached);
         if is_overdue {
-            cx.clients.answer(read.client, read.request, Outcome::Busy(BusyReason::Damaged));
+            let is_engine = is_attached && cx.is_stream(self.id) && !cx.clients.is_gateway(read.client);
+            let is_saved = cx.streams.as_ref().is_some_and(|streams| streams.table.saved(self.id) >= read.from);
+            // The peers may have dropped the entry. An engine then continues from the checkpoint that covers it.
+            let outcome = if is_engine && is_saved {
+                Outcome::Compacted { first: read.from.next() }
+            } else {
+                Outcome::Busy(BusyReason::Damaged)
+            };
+            cx.clients.answer(read.client, read.request, outcome);
         }
         is_overdue
     }

@@ -104,6 +104,8 @@ struct MockConnections {
     dropped: Vec<ClientId>,
     /// Clients that take no replies.
     clogged: Vec<ClientId>,
+    /// Clients that share memory with the node.
+    attached: Vec<ClientId>,
     /// Clients whose eviction was requested, and whether they were idle.
     yielded: Vec<(ClientId, bool)>,
 }
@@ -160,6 +162,10 @@ impl ClientTransport for MockClientTransport {
     fn send_capacity(&mut self, to: ClientId) -> usize {
         if self.0.borrow().clogged.contains(&to) { 0 } else { usize::MAX }
     }
+    fn is_attached(&self, client: ClientId) -> bool {
+        self.0.borrow().attached.contains(&client)
+    }
+
     fn close(&mut self, client: ClientId, _: &str) {
         self.0.borrow_mut().dropped.push(client);
     }

@@ -1,10 +1,13 @@
 //! A leader with a damaged entry, among peers that send no copy.
 
+use alloc::sync::Arc;
+
 use super::peers::{THREE, TWO};
 use super::trio::TIMEOUT;
 use super::*;
 use crate::raft::Role;
 use crate::raft::message::{Ack, Message};
+use crate::watermark::table::WatermarkTable;
 
 /// Returns a leader whose second entry is damaged. The peers of `holders` have that entry.
 fn damaged_leader(holders: &[NodeId]) -> Bench {
@@ -79,4 +82,66 @@ fn former_leader_with_a_damaged_entry_abstains_although_the_term_rises() {
     }
     assert_eq!(bench.lane.status(ShardId(0)).unwrap().term, Term(2));
     assert!(abstained > 3 * TIMEOUT, "{abstained:?}");
+}
+
+#[test]
+fn engine_is_sent_to_the_checkpoint_that_covers_an_irreparable_entry() {
+    let mut bench = Bench::new();
+    bench.send(ALICE, &[Request::Submit(submit(1, b"needle"))]);
+    assert_eq!(bench.run_and_receive(ALICE), [committed(1, 2)]);
+    let table = Arc::new(WatermarkTable::new(1));
+    bench.lane.serve_engine(Arc::clone(&table));
+    bench.lane.evict_durable();
+    bench.disk().image.flip_last(b"needle");
+    bench.transport.0.borrow_mut().attached.push(BOB);
+    let damaged = Outcome::Busy(BusyReason::Damaged);
+    let compacted = Outcome::Compacted { first: Index(3) };
+    for (client, saved, outcome) in [(BOB, 1, damaged), (BOB, 2, compacted), (ALICE, 2, damaged)] {
+        table.set_saved([(ShardId(0), Index(saved))].into_iter());
+        let read = Request::Read { request: 2, shard: ShardId(0), from: Index(2), bytes_max: 4096, wait: true };
+        bench.send(client, &[read]);
+        bench.run_turns(200, &[]);
+        assert_eq!(bench.received(client), [(2, outcome)], "{client:?} with a checkpoint up to {saved}");
+    }
+}
+
+/// Returns whether the leader of shard 1 begins a transfer within a second.
+fn gives_up_second_stream(bench: &mut Bench) -> bool {
+    (0..100).any(|_| {
+        bench.run_turns(1, &[TWO, THREE]);
+        bench.lane.shards[1].raft.transfer_target().is_some()
+    })
+}
+
+#[test]
+fn node_that_cannot_scan_one_stream_gives_up_the_others() {
+    let mut bench = Bench::with_shards(3, 2, 16).elected();
+    let marks = [*b"session!", *b"serialno", *b"timestmp"];
+    let [session, serial, timestamp] = marks.map(u64::from_le_bytes);
+    let marked = SubmitRequest { session, serial, timestamp: Timestamp(timestamp), ..submit(1, b"record") };
+    bench.send(ALICE, &[Request::Submit(marked)]);
+    bench.run_turns(4, &[TWO, THREE]);
+    bench.lane.evict_durable();
+    for mark in marks {
+        bench.disk().image.flip_last(&mark);
+    }
+    let table = Arc::new(WatermarkTable::new(2));
+    bench.lane.serve_engine(Arc::clone(&table));
+    bench.lane.context.due_streams.insert_all();
+    assert!(gives_up_second_stream(&mut bench));
+    assert!(table.has_stuck_scan(), "the other lanes learn of it");
+}
+
+#[test]
+fn lane_gives_up_its_streams_while_the_scan_of_another_lane_is_stuck() {
+    let mut bench = Bench::with_shards(3, 2, 16).elected();
+    let table = Arc::new(WatermarkTable::new(2));
+    bench.lane.serve_engine(Arc::clone(&table));
+    assert!(!gives_up_second_stream(&mut bench));
+    table.count_stuck_scan(true);
+    assert!(gives_up_second_stream(&mut bench));
+    assert!(!bench.lane.shards[1].raft.is_fit());
+    table.count_stuck_scan(false);
+    bench.run_turns(20, &[TWO, THREE]);
+    assert!(bench.lane.shards[1].raft.is_fit());
 }

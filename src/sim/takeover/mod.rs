@@ -97,6 +97,7 @@ impl SimTakeovers {
         let first_client = env.oracle.submits.len();
         let nodes = if plan.has_takeover() { plan.nodes } else { 0 };
         env.oracle.submits.resize(first_client + nodes * CONNECTIONS, Vec::new());
+        env.attached_clients = first_client..first_client + nodes * CONNECTIONS;
         for node in 0..nodes {
             env.schedule(
                 random.below(plan.election_ns),

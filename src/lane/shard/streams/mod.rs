@@ -115,6 +115,15 @@ impl ShardStream {
         self.leader = (role == Role::Leader).then(|| StreamLeader::new(last));
     }
 
+    /// Returns for how many ticks of repair the next header to scan has been unreadable, if it is.
+    pub(crate) fn unreadable_next<D: Disk>(&self, shard: ShardId, log: &Log<D>) -> Option<u32> {
+        let next = self.scanned.next();
+        if next < log.first(shard) || next > log.last(shard).index {
+            return None;
+        }
+        log.unreadable_ticks(shard, next).filter(|_| log.unreadable_header(shard, next).is_none())
+    }
+
     fn publish(&self, shard: ShardId, table: &WatermarkTable) {
         if table.open_epoch() >= self.published_from {
             table.publish(shard, &self.position);
