@@ -10,6 +10,7 @@ pub(crate) mod heap;
 #[cfg(feature = "node")]
 pub(crate) mod pci;
 pub mod reactor;
+pub(crate) mod socket_holder;
 pub(crate) mod spin;
 pub(crate) mod text_file;
 #[cfg(feature = "node")]

@@ -130,7 +130,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ring/memory.rs",
     "src/ring/mod.rs",
     "src/ring/shared.rs",
-    "src/node/lifelines/holder.rs",
+    "src/os/socket_holder.rs",
     "src/os/time_slice.rs",
     "src/types/checksum.rs",
     "src/types/shared.rs",

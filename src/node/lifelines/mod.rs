@@ -7,8 +7,6 @@
 //!
 //! A lifeline goes to the peer's port for clients, which exists with every link. `lane/lifelines.rs` is its other end.
 
-mod holder;
-
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -17,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
-use self::holder::SocketHolder;
 use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
 use super::tls::dial;
 use crate::address::Address;
 use crate::logging::log_info;
 use crate::os::affinity::use_all_cores;
+use crate::os::socket_holder::SocketHolder;
 use crate::types::NodeId;
 use crate::wire::hello::{Extensions, LIFELINES_SINCE};
 use crate::wire::identity::Identity;

@@ -6,8 +6,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::TcpStream;
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::sync::mpsc::channel;
 
 use rustix::event::{PollFd, PollFlags, poll};
@@ -19,13 +18,13 @@ use rustix::net::{
 
 /// Handle of the thread. Dropping it ends the thread, which closes its sockets in order.
 #[derive(Debug)]
-pub(super) struct SocketHolder {
+pub(crate) struct SocketHolder {
     control: OwnedFd,
 }
 
 impl SocketHolder {
     /// Starts the thread. It calls `on_end` with the token of each socket that the other end or the network has closed.
-    pub(super) fn start(on_end: impl Fn(u64) + Send + 'static) -> io::Result<SocketHolder> {
+    pub(crate) fn start(on_end: impl Fn(u64) + Send + 'static) -> io::Result<SocketHolder> {
         let (control, theirs) =
             net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let number = theirs.as_raw_fd();
@@ -43,7 +42,7 @@ impl SocketHolder {
     }
 
     /// Moves a socket to the thread, which makes its close an orderly one.
-    pub(super) fn hold(&self, socket: TcpStream, token: u64) -> io::Result<()> {
+    pub(crate) fn hold(&self, socket: impl AsFd, token: u64) -> io::Result<()> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let descriptors = [socket.as_fd()];
@@ -133,7 +132,7 @@ fn receive(control: &OwnedFd) -> Result<(u64, Option<OwnedFd>), Errno> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::io::Read as _;
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
     use std::os::unix::net::UnixStream;
     use std::time::Duration;
 
