@@ -124,7 +124,8 @@ inline void register_for_leader_par_id_return(plimsoll::mako::WatermarkCallback 
 
 /// Registers a follower's callback that can defer logs, as `register_for_leader_par_id_return` describes. Before a mark,
 /// and before leadership is announced, the newest deferred log is offered again until the callback has replayed what all
-/// partitions have passed. The other deferred logs are void at a new leader's epoch mark, and are dropped.
+/// partitions have passed: the cut. A deferred log with transactions on both sides of the cut is first split into two logs
+/// with the same slot. The deferred logs after the cut are void at a new leader's epoch mark, and are dropped.
 inline void register_for_follower_par_id_return(plimsoll::mako::WatermarkCallback callback, uint32_t par_id) {
     plimsoll::mako::replication().listen(par_id, false, plimsoll::mako::Callback::watermark(std::move(callback)));
 }

@@ -1,12 +1,14 @@
 // A process that uses the drop-in as Mako does, for scenarios.py. It reads commands, and prints a line for each event.
 //
 // Like Mako, it ignores the results of setup2 and of its submits. A thread advances its watermark, and the follower's
-// callback replays deferred logs only when it is called. A log consists of its trailer.
+// callback replays deferred logs only when it is called. It replays a log as a whole or not at all. The
+// command `log` submits only a trailer, and `batch` submits transactions.
 #include <algorithm>
 #include <atomic>
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
+#include <cstring>
 #include <iostream>
 #include <mutex>
 #include <string>
@@ -32,6 +34,26 @@ void say(const Words &...words) {
 }
 
 void pause_for(int milliseconds) { std::this_thread::sleep_for(std::chrono::milliseconds(milliseconds)); }
+
+/// Returns a transaction in Mako's format. The length and the bytes of its writes depend on its commit id.
+std::string transaction(uint32_t id) {
+    const uint32_t length = id % 7;
+    std::string bytes(10, '\0');
+    std::memcpy(bytes.data(), &id, sizeof id);
+    std::memcpy(bytes.data() + 6, &length, sizeof length);
+    return bytes.append(length, static_cast<char>(id));
+}
+
+void replay_transactions(int partition, const char *log, int len) {
+    for (std::string rest(log, static_cast<size_t>(len) - 8); !rest.empty();) {
+        uint32_t id = 0;
+        std::memcpy(&id, rest.data(), std::min(sizeof id, rest.size()));
+        const std::string expected = transaction(id);
+        if (rest.compare(0, expected.size(), expected) != 0) std::abort();
+        rest.erase(0, expected.size());
+        say("transaction", partition, id);
+    }
+}
 
 class Engine {
   public:
@@ -64,6 +86,7 @@ class Engine {
             return static_cast<int>(Status::ending);
         }
         const bool defers = replays && timestamp > watermark_;
+        if (replays && !defers) replay_transactions(partition, log, len);
         say(defers ? "deferred" : (replays ? "replayed" : "own"), partition, timestamp);
         return static_cast<int>(timestamp * 10) + static_cast<int>(defers ? Status::safety_fail : Status::replay_done);
     }
@@ -73,6 +96,7 @@ class Engine {
   private:
     void replay_deferred(int partition, Unreplayed &deferred) const {
         for (; !deferred.empty() && static_cast<uint32_t>(std::get<0>(deferred.front())) <= watermark_; deferred.pop()) {
+            replay_transactions(partition, std::get<4>(deferred.front()), std::get<3>(deferred.front()));
             say("replayed", partition, std::get<0>(deferred.front()));
             std::free(const_cast<char *>(std::get<4>(deferred.front())));
         }
@@ -83,9 +107,10 @@ class Engine {
     uint32_t watermark_ = 0;
 };
 
-bool add(uint32_t partition, uint32_t timestamp) {
+bool add(uint32_t partition, uint32_t timestamp, std::string log = "") {
     const uint32_t trailer[] = {timestamp, 0};
-    return add_log_to_nc(reinterpret_cast<const char *>(trailer), sizeof trailer, partition);
+    log.append(reinterpret_cast<const char *>(trailer), sizeof trailer);
+    return add_log_to_nc(log.data(), static_cast<int>(log.size()), partition);
 }
 
 /// Submits the timestamps 1, 2, 3.. to the partitions in turn.
@@ -99,11 +124,30 @@ uint32_t read_number() {
     return number;
 }
 
+/// Reads the number of transactions and their commit ids, and submits them as one log.
+void add_batch(uint32_t partition) {
+    std::string log;
+    uint32_t highest = 0;
+    for (uint32_t left = read_number(); left > 0; --left) {
+        const uint32_t id = read_number();
+        highest = std::max(highest, id);
+        log += transaction(id);
+    }
+    add(partition, highest, log);
+}
+
 void execute(const std::string &command, Engine &engine, uint32_t partitions) {
     if (command == "log") {
         const uint32_t partition = read_number();
         const uint32_t timestamp = read_number();
         say(add(partition, timestamp) ? "accepted" : "refused", partition, timestamp);
+    } else if (command == "batch") {
+        add_batch(read_number());
+    } else if (command == "foreign") {
+        const uint32_t partition = read_number();
+        add(partition, read_number(), "not a transaction");
+    } else if (command == "end-one") {
+        add_log_to_nc("", 0, read_number());
     } else if (command == "too-long") {
         const std::string log(size_t{64} << 20, 'l');
         add_log_to_nc(log.data(), static_cast<int>(log.size()), 0);

@@ -89,6 +89,10 @@ def next_leader(processes):
     return await_that("a new leader", lambda: [process for process in processes if process.lines("election 1")])[0]
 
 
+def batch(partition, *ids):
+    return " ".join(map(str, ["batch", partition, len(ids), *ids]))
+
+
 def late_followers_get_the_whole_run_and_the_next_run_begins_afresh(cluster):
     cluster.lay_out(3, 2)
     for run in (1, 2):
@@ -162,6 +166,58 @@ def survivors_cut_alike_and_leadership_moves_on_request_after_the_replay(cluster
     assert 30 not in again.timestamps("replayed")
 
 
+def takeover_keeps_every_transaction_up_to_the_cut(cluster):
+    leader, *followers = cluster.start_three()
+    # The cut is 50. Several threads fill the logs of partition 1, so their ids overlap.
+    leader.send(batch(0, 10, 30, 50), batch(1, 20, 80, 40), batch(1, 45), batch(1, 50, 70), batch(1, 60))
+    leader.send("outcomes 0", "outcomes 1")
+    leader.expect("outcomes 0 1 0 0 0", "outcomes 1 4 0 0 0")
+    leader.kill()
+    answered = [10, 20, 30, 40, 45, 50, 50]
+    successor = next_leader(followers)
+    assert successor.timestamps("transaction") == answered
+    successor.send("mark", batch(0, 91), batch(1, 101), "end")
+    for follower in followers:
+        follower.expect("end 0", "end 1")
+        assert follower.timestamps("transaction") == answered + ([] if follower is successor else [91, 101])
+        assert "partition 1: 3 deferred logs were dropped" in follower.errors()
+
+
+def split_log_is_replayed_once_if_the_new_leader_marks_no_epoch(cluster):
+    leader, *followers = cluster.start_three()
+    leader.send(batch(0, 10, 30), batch(1, 20, 40), "outcomes 0", "outcomes 1")
+    leader.expect("outcomes 0 1 0 0 0", "outcomes 1 1 0 0 0")
+    leader.kill()
+    successor = next_leader(followers)
+    assert successor.timestamps("transaction") == [10, 20, 30]
+    successor.send("log 0 50", "log 1 60", "end")
+    for follower in followers:
+        follower.expect("end 0", "end 1")
+        assert follower.timestamps("transaction") == [10, 20, 30, 40] and not follower.lines("backwards")
+
+
+def unfinished_run_keeps_every_transaction_up_to_the_cut(cluster):
+    leader, *followers = cluster.start_three()
+    leader.send(batch(0, 10, 30), batch(1, 20, 40))
+    followers[0].expect("deferred 0 30", "deferred 1 40")
+    followers[0].stop()
+    leader.send("end-one 1")
+    followers[1].expect("end 1")
+    for follower in followers:
+        assert follower.timestamps("transaction 1") == [20]
+
+
+def log_in_another_format_is_dropped_whole_with_the_reason(cluster):
+    leader, *followers = cluster.start_three()
+    leader.send("log 0 10", "foreign 1 20", "outcomes 0", "outcomes 1")
+    leader.expect("outcomes 0 1 0 0 0", "outcomes 1 1 0 0 0")
+    leader.kill()
+    next_leader(followers).send("mark")
+    for follower in followers:
+        follower.expect("mark 1 0")
+        follower.expect_error("only logs in Mako's format can be split")
+
+
 def lost_log_is_counted_and_fences_all_partitions_until_a_new_epoch(cluster):
     cluster.lay_out(1, 2)
     process = cluster.start("localhost")
@@ -195,6 +251,10 @@ SCENARIOS = [
     late_followers_get_the_whole_run_and_the_next_run_begins_afresh,
     paused_leader_leaves_no_gap_and_ends,
     survivors_cut_alike_and_leadership_moves_on_request_after_the_replay,
+    takeover_keeps_every_transaction_up_to_the_cut,
+    split_log_is_replayed_once_if_the_new_leader_marks_no_epoch,
+    unfinished_run_keeps_every_transaction_up_to_the_cut,
+    log_in_another_format_is_dropped_whole_with_the_reason,
     lost_log_is_counted_and_fences_all_partitions_until_a_new_epoch,
     new_run_on_an_interrupted_one_ends_with_the_reason,
 ]

@@ -47,6 +47,46 @@ void packed_answers() {
     CHECK(trailer_timestamp("xx\x01\x02\x00\x00zzzz", 10) == 0x201u);
 }
 
+std::string word(uint32_t number) { return {reinterpret_cast<const char *>(&number), sizeof number}; }
+
+std::string transaction(uint32_t id, const std::string &writes) {
+    return word(id) + "nn" + word(static_cast<uint32_t>(writes.size())) + writes;
+}
+
+void split_logs() {
+    const uint32_t high = 4'000'000'000;
+    const std::string log = transaction(10, "a") + transaction(high, "bcd") + transaction(20, "") + word(high) + "time";
+    const Transactions parsed = Transactions::parse(log, high).value();
+    CHECK(parsed.has_any_up_to(10) && !parsed.has_any_up_to(9));
+    CHECK(parsed.select(0, 20).timestamp == 20);
+    CHECK(parsed.select(0, 20).bytes == transaction(10, "a") + transaction(20, "") + word(20) + "time");
+    CHECK(parsed.select(21, UINT32_MAX).bytes == transaction(high, "bcd") + word(high) + "time");
+    CHECK(!Transactions::parse(log, 20));
+    for (size_t length = 0; length < log.size(); ++length) CHECK_QUIETLY(!Transactions::parse(log.substr(0, length), high));
+    CHECK(!Transactions::parse(word(5) + "nn" + word(UINT32_MAX) + word(5) + "time", 5));
+    CHECK(!Transactions::parse(transaction(5, "") + "x" + word(5) + "time", 5));
+    CHECK(!Transactions::parse(std::string(20, '\0') + word(5) + "time", 5));
+}
+
+/// A split adds a trailer. The full queue must still keep a log that is offered again.
+void split_of_a_full_queue() {
+    Listeners listeners;
+    const auto defer_all = [](const char *&log, int len, int, int, Unreplayed &) {
+        return static_cast<int>(trailer_timestamp(log, len).value() * 10 + 3);
+    };
+    listeners.set(0, false, Callback::watermark(defer_all));
+    const std::atomic<bool> is_stopping{false};
+    Partition partition(0, listeners, is_stopping);
+    const std::string writes(deferred_bytes_max / 8 - 28, 'w');
+    for (uint32_t id = 10; id <= 80; id += 10) {
+        partition.offer(transaction(id - 1, writes) + transaction(id, "") + word(id) + "time", false);
+    }
+    CHECK(partition.deferred_bytes == deferred_bytes_max);
+    partition.split_deferred(19);
+    partition.offer_again(false);
+    CHECK(partition.deferred() == 9 && partition.deferred_bytes == deferred_bytes_max + 8);
+}
+
 /// Returns a socket connected to the first partition's listener.
 int connected() {
     const int client = socket(AF_INET, SOCK_STREAM, 0);
@@ -150,6 +190,8 @@ void files(const char *directory) {
 int main(int argc, char **argv) {
     if (argc != 2) return 2;
     packed_answers();
+    split_logs();
+    split_of_a_full_queue();
     requests();
     files(argv[1]);
     std::printf("%d checks\n", checks);

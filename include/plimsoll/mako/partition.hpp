@@ -17,6 +17,7 @@
 #include "plimsoll/mako/encoding.hpp"
 #include "plimsoll/mako/report.hpp"
 #include "plimsoll/mako/snapshots.hpp"
+#include "plimsoll/mako/transactions.hpp"
 #include "plimsoll/mako/worker.hpp"
 
 namespace plimsoll::mako {
@@ -44,7 +45,8 @@ class Partition {
         is_last_own_ = is_own;
         bool is_taken = false;
         poll_until([&] {
-            is_taken = try_offer(log.c_str(), static_cast<int>(log.size()), static_cast<int>(slot_), is_own);
+            is_taken = try_offer(log.c_str(), static_cast<int>(log.size()), static_cast<int>(slot_), is_own,
+                                 deferred_bytes_max);
             return is_taken || is_stopping_;
         });
         if (is_taken) ++applied;
@@ -72,9 +74,40 @@ class Partition {
         logs_of(deferred_).pop_back();
         deferred_bytes -= lengths_.back();
         lengths_.pop_back();
-        // The log has fitted into the queue before.
-        try_offer(log, len, slot, is_own);
+        // The log was in the queue before. A split may have taken the queue beyond its bound.
+        try_offer(log, len, slot, is_own, SIZE_MAX);
         std::free(const_cast<char *>(log));
+    }
+
+    /// Returns whether all deferred logs have Mako's format.
+    bool can_split_deferred() {
+        const auto is_parsed = [](const DeferredLog &log) { return transactions_of(log).has_value(); };
+        return std::all_of(logs_of(deferred_).begin(), logs_of(deferred_).end(), is_parsed);
+    }
+
+    /// Splits each deferred log with transactions on both sides of the cut into two logs with the same slot. Then sorts
+    /// the queue by timestamp, because a callback replays it from the front. Mako's replay keeps the newest write of a
+    /// key in any order. Changes nothing if a log has another format.
+    void split_deferred(uint32_t cut) {
+        if (!can_split_deferred()) return;
+        auto &logs = logs_of(deferred_);
+        for (size_t left = logs.size(); left > 0; --left) {
+            const DeferredLog log = logs.front();
+            const std::optional<Transactions> transactions = transactions_of(log);
+            if (timestamp_of(log) > cut && transactions && transactions->has_any_up_to(cut)) {
+                for (const StampedLog &part : {transactions->select(0, cut), transactions->select(cut + 1, UINT32_MAX)}) {
+                    defer(part.timestamp, std::get<1>(log), part.bytes);
+                }
+                drop_oldest();
+            } else {
+                logs.pop_front();
+                logs.push_back(log);
+                lengths_.push_back(lengths_.front());
+                lengths_.pop_front();
+            }
+        }
+        std::stable_sort(logs.begin(), logs.end(), is_older);
+        for (size_t at = 0; at < logs.size(); ++at) lengths_[at] = static_cast<size_t>(std::get<3>(logs[at]));
     }
 
     /// Discards the deferred logs from the first one with a timestamp above `cut` on, or all without a cut.
@@ -155,6 +188,14 @@ class Partition {
 
     static uint32_t timestamp_of(const DeferredLog &log) { return static_cast<uint32_t>(std::get<0>(log)); }
 
+    static bool is_older(const DeferredLog &log, const DeferredLog &other) {
+        return timestamp_of(log) < timestamp_of(other);
+    }
+
+    static std::optional<Transactions> transactions_of(const DeferredLog &log) {
+        return Transactions::parse({std::get<4>(log), static_cast<size_t>(std::get<3>(log))}, timestamp_of(log));
+    }
+
     /// Returns the container of the queue, whose type is Mako's.
     static Unreplayed::container_type &logs_of(Unreplayed &queue) {
         struct Access : Unreplayed {
@@ -168,8 +209,8 @@ class Partition {
         return is_own ? callbacks.leader : callbacks.follower;
     }
 
-    /// Returns false if the log must be offered again.
-    bool try_offer(const char *log, int len, int slot, bool is_own) {
+    /// Returns false if the log must be offered again. `bytes_max` bounds the deferred logs.
+    bool try_offer(const char *log, int len, int slot, bool is_own, size_t bytes_max) {
         const auto callback = callback_for(is_own);
         if (!callback) return callback_for(!is_own) && !callback_for(is_own);
         const int returned = (*callback)(log, len, static_cast<int>(number_), slot, deferred_);
@@ -186,7 +227,7 @@ class Partition {
         newest = std::max(newest.load(), answer.timestamp);
         if (answer.status != static_cast<uint8_t>(Status::safety_fail)) return true;
         const auto bytes = static_cast<size_t>(len);
-        if (!deferred_.empty() && deferred_bytes + bytes > deferred_bytes_max) return false;
+        if (!deferred_.empty() && deferred_bytes + bytes > bytes_max) return false;
         defer(answer.timestamp, slot, {log, bytes});
         return true;
     }

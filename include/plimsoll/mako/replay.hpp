@@ -4,6 +4,9 @@
 // timestamps in its logs, and a thread advances it. Which deferred logs a callback has replayed at a mark would depend
 // on that thread's timing. So the workers meet before a mark, and let the engine replay exactly the logs up to the
 // *cut*: the lowest of the partitions' newest timestamps.
+//
+// Mako answers each transaction up to its watermark, but replays or drops a log as a whole. So a log with transactions
+// on both sides of the cut is split in two first.
 #ifndef PLIMSOLL_MAKO_REPLAY_HPP
 #define PLIMSOLL_MAKO_REPLAY_HPP
 
@@ -130,7 +133,7 @@ class Replay {
         close_mark();
         await_workers(patience);
         for (Partition &partition : partitions_) {
-            partition.worker.post([this, &partition] { replay_up_to_cut(partition); });
+            partition.worker.post([this, &partition] { replay_answered(partition); });
         }
         await_workers(patience);
         halt();
@@ -180,7 +183,7 @@ class Replay {
             const std::optional<uint32_t> cut = meet_at_cut(partition);
             if (!cut) return;
             // A leader that marks its own logs has lost none, and its followers decide by themselves.
-            if (is_takeover) partition.discard_deferred(cut, "they are beyond the end of their epoch");
+            if (is_takeover) partition.discard_deferred(cut, why_void(partition));
             if (!mark.empty()) partition.offer(mark, is_own);
             if (is_own) partition.discard_deferred(std::nullopt, "the engine left them at the end of their epoch");
             partition.newest = 0;
@@ -189,12 +192,18 @@ class Replay {
         });
     }
 
+    static const char *why_void(Partition &partition) {
+        if (partition.can_split_deferred()) return "their transactions are after the cut of their epoch";
+        return "they end after the cut of their epoch, and only logs in Mako's format can be split there; their "
+               "transactions up to the cut are dropped too";
+    }
+
     /// Waits for all workers, lets the engine replay up to the cut, and waits again. Returns the cut, unless halted.
     std::optional<uint32_t> meet_at_cut(Partition &partition) {
         partition.is_waiting = true;
         if (!barrier_.wait()) return std::nullopt;
         const uint32_t last_live = cut();
-        replay_up_to_cut(partition);
+        replay_answered(partition);
         if (!barrier_.wait()) return std::nullopt;
         partition.is_waiting = false;
         return last_live;
@@ -217,6 +226,7 @@ class Replay {
     /// other, and its end lets the watermark pass the logs of the next one.
     void pass_end_mark(Partition &partition, bool is_own) {
         replay_all(partition);
+        replay_answered(partition);
         partition.offer("", is_own);
         partition.newest = ended;
         if (partition.deferred() > 0) {
@@ -231,6 +241,12 @@ class Replay {
         while (replay_up_to_cut(partition) && partition.deferred() > 0 && await_next_cut(partition)) {
         }
         partition.is_waiting = false;
+    }
+
+    /// Lets the engine replay every transaction up to the cut, also from logs that end after the cut.
+    void replay_answered(Partition &partition) {
+        partition.split_deferred(cut());
+        replay_up_to_cut(partition);
     }
 
     /// Calls the engine until it has replayed the deferred logs up to the cut. Returns false if it does not.
