@@ -27,7 +27,7 @@
 //   PLIMSOLL_DATA_DIR             directory of the logs (default: plimsoll-data); a process uses shard-SHARD/PROCESS in it
 //   PLIMSOLL_LANES                lanes of each node, the same on all nodes (default: 1)
 //   PLIMSOLL_LOG_MIB              space for the log of each lane in MiB (default: 4096)
-//   PLIMSOLL_ELECTION_TIMEOUT_MS  silence of the leader after which another process may be elected (default: 150)
+//   PLIMSOLL_ELECTION_TIMEOUT_MS  silence of the leader after which another process may be elected (default: 3000)
 //
 // Threads: any thread may call any function, also while it ends, but only one at a time may call `setup`, `setup2` and
 // `shutdown_paxos`. A partition's callbacks run on one thread, its worker's, and may submit.

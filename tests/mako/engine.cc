@@ -88,7 +88,8 @@ class Engine {
         const bool defers = replays && timestamp > watermark_;
         if (replays && !defers) replay_transactions(partition, log, len);
         say(defers ? "deferred" : (replays ? "replayed" : "own"), partition, timestamp);
-        return static_cast<int>(timestamp * 10) + static_cast<int>(defers ? Status::safety_fail : Status::replay_done);
+        const Status status = defers ? Status::safety_fail : Status::replay_done;
+        return static_cast<int>(timestamp * 10 + static_cast<uint32_t>(status));
     }
 
     std::atomic<bool> is_held{std::getenv("HELD") != nullptr};

@@ -78,11 +78,11 @@ class Cluster:
         self.processes.append(Process(self, name, variables))
         return self.processes[-1]
 
-    def start_three(self):
+    def start_three(self, **variables):
         self.lay_out(3, 2)
-        leader = self.start(NAMES[0])
+        leader = self.start(NAMES[0], **variables)
         leader.expect("started")
-        return [leader, *(self.start(name) for name in NAMES[1:])]
+        return [leader, *(self.start(name, **variables) for name in NAMES[1:])]
 
 
 def next_leader(processes):
@@ -128,7 +128,7 @@ def paused_leader_leaves_no_gap_and_ends(cluster):
     await_that("the mark is safe", lambda: successor.lines("outcomes 1 1 "))
     leader.child.send_signal(signal.SIGCONT)
     leader.expect_end("its engine goes on submitting")
-    assert " is lost: " in leader.errors()
+    assert " is lost: " in leader.errors() and "raise PLIMSOLL_ELECTION_TIMEOUT_MS" in leader.errors()
     for follower in followers:
         follower.expect("mark 0 0", "mark 1 0")
     replayed = successor.timestamps("replayed")
@@ -230,6 +230,7 @@ def lost_log_is_counted_and_fences_all_partitions_until_a_new_epoch(cluster):
     process = cluster.start("localhost")
     process.send("log 0 5", "too-long", "end")
     process.expect_end("it has lost 2 logs")
+    assert "less than 64 MiB" in process.errors() and "TIMEOUT" not in process.errors()
 
 
 def new_run_on_an_interrupted_one_ends_with_the_reason(cluster):
@@ -247,6 +248,44 @@ def new_run_on_an_interrupted_one_ends_with_the_reason(cluster):
     process.expect_end("an unfinished run with 2 partitions, and Mako's files have 3")
 
 
+def start_on_an_interrupted_run_of_three_advises_a_new_run(cluster):
+    processes = cluster.start_three()
+    processes[0].send("loaded", "log 0 5000", "log 1 6000")
+    processes[0].expect("own 0 5000", "own 1 6000")
+    for process in processes:
+        process.kill()
+    # The followers start first, so another process leads when the preferred one submits.
+    followers = [cluster.start(name) for name in NAMES[1:]]
+    for follower in followers:
+        follower.expect("started")
+    again = cluster.start("localhost")
+    again.send("stream")
+    again.expect_end("a new name in PLIMSOLL_RUN")
+    assert "TIMEOUT" not in again.errors()
+
+
+def default_timeout_keeps_a_paused_leader_and_replaces_a_killed_one(cluster):
+    leader, *followers = cluster.start_three(PLIMSOLL_ELECTION_TIMEOUT_MS="")
+    leader.send("log 0 10", "outcomes 0")
+    leader.expect("outcomes 0 1 0 0 0")
+    leader.child.send_signal(signal.SIGSTOP)
+    time.sleep(1)
+    leader.child.send_signal(signal.SIGCONT)
+    leader.send("log 0 20", "outcomes 0")
+    await_that("the outcome", lambda: len(leader.lines("outcomes")) == 2)
+    assert leader.lines("outcomes")[1] == "outcomes 0 2 0 0 0" and leader.lines("election") == ["election 1"]
+    leader.kill()
+    next_leader(followers)
+
+
+def overflow_of_a_commit_id_names_the_changes_to_mako(cluster):
+    cluster.lay_out(1, 2)
+    process = cluster.start("localhost")
+    process.send("log 0 3400000000")
+    process.expect_error("commit id 3400000000 times ten overflows")
+    assert 'under "Take over" in docs/mako.md' in process.errors()
+
+
 SCENARIOS = [
     late_followers_get_the_whole_run_and_the_next_run_begins_afresh,
     paused_leader_leaves_no_gap_and_ends,
@@ -257,6 +296,9 @@ SCENARIOS = [
     log_in_another_format_is_dropped_whole_with_the_reason,
     lost_log_is_counted_and_fences_all_partitions_until_a_new_epoch,
     new_run_on_an_interrupted_one_ends_with_the_reason,
+    start_on_an_interrupted_run_of_three_advises_a_new_run,
+    default_timeout_keeps_a_paused_leader_and_replaces_a_killed_one,
+    overflow_of_a_commit_id_names_the_changes_to_mako,
 ]
 
 

@@ -220,8 +220,10 @@ class Partition {
         }
         const Answer answer = decode(returned, trailer_timestamp(log, len));
         if (answer.wrapped && wrapped++ == 0) {
-            report("partition ", number_, ": timestamp ", answer.timestamp, " times ten exceeds the callback's int; ",
-                   "from here on a status is reliable only if the result carries the timestamp of the log's trailer");
+            report("partition ", number_, ": commit id ", answer.timestamp, " times ten overflows the callback's int. ",
+                   "The status is decoded with the commit id in the log's trailer. After a takeover, such an id shows ",
+                   "that Mako has taken stale bytes for a timestamp, and its ids may go backwards: make the changes ",
+                   "under \"Take over\" in docs/mako.md");
         }
         if (len == 0) return true;
         newest = std::max(newest.load(), answer.timestamp);

@@ -58,6 +58,10 @@ inline std::map<std::string, std::string> hosts_of(const std::string &file) {
     return hosts;
 }
 
+/// Default of PLIMSOLL_ELECTION_TIMEOUT_MS. Mako's leader does not survive an election, so a pause must not cause one.
+/// Lifelines notice a killed leader without this timeout.
+constexpr uint32_t default_election_timeout_ms = 3000;
+
 /// The arguments of `setup`, and the environment variables.
 struct Settings {
     /// Reads the variables. Returns false, and reports why, if one is invalid.
@@ -83,8 +87,11 @@ struct Settings {
     }
 
     plimsoll_mako_run run() const {
-        return {process.c_str(), data_dir.c_str(), log_mib, shard, election_timeout_ms, lanes, has_snapshots};
+        return {process.c_str(), data_dir.c_str(), log_mib, shard, timeout_ms(), lanes, has_snapshots};
     }
+
+    /// Returns the election timeout, with the default in place of 0.
+    uint32_t timeout_ms() const { return election_timeout_ms == 0 ? default_election_timeout_ms : election_timeout_ms; }
 
     std::shared_ptr<const Files> files;
     uint32_t partitions = 0;
@@ -381,7 +388,8 @@ class Replication {
         options.buffer_bytes = size_t{16} << 20;
         options.streams = settings.partitions;
         options.first_leader = static_cast<uint32_t>(parts.preferred + 1);
-        options.first_leader_wait_ms = first_leader_wait_ms;
+        // The first election takes up to two timeouts.
+        options.first_leader_wait_ms = first_leader_wait_ms + 2 * settings.timeout_ms();
         options.no_checkpoints = !settings.has_snapshots;
         if (plimsoll_takeover_open(parts.node, &options, &parts.takeover) == PLIMSOLL_OK) return parts;
         why = last_error();

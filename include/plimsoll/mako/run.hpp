@@ -32,6 +32,9 @@ constexpr auto outcome_patience = std::chrono::seconds(3);
 /// Time for which `pre_shutdown_step` and `shutdown_paxos` wait for the other processes, or for a callback.
 constexpr auto shutdown_patience = std::chrono::seconds(10);
 
+/// Time that the takeover gets to stop after the end of a run. The last process has no majority that could end the epoch.
+constexpr auto ended_run_patience = std::chrono::seconds(1);
+
 /// A started node with its takeover.
 struct RunParts {
     plimsoll_node *node = nullptr;
@@ -112,7 +115,8 @@ class Run {
         monitor_.stop();
         submits.begin_stop();
         replay.begin_finish();
-        const auto timeout_us = static_cast<uint64_t>(std::chrono::microseconds(shutdown_patience).count());
+        const std::chrono::microseconds timeout = has_ended_ && !has_open_logs() ? ended_run_patience : shutdown_patience;
+        const auto timeout_us = static_cast<uint64_t>(timeout.count());
         // Logs without an outcome are reported below.
         plimsoll_takeover_stop(parts_.takeover, timeout_us);
         bool is_well = plimsoll_takeover_check(parts_.takeover) == PLIMSOLL_OK;
@@ -150,6 +154,13 @@ class Run {
     }
 
     bool is_first_leader() const { return parts_.locale == parts_.preferred; }
+
+    bool has_open_logs() {
+        for (uint32_t number = 0; number < parts_.partitions; ++number) {
+            if (submits.outstanding(number) > 0) return true;
+        }
+        return false;
+    }
 
     const char *apply(const plimsoll_safe_record *record) {
         const std::string_view bytes(reinterpret_cast<const char *>(record->bytes), record->len - 1);

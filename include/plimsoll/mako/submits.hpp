@@ -126,6 +126,7 @@ class Submits {
         const std::lock_guard<std::mutex> lock(stream.mutex);
         // The log may have been given up as unknown.
         if (stream.open.empty() || stream.open.front().epoch != epoch) return;
+        if (!has_committed_) has_committed_ = true;
         count(stream, stream.open.front().number, PLIMSOLL_COMMITTED);
         stream.open.pop_front();
     }
@@ -194,6 +195,8 @@ class Submits {
         size_t hash;
         /// 0 if it is not counted as a submit yet.
         uint64_t number;
+        /// What to do if the log is lost, as of its refusal.
+        const char *remedy;
     };
 
     struct Stream {
@@ -224,6 +227,7 @@ class Submits {
         stream.has_ended = log.empty();
         if (stream.refused && stream.refused->hash != std::hash<std::string_view>()(log)) {
             const uint64_t number = stream.refused->number != 0 ? stream.refused->number : reject(stream);
+            remedy_ = stream.refused->remedy;
             stream.refused.reset();
             count_lost(stream, number, number, "it was refused, and not submitted again");
             if (!is_mark || !epoch()) ++losses_;
@@ -256,7 +260,7 @@ class Submits {
         if (is_news) report("partition ", stream.partition, ": a log was refused, because this process does not lead");
         stream.has_warned = true;
         // A follower that only asks for the leader has executed nothing.
-        if (executes_) stream.refused = RefusedLog{std::hash<std::string_view>()(log), number};
+        if (executes_) stream.refused = RefusedLog{std::hash<std::string_view>()(log), number, remedy_without_lead()};
     }
 
     plimsoll_status refuse_at_fence(Stream &stream, std::string_view log) {
@@ -274,14 +278,22 @@ class Submits {
         if (!executes_) return false;
         const std::lock_guard<std::mutex> lock(stream.mutex);
         const uint64_t number = reject(stream, PLIMSOLL_SIZE);
+        remedy_ = "Submit logs of less than 64 MiB";
         count_lost(stream, number, number, "it is too long");
         ++losses_;
         return false;
     }
 
+    /// Returns what to do about a log that is lost because this process does not lead.
+    const char *remedy_without_lead() const {
+        if (has_committed_) return "If it only stood still for a moment, raise PLIMSOLL_ELECTION_TIMEOUT_MS";
+        return "It has committed no log since its start, as happens on the logs of an interrupted run. Start all "
+               "processes again, with a new name in PLIMSOLL_RUN";
+    }
+
     [[noreturn]] void end_after_loss(const char *how) {
         end_process("it has lost ", lost_.load(), " logs, and ", how, ". Its tables hold transactions that the other ",
-                    "processes lack. If it only stood still for a moment, raise PLIMSOLL_ELECTION_TIMEOUT_MS");
+                    "processes lack. ", remedy_.load());
     }
 
     plimsoll_status hold(Stream &stream, std::string_view log) {
@@ -334,6 +346,7 @@ class Submits {
     void lose_open(Stream &stream, size_t begin, size_t end, plimsoll_status status, const char *why) {
         if (begin == end) return;
         for (size_t at = begin; at < end; ++at) count(stream, stream.open[at].number, status);
+        remedy_ = remedy_without_lead();
         count_lost(stream, stream.open[begin].number, stream.open[end - 1].number, why);
         ++losses_;
         // The engine has finished, and would exit as if its run were replicated.
@@ -379,6 +392,10 @@ class Submits {
     std::atomic<uint64_t> losses_{0};
     std::atomic<uint64_t> lost_{0};
     std::atomic<uint64_t> lines_{0};
+    /// Whether a log of this process has become safe since `setup2`.
+    std::atomic<bool> has_committed_{false};
+    /// What to do about the loss that has put up the fence.
+    std::atomic<const char *> remedy_{""};
 
     /// Taken before the mutex of a stream.
     std::mutex held_mutex_;
