@@ -6,10 +6,12 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{Checkpoint, CheckpointStore, FETCHED, MANIFEST, Manifest, REPLICA, sync_file};
-use crate::os::durable_file;
+use super::{AtPath as _, Checkpoint, CheckpointStore, FETCHED, Manifest, REPLICA};
+use super::{remove, sync, sync_file, write_manifest};
 use crate::types::ShardId;
 
 /// The result of [`CheckpointStore::adopt`].
@@ -30,7 +32,7 @@ impl CheckpointStore {
     /// Deletes the rest of an interrupted transfer, if the newest checkpoint covers as much.
     pub(crate) fn remove_fetched(&self, newest: &Checkpoint) -> io::Result<()> {
         match Checkpoint::open(self.fetched_path()) {
-            Ok(fetched) if !fetched.manifest.covers_more_than(&newest.manifest) => fs::remove_dir_all(&fetched.path),
+            Ok(fetched) if !fetched.manifest.covers_more_than(&newest.manifest) => remove(&fetched.path),
             _ => Ok(()),
         }
     }
@@ -40,7 +42,7 @@ impl CheckpointStore {
     pub(crate) fn adopt(&self, path: &Path) -> io::Result<Adoption> {
         let mut fetched = Checkpoint::open(path.to_owned())?;
         if let Some(what) = fetched.find_damage(|_| true)? {
-            fs::remove_dir_all(path)?;
+            remove(path)?;
             return Ok(Adoption::Damaged(what));
         }
         // An engine that saves often would otherwise overtake every merge.
@@ -53,13 +55,14 @@ impl CheckpointStore {
         if let Some(own) = own.filter(|own| own.manifest.covers_more_than(&fetched.manifest))
             && let Some(merged) = self.merge(&own, &fetched)?
         {
-            names.sync_all()?;
-            fs::remove_dir_all(path)?;
+            names.sync_all().at("flush", &self.directory)?;
+            remove(path)?;
             return Ok(Adoption::Newest(merged));
         }
+        self.share(path)?;
         fetched.path = self.path_of(self.next_number()?);
-        fs::rename(path, &fetched.path)?;
-        names.sync_all()?;
+        fs::rename(path, &fetched.path).at("rename", path)?;
+        names.sync_all().at("flush", &self.directory)?;
         Ok(Adoption::Newest(fetched))
     }
 
@@ -88,19 +91,26 @@ impl CheckpointStore {
             if file.name == REPLICA {
                 *file = sync_file(&writer.path, REPLICA.to_owned())?;
             } else {
-                link_or_copy(&later.path.join(&file.name), &writer.path.join(&file.name))?;
+                link_or_copy(later, &file.name, &writer.path.join(&file.name))?;
             }
         }
-        durable_file::replace(&writer.path.join(MANIFEST), manifest.encode().as_bytes())?;
+        write_manifest(&writer.path, &manifest.encode())?;
+        self.share(&writer.path)?;
         let finished = self.path_of(writer.number);
-        fs::rename(&writer.path, &finished)?;
+        fs::rename(&writer.path, &finished).at("rename", &writer.path)?;
         drop(writer.lock);
         Checkpoint::open(finished).map(Some)
     }
 }
 
-/// Gives a file a second name, or copies it if the filesystem has no hard links.
-fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
-    fs::hard_link(from, to).or_else(|_| fs::copy(from, to).map(drop))?;
-    File::open(to)?.sync_all()
+/// Gives a file of a checkpoint a second name. Copies it if the filesystem has no hard links, or if the kernel allows
+/// none to a file of another user.
+fn link_or_copy(from: &Checkpoint, name: &str, to: &Path) -> io::Result<()> {
+    let mut file = from.open_file(name)?;
+    if rustix::fs::linkat(&*from.lock, name, rustix::fs::CWD, to, rustix::fs::AtFlags::empty()).is_err() {
+        let mode = file.metadata().at("read", &from.path.join(name))?.permissions().mode() & 0o644;
+        let mut copy = File::options().write(true).create_new(true).mode(mode).open(to).at("create", to)?;
+        io::copy(&mut file, &mut copy).at("copy a file to", to)?;
+    }
+    sync(to)
 }

@@ -17,21 +17,25 @@
 //! The finished checkpoint with the highest number is the one that counts. No later one covers less, unless it
 //! replaces a damaged one.
 
+mod access;
 mod manifest;
 mod merge;
+mod path_error;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 
+pub(crate) use self::access::is_own;
 pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
-use crate::os::durable_file;
+pub(crate) use self::path_error::{AtPath, is_path_error};
 use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
 use crate::watermark::replay::ReplayQueue;
@@ -41,6 +45,9 @@ const REPLICA: &str = "replica";
 
 /// Name of the file that lists the others.
 pub(crate) const MANIFEST: &str = "manifest";
+
+/// Names that no file of an engine may have.
+pub(crate) const RESERVED_NAMES: [&str; 2] = [MANIFEST, REPLICA];
 
 /// Finished checkpoints that a node keeps.
 const KEPT: usize = 2;
@@ -64,7 +71,7 @@ pub struct CheckpointStore {
 pub struct Checkpoint {
     path: PathBuf,
     manifest: Manifest,
-    _lock: LockedFile,
+    lock: LockedFile,
 }
 
 /// A checkpoint that is being written. Dropping it without [`CheckpointWriter::save`] abandons it.
@@ -92,18 +99,26 @@ impl CheckpointStore {
 
     /// Starts a checkpoint that covers each shard up to an entry.
     pub fn begin(&self, cluster: ClusterId, covered: Vec<Index>) -> io::Result<CheckpointWriter> {
-        fs::create_dir_all(&self.directory)?;
+        fs::create_dir_all(&self.directory).at("create", &self.directory)?;
+        let sharing = self.sharing()?;
+        if sharing.is_some_and(|sharing| sharing.is_guest) {
+            self.remove_own_abandoned()?;
+        }
+        // No other user may add a file before the directory has its final mode.
+        let mode = if sharing.is_some() { 0o700 } else { 0o777 };
         loop {
             let number = self.next_number()?;
             let path = self.directory.join(format!("{number:010}{UNFINISHED}"));
-            match fs::create_dir(&path) {
+            match DirBuilder::new().mode(mode).create(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-                created => created?,
+                created => created.at("create", &path)?,
             }
             let lock = lock(&path, FlockOperation::LockExclusive);
             // The node may have deleted it before it was locked.
             if path.exists() {
-                return Ok(CheckpointWriter { store: self.clone(), number, path, cluster, covered, lock: lock? });
+                let lock = lock?;
+                sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
+                return Ok(CheckpointWriter { store: self.clone(), number, path, cluster, covered, lock });
             }
         }
     }
@@ -117,7 +132,7 @@ impl CheckpointStore {
                 // The node has deleted it, because a newer one was finished.
                 Err(_) if !path.exists() => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Err(damaged(&path, &format!("{MANIFEST}: {error}")));
+                    return Err(damaged(&path, &error.to_string()));
                 }
                 opened => return opened.map(Some),
             }
@@ -134,25 +149,46 @@ impl CheckpointStore {
     /// Deletes checkpoints that are neither among the newest nor in use, and those whose writer has ended.
     pub(crate) fn remove_unused(&self) -> io::Result<()> {
         let finished = self.finished()?;
-        let abandoned = self.entries()?.into_iter().map(|(_, path)| path).filter(|path| path.extension().is_some());
-        for path in finished[..finished.len().saturating_sub(KEPT)].iter().cloned().chain(abandoned) {
-            let Ok(_unused) = lock(&path, FlockOperation::NonBlockingLockExclusive) else { continue };
-            // A writer may have finished it meanwhile, which renames it.
-            if path.exists() {
-                fs::remove_dir_all(&path)?;
+        let mut result = Ok(());
+        for path in &finished[..finished.len().saturating_sub(KEPT)] {
+            result = result.and(remove_if_unused(path));
+        }
+        for path in self.unfinished()? {
+            // A new directory is private until its writer has shared it.
+            if File::open(&path).is_ok() {
+                result = result.and(remove_if_unused(&path));
+            }
+        }
+        result
+    }
+
+    /// Deletes the abandoned checkpoints of this user. They may have private directories, which the node cannot delete.
+    fn remove_own_abandoned(&self) -> io::Result<()> {
+        for path in self.unfinished()? {
+            if path.symlink_metadata().is_ok_and(|found| is_own(&found)) {
+                // The node tries, too, and reports a directory that stays.
+                let _ = remove_if_unused(&path);
             }
         }
         Ok(())
     }
 
+    /// Returns the checkpoints that are being written, or were abandoned.
+    pub(crate) fn unfinished(&self) -> io::Result<Vec<PathBuf>> {
+        Ok(self.entries()?.into_iter().map(|(_, path)| path).filter(|path| path.extension().is_some()).collect())
+    }
+
     /// Makes the names of all finished checkpoints durable. Their writers may have ended before they could.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        File::open(&self.directory)?.sync_all()
+        sync(&self.directory)
     }
 
     /// Waits until no other process gives a checkpoint its final name.
     fn lock(&self) -> io::Result<LockedFile> {
-        lock(&self.directory, FlockOperation::LockExclusive)
+        // The store itself may be a symbolic link.
+        let file = File::open(&self.directory).at("open", &self.directory)?;
+        flock(&file, FlockOperation::LockExclusive).at("lock", &self.directory)?;
+        Ok(LockedFile::new(file))
     }
 
     fn path_of(&self, number: u64) -> PathBuf {
@@ -167,11 +203,11 @@ impl CheckpointStore {
     fn entries(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let entries = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
+            entries => entries.at("read", &self.directory)?,
         };
         let mut numbered = Vec::new();
         for entry in entries {
-            let name = entry?.file_name();
+            let name = entry.at("read", &self.directory)?.file_name();
             let name = name.to_string_lossy();
             if let Ok(number) = name.trim_end_matches(UNFINISHED).parse() {
                 numbered.push((number, self.directory.join(&*name)));
@@ -182,10 +218,46 @@ impl CheckpointStore {
     }
 }
 
+/// Locks the directory of a checkpoint, which must be no symbolic link.
 fn lock(directory: &Path, operation: FlockOperation) -> io::Result<LockedFile> {
-    let file = File::open(directory)?;
-    flock(&file, operation)?;
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(directory, flags, Mode::empty()).at("open", directory)?);
+    flock(&file, operation).at("lock", directory)?;
     Ok(LockedFile::new(file))
+}
+
+fn remove_if_unused(checkpoint: &Path) -> io::Result<()> {
+    match lock(checkpoint, FlockOperation::NonBlockingLockExclusive) {
+        // A writer may have finished it meanwhile, which renames it.
+        Ok(_unused) if checkpoint.exists() => remove(checkpoint),
+        Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::NotFound) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn remove(checkpoint: &Path) -> io::Result<()> {
+    fs::remove_dir_all(checkpoint).at("delete", checkpoint)
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path).and_then(|file| file.sync_all()).at("flush", path)
+}
+
+/// Writes the manifest of an unfinished checkpoint, and makes it and all names in the directory durable. Uses no
+/// temporary file, whose name an engine's file could have.
+pub(crate) fn write_manifest(directory: &Path, text: &str) -> io::Result<()> {
+    let path = directory.join(MANIFEST);
+    let mut file = File::create_new(&path).at("create", &path)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).at("write", &path)?;
+    sync(directory)
+}
+
+/// Writes the state of a replica into an unfinished checkpoint.
+fn write_replica(directory: &Path, replica: &ReplayQueue) -> io::Result<()> {
+    let path = directory.join(REPLICA);
+    let mut state = Vec::new();
+    replica.encode(&mut state);
+    fs::write(&path, state).at("write", &path)
 }
 
 impl CheckpointWriter {
@@ -196,9 +268,7 @@ impl CheckpointWriter {
 
     /// Writes the state of the replica.
     pub(crate) fn write_replica(&self, replica: &ReplayQueue) -> io::Result<()> {
-        let mut state = Vec::new();
-        replica.encode(&mut state);
-        fs::write(self.path.join(REPLICA), state)
+        write_replica(&self.path, replica)
     }
 
     /// Makes all files durable and finishes the checkpoint. The node's log may then drop the entries that it covers.
@@ -210,8 +280,10 @@ impl CheckpointWriter {
     pub fn save(self) -> io::Result<Checkpoint> {
         let CheckpointWriter { store, number, path, cluster, covered, lock } = self;
         let mut files = Vec::new();
-        for entry in fs::read_dir(&path)? {
-            let entry = entry?;
+        // The engine may have given its files any mode.
+        store.share(&path)?;
+        for entry in fs::read_dir(&path).at("read", &path)? {
+            let entry = entry.at("read", &path)?;
             let name = entry.file_name().into_string().ok().filter(|name| !name.contains('\n'));
             let Some(name) = name.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_file())) else {
                 let what =
@@ -222,12 +294,13 @@ impl CheckpointWriter {
         }
         files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let manifest = Manifest { cluster, covered, files };
-        durable_file::replace(&path.join(MANIFEST), manifest.encode().as_bytes())?;
+        write_manifest(&path, &manifest.encode())?;
+        store.share(&path)?;
         let names = store.lock()?;
         if let Ok(Some(newest)) = store.newest()
             && newest.manifest.covers_more_than(&manifest)
         {
-            fs::remove_dir_all(&path)?;
+            remove(&path)?;
             return Ok(newest);
         }
         let mut finished = store.path_of(number);
@@ -235,19 +308,20 @@ impl CheckpointWriter {
             // Another one was started later, and finished earlier.
             finished = store.path_of(store.next_number()?);
         }
-        fs::rename(&path, &finished)?;
-        names.sync_all()?;
+        fs::rename(&path, &finished).at("rename", &path)?;
+        names.sync_all().at("flush", &store.directory)?;
         // Others may read it now.
-        flock(&*lock, FlockOperation::LockShared)?;
-        Ok(Checkpoint { path: finished, manifest, _lock: lock })
+        flock(&*lock, FlockOperation::LockShared).at("lock", &finished)?;
+        Ok(Checkpoint { path: finished, manifest, lock })
     }
 }
 
 /// Makes a file durable, and returns its entry for the manifest.
 fn sync_file(directory: &Path, name: String) -> io::Result<CheckpointFile> {
-    let file = File::open(directory.join(&name))?;
-    file.sync_all()?;
-    let (len_bytes, crc) = checksum(file, &mut |_| true)?;
+    let path = directory.join(&name);
+    let file = File::open(&path).at("open", &path)?;
+    file.sync_all().at("flush", &path)?;
+    let (len_bytes, crc) = checksum(file, &mut |_| true).at("read", &path)?;
     Ok(CheckpointFile { name, len_bytes, crc })
 }
 
@@ -271,9 +345,10 @@ fn checksum(mut file: File, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<(
 impl Checkpoint {
     pub(crate) fn open(path: PathBuf) -> io::Result<Checkpoint> {
         let lock = lock(&path, FlockOperation::LockShared)?;
-        let text = fs::read_to_string(path.join(MANIFEST))?;
-        let manifest = Manifest::decode(&text).map_err(|what| damaged(&path, &what))?;
-        Ok(Checkpoint { path, manifest, _lock: lock })
+        let file = path.join(MANIFEST);
+        let text = fs::read(&file).at("read", &file)?;
+        let manifest = Manifest::decode(&String::from_utf8_lossy(&text)).map_err(|what| damaged(&path, &what))?;
+        Ok(Checkpoint { path, manifest, lock })
     }
 
     /// Opens a finished checkpoint and reads all its files. An error of the kind `InvalidData` describes damage. Calls
@@ -282,20 +357,27 @@ impl Checkpoint {
         let lock = lock(path, FlockOperation::LockShared)?;
         let text = match fs::read(path.join(MANIFEST)) {
             Err(error) if is_damage(&error) => return Err(damage_of(path, &format!("{MANIFEST}: {error}"))),
-            text => text?,
+            text => text.at("read", &path.join(MANIFEST))?,
         };
         let manifest = Manifest::decode(&String::from_utf8_lossy(&text)).map_err(|what| damage_of(path, &what))?;
         match manifest.find_damage(path, |_| true, pace)? {
             Some(what) => Err(damage_of(path, &what)),
-            None => Ok(Checkpoint { path: path.to_owned(), manifest, _lock: lock }),
+            None => Ok(Checkpoint { path: path.to_owned(), manifest, lock }),
         }
     }
 
     /// Reads the state of the replica. Each stream gets room for `bytes_max` of deferred records.
     pub(crate) fn read_replica(&self, bytes_max: usize) -> io::Result<ReplayQueue> {
-        let state = fs::read(self.path.join(REPLICA))?;
-        let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "this build cannot read the replica's state");
-        ReplayQueue::decode(&state, bytes_max).ok_or_else(unreadable)
+        let path = self.path.join(REPLICA);
+        let state = fs::read(&path).at("read", &path)?;
+        let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "this build does not know its format");
+        ReplayQueue::decode(&state, bytes_max).ok_or_else(unreadable).at("read", &path)
+    }
+
+    /// Opens a file of the checkpoint for reading. Refuses a symbolic link.
+    pub(crate) fn open_file(&self, name: &str) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        rustix::fs::openat(&*self.lock, name, flags, Mode::empty()).map(File::from).at("open", &self.path.join(name))
     }
 
     /// The directory with the files.
@@ -338,9 +420,7 @@ impl Manifest {
                 Ok(found) if found == (*len_bytes, *crc) => {}
                 Ok(_) => return Ok(Some(format!("{name} does not match its checksum"))),
                 Err(error) if is_damage(&error) => return Ok(Some(format!("{name}: {error}"))),
-                Err(error) => {
-                    return Err(io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display())));
-                }
+                Err(error) => return Err(error).at("read", &path),
             }
         }
         Ok(None)

@@ -1,6 +1,8 @@
 //! Checkpoints in a fresh directory.
 #![allow(clippy::unwrap_used)]
 
+use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+
 use super::*;
 use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
@@ -37,6 +39,7 @@ impl TestStore {
         let writer = self.0.begin(ClusterId(7), read.map(|time| Index(time.into())).into()).unwrap();
         writer.write_replica(&replica).unwrap();
         fs::write(writer.path().join("tables"), tables).unwrap();
+        fs::set_permissions(writer.path().join("tables"), fs::Permissions::from_mode(0o600)).unwrap();
         writer.save().unwrap().path().to_owned()
     }
 }
@@ -188,7 +191,7 @@ fn own_checkpoint_stays_if_a_merge_fails_for_another_reason() {
     store.0.adopt(peer.save(20).path()).expect_err("the fetched checkpoint has no replica");
     // A link to itself cannot be opened, as if the process had no descriptors left.
     fs::remove_file(own.join(REPLICA)).unwrap();
-    std::os::unix::fs::symlink(REPLICA, own.join(REPLICA)).unwrap();
+    symlink(REPLICA, own.join(REPLICA)).unwrap();
     let error = store.0.adopt(&peer.save_replica([20, 5])).unwrap_err().to_string();
     assert!(error.starts_with("cannot read "), "{error}");
     assert_eq!(store.0.newest().unwrap().unwrap().path(), own);
@@ -203,4 +206,89 @@ fn interrupted_transfer_is_deleted_when_the_newest_checkpoint_covers_as_much() {
     assert!(store.0.fetched_path().exists());
     store.0.remove_fetched(&store.save(5)).unwrap();
     assert!(!store.0.fetched_path().exists());
+}
+
+/// A regression test: the manifest's temporary file replaced a file of the engine.
+#[test]
+fn only_reserved_names_are_refused() {
+    let store = TestStore::new();
+    let save = |name: &str| {
+        let writer = store.0.begin(ClusterId(7), Vec::new()).unwrap();
+        fs::write(writer.path().join(name), "tables").unwrap();
+        writer.save()
+    };
+    save("manifest.new").unwrap().verify().unwrap();
+    let error = save(MANIFEST).unwrap_err().to_string();
+    assert!(error.contains(".unfinished/manifest: File exists"), "{error}");
+    store.0.newest().unwrap().unwrap().verify().unwrap();
+}
+
+#[test]
+fn errors_name_their_path() {
+    let store = TestStore::new();
+    let writer = store.0.begin(ClusterId(7), Vec::new()).unwrap();
+    fs::remove_dir_all(store.0.directory()).unwrap();
+    fs::write(store.0.directory(), "no directory").unwrap();
+    let errors = [
+        writer.write_replica(&ReplayQueue::new(1)).unwrap_err(),
+        writer.save().unwrap_err(),
+        store.0.begin(ClusterId(7), Vec::new()).unwrap_err(),
+        store.0.newest().unwrap_err(),
+        store.0.remove_unused().unwrap_err(),
+        store.0.adopt(&store.0.fetched_path()).unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.to_string().contains(store.0.directory().to_str().unwrap()), "{error}");
+    }
+}
+
+#[test]
+fn symbolic_links_are_neither_shared_nor_opened() {
+    let store = TestStore::new();
+    let saved = store.save(1);
+    let private = temp_dir();
+    let file = private.path().join("private");
+    fs::write(&file, "").unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    symlink(&file, saved.path().join("link")).unwrap();
+    symlink(private.path(), store.0.path_of(2)).unwrap();
+    store.0.open_to_group().unwrap();
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    saved.open_file("tables").unwrap();
+    saved.open_file("link").unwrap_err();
+}
+
+const NODE_USER: u32 = 64_901;
+const ENGINE_USER: u32 = 64_902;
+
+/// Runs a function on a thread of a user, who has an own group and is in the node's group. Needs root.
+fn as_user<T: Send>(user: u32, run: impl FnOnce() -> T + Send) -> io::Result<T> {
+    use rustix::thread::{Gid, Uid, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+    let (uid, gid) = (Uid::from_raw(user), Gid::from_raw(user));
+    let change_and_run = || {
+        set_thread_groups(&[Gid::from_raw(NODE_USER)])?;
+        set_thread_res_gid(gid, gid, gid)?;
+        set_thread_res_uid(uid, uid, uid)?;
+        Ok(run())
+    };
+    std::thread::scope(|scope| scope.spawn(change_and_run).join().unwrap())
+}
+
+#[test]
+fn node_merges_a_private_checkpoint_of_another_user() {
+    let Some(()) = crate::support::require("root", as_user(NODE_USER, || ())) else { return };
+    let store = TestStore::new();
+    let data_dir = store.0.directory().parent().unwrap();
+    chown(data_dir, Some(NODE_USER), Some(NODE_USER)).unwrap();
+    fs::set_permissions(data_dir, fs::Permissions::from_mode(0o710)).unwrap();
+    let open = || fs::create_dir(store.0.directory()).and_then(|()| store.0.open_to_group());
+    as_user(NODE_USER, open).unwrap().unwrap();
+    as_user(ENGINE_USER, || store.save_replica([10, 21])).unwrap();
+    as_user(NODE_USER, || store.0.adopt(&TestStore::new().save_replica([20, 5])).map(drop)).unwrap().unwrap();
+    let load = || {
+        let merged = store.0.newest().unwrap().unwrap();
+        merged.verify().unwrap();
+        merged.manifest().covered.clone()
+    };
+    assert_eq!(as_user(ENGINE_USER, load).unwrap(), [Index(20), Index(21)]);
 }

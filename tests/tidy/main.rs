@@ -44,7 +44,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("ring::transport", &["io", "logging", "os::affinity", "os::reactor", "os::spin"]),
     ("log",             &["io", "raft::effects::Entries", "raft::effects::Span", "raft::Entries", "raft::Span"]),
     ("watermark",       &["log::record"]),
-    ("checkpoint",      &["os::durable_file", "os::flock", "watermark"]),
+    ("checkpoint",      &["os::flock", "watermark"]),
     ("lane",            &["io", "log", "raft", "watermark", "wire"]),
     ("health",          &["raft::Role", "wire::client"]),
     ("metrics",         &["health", "os::affinity"]),

@@ -14,6 +14,9 @@ use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 
+/// The longest sleep of [`Replica::await_first_entry`].
+const FIRST_ENTRY_PAUSE: Duration = Duration::from_millis(20);
+
 /// A replica of an engine's tables: reads all streams on one node and returns the records that may be replayed.
 ///
 /// It reads each stream through an attachment to its shard and defers records as in [`crate::watermark::replay`]. All
@@ -134,7 +137,31 @@ impl Replica {
         Ok(Some(checkpoint))
     }
 
-    fn checkpoints(&self) -> io::Result<CheckpointStore> {
+    /// Waits until the log of the first shard shows whether a replay without a checkpoint is possible: it has its first
+    /// entry, or has dropped records. In the second case, polls return [`ReadError::Compacted`]. Returns false then, or
+    /// when `gives_up` returns true. Call it before the first poll. It consumes no record.
+    pub(crate) fn await_first_entry(&mut self, gives_up: impl Fn() -> bool) -> bool {
+        while !gives_up() {
+            let (ring, reader) = (&mut self.rings[0], &mut self.readers[0]);
+            match reader.poll(ring, &mut ReplayQueue::new(self.bytes_max)) {
+                Err(ReadError::Compacted { .. }) => return false,
+                Ok(()) if reader.tail.cursor.position() == Index(1) => {}
+                // The next poll reports any other error again.
+                _ => {
+                    *reader = ShardReader::new(ring, Index(1));
+                    return true;
+                }
+            }
+            if !ring.has_ended() {
+                wait::wait(&mut self.rings[..1], Some(&self.signal), FIRST_ENTRY_PAUSE);
+            } else if self.reattach().is_err() {
+                std::thread::sleep(FIRST_ENTRY_PAUSE);
+            }
+        }
+        false
+    }
+
+    pub(crate) fn checkpoints(&self) -> io::Result<CheckpointStore> {
         let connection = self.rings.first().and_then(|ring| ring.connection.as_ref());
         let detached = || io::Error::new(io::ErrorKind::NotConnected, "not attached to the node; attach again");
         Ok(CheckpointStore::new(connection.ok_or_else(detached)?.checkpoints().to_owned()))

@@ -121,6 +121,10 @@ impl Takeover {
         // The log drops entries only if a checkpoint covers all its shards.
         let replayed = if options.checkpoints { options.shards } else { options.streams };
         let replica = Replica::new(options.attach_all(replayed, RingPurpose::Replay)?, DEFERRED_BYTES_MAX);
+        if options.checkpoints {
+            let access = replica.checkpoints().and_then(|store| store.check_access());
+            access.map_err(|error| TakeoverError(error.to_string()))?;
+        }
         let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
         Ok(Takeover(Arc::new(SharedTakeover {
             state: TakeoverState { ledger: Mutex::default(), streams },

@@ -3,18 +3,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
-use crate::checkpoint::{Adoption, Checkpoint, CheckpointStore, MANIFEST, Manifest};
+use crate::checkpoint::{
+    Adoption, AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, is_own, write_manifest,
+};
 use crate::limits::SHARDS_MAX;
 use crate::node::roster::Roster;
 use crate::node::tls::credentials::SharedSecurity;
 use crate::node::tls::dial;
-use crate::os::durable_file;
 use crate::security::FrameSocket;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::checkpoint::{PieceRequest, decode_reply};
@@ -145,7 +147,7 @@ impl Fetcher {
                 return Ok(Attempt::Stopped);
             }
         }
-        File::open(&directory)?.sync_all()?;
+        File::open(&directory).and_then(|names| names.sync_all()).at("flush", &directory)?;
         match self.store.adopt(&directory)? {
             Adoption::Newest(checkpoint) => Ok(Attempt::Fetched(checkpoint)),
             // The earlier part may be from another peer, or a power cut may have torn it.
@@ -182,14 +184,16 @@ fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>
 /// Creates the directory of a transfer, unless it holds a part of the same checkpoint. Returns whether it does.
 fn prepare(directory: &Path, manifest: &str) -> io::Result<bool> {
     let path = directory.join(MANIFEST);
-    if fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
+    // A directory of another user could have links that lead the writes elsewhere.
+    let is_own = directory.symlink_metadata().is_ok_and(|found| found.is_dir() && is_own(&found));
+    if is_own && fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
         return Ok(true);
     }
     match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => fs::create_dir(directory)?,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at("delete", directory),
+        _ => DirBuilder::new().mode(0o755).create(directory).at("create", directory)?,
     }
-    durable_file::replace(&path, manifest.as_bytes()).map(|()| false)
+    write_manifest(directory, manifest).map(|()| false)
 }
 
 pub(super) fn invalid(what: impl fmt::Display) -> io::Error {
@@ -230,22 +234,22 @@ impl Source {
     /// Fetches the rest of a file, durably. Pauses after each piece for as long as the piece took: a transfer uses at
     /// most half of the network and of the disk. Returns false if `pause` ends it.
     fn fetch_file(&mut self, number: u32, len_bytes: u64, path: &Path, pause: PauseFn<'_>) -> io::Result<bool> {
-        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-        let mut present = file.metadata()?.len();
+        let mut file = OpenOptions::new().create(true).append(true).open(path).at("create", path)?;
+        let mut present = file.metadata().at("read", path)?.len();
         while present < len_bytes {
             let begun = Instant::now();
             let (_, piece) = self.request(number, present)?;
             if piece.is_empty() || present + piece.len() as u64 > len_bytes {
                 return Err(io::Error::other("it sends a file of another length than its manifest says"));
             }
-            file.write_all(piece)?;
+            file.write_all(piece).at("write", path)?;
             present += piece.len() as u64;
-            file.sync_data()?;
+            file.sync_data().at("flush", path)?;
             if !pause(begun.elapsed()) {
                 return Ok(false);
             }
         }
-        file.sync_all()?;
+        file.sync_all().at("flush", path)?;
         Ok(true)
     }
 }

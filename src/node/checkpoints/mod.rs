@@ -11,6 +11,7 @@
 //! The *server* sends the newest checkpoint to peers. A lane hands over their connections.
 
 mod fetch;
+mod problems;
 mod scrub;
 mod serve;
 #[cfg(test)]
@@ -24,10 +25,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
+use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
-use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
@@ -41,9 +43,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which the keeper asks its peers for a checkpoint that this node needs.
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval of log lines that repeat the same problem.
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Connections that wait for the server. Further ones are closed, and the peer tries again.
 const WAITING_MAX: usize = 16;
@@ -72,7 +71,7 @@ struct Keeper {
     /// The newest checkpoint, if it is damaged.
     damaged: Option<PathBuf>,
     next_fetch: Instant,
-    last_problem: Option<(String, Instant)>,
+    problems: ProblemLog,
 }
 
 impl CheckpointThreads {
@@ -86,7 +85,7 @@ impl CheckpointThreads {
     ) -> io::Result<CheckpointThreads> {
         let config = &roster.config();
         let store = CheckpointStore::new(config.checkpoints());
-        std::fs::create_dir_all(store.directory())?;
+        create_store(config, &store)?;
         let (stop, stopped) = channel();
         let (stop_scrubber, scrubber_stopped) = channel();
         let (found, damage_reports) = channel();
@@ -101,7 +100,7 @@ impl CheckpointThreads {
             damage_reports,
             damaged: None,
             next_fetch: Instant::now(),
-            last_problem: None,
+            problems: ProblemLog::default(),
         };
         threads.spawn(config, "checkpoints", move || keeper.run(&stopped))?;
         let scrubbed = store.clone();
@@ -119,6 +118,18 @@ impl CheckpointThreads {
         self.threads.push(thread);
         Ok(())
     }
+}
+
+/// Creates the directory of the checkpoints. With `engine.socket`, opens it to the users who may attach.
+fn create_store(config: &Config, store: &CheckpointStore) -> io::Result<()> {
+    std::fs::create_dir_all(store.directory()).at("create", store.directory())?;
+    if config.engine.socket.is_some()
+        && let Err(error) = store.open_to_group()
+    {
+        let effect = "only an engine of the node's own user can use the checkpoints";
+        log(Level::Warning, format_args!("checkpoints: {error}; {effect}"));
+    }
+    Ok(())
 }
 
 /// Creates the way for connections from a lane to the server.
@@ -150,6 +161,13 @@ impl Keeper {
 
     /// Reports the newest checkpoint to the lanes if it has changed, and deletes those that nobody uses.
     fn look(&mut self) {
+        // An engine of another user cannot replace a deleted store.
+        if self.config.data_dir.exists()
+            && !self.store.directory().exists()
+            && let Err(error) = create_store(&self.config, &self.store)
+        {
+            self.report_problem(&error.to_string());
+        }
         if let Err(error) = self.store.remove_unused() {
             self.report_problem(&format!("cannot delete old checkpoints: {error}"));
         }
@@ -234,12 +252,7 @@ impl Keeper {
     }
 
     fn report_problem(&mut self, what: &str) {
-        let is_known =
-            self.last_problem.as_ref().is_some_and(|(last, at)| last == what && at.elapsed() < REPORT_INTERVAL);
-        if !is_known {
-            log(Level::Warning, format_args!("checkpoints: {what}"));
-            self.last_problem = Some((what.to_owned(), Instant::now()));
-        }
+        self.problems.report(what);
     }
 }
 

@@ -5,11 +5,13 @@ use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::fetch::invalid;
-use crate::checkpoint::{CheckpointStore, MANIFEST};
+use super::problems::ProblemLog;
+use crate::checkpoint::{AtPath as _, CheckpointStore, MANIFEST, is_path_error};
 use crate::limits::VOTERS_MAX;
 use crate::link::tcp::SecuredConnection;
 use crate::security::FrameSocket;
@@ -21,6 +23,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Serves connections until the lanes have ended, then closes them.
 pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnection>) {
     let mut served: Vec<(TcpStream, JoinHandle<()>)> = Vec::new();
+    let problems = Arc::new(Mutex::new(ProblemLog::default()));
     while let Ok(SecuredConnection { socket, keys, .. }) = connections.recv() {
         served.retain(|(_, thread)| !thread.is_finished());
         // Each peer needs one connection. The oldest ones are those that a peer has given up.
@@ -29,11 +32,15 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
             let _ = oldest.shutdown(Shutdown::Both);
         }
         let store = store.clone();
+        let problems = Arc::clone(&problems);
         let Ok(control) = socket.try_clone() else { continue };
         let serve = move || {
-            // The peer reports why a transfer has ended early.
             let mut socket = FrameSocket::new(socket, keys);
-            let _ = send_checkpoint(&store, &mut socket);
+            // The peer reports all other reasons why a transfer has ended early.
+            if let Some(error) = send_checkpoint(&store, &mut socket).err().filter(is_path_error) {
+                let what = format!("cannot send a checkpoint to a peer: {error}");
+                problems.lock().unwrap_or_else(PoisonError::into_inner).report(&what);
+            }
             let _ = socket.socket.shutdown(Shutdown::Both);
         };
         if let Ok(thread) = std::thread::Builder::new().name("checkpoint-peer".to_owned()).spawn(serve) {
@@ -66,12 +73,13 @@ pub(super) fn send_checkpoint(store: &CheckpointStore, socket: &mut FrameSocket)
                 Some(None) => return Err(io::Error::other("the peer requests a file that the manifest does not list")),
             };
             if open.as_ref().is_none_or(|(number, _)| *number != file) {
-                open = Some((file, File::open(checkpoint.path().join(name))?));
+                open = Some((file, checkpoint.open_file(name)?));
             }
             let (_, content) = open.as_ref().expect("it was just opened");
-            file_bytes = content.metadata()?.len();
+            let path = checkpoint.path().join(name);
+            file_bytes = content.metadata().at("read", &path)?.len();
             piece_bytes = file_bytes.saturating_sub(offset).min(PIECE_BYTES_MAX as u64) as usize;
-            content.read_exact_at(&mut piece[..piece_bytes], offset)?;
+            content.read_exact_at(&mut piece[..piece_bytes], offset).at("read", &path)?;
         }
         socket.send(encode_reply(file_bytes, piece_bytes).finish(), &piece[..piece_bytes])?;
     }

@@ -18,6 +18,7 @@
 use std::fs::{self, OpenOptions};
 use std::hash::{BuildHasher, Hasher};
 use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -44,6 +45,9 @@ pub(crate) const COMPLETE: &str = "complete";
 
 /// File that marks a directory that a peer has rejected as an older copy.
 const OLDER_COPY: &str = "older-copy";
+
+/// The bit of a directory's mode that lets its group pass through it.
+const GROUP_SEARCH: u32 = 0o010;
 
 /// Step by which a running node raises its number. A start adds 1, so an older copy does not catch up by restarts.
 const RUNNING_STEP: u32 = 64;
@@ -160,7 +164,7 @@ impl DataDir {
     pub(crate) fn open(config: &Config) -> Result<DataDir, StartError> {
         let path = config.data_dir.clone();
         DataDir::check(config)?;
-        fs::create_dir_all(&path).map_err(|error| StartError::data_dir(&path, "cannot create it", error))?;
+        create(config)?;
         let lock = lock(&path)?;
         // Checked again under the lock, because another node may have formatted it meanwhile.
         let (store, mut peers) = match read_identity(&path)? {
@@ -370,10 +374,29 @@ fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
     Ok(number)
 }
 
+/// Creates a missing data directory. With `engine.socket` the node's group may pass through it, whatever the umask, so
+/// that engines reach the checkpoints.
+pub(crate) fn create(config: &Config) -> Result<(), StartError> {
+    let path = &config.data_dir;
+    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
+    fs::create_dir_all(path).map_err(|error| StartError::data_dir(path, "cannot create it", error))?;
+    for created in missing.into_iter().filter(|_| config.engine.socket.is_some()) {
+        let failed = |error| StartError::data_dir(created, "cannot open it to the node's group", error);
+        let mode = fs::metadata(created).map_err(failed)?.permissions().mode();
+        if mode & GROUP_SEARCH == 0 {
+            fs::set_permissions(created, fs::Permissions::from_mode(mode & 0o777 | GROUP_SEARCH)).map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
 /// Rejects a directory that is not empty and has no identity.
 pub(crate) fn check_empty(path: &Path) -> Result<(), StartError> {
     if path.join(RESTORING).exists() {
-        let reason = "it is not empty: a restore has not finished there; run `plimsoll restore` again".to_owned();
+        let reason =
+            "it is not empty: a restore has not finished there, or an import; run `plimsoll restore` again, or \
+                      `plimsoll import`"
+                .to_owned();
         return Err(StartError::DataDirMismatch { path: path.to_owned(), reason });
     }
     let failed = |error| StartError::data_dir(path, "cannot read it", error);

@@ -1,0 +1,186 @@
+//! Permissions, for an engine that runs as another user of the node's group.
+//!
+//! | Directory or file | Owner | The group may |
+//! |---|---|---|
+//! | the store | node | add directories; the sticky bit keeps it from renaming those of the node |
+//! | a checkpoint that the engine writes | engine | write, so that the node can delete it |
+//! | a checkpoint that the node fetches or merges | node | read |
+//! | a file of a checkpoint | its writer | read |
+//!
+//! Each writer sets group and mode itself, so no umask matters. A setgid bit would not help: the units forbid it, and a
+//! file that the engine links or moves into a checkpoint keeps its group. The node follows no symbolic link in the
+//! store when it changes or sends a file, because the link could lead to its log or its key.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown};
+use std::path::Path;
+
+use rustix::process::{getegid, geteuid, getgroups};
+
+use super::{AtPath as _, CheckpointStore};
+use crate::types::ClusterId;
+
+const PERMISSIONS: u32 = 0o777;
+const STICKY: u32 = 0o1000;
+const GROUP_ALL: u32 = 0o070;
+const GROUP_READ: u32 = 0o040;
+const GROUP_WRITE: u32 = 0o020;
+const OWNER_READ: u32 = 0o400;
+const OTHERS_READ: u32 = 0o004;
+const OTHERS_WRITE: u32 = 0o002;
+
+/// The least mode of a shared checkpoint's directory.
+const READABLE_DIRECTORY: u32 = 0o750;
+
+/// The way in which this process shares its checkpoints.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sharing {
+    group: u32,
+    /// Whether another user owns the store, and deletes the checkpoints of this process.
+    pub(super) is_guest: bool,
+}
+
+impl CheckpointStore {
+    /// Checks that this process can write a checkpoint here, and can read the newest one. Leaves no file behind.
+    ///
+    /// # Errors
+    /// If the process lacks a permission, or does not see the node's data directory. The error names the path and the
+    /// remedy. A full disk or a damaged checkpoint is no error here.
+    pub fn check_access(&self) -> io::Result<()> {
+        let data_dir = self.directory.parent().filter(|parent| !parent.as_os_str().is_empty());
+        if let Some(data_dir) = data_dir.filter(|data_dir| matches!(data_dir.try_exists(), Ok(false))) {
+            let what = format!(
+                "cannot use the checkpoints in {}: this process does not see {}; mount the node's data directory there",
+                self.directory.display(),
+                data_dir.display()
+            );
+            return Err(io::Error::new(ErrorKind::NotFound, what));
+        }
+        for error in [self.try_writing(), self.try_reading()].into_iter().filter_map(Result::err) {
+            let remedy = match error.kind() {
+                ErrorKind::PermissionDenied => self.permission_remedy(),
+                ErrorKind::ReadOnlyFilesystem => {
+                    "add that directory to ReadWritePaths= of the engine's unit".to_owned()
+                }
+                _ => continue,
+            };
+            let what = format!("cannot use the checkpoints in {}: {error}; {remedy}", self.directory.display());
+            return Err(io::Error::new(error.kind(), what));
+        }
+        Ok(())
+    }
+
+    fn try_writing(&self) -> io::Result<()> {
+        let writer = self.begin(ClusterId(0), Vec::new())?;
+        fs::remove_dir(writer.path()).at("delete", writer.path())
+    }
+
+    fn try_reading(&self) -> io::Result<()> {
+        let Some(newest) = self.newest()? else { return Ok(()) };
+        newest.manifest.files.iter().try_for_each(|file| newest.open_file(&file.name).map(drop))
+    }
+
+    fn permission_remedy(&self) -> String {
+        let user = geteuid().as_raw();
+        // The innermost visible directory is the one that hides the rest.
+        let visible = self.directory.ancestors().find(|path| path.symlink_metadata().is_ok());
+        match visible.filter(|visible| *visible != self.directory) {
+            Some(closed) if closed.join(".").metadata().is_err() => format!(
+                "user {user} may not enter {0}. Run the engine in the node's group, and run `chmod g+x {0}`; a unit \
+                 needs StateDirectoryMode=0710",
+                closed.display()
+            ),
+            _ => format!(
+                "run the engine (user {user}) in the node's group, give that directory to the node's user, and restart \
+                 the node"
+            ),
+        }
+    }
+
+    /// Opens the store, and the checkpoints that this process owns, to the group of this process. The node calls it.
+    pub(crate) fn open_to_group(&self) -> io::Result<()> {
+        let store = &self.directory;
+        let found = fs::metadata(store).at("read", store)?;
+        if is_own(&found) {
+            if !is_member(found.gid()) {
+                chown(store, None, Some(getegid().as_raw())).at("change the group of", store)?;
+            }
+            set_mode(store, &found, found.mode() | GROUP_ALL | STICKY)?;
+        }
+        let Some(sharing) = self.sharing()? else { return Ok(()) };
+        for path in self.finished()? {
+            if path.symlink_metadata().is_ok_and(|found| found.is_dir() && is_own(&found)) {
+                sharing.share(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the store is not shared with a group of this process.
+    pub(super) fn sharing(&self) -> io::Result<Option<Sharing>> {
+        let found = fs::metadata(&self.directory).at("read", &self.directory)?;
+        let is_guest = !is_own(&found);
+        // A umask can make a private store writable for its group, but not sticky.
+        let is_shared = found.mode() & GROUP_WRITE != 0 && (is_guest || found.mode() & STICKY != 0);
+        let may_use_group = is_member(found.gid()) || geteuid().is_root();
+        Ok((is_shared && may_use_group).then_some(Sharing { group: found.gid(), is_guest }))
+    }
+
+    /// Shares a checkpoint of this process, if the store is shared.
+    pub(super) fn share(&self, checkpoint: &Path) -> io::Result<()> {
+        self.sharing()?.map_or(Ok(()), |sharing| sharing.share(checkpoint))
+    }
+}
+
+impl Sharing {
+    /// Shares the directory and the files of a checkpoint that this process owns.
+    pub(super) fn share(self, checkpoint: &Path) -> io::Result<()> {
+        let found = checkpoint.symlink_metadata().at("read", checkpoint)?;
+        self.set_group(checkpoint, &found)?;
+        let readable = (found.mode() | READABLE_DIRECTORY) & !(GROUP_WRITE | OTHERS_WRITE);
+        set_mode(checkpoint, &found, if self.is_guest { readable | GROUP_WRITE } else { readable })?;
+        for entry in fs::read_dir(checkpoint).at("read", checkpoint)? {
+            let path = entry.at("read", checkpoint)?.path();
+            let found = path.symlink_metadata().at("read", &path)?;
+            if found.is_file() {
+                self.share_file(&path, &found)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes only a file that needs it: a link to a readable file may belong to another user.
+    fn share_file(self, path: &Path, found: &Metadata) -> io::Result<()> {
+        let needed = OWNER_READ | if found.gid() == self.group { GROUP_READ } else { GROUP_READ | OTHERS_READ };
+        if found.mode() & needed == needed {
+            return Ok(());
+        }
+        self.set_group(path, found)?;
+        set_mode(path, found, found.mode() | OWNER_READ | GROUP_READ)
+    }
+
+    fn set_group(self, path: &Path, found: &Metadata) -> io::Result<()> {
+        if found.gid() == self.group {
+            return Ok(());
+        }
+        lchown(path, None, Some(self.group)).at("change the group of", path)
+    }
+}
+
+/// Changes a mode if it differs. A change drops setuid and setgid bits, because the units refuse a mode with them.
+fn set_mode(path: &Path, found: &Metadata, mode: u32) -> io::Result<()> {
+    if mode == found.mode() {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode & (PERMISSIONS | STICKY))).at("change the mode of", path)
+}
+
+/// Returns whether the user of this process owns a file.
+pub(crate) fn is_own(found: &Metadata) -> bool {
+    found.uid() == geteuid().as_raw()
+}
+
+fn is_member(group: u32) -> bool {
+    getegid().as_raw() == group || getgroups().is_ok_and(|groups| groups.iter().any(|own| own.as_raw() == group))
+}
