@@ -606,6 +606,16 @@ plimsoll_status plimsoll_node_open(const char *config_path,
 plimsoll_status plimsoll_node_open_text(const char *config,
                                         struct plimsoll_node **node);
 
+// Makes the data directory of the configuration file at this path from an existing database, as `plimsoll import`
+// does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets a copy of them.
+// Call it for every first member of a new cluster, before its first start. On PLIMSOLL_OK, `*id` identifies the files:
+// nodes with different ids reject each other. PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
+// unchanged. PLIMSOLL_CHECKPOINT: the files cannot be read, or cannot be a checkpoint. PLIMSOLL_DATA_DIR: the data
+// directory or a device cannot be used. Blocks until the copy is durable. Any thread may call it.
+plimsoll_status plimsoll_node_import(const char *config_path,
+                                     const char *directory,
+                                     uint64_t *id);
+
 // Stops the node and frees the handle, whatever the status; null is allowed. Blocks for a few seconds at most, until
 // every submitted record has its outcome. Attached streams can still be polled for these outcomes.
 // PLIMSOLL_DISK_FAILED, PLIMSOLL_PANICKED: the node had already stopped by itself. Any thread may call it while no

@@ -68,7 +68,7 @@ pub use self::{
 pub use self::{
     config::{Config, ConfigError, Member, load_client},
     local::{Cluster, ClusterOptions},
-    node::{Node, NodeError, StartError, Stopper},
+    node::{ImportError, ImportedDatabase, Node, NodeError, StartError, Stopper},
 };
 
 #[doc(hidden)]

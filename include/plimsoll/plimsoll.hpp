@@ -52,6 +52,13 @@ class Node {
         return node;
     }
 
+    /// Makes the data directory of a new cluster's node from the files of an existing database, and returns their id.
+    static uint64_t import_database(const char *config_path, const char *directory) {
+        uint64_t id = 0;
+        check(plimsoll_node_import(config_path, directory, &id));
+        return id;
+    }
+
     Node(Node &&other) noexcept : node_(std::exchange(other.node_, nullptr)) {}
     Node &operator=(Node &&other) noexcept {
         std::swap(node_, other.node_);

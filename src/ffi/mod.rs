@@ -53,8 +53,8 @@ pub use self::mako::{
     plimsoll_mako_site, plimsoll_mako_size, plimsoll_mako_submit,
 };
 pub use self::node::{
-    NodeHandle, plimsoll_node_close, plimsoll_node_open, plimsoll_node_open_text, plimsoll_node_vector,
-    plimsoll_node_watermark,
+    NodeHandle, plimsoll_node_close, plimsoll_node_import, plimsoll_node_open, plimsoll_node_open_text,
+    plimsoll_node_vector, plimsoll_node_watermark,
 };
 pub use self::poll::{plimsoll_follow, plimsoll_poll};
 pub use self::reader::{ReaderHandle, plimsoll_reader_close, plimsoll_reader_next, plimsoll_reader_open};

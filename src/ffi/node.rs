@@ -10,7 +10,7 @@ use super::call_error::CallError;
 use super::types::{Stamp, StreamStamp};
 use crate::config::Config;
 use crate::engine::TakeoverOptions;
-use crate::node::{AttachPoint, Node};
+use crate::node::{AttachPoint, ImportError, Node};
 use crate::watermark::table::WatermarkTable;
 
 /// A node in this process.
@@ -77,6 +77,36 @@ pub unsafe extern "C" fn plimsoll_node_open_text(config: *const c_char, node: *m
         let (config, mut out) = unsafe { (text(config)?, OutParam::new(node)?) };
         let config = Config::from_toml(config).map_err(|error| CallError::with_message(Status::Config, &error))?;
         out.set(NodeHandle::start(config)?);
+        Ok(())
+    })
+}
+
+/// Makes the data directory of the configuration file at this path from an existing database, as `plimsoll import`
+/// does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets a copy of them.
+/// Call it for every first member of a new cluster, before its first start. On PLIMSOLL_OK, `*id` identifies the files:
+/// nodes with different ids reject each other. PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
+/// unchanged. PLIMSOLL_CHECKPOINT: the files cannot be read, or cannot be a checkpoint. PLIMSOLL_DATA_DIR: the data
+/// directory or a device cannot be used. Blocks until the copy is durable. Any thread may call it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_node_import(
+    config_path: *const c_char,
+    directory: *const c_char,
+    id: *mut u64,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes valid pointers or null.
+        let (config_path, directory, mut out) = unsafe { (path(config_path)?, path(directory)?, OutParam::new(id)?) };
+        let config = Config::load(config_path).map_err(|error| CallError::with_message(Status::Config, &error))?;
+        let imported = Node::import(directory, &config, false).map_err(|error| {
+            let status = match error {
+                ImportError::Config(_) => Status::Config,
+                ImportError::Database(_) => Status::Checkpoint,
+                ImportError::HasLog(_) => Status::DataForeign,
+                ImportError::Storage(_) => Status::DataDir,
+            };
+            CallError::with_message(status, &error)
+        })?;
+        out.set(imported.id);
         Ok(())
     })
 }

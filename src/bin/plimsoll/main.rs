@@ -11,6 +11,7 @@ mod common;
 mod config;
 mod demo;
 mod doctor;
+mod import;
 mod init;
 mod input;
 mod kv;
@@ -77,6 +78,10 @@ enum Command {
     ///
     /// Restore all nodes of the new cluster before you start the first one.
     Restore(backup::RestoreArguments),
+    /// Make the data directory of a new cluster's node from an engine's existing database
+    ///
+    /// Import the same files on all nodes of the new cluster before you start the first one.
+    Import(import::Arguments),
     /// Read and write a replicated key-value store
     #[command(subcommand)]
     Kv(kv::Command),
@@ -122,6 +127,7 @@ fn main() -> ExitCode {
         Command::Release(arguments) => release::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),
         Command::Restore(arguments) => backup::restore(&arguments),
+        Command::Import(arguments) => import::run(&arguments),
         Command::Kv(command) => kv::run(&command),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Doctor(arguments) => doctor::run(&arguments),

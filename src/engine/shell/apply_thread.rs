@@ -11,7 +11,7 @@ use crate::client::ring::{ReadError, Replica};
 use crate::engine::Engine;
 use crate::engine::applier::Applier;
 use crate::engine::ledger::lock;
-use crate::types::{Index, ShardId, Time};
+use crate::types::{Index, ShardId, Stamp, Time};
 
 /// The longest sleep.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -46,7 +46,16 @@ impl<E: Engine> ApplyThread<'_, E> {
         let shared = self.shared;
         // Without a readable checkpoint, the log may still have all records.
         let checkpoint = if shared.options.checkpoints { self.replica.resume().ok().flatten() } else { None };
-        self.applier.load(checkpoint.as_ref().map(|it| it.path()), self.replica.replay().epochs(), &shared.state)?;
+        let has_nothing_to_apply = || shared.final_watermark.get() == Some(&Stamp::ZERO);
+        let gives_up = || shared.failure.get().is_some() || shared.is_overdue() || has_nothing_to_apply();
+        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
+        if checkpoint.is_some() || !shared.options.checkpoints || self.replica.await_first_entry(gives_up) {
+            self.applier.load(
+                checkpoint.as_ref().map(|it| it.path()),
+                self.replica.replay().epochs(),
+                &shared.state,
+            )?;
+        }
         drop(checkpoint);
         let result = self.follow();
         if result.is_ok() && shared.failure.get().is_none() {

@@ -1,4 +1,4 @@
-//! A data directory that is being made from a backup.
+//! A data directory that is being made from a backup, or from an imported database.
 //!
 //! The file `restoring` marks it from before the first write until it has its identity. No node starts on a marked
 //! directory. The next restore deletes what the marked one has left, even if that process was killed.
@@ -7,7 +7,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::backup::VerifiedBackup;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::{Config, lane_directory};
 use crate::limits::LANES_MAX;
@@ -38,7 +37,7 @@ impl RestoredDirectory {
         if !marker.exists() && !marker.with_extension("new").exists() {
             identity::check_empty(&path)?;
         }
-        fs::create_dir_all(&path).map_err(|error| StartError::data_dir(&path, "cannot create it", error))?;
+        identity::create(config)?;
         let lock = identity::lock(&path)?;
         // Another restore may have finished meanwhile.
         check_unowned(config)?;
@@ -65,6 +64,7 @@ impl RestoredDirectory {
     /// Deletes everything that a restore for `cluster` writes, except the marker.
     pub(super) fn clear(&self, cluster: Option<ClusterId>) -> io::Result<()> {
         let mut remains = vec![self.checkpoints.directory().join(UNFINISHED_CHECKPOINT)];
+        remains.extend(self.checkpoints.unfinished()?);
         remains.extend((0..LANES_MAX).map(|lane| lane_directory(&self.path, LaneId(lane))));
         for path in self.checkpoints.finished()? {
             if Checkpoint::open(path.clone()).is_ok_and(|found| Some(found.manifest().cluster) == cluster) {
@@ -78,12 +78,12 @@ impl RestoredDirectory {
     }
 
     /// Gives the directory to the node of the configuration. Only nodes from the same backup will talk to it: others
-    /// could hold other entries at the same indexes.
-    pub(super) fn finish(&self, config: &Config, verified: &VerifiedBackup) -> Result<(), StartError> {
+    /// could hold other entries at the same indexes. Nodes compare the `digest` and the `checksum` of the backup.
+    pub(super) fn finish(&self, config: &Config, digest: u64, checksum: u16) -> Result<(), StartError> {
         let failed = |error| StartError::data_dir(&self.path, "cannot complete it", error);
         durable_file::replace(&self.path.join(COMPLETE), b"").map_err(failed)?;
-        founding::write_restored(config, verified.digest).map_err(failed)?;
-        identity::write_restored(config, self.store, verified.backup.checksum())?;
+        founding::write_restored(config, digest).map_err(failed)?;
+        identity::write_restored(config, self.store, checksum)?;
         fs::remove_file(self.path.join(RESTORING)).map_err(failed)
     }
 }

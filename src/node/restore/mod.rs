@@ -1,27 +1,22 @@
-//! Makes the data directory of a new cluster's node from a backup.
+//! Makes the data directory of a new cluster's node from a backup, or from an engine's database (`import`).
 
 mod directory;
+mod import;
+mod log_writer;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
+use self::log_writer::LogWriter;
 use super::Node;
-use super::lane::log_options;
-use super::store::devices::{ClaimedDevices, LogDevices};
+use super::store::devices::ClaimedDevices;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
-use crate::config::{Config, MemberRole};
-use crate::disk::{DiskBackend, DiskOptions, FileDisk};
-use crate::io::Parker as _;
-use crate::io::pool::BufferPool;
+use crate::config::Config;
 use crate::log::record::{self, RecordKind};
-use crate::log::{BaseContent, Log, LogEvent, NewEntry, NoRoom, OpenError};
-use crate::os::durable_file;
-use crate::os::reactor::{Reactor, ReactorKind};
-use crate::types::{EntryId, Epoch, Index, LaneId, Members, ShardId, StoreId, Timestamp, Vote};
+use crate::types::{Index, LaneId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -40,7 +35,7 @@ impl Node {
             // The next restore tries again, and reports a failure.
             let _ = restored.clear(Some(config.cluster_id()));
         })?;
-        restored.finish(config, &verified).map_err(|error| error.to_string())?;
+        restored.finish(config, verified.digest, verified.backup.checksum()).map_err(|error| error.to_string())?;
         Ok(verified.backup)
     }
 }
@@ -120,129 +115,11 @@ fn restore_checkpoint(from: &Path, config: &Config) -> Result<(), String> {
             copy.sync_all()?;
         }
         let manifest = checkpoint::Manifest { cluster: config.cluster_id(), ..manifest };
-        durable_file::replace(&to.join(checkpoint::MANIFEST), manifest.encode().as_bytes())?;
+        checkpoint::write_manifest(&to, &manifest.encode())?;
         match store.adopt(&to)? {
             Adoption::Newest(_) => Ok(()),
             Adoption::Damaged(what) => Err(io::Error::other(format!("the copy is damaged: {what}"))),
         }
     };
     copy().map_err(|error| format!("cannot copy the checkpoint {} to {}: {error}", from.display(), to.display()))
-}
-
-/// Writes the log of one lane.
-struct LogWriter<'a> {
-    config: &'a Config,
-    log: Log<FileDisk>,
-    reactor: Reactor,
-}
-
-impl LogWriter<'_> {
-    fn open<'a>(config: &'a Config, lane: LaneId, devices: &LogDevices) -> Result<LogWriter<'a>, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("lane {lane}: {error}");
-        let (location, segments_max) = devices.locate_log(config, lane);
-        let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| failed(&error))?;
-        let pool = BufferPool::new(config.memory.buffers());
-        let options = DiskOptions { location, segment_bytes: config.log.segment_bytes() };
-        let disk = FileDisk::open(DiskBackend::Blocking, &options, &reactor, &pool)
-            .map_err(|error| failed(&OpenError::Disk(error)))?;
-        let (log, _) =
-            Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
-        Ok(LogWriter { config, log, reactor })
-    }
-
-    fn write_base(&mut self, shard: ShardId, before: EntryId, state: &[u8]) -> Result<(), String> {
-        if before != EntryId::default() {
-            self.await_room(|log| log.room_for_base(state.len()))?;
-            self.log.restart_after(shard, before, BaseContent { members: None, state });
-        }
-        Ok(())
-    }
-
-    /// Appends the entries that the log lacks, in the backup's pieces, until it has the entry `through`.
-    fn write_entries(&mut self, shard: ShardId, mut entries: BackupReader, through: Index) -> Result<(), String> {
-        let mut records = Vec::new();
-        while self.log.last(shard).index < through {
-            entries.next_entries(&mut records)?;
-            let Ok((first, _)) = record::decode_header(&records) else { break };
-            if first.index > self.log.last(shard).index.0 {
-                self.await_room(|log| log.room_for_replicated(&records))?;
-                self.log.append_replicated(shard, &records);
-            }
-        }
-        Ok(())
-    }
-
-    fn finish_shard(&mut self, shard: ShardId) -> Result<(), String> {
-        // Every node of the new cluster has these entries.
-        self.log.set_committed(shard, self.log.last(shard).index);
-        if self.log.members(shard).is_some() {
-            self.append_members(shard)?;
-        }
-        self.await_room(Log::room_for_vote)?;
-        // No entry may have a higher term than the vote.
-        self.log.append_vote(shard, Vote { term: self.log.last(shard).term, candidate: None });
-        Ok(())
-    }
-
-    /// Appends an entry that names the new cluster's members instead of the old ones. All nodes get the same entry.
-    fn append_members(&mut self, shard: ShardId) -> Result<(), String> {
-        self.await_room(Log::room_for_members)?;
-        let learners = self.config.members_as(MemberRole::Learner).collect();
-        let members = Members { learners, ..Members::of_voters(self.config.members_as(MemberRole::Voter)) };
-        let payload = bytemuck::bytes_of(&members);
-        let last = self.log.last(shard);
-        let entry = NewEntry {
-            shard,
-            id: EntryId { index: last.index.next(), ..last },
-            kind: RecordKind::Members,
-            flags: 0,
-            timestamp: Timestamp(0),
-            epoch: Epoch(0),
-            session: 0,
-            serial: 0,
-            payload_crc: record::payload_crc(payload),
-        };
-        self.log.append(entry, payload);
-        Ok(())
-    }
-
-    fn await_room(&mut self, room: impl Fn(&Log<FileDisk>) -> Result<(), NoRoom>) -> Result<(), String> {
-        loop {
-            match room(&self.log) {
-                Ok(()) => return Ok(()),
-                Err(NoRoom::Busy) => self.turn()?,
-                Err(NoRoom::Full) => {
-                    let capacity_mib = self.log.usage().capacity_bytes >> 20;
-                    return Err(format!("the backup does not fit a log of {capacity_mib} MiB; raise log.capacity_mib"));
-                }
-            }
-        }
-    }
-
-    /// Waits until everything is durable, and a proof says so.
-    fn finish(mut self) -> Result<(), String> {
-        while self.log.write_last_proof() == Err(NoRoom::Busy) {
-            self.turn()?;
-        }
-        while !self.log.is_flushed() {
-            self.turn()?;
-        }
-        Ok(())
-    }
-
-    fn turn(&mut self) -> Result<(), String> {
-        self.log.submit();
-        self.reactor.submit_io();
-        let mut failure = None;
-        let events = self.log.poll(&mut |event| {
-            if let LogEvent::Failed(error) | LogEvent::NoSpace(error) = event {
-                failure = Some(error.to_string());
-            }
-        });
-        if events == 0 {
-            self.reactor.park(Duration::from_millis(100));
-        }
-        self.reactor.poll();
-        failure.map_or(Ok(()), Err)
-    }
 }

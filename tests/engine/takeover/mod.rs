@@ -2,6 +2,8 @@
 
 mod documented;
 mod fixture;
+mod import;
+mod process;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};
 use plimsoll::limits::RECORD_BYTES_MAX;

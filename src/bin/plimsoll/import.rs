@@ -1,0 +1,38 @@
+//! `plimsoll import`.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::Args;
+use plimsoll::local::program::{CommandError, CommandResult, print_line};
+use plimsoll::node::Node;
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments {
+    /// Directory with the database: the files that the engine's `load` reads, without subdirectories
+    directory: PathBuf,
+    /// Configuration of the new node. It needs engine.streams = true
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Overwrite the block devices for the log, whatever they hold
+    #[arg(long)]
+    format: bool,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
+    let begun = Instant::now();
+    let config = crate::places::load_node(arguments.config.as_deref())?;
+    let imported = Node::import(&arguments.directory, &config, arguments.format).map_err(CommandError::new)?;
+    print_line(&format!(
+        "imported database {:016x} ({} {}, {} MiB) in {:.1?} to {}. Start node {} when all nodes of the cluster have \
+         imported a database with this id",
+        imported.id,
+        imported.files,
+        if imported.files == 1 { "file" } else { "files" },
+        imported.bytes >> 20,
+        begun.elapsed(),
+        config.data_dir.display(),
+        config.node
+    ));
+    Ok(CommandResult::Passed)
+}

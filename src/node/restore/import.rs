@@ -1,0 +1,194 @@
+//! Makes the data directory of a new cluster's node from an engine's existing database.
+//!
+//! The files become a checkpoint. The log of shard 0 begins after one entry that only this checkpoint covers, as if the
+//! log had dropped it. No engine can therefore replay the log without the files, and a node that joins fetches them.
+//! A digest of the files becomes the cluster's founding, so nodes with other files reject each other.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use ring::digest::{Context, SHA256};
+
+use super::directory::RestoredDirectory;
+use super::log_writer::LogWriter;
+use crate::checkpoint::{AtPath as _, CheckpointStore, RESERVED_NAMES};
+use crate::config::{Config, ConfigError, invalid};
+use crate::log::Reclaim;
+use crate::node::Node;
+use crate::node::imported::{ImportError, ImportedDatabase};
+use crate::node::store::devices::{ClaimedDevices, LogDevices};
+use crate::node::store::identity;
+use crate::types::{EntryId, Index, LaneId, StoreId, Term};
+use crate::watermark::epochs::Registry;
+use crate::watermark::replay::ReplayQueue;
+use crate::watermark::{REGISTRY_SHARD, StreamBase};
+
+/// The entry of shard 0 that stands for the database.
+const IMPORTED: EntryId = EntryId { term: Term(1), index: Index(1) };
+
+/// Length of one read of a file.
+const READ_BYTES: usize = 1 << 20;
+
+impl ImportError {
+    fn storage(error: impl ToString) -> ImportError {
+        ImportError::Storage(error.to_string())
+    }
+
+    fn unreadable(path: &Path, error: &io::Error) -> ImportError {
+        ImportError::Database(format!("cannot read {}: {error}; give a readable database", path.display()))
+    }
+}
+
+impl Node {
+    /// Makes the data directory of a configuration from an engine's database, without starting the node. `directory`
+    /// holds files such as [`Engine::save`](crate::Engine::save) writes. Each engine's first call is then
+    /// [`Engine::load`](crate::Engine::load) with a copy of them. `may_format`: formats block devices for the log that
+    /// hold something else.
+    ///
+    /// Do this for every first member of a new cluster, with the same files. A node does not talk to others that began
+    /// differently. A node that joins later fetches the files.
+    ///
+    /// # Errors
+    /// If the configuration has no streams, the data directory is not empty, `directory` holds no files or anything
+    /// else, or a file cannot be read or written. No node starts on an incomplete data directory, and the next import
+    /// accepts it.
+    pub fn import(directory: &Path, config: &Config, may_format: bool) -> Result<ImportedDatabase, ImportError> {
+        check_config(config).map_err(ImportError::Config)?;
+        if identity::inspect(config).map_err(ImportError::storage)?.store.is_some() {
+            return Err(ImportError::HasLog(config.data_dir.clone()));
+        }
+        let files = list_files(directory)?;
+        let target = RestoredDirectory::begin(config).map_err(ImportError::storage)?;
+        let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| {
+            // The next import tries again, and reports a failure.
+            let _ = target.clear(Some(config.cluster_id()));
+        })?;
+        let checksum = ((imported.id >> 48) as u16).max(1);
+        target.finish(config, imported.id, checksum).map_err(ImportError::storage)?;
+        Ok(imported)
+    }
+}
+
+fn check_config(config: &Config) -> Result<(), ConfigError> {
+    config.check()?;
+    if !config.engine.streams {
+        return Err(invalid("engine.streams", "is false; set it to true, because only an engine can load a database"));
+    }
+    if config.log.reclaim == Reclaim::Oldest {
+        return Err(invalid("log.reclaim", "is \"oldest\"; set it to \"saved\", so that new nodes fetch the database"));
+    }
+    if config.join {
+        return Err(invalid("join", "is true; start this node without an import: it fetches the database from a peer"));
+    }
+    Ok(())
+}
+
+/// A file of the database, as it was before the copy.
+#[derive(Debug, PartialEq, Eq)]
+struct DatabaseFile {
+    name: String,
+    len_bytes: u64,
+    modified: Option<std::time::SystemTime>,
+}
+
+/// Returns the files of a database by name. Fails if one cannot be opened, or cannot be part of a checkpoint.
+fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| ImportError::unreadable(directory, &error))? {
+        let entry = entry.map_err(|error| ImportError::unreadable(directory, &error))?;
+        let path = entry.path();
+        let refused = |what: &str| ImportError::Database(format!("{path:?} {what}"));
+        let Some(name) = entry.file_name().into_string().ok().filter(|name| !name.contains('\n')) else {
+            return Err(refused("has a name that is not one line of UTF-8; rename it"));
+        };
+        if RESERVED_NAMES.contains(&name.as_str()) {
+            return Err(refused("has a name that checkpoints reserve; rename it, or remove it if it is Plimsoll's"));
+        }
+        let found = fs::metadata(&path).map_err(|error| ImportError::unreadable(&path, &error))?;
+        if !found.is_file() {
+            return Err(refused("is no regular file; give a directory with only the files that `load` reads"));
+        }
+        File::open(&path).map_err(|error| ImportError::unreadable(&path, &error))?;
+        files.push(DatabaseFile { name, len_bytes: found.len(), modified: found.modified().ok() });
+    }
+    if files.is_empty() {
+        let remedy = "give the database's files, or start the nodes without an import for empty tables";
+        return Err(ImportError::Database(format!("{} is empty; {remedy}", directory.display())));
+    }
+    files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    Ok(files)
+}
+
+/// Writes the checkpoint and the logs. Formats no device before all files are copied.
+fn fill(
+    directory: &Path,
+    files: &[DatabaseFile],
+    config: &Config,
+    store: StoreId,
+    may_format: bool,
+) -> Result<ImportedDatabase, ImportError> {
+    let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(ImportError::storage)?;
+    let id = write_checkpoint(directory, files, config)?;
+    let devices = claims.open(config, store).map_err(ImportError::storage)?;
+    write_logs(config, &devices).map_err(ImportError::Storage)?;
+    Ok(ImportedDatabase { id, files: files.len(), bytes: files.iter().map(|file| file.len_bytes).sum() })
+}
+
+/// Returns the id of the copied files.
+fn write_checkpoint(directory: &Path, files: &[DatabaseFile], config: &Config) -> Result<u64, ImportError> {
+    let mut covered = vec![Index::ZERO; config.shards as usize];
+    covered[REGISTRY_SHARD.0 as usize] = IMPORTED.index;
+    let store = CheckpointStore::new(config.checkpoints());
+    let writer = store.begin(config.cluster_id(), covered).map_err(ImportError::storage)?;
+    // The database may be private. A node with `engine.socket` opens the copy to its group.
+    let closed = fs::set_permissions(writer.path(), Permissions::from_mode(0o700));
+    closed.at("change the mode of", writer.path()).map_err(ImportError::storage)?;
+    let mut digest = Context::new(&SHA256);
+    for DatabaseFile { name, len_bytes, .. } in files {
+        digest.update(format!("{len_bytes} {name}\n").as_bytes());
+        copy(&directory.join(name), &writer.path().join(name), &mut digest)?;
+    }
+    if list_files(directory)? != files {
+        let remedy = "stop the program that writes there, and import again";
+        return Err(ImportError::Database(format!("{} has changed during the import; {remedy}", directory.display())));
+    }
+    writer.write_replica(&ReplayQueue::new(0)).map_err(ImportError::storage)?;
+    writer.save().map_err(ImportError::storage)?;
+    Ok(u64::from_be_bytes(*digest.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes")))
+}
+
+fn copy(from: &Path, to: &Path, digest: &mut Context) -> Result<(), ImportError> {
+    let mut source = File::open(from).map_err(|error| ImportError::unreadable(from, &error))?;
+    let mut copy = File::create_new(to).at("create", to).map_err(ImportError::storage)?;
+    let mut bytes = vec![0; READ_BYTES];
+    loop {
+        let read = match source.read(&mut bytes) {
+            Ok(0) => return Ok(()),
+            Ok(read) => read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(ImportError::unreadable(from, &error)),
+        };
+        digest.update(&bytes[..read]);
+        copy.write_all(&bytes[..read]).at("write", to).map_err(ImportError::storage)?;
+    }
+}
+
+fn write_logs(config: &Config, devices: &LogDevices) -> Result<(), String> {
+    let registry = Some(Registry::default());
+    let base = StreamBase { scanned: IMPORTED.index, last_used: IMPORTED.index, registry, ..StreamBase::default() };
+    let mut state = Vec::new();
+    base.encode(&mut state);
+    for lane in (0..config.lanes).map(LaneId) {
+        let mut log = LogWriter::open(config, lane, devices)?;
+        for shard in config.shards_of(lane) {
+            if shard == REGISTRY_SHARD {
+                log.write_base(shard, IMPORTED, &state)?;
+            }
+            log.finish_shard(shard)?;
+        }
+        log.finish()?;
+    }
+    Ok(())
+}
