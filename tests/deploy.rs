@@ -47,14 +47,36 @@ fn every_configuration_is_valid_and_the_example_cluster_agrees() {
 
 /// `systemd-analyze` rates what a service could do to its machine: 0 is nothing, 10 everything.
 #[test]
-fn service_is_confined() {
+fn services_are_confined() {
     if !support::has_program("systemd-analyze") {
         return;
     }
-    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/plimsoll.service");
-    let arguments = ["security", "--offline=true", "--threshold=15", "--no-pager"];
-    let rated = Command::new("systemd-analyze").args(arguments).arg(unit).output().unwrap();
-    assert!(rated.status.success(), "{}", String::from_utf8_lossy(&rated.stdout));
+    for name in ["plimsoll", "plimsoll@", "plimsoll-engine", "plimsoll-engine@"] {
+        let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("deploy/{name}.service"));
+        let arguments = ["security", "--offline=true", "--threshold=15", "--no-pager"];
+        let rated = Command::new("systemd-analyze").args(arguments).arg(unit).output().unwrap();
+        assert!(rated.status.success(), "{name}: {rated:?}");
+    }
+}
+
+/// Returns the settings of a unit, without its description.
+fn settings(name: &str) -> Vec<String> {
+    let unit = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("deploy/{name}.service")));
+    let is_setting = |line: &&str| !line.is_empty() && !line.starts_with('#') && !line.starts_with("Description=");
+    unit.unwrap().lines().filter(is_setting).map(str::to_owned).collect()
+}
+
+#[test]
+fn templates_differ_from_their_units_only_in_the_places_of_each_cluster() {
+    for name in ["plimsoll", "plimsoll-engine"] {
+        let template = settings(&format!("{name}@"));
+        let plain: Vec<String> = template.iter().map(|line| line.replace("@%i", "").replace("/%i", "")).collect();
+        assert_eq!(plain, settings(name));
+        for line in template.iter().filter(|line| line.contains("plimsoll")) {
+            let names_a_user = line.starts_with("User=") || line.contains("Group");
+            assert!(names_a_user || line.contains("%i"), "all clusters share {line}");
+        }
+    }
 }
 
 #[test]

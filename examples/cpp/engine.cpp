@@ -1,19 +1,26 @@
 // A transaction engine on three processes, which survives the kill of any one of them.
 //
-//   engine CONFIG TRANSACTIONS [BYTES]
+//   engine [--connect] CONFIG TRANSACTIONS [BYTES]
 //
 // Each process runs a node and the engine. The leading engine runs transactions and submits their effects. Every engine
 // applies the safe transactions to its tables. It prints the tables when all transactions are in them, and ends with its
 // standard input. BYTES pads each record, which fills the log sooner. The configuration needs engine.streams = true.
+//
+// With --connect the process runs only the engine, as a service does. It uses the node of `plimsoll node --config CONFIG`
+// through engine.socket, and ends with SIGTERM.
 
 #include <plimsoll/takeover.hpp>
 
 #include <algorithm>
 #include <array>
+#include <atomic>
+#include <csignal>
 #include <cstdio>
 #include <fstream>
 #include <iostream>
 #include <mutex>
+#include <thread>
+#include <vector>
 
 using namespace std::chrono_literals;
 
@@ -82,13 +89,18 @@ void run_batch(plimsoll::Takeover &takeover, uint32_t epoch, uint64_t first, uin
     if (submitted) takeover.wait(*submitted);
 }
 
-void run(const char *config, uint64_t total, size_t bytes) {
-    const plimsoll::Node node(config);
-    Bank bank;
-    plimsoll::Takeover takeover(node);
-    takeover.start(bank);
+std::atomic<bool> is_terminated{false};
+
+// Returns false after SIGTERM. Throws if the takeover has failed.
+bool continues(const plimsoll::Takeover &takeover) {
+    if (const auto failure = takeover.failure()) throw std::runtime_error(*failure);
+    return !is_terminated;
+}
+
+// Runs transactions while this engine leads, until the tables have all of them.
+void run_transactions(plimsoll::Takeover &takeover, Bank &bank, uint64_t total, size_t bytes) {
     while (bank.tables().transactions < total) {
-        if (const auto failure = takeover.failure()) throw std::runtime_error(*failure);
+        if (!continues(takeover)) return;
         if (const auto epoch = takeover.wait_until_leading(10ms)) {
             const uint64_t applied = bank.tables().transactions;
             run_batch(takeover, *epoch, applied + 1, std::min(total, applied + 100), bytes);
@@ -97,19 +109,40 @@ void run(const char *config, uint64_t total, size_t bytes) {
     std::string balances;
     for (const uint64_t balance : bank.tables().balances) balances += ' ' + std::to_string(balance);
     std::printf("done:%s\n", balances.c_str());
+}
+
+void run_with_node(const char *config, uint64_t total, size_t bytes) {
+    const plimsoll::Node node(config);
+    Bank bank;
+    plimsoll::Takeover takeover(node);
+    takeover.start(bank);
+    run_transactions(takeover, bank, total, bytes);
     // The other processes may still need this process for a majority, or for a checkpoint.
     while (std::getchar() != EOF) {}
     takeover.stop(30s);
 }
 
+void run_beside_node(const char *config, uint64_t total, size_t bytes) {
+    Bank bank;
+    plimsoll::Takeover takeover(config);
+    if (std::signal(SIGTERM, [](int) { is_terminated = true; }) == SIG_ERR) throw std::runtime_error("cannot handle SIGTERM");
+    takeover.start(bank);
+    run_transactions(takeover, bank, total, bytes);
+    while (continues(takeover)) std::this_thread::sleep_for(10ms);
+    takeover.stop(30s);
+}
+
 int main(int argc, char **argv) {
-    if (argc != 3 && argc != 4) {
-        std::cerr << "usage: " << argv[0] << " CONFIG TRANSACTIONS [BYTES]\n";
+    const bool connects = argc > 1 && std::string_view(argv[1]) == "--connect";
+    const std::vector<const char *> words(argv + (connects ? 2 : 1), argv + argc);
+    if (words.size() != 2 && words.size() != 3) {
+        std::cerr << "usage: " << argv[0] << " [--connect] CONFIG TRANSACTIONS [BYTES]\n";
         return 2;
     }
     try {
         if (std::setvbuf(stdout, nullptr, _IOLBF, BUFSIZ) != 0) throw std::runtime_error("cannot buffer the output by lines");
-        run(argv[1], std::stoull(argv[2]), argc == 4 ? std::stoull(argv[3]) : 0);
+        const auto run = connects ? run_beside_node : run_with_node;
+        run(words[0], std::stoull(words[1]), words.size() == 3 ? std::stoull(words[2]) : 0);
     } catch (const std::exception &error) {
         std::cerr << error.what() << '\n';
         return 1;

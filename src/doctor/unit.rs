@@ -6,12 +6,15 @@ use crate::config::{Config, LinkKind};
 
 const UNIT: &str = "plimsoll.service";
 
+const TEMPLATE: &str = "plimsoll@.service";
+
 /// The directories with units, by descending priority.
 const DIRECTORIES: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
 pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
-    let Some(settings) = read_settings(machine) else { return };
+    let unit = unit_of(config);
+    let Some(settings) = read_settings(machine, &unit) else { return };
     let values =
         |key: &'static str| settings.lines().filter_map(move |line| line.trim().strip_prefix(key)?.strip_prefix('='));
     let hides_devices = values("PrivateDevices").next_back().is_some_and(|value| matches!(value, "yes" | "true"));
@@ -27,12 +30,12 @@ pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
     ];
     for (name, _, is_met) in needs.into_iter().filter(|(_, is_needed, _)| *is_needed) {
         if is_met {
-            report.ok("unit", format!("{UNIT} allows {name}"));
+            report.ok("unit", format!("{unit} allows {name}"));
         } else {
-            let directory = format!("/etc/systemd/system/{UNIT}.d");
+            let directory = format!("/etc/systemd/system/{unit}.d");
             report.missing(
                 "unit",
-                format!("{UNIT} lacks the drop-in {name}.conf"),
+                format!("{unit} lacks the drop-in {name}.conf"),
                 format!(
                     "mkdir -p {directory}; ln -s /usr/share/plimsoll/drop-ins/{name}.conf {directory}/; systemctl daemon-reload"
                 ),
@@ -41,19 +44,29 @@ pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
     }
 }
 
+/// Returns the instance of the template whose state directory holds the data, or else the plain unit.
+fn unit_of(config: &Config) -> String {
+    let state = config.data_dir.strip_prefix("/var/lib").ok().and_then(|rest| rest.iter().next()?.to_str());
+    state.filter(|name| name.starts_with("plimsoll@")).map_or(UNIT.to_owned(), |name| format!("{name}.service"))
+}
+
 fn is_disk(device: &str) -> bool {
     device.starts_with("block-")
         || device.starts_with("/dev/") && !device.contains("vfio") && !device.contains("infiniband")
 }
 
 /// Returns the text of the unit and its drop-ins, in the order in which systemd reads them. `None` without a unit.
-fn read_settings(machine: &Machine) -> Option<String> {
+fn read_settings(machine: &Machine, unit: &str) -> Option<String> {
     let find = |name: &str| DIRECTORIES.iter().find_map(|directory| machine.read(format!("{directory}/{name}")));
-    let mut texts = vec![find(UNIT)?];
-    let mut names: Vec<String> = DIRECTORIES.iter().flat_map(|it| machine.list(format!("{it}/{UNIT}.d"))).collect();
+    let units = if unit == UNIT { vec![UNIT] } else { vec![unit, TEMPLATE] };
+    let mut texts = vec![units.iter().find_map(|unit| find(unit))?];
+    let mut names: Vec<String> = Vec::new();
+    for unit in &units {
+        names.extend(DIRECTORIES.iter().flat_map(|it| machine.list(format!("{it}/{unit}.d"))));
+    }
     names.retain(|name| name.ends_with(".conf"));
     names.sort();
-    texts.extend(names.iter().filter_map(|name| find(&format!("{UNIT}.d/{name}"))));
+    texts.extend(names.iter().filter_map(|name| units.iter().find_map(|unit| find(&format!("{unit}.d/{name}")))));
     Some(texts.join("\n"))
 }
 
@@ -85,6 +98,23 @@ mod tests {
             expect(&rate(), Rating::Missing, &format!("lacks the drop-in {name}.conf"), "ln -s");
             fake.put(&format!("etc/systemd/system/{UNIT}.d/{name}.conf"), &shipped(&format!("drop-ins/{name}.conf")));
             expect(&rate(), Rating::Ok, name, "");
+        }
+    }
+
+    #[test]
+    fn instance_has_its_own_drop_ins_and_those_of_the_template() {
+        let template = include_str!("../../deploy/plimsoll@.service");
+        for unit in [TEMPLATE, "plimsoll@books.service"] {
+            let fake = FakeMachine::with(&[("usr/lib/systemd/system/plimsoll@.service", template)]);
+            let mut config = Config { data_dir: "/var/lib/plimsoll@books".into(), ..Config::example(1, 3) };
+            config.links = vec![LinkKind::Rdma];
+            let rate = || finding("unit", |report| examine(&fake.machine(), &config, report));
+            expect(&rate(), Rating::Missing, "plimsoll@books.service lacks", "plimsoll@books.service.d");
+            fake.put(
+                &format!("etc/systemd/system/{unit}.d/rdma.conf"),
+                include_str!("../../deploy/drop-ins/rdma.conf"),
+            );
+            expect(&rate(), Rating::Ok, "rdma", "");
         }
     }
 }

@@ -4,6 +4,7 @@ mod documented;
 mod fixture;
 mod import;
 mod process;
+mod users;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};
 use plimsoll::limits::RECORD_BYTES_MAX;
