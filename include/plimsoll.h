@@ -46,6 +46,23 @@
  *    returns.
  *  - A panic in the library returns PLIMSOLL_PANICKED.
  *  - Each request ends exactly once, with a plimsoll_completion, also if the node is lost.
+ *
+ * Signals:
+ *  - The library installs no signal handler, and raises no SIGPIPE.
+ *  - A signal neither fails a call nor ends its wait, with or without SA_RESTART. No signal handler may call the
+ *    library.
+ *  - The library's threads block all signals except those of faults, such as SIGSEGV. Callbacks of a takeover and of
+ *    the log run on these threads. A child that a callback forks has the program's signal mask again. A program that
+ *    a callback starts with posix_spawn, system or popen inherits the blocked signals.
+ *
+ * Forks:
+ *  - The program may fork at any time, also in a callback. The parent's handles keep working.
+ *  - In the child, every call with an inherited handle returns PLIMSOLL_BAD_ARGUMENT and does nothing. That includes
+ *    closing it. Only a plimsoll_mako stays usable.
+ *  - The child holds none of the library's ports, connections, locks and shared memory. Until it calls exec or ends,
+ *    it keeps the devices of RDMA and DPDK, and keeps an unfinished checkpoint from being deleted.
+ *  - The child may open new handles. A daemon therefore forks first. A child that opens a node calls plimsoll_on_log
+ *    again.
  */
 
 #ifndef PLIMSOLL_H
@@ -209,7 +226,7 @@ enum plimsoll_status
     PLIMSOLL_COMPACTED = 19,
     // A pointer is null that must not be.
     PLIMSOLL_NULL_ARGUMENT = -2,
-    // A number is out of range.
+    // A number is out of range, or the handle was inherited over fork.
     PLIMSOLL_BAD_ARGUMENT = -3,
     // A string is not UTF-8.
     PLIMSOLL_BAD_UTF8 = -4,
@@ -615,6 +632,18 @@ plimsoll_status plimsoll_node_open_text(const char *config,
 plimsoll_status plimsoll_node_import(const char *config_path,
                                      const char *directory,
                                      uint64_t *id);
+
+// Applies the members' addresses of the configuration file at this path, and reads its certificates, roles and Kafka
+// passwords again, as `plimsoll node` does on SIGHUP. New connections use them, and established connections continue.
+// Other keys take effect at the next start. PLIMSOLL_CONFIG: a file is invalid, the configuration belongs to another
+// node, or the change needs a restart. Any thread may call it, but no signal handler.
+plimsoll_status plimsoll_node_reload(const struct plimsoll_node *node,
+                                     const char *config_path);
+
+// Reloads like plimsoll_node_reload, with the configuration in this text. Relative paths in it start at the working
+// directory. Any thread may call it, but no signal handler.
+plimsoll_status plimsoll_node_reload_text(const struct plimsoll_node *node,
+                                          const char *config);
 
 // Stops the node and frees the handle, whatever the status; null is allowed. Blocks for a few seconds at most, until
 // every submitted record has its outcome. Attached streams can still be polled for these outcomes.

@@ -66,6 +66,12 @@ class Node {
     }
     ~Node() { plimsoll_node_close(node_); }
 
+    /// Loads addresses, certificates and roles again from this file. Any thread may call it.
+    void reload(const char *config_path) const { check(plimsoll_node_reload(node_, config_path)); }
+
+    /// Loads addresses, certificates and roles again from the configuration in this text.
+    void reload_text(const char *config) const { check(plimsoll_node_reload_text(node_, config)); }
+
     /// Stops the node. Throws if it had failed before.
     void close() { check(plimsoll_node_close(std::exchange(node_, nullptr))); }
 

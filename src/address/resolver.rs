@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::{Address, Host};
+use crate::os::fork::ForkGeneration;
 
 /// Resolves a name. Blocks.
 type LookupFn = fn(&str) -> io::Result<Vec<IpAddr>>;
@@ -24,6 +25,7 @@ pub struct Resolver {
 struct LookupThread {
     requests: Sender<Box<str>>,
     results: Receiver<(Box<str>, io::Result<Vec<IpAddr>>)>,
+    generation: ForkGeneration,
 }
 
 #[derive(Debug, Default)]
@@ -109,11 +111,18 @@ impl Resolver {
     }
 }
 
+impl Drop for Resolver {
+    fn drop(&mut self) {
+        // In a forked child, the missing thread may hold a lock of the channels.
+        core::mem::forget(self.thread.take_if(|thread| thread.generation.is_inherited()));
+    }
+}
+
 impl LookupThread {
     fn start(lookup: LookupFn) -> io::Result<LookupThread> {
         let (requests, incoming) = channel::<Box<str>>();
         let (sender, results) = channel();
-        std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
+        crate::os::thread::spawn("resolver", move || {
             crate::os::affinity::use_all_cores();
             for name in incoming {
                 let found = lookup(&name);
@@ -122,7 +131,7 @@ impl LookupThread {
                 }
             }
         })?;
-        Ok(LookupThread { requests, results })
+        Ok(LookupThread { requests, results, generation: ForkGeneration::current() })
     }
 }
 

@@ -25,18 +25,19 @@ mod path_error;
 mod tests;
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 
 pub(crate) use self::access::is_own;
 pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 use crate::os::flock::LockedFile;
+use crate::os::fork;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
 use crate::watermark::replay::ReplayQueue;
 
@@ -113,7 +114,7 @@ impl CheckpointStore {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 created => created.at("create", &path)?,
             }
-            let lock = lock(&path, FlockOperation::LockExclusive);
+            let lock = lock_for_writing(&path);
             // The node may have deleted it before it was locked.
             if path.exists() {
                 let lock = lock?;
@@ -186,9 +187,8 @@ impl CheckpointStore {
     /// Waits until no other process gives a checkpoint its final name.
     fn lock(&self) -> io::Result<LockedFile> {
         // The store itself may be a symbolic link.
-        let file = File::open(&self.directory).at("open", &self.directory)?;
-        flock(&file, FlockOperation::LockExclusive).at("lock", &self.directory)?;
-        Ok(LockedFile::new(file))
+        let file = fork::own(|| File::open(&self.directory)).at("open", &self.directory)?;
+        lock_file(file, FlockOperation::LockExclusive, &self.directory)
     }
 
     fn path_of(&self, number: u64) -> PathBuf {
@@ -220,9 +220,26 @@ impl CheckpointStore {
 
 /// Locks the directory of a checkpoint, which must be no symbolic link.
 fn lock(directory: &Path, operation: FlockOperation) -> io::Result<LockedFile> {
+    let file = fork::own(|| open_directory(directory)).at("open", directory)?;
+    lock_file(file, operation, directory)
+}
+
+/// Keeps an unfinished checkpoint from being deleted. A forked child keeps this lock, because it may go on writing
+/// after its parent was killed. Its files would otherwise end up in the next checkpoint, which would get the same name.
+fn lock_for_writing(directory: &Path) -> io::Result<LockedFile> {
+    let lock = lock_file(open_directory(directory).at("open", directory)?, FlockOperation::LockExclusive, directory)?;
+    // Still excludes other writers, and lets `save` add its own lock without a gap.
+    retry_on_intr(|| flock(&*lock, FlockOperation::LockShared)).at("lock", directory)?;
+    Ok(lock)
+}
+
+fn open_directory(directory: &Path) -> Result<File, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(directory, flags, Mode::empty()).at("open", directory)?);
-    flock(&file, operation).at("lock", directory)?;
+    retry_on_intr(|| rustix::fs::open(directory, flags, Mode::empty())).map(File::from)
+}
+
+fn lock_file(file: File, operation: FlockOperation, path: &Path) -> io::Result<LockedFile> {
+    retry_on_intr(|| flock(&file, operation)).at("lock", path)?;
     Ok(LockedFile::new(file))
 }
 
@@ -276,9 +293,15 @@ impl CheckpointWriter {
     /// shard: another replica or node was ahead.
     ///
     /// # Errors
-    /// If a file cannot be read or written, or if the directory contains anything but files.
+    /// If a file cannot be read or written, or if the directory contains anything but files. Also in a forked
+    /// child: it may write the files, but its parent saves them.
     pub fn save(self) -> io::Result<Checkpoint> {
-        let CheckpointWriter { store, number, path, cluster, covered, lock } = self;
+        let CheckpointWriter { store, number, path, cluster, covered, lock: writing } = self;
+        writing.check_process()?;
+        // No child keeps the lock that makes readers wait.
+        let lock = lock(&path, FlockOperation::LockShared)?;
+        drop(writing);
+        retry_on_intr(|| flock(&*lock, FlockOperation::LockExclusive)).at("lock", &path)?;
         let mut files = Vec::new();
         // The engine may have given its files any mode.
         store.share(&path)?;
@@ -311,7 +334,7 @@ impl CheckpointWriter {
         fs::rename(&path, &finished).at("rename", &path)?;
         names.sync_all().at("flush", &store.directory)?;
         // Others may read it now.
-        flock(&*lock, FlockOperation::LockShared).at("lock", &finished)?;
+        retry_on_intr(|| flock(&*lock, FlockOperation::LockShared)).at("lock", &finished)?;
         Ok(Checkpoint { path: finished, manifest, lock })
     }
 }
@@ -327,11 +350,11 @@ fn sync_file(directory: &Path, name: String) -> io::Result<CheckpointFile> {
 
 /// Returns the length and the CRC32C of a file. Calls `pace` with the length of each read, and fails as interrupted if
 /// that returns false.
-fn checksum(mut file: File, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<(u64, u32)> {
+fn checksum(file: File, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<(u64, u32)> {
     let (mut len_bytes, mut crc) = (0, 0);
     let mut bytes = vec![0; READ_BYTES];
     loop {
-        match file.read(&mut bytes)? {
+        match retry_on_intr(|| rustix::io::read(&file, &mut bytes[..]))? {
             0 => return Ok((len_bytes, crc)),
             read if !pace(read) => return Err(io::ErrorKind::Interrupted.into()),
             read => {

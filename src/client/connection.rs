@@ -14,6 +14,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::compat::wire::Dialect;
 use crate::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
+use crate::os::fork;
 use crate::security::Handshake;
 use crate::types::{LaneId, NodeId};
 use crate::wire::DecodeError;
@@ -84,9 +85,9 @@ impl NodeConnection {
     ) -> io::Result<NodeConnection> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+        let socket = fork::own(|| rustix::net::socket_with(family, SocketType::STREAM, flags, None))?;
         match rustix::net::connect(&socket, &address) {
-            Ok(()) | Err(rustix::io::Errno::INPROGRESS) => {}
+            Ok(()) | Err(rustix::io::Errno::INPROGRESS | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
         let stream = TcpStream::from(socket);

@@ -305,7 +305,7 @@ impl Client {
             Ok(true) => connection.last_received = now,
             Ok(false) => return false,
             Err(_) if connection.needs_fallback() => {
-                self.slots[at].connection = None;
+                drop(self.take_connection(at));
                 self.open(at, Dialect::Legacy, now);
                 return false;
             }
@@ -461,13 +461,22 @@ impl Client {
         }
     }
 
+    /// Removes a connection from its slot and from epoll. Closing it does not end its events while a child process that
+    /// is about to call `exec` has the socket.
+    fn take_connection(&mut self, at: usize) -> Option<NodeConnection> {
+        let connection = self.slots[at].connection.take()?;
+        // An error means that it is not registered, as desired.
+        let _ = epoll::delete(&self.epoll, &connection);
+        Some(connection)
+    }
+
     /// Closes a connection. Submits in flight on it are in doubt, and its shards switch to another node.
     pub(super) fn close(&mut self, at: usize, why: String, now: Instant) {
         let sent_frames = self.slots.sent_frames(at);
-        let slot = &mut self.slots[at];
-        if let Some(connection) = slot.connection.take() {
+        if let Some(connection) = self.take_connection(at) {
             connection.abort();
         }
+        let slot = &mut self.slots[at];
         slot.failures += 1;
         slot.last_error.clone_from(&why);
         let (member, lane) = (slot.member, slot.lane);

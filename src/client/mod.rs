@@ -35,6 +35,8 @@
 //!   outcome stays unknown only if no majority answers in time, or if the log has dropped the entries in question.
 //! - **No endless wait.** A node that freezes or loses power causes an error.
 //! - **Bounds.** [`ClientOptions`] limits the number and the bytes of outstanding submits. All buffers are bounded.
+//! - **One process.** In a forked child, requests fail, new submits end as [`SubmitOutcome::Withdrawn`], and the
+//!   parent's submits as [`SubmitOutcome::Unknown`].
 //!
 //! The order rests on three things. A shard's route keeps it over redirects. A lane drops a client's earlier connection
 //! before it serves a new one. Each submit is for the leader of one term, so a later one does not accept it.
@@ -51,6 +53,7 @@ pub mod diagnosis;
 mod discovery;
 mod fate;
 mod foundings;
+mod inherited;
 mod legacy;
 mod lookout;
 mod members;
@@ -89,6 +92,7 @@ use self::submitter::Submitter;
 use crate::address::Resolver;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::client::*;
+use crate::os::fork::{self, ForkGeneration};
 pub use crate::raft::Role;
 use crate::security::{Credentials, TlsIdentity};
 use crate::types::{NodeId, ShardId, Time};
@@ -122,6 +126,7 @@ pub struct Client {
     session: u64,
     last_error: Option<ClientError>,
     resolver: Resolver,
+    generation: ForkGeneration,
 }
 
 impl Client {
@@ -136,8 +141,8 @@ impl Client {
     }
 
     fn connect_to_members(options: ClientOptions, only: Option<NodeId>) -> Result<Client, ClientError> {
-        let epoll =
-            epoll::create(epoll::CreateFlags::CLOEXEC).map_err(|error| ClientError::System(error.to_string()))?;
+        let epoll = fork::own(|| epoll::create(epoll::CreateFlags::CLOEXEC))
+            .map_err(|error| ClientError::System(error.to_string()))?;
         if options.members.is_empty() {
             return Err(ClientError::AllFailed("no members are given".to_owned()));
         }
@@ -160,6 +165,7 @@ impl Client {
             session,
             last_error: None,
             resolver: Resolver::default(),
+            generation: ForkGeneration::current(),
             epoll,
             options,
         };
@@ -170,6 +176,9 @@ impl Client {
     /// Accepts a record, which the next [`Client::flush`] or [`Client::poll`] sends. Fails if the record's length or
     /// shard is invalid, or too much is outstanding.
     pub fn submit(&mut self, submit: Submit<'_>) -> Result<RequestId, SubmitError> {
+        if self.generation.is_inherited() {
+            return self.withdraw_in_child(submit);
+        }
         self.submitter.submit(submit, self.time(Instant::now()))
     }
 
@@ -179,6 +188,9 @@ impl Client {
     /// that round trip. If the submit is then lost, and the log has wrapped around since the last answer, its outcome
     /// is unknown.
     pub fn flush(&mut self) {
+        if self.generation.is_inherited() {
+            return;
+        }
         self.submitter.skip_refresh();
         self.send_waiting();
     }
@@ -207,6 +219,9 @@ impl Client {
 
     /// Flushes, then waits up to `timeout` for outcomes. Appends them to `completions` and returns their number.
     pub fn poll(&mut self, timeout: Duration, completions: &mut Vec<Completion>) -> usize {
+        if self.generation.is_inherited() {
+            return self.poll_in_child(completions);
+        }
         let started = Instant::now();
         let (spin, until) = (started + self.options.spin.min(timeout), started + timeout);
         let mut now = started;

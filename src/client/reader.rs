@@ -117,6 +117,7 @@ impl Reader {
     /// confirmed records for a deadline. A reader of any node fails only if all nodes do, one after another. An error
     /// skips no record: the next call requests the same record again.
     pub fn next_record(&mut self, wait: Duration) -> Result<Option<CommittedRecord<'_>>, ClientError> {
+        super::inherited::check_process(self.client.generation)?;
         let until = Instant::now() + wait;
         loop {
             if self.cursor.is_empty() && !self.fill(until)? {

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use super::inherited::check_process;
 use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
 use super::{Client, ClientError, SubmitOutcome};
@@ -68,6 +69,7 @@ impl Client {
         bytes_max: u32,
         wait: Option<Duration>,
     ) -> Result<Option<Records>, ClientError> {
+        check_process(self.generation)?;
         let until = Instant::now() + wait.unwrap_or(self.options.deadline);
         let ask = |request| Request::Read { request, shard, from, bytes_max, wait: wait.is_some() };
         let answer = if wait.is_none() {
@@ -322,6 +324,7 @@ impl Client {
         until: Instant,
         make: impl FnOnce(u64) -> Request<'a>,
     ) -> Result<u64, ClientError> {
+        check_process(self.generation)?;
         let member = self.member_index(node)?;
         if shard.0 >= self.shards {
             return Err(ClientError::NoSuchShard { shard, shards: self.shards });

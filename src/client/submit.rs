@@ -78,7 +78,8 @@ pub enum SubmitOutcome {
     /// Rejected: the client's certificate has no role that allows the submit.
     Forbidden,
     /// Not sent: an earlier submit of the shard failed
-    /// ([`ClientOptions::strict_order`](super::ClientOptions::strict_order)).
+    /// ([`ClientOptions::strict_order`](super::ClientOptions::strict_order)), or the client was inherited over
+    /// `fork`.
     Withdrawn,
 }
 
@@ -190,7 +191,9 @@ impl fmt::Display for SubmitOutcome {
                      \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients"
                 )
             }
-            SubmitOutcome::Withdrawn => write!(f, "not sent: an earlier record of the shard failed"),
+            SubmitOutcome::Withdrawn => {
+                write!(f, "not sent: an earlier record of the shard failed, or the client was inherited over fork")
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ use rustix::fs::Advice;
 use super::direct_io::{disk_error, disk_failure};
 use crate::io::DiskError;
 use crate::os::flock::LockedFile;
+use crate::os::fork;
 
 /// Time after which a segment or device in use is an error.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ pub(super) fn lock_shared(file: &File, path: &Path) -> Result<(), DiskError> {
 
 /// Opens a segment for writing, too: network filesystems require that for an exclusive lock.
 fn open(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().read(true).write(true).open(path)
+    fork::own(|| OpenOptions::new().read(true).write(true).open(path))
 }
 
 /// Returns whether the filesystem has no file locks. Then only the lock of the directory protects the segments.

@@ -17,6 +17,7 @@ use super::{await_writers, geometry};
 use crate::io::{DiskError, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::os::flock::LockedFile;
+use crate::os::fork;
 
 /// Suffix of a segment that is being created.
 const UNFINISHED: &str = ".unfinished";
@@ -65,7 +66,7 @@ impl SegmentDirectory {
                 .and_then(|parent| parent.sync_all())
                 .map_err(|error| failed("flush parent directory", error))?;
         }
-        let directory = File::open(path).map_err(|error| failed("open directory", error))?;
+        let directory = fork::own(|| File::open(path)).map_err(|error| failed("open directory", error))?;
         directory.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
                 disk_failure("lock directory", path.display(), "it is in use by another process or lane")
@@ -110,7 +111,7 @@ impl SegmentDirectory {
     pub(super) fn open_segment(&self, segment: SegmentId) -> Result<File, DiskError> {
         let path = self.path_of(segment);
         let failed = |error| disk_error("open segment", path.display(), error);
-        let file = self.options(libc::O_DSYNC).open(&path).map_err(failed)?;
+        let file = fork::own(|| self.options(libc::O_DSYNC).open(&path)).map_err(failed)?;
         let len_bytes = file.metadata().map_err(failed)?.len();
         if len_bytes != self.segment_bytes {
             let cause = format!("it has {len_bytes} bytes, but segments here have {}", self.segment_bytes);
@@ -142,9 +143,9 @@ impl SegmentDirectory {
             // Never overwrite a segment with zeros: it may hold acknowledged records.
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a segment of this number exists"));
         }
-        let file = self.options(0).create_new(true).open(unfinished)?;
+        let file = fork::own(|| self.options(0).create_new(true).open(unfinished))?;
         // Opened before the rename: after the rename, nothing that needs a retry may fail.
-        let segment = self.options(libc::O_DSYNC).open(unfinished)?;
+        let segment = fork::own(|| self.options(libc::O_DSYNC).open(unfinished))?;
         #[cfg(test)]
         if self.is_full.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -204,7 +205,7 @@ impl SegmentDirectory {
     /// Deletes a segment durably, and frees its space.
     pub(super) fn remove(&self, segment: SegmentId) -> Result<(), DiskError> {
         let path = self.path_of(segment);
-        let file = self.options(0).open(&path);
+        let file = fork::own(|| self.options(0).open(&path));
         std::fs::remove_file(&path).map_err(|error| disk_error("remove segment", path.display(), error))?;
         self.sync()?;
         // Best effort: io_uring keeps the file open, and its space in use, until another segment takes its slot.

@@ -463,8 +463,5 @@ fn spawn_thread(name: &str, place: &str, body: impl FnOnce() + Send + 'static) -
         affinity::use_all_cores();
         body();
     };
-    std::thread::Builder::new()
-        .name(name.into())
-        .spawn(body)
-        .map_err(|error| disk_error(format!("start thread {name}"), place, error))
+    crate::os::thread::spawn(name, body).map_err(|error| disk_error(format!("start thread {name}"), place, error))
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use super::call_error::CallError;
 use super::{Status, last_error};
+use crate::os::fork::{ForkGeneration, INHERITED};
 
 /// Runs the body of an exported function and turns its error or panic into a status.
 #[inline]
@@ -45,6 +46,7 @@ const POISONED: u32 = 2;
 #[derive(Debug)]
 pub(super) struct HandleCell<T> {
     state: AtomicU32,
+    pub(super) generation: ForkGeneration,
     inner: UnsafeCell<T>,
 }
 
@@ -62,7 +64,7 @@ impl Drop for PoisonGuard<'_> {
 
 impl<T> HandleCell<T> {
     pub(super) fn new(inner: T) -> HandleCell<T> {
-        HandleCell { state: AtomicU32::new(FREE), inner: UnsafeCell::new(inner) }
+        HandleCell { state: AtomicU32::new(FREE), generation: ForkGeneration::current(), inner: UnsafeCell::new(inner) }
     }
 
     /// Runs `body` on the state. A second call during that time is rejected; it does not wait.
@@ -101,12 +103,31 @@ pub(super) fn check_pointer<T>(pointer: *const T) -> Result<(), CallError> {
     if pointer.is_aligned() { Ok(()) } else { Err(MISALIGNED) }
 }
 
-/// Borrows the value that a pointer of the caller points to.
+/// A handle, which works only in the process that has opened it.
+pub(super) trait ProcessBound {
+    fn generation(&self) -> ForkGeneration;
+}
+
+/// Borrows a handle of the caller. Rejects a handle that was inherited over `fork`.
+///
+/// # Safety
+/// The contract of [`structure`].
+#[inline]
+pub(super) unsafe fn reference<'a, T: ProcessBound>(pointer: *const T) -> Result<&'a T, CallError> {
+    // SAFETY: the caller keeps this function's contract.
+    let handle = unsafe { structure(pointer)? };
+    if handle.generation().is_inherited() {
+        return Err(CallError::with_static(Status::BadArgument, INHERITED));
+    }
+    Ok(handle)
+}
+
+/// Borrows plain data of the caller.
 ///
 /// # Safety
 /// The pointer is null, or points to a `T` that stays alive and unchanged as long as the reference.
 #[inline]
-pub(super) unsafe fn reference<'a, T>(pointer: *const T) -> Result<&'a T, CallError> {
+pub(super) unsafe fn structure<'a, T>(pointer: *const T) -> Result<&'a T, CallError> {
     check_pointer(pointer)?;
     // SAFETY: neither null nor misaligned, and the caller guarantees the rest.
     Ok(unsafe { &*pointer })

@@ -48,7 +48,7 @@ const TEXTS: &[(Status, &CStr)] = &[
     (Status::EpochClosed, c"rejected: the record's epoch accepts no records"),
     (Status::Compacted, c"the node has dropped the requested entries"),
     (Status::NullArgument, c"a pointer is null that must not be"),
-    (Status::BadArgument, c"a number is out of range"),
+    (Status::BadArgument, c"a number is out of range, or the handle was inherited over fork"),
     (Status::BadUtf8, c"a string is not UTF-8"),
     (Status::Size, c"a size is not allowed here"),
     (Status::TooSmall, c"the array is too small"),

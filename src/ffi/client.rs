@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use super::Status;
-use super::barrier::{HandleCell, OutArray, OutParam, ffi_call, path, reference, slice, text};
+use super::barrier::{HandleCell, OutArray, OutParam, ProcessBound, ffi_call, path, reference, slice, structure, text};
 use super::call_error::CallError;
 use super::stream::parse_acks;
 use super::types::{Completion, Stamp};
 use crate::client::{self, Client, ClientError, ClientOptions, RequestId, Submit, SubmitError, SubmitOutcome};
 use crate::config::load_client;
+use crate::os::fork::ForkGeneration;
 use crate::security::Credentials;
 use crate::types::{self, ShardId};
 
@@ -23,6 +24,12 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(86_400);
 #[derive(Debug)]
 pub struct ClientHandle {
     pub(super) cell: HandleCell<ClientState>,
+}
+
+impl ProcessBound for ClientHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.cell.generation
+    }
 }
 
 /// The files of a client's certificate, for a cluster with TLS.
@@ -162,7 +169,7 @@ pub unsafe extern "C" fn plimsoll_client_connect(
         if !tls.is_null() {
             // SAFETY: the caller passes a valid pointer to valid pointers or null.
             let (ca, certificate, key) = unsafe {
-                let tls = reference(tls)?;
+                let tls = structure(tls)?;
                 (path(tls.ca)?.into(), path(tls.certificate)?.into(), path(tls.key)?.into())
             };
             options.credentials = Some(Credentials { authorities: vec![ca], certificate, key });

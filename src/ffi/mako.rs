@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::path::{Path, PathBuf};
 
 use super::Status;
-use super::barrier::{OutParam, ffi_call, path, reference, slice, text, write_text};
+use super::barrier::{OutParam, ffi_call, path, slice, structure, text, write_text};
 use super::call_error::CallError;
 use super::node::NodeHandle;
 use crate::client::{Client, Submit};
@@ -146,7 +146,7 @@ pub unsafe extern "C" fn plimsoll_mako_size(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (handle, mut partitions, mut replicas) =
-            unsafe { (reference(mako)?, OutParam::new(partitions)?, OutParam::new(replicas)?) };
+            unsafe { (structure(mako)?, OutParam::new(partitions)?, OutParam::new(replicas)?) };
         partitions.set(handle.mako.sites.len() as u32);
         replicas.set(handle.mako.sites.first().map_or(0, |line| line.len() as u32));
         Ok(())
@@ -158,7 +158,7 @@ pub unsafe extern "C" fn plimsoll_mako_size(
 pub unsafe extern "C" fn plimsoll_mako_check(mako: *const MakoHandle, process: *const c_char, lanes: u16) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, process) = unsafe { (reference(mako)?, text(process)?) };
+        let (handle, process) = unsafe { (structure(mako)?, text(process)?) };
         node_of(handle.nodes(0, lanes, Path::new("."))?, process)?;
         Ok(())
     })
@@ -175,7 +175,7 @@ pub unsafe extern "C" fn plimsoll_mako_site(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, process) = unsafe { (reference(mako)?, text(process)?) };
+        let (handle, process) = unsafe { (structure(mako)?, text(process)?) };
         let Some(line) = handle.mako.sites.get(partition as usize) else {
             return Err(CallError::with_static(Status::BadArgument, "there is no such partition in Mako's files"));
         };
@@ -204,7 +204,7 @@ pub unsafe extern "C" fn plimsoll_mako_host(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes a live handle or null.
-        let handle = unsafe { reference(mako)? };
+        let handle = unsafe { structure(mako)? };
         let Some((name, address)) = handle.mako.hosts.iter().nth(at) else {
             return Err(CallError::with_static(Status::BadArgument, "there are no more hosts in Mako's files"));
         };
@@ -234,7 +234,7 @@ pub unsafe extern "C" fn plimsoll_mako_node_open(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, process, data_dir) = unsafe { (reference(mako)?, text(process)?, path(data_dir)?) };
+        let (handle, process, data_dir) = unsafe { (structure(mako)?, text(process)?, path(data_dir)?) };
         // SAFETY: as above.
         let (mut out, mut column) = unsafe { (OutParam::new(node)?, OutParam::new(locale)?) };
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| PathBuf::from(data_dir));
@@ -280,7 +280,7 @@ pub unsafe extern "C" fn plimsoll_mako_run_open(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, run, mut out) = unsafe { (reference(mako)?, reference(run)?, OutParam::new(node)?) };
+        let (handle, run, mut out) = unsafe { (structure(mako)?, structure(run)?, OutParam::new(node)?) };
         // SAFETY: as above.
         let (mut column, mut has_log) = unsafe { (OutParam::new(locale)?, OutParam::new(continues)?) };
         // SAFETY: as above.
@@ -325,7 +325,7 @@ pub unsafe extern "C" fn plimsoll_mako_run_record_end(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, run) = unsafe { (reference(mako)?, reference(run)?) };
+        let (handle, run) = unsafe { (structure(mako)?, structure(run)?) };
         // SAFETY: as above.
         let (process, root) = unsafe { run.names()? };
         let (_, config, _) = handle.node_in_run(run, process, root)?;
@@ -341,7 +341,7 @@ pub unsafe extern "C" fn plimsoll_mako_run_record_end(
 pub unsafe extern "C" fn plimsoll_mako_run_prefer(mako: *const MakoHandle, run: *const MakoRun, locale: i32) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, run) = unsafe { (reference(mako)?, reference(run)?) };
+        let (handle, run) = unsafe { (structure(mako)?, structure(run)?) };
         // SAFETY: as above.
         let (process, root) = unsafe { run.names()? };
         let (_, config, _) = handle.node_in_run(run, process, root)?;
@@ -381,7 +381,7 @@ pub unsafe extern "C" fn plimsoll_mako_submit(
 ) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, record) = unsafe { (reference(mako)?, slice(bytes, len)?) };
+        let (handle, record) = unsafe { (structure(mako)?, slice(bytes, len)?) };
         let nodes = handle.nodes(shard, lanes, Path::new("."))?;
         submit_to(&nodes[0].1, 0..nodes[0].1.shards, record)
     })

@@ -8,7 +8,7 @@
 //!   handle return [`Status::Panicked`]. This needs the cargo profile `library`; with `panic = "abort"` the process
 //!   ends.
 //! - **Handles.** A flag in `barrier::HandleCell` detects use by two threads at once. A dangling pointer cannot be
-//!   detected.
+//!   detected. `barrier::reference` rejects a handle that was inherited over `fork`.
 #![allow(clippy::missing_safety_doc, reason = "the header's first comment states the contract once for all functions")]
 
 mod barrier;
@@ -54,7 +54,7 @@ pub use self::mako::{
 };
 pub use self::node::{
     NodeHandle, plimsoll_node_close, plimsoll_node_import, plimsoll_node_open, plimsoll_node_open_text,
-    plimsoll_node_vector, plimsoll_node_watermark,
+    plimsoll_node_reload, plimsoll_node_reload_text, plimsoll_node_vector, plimsoll_node_watermark,
 };
 pub use self::poll::{plimsoll_follow, plimsoll_poll};
 pub use self::reader::{ReaderHandle, plimsoll_reader_close, plimsoll_reader_next, plimsoll_reader_open};

@@ -5,12 +5,13 @@ use core::ffi::c_char;
 use std::sync::Arc;
 
 use super::Status;
-use super::barrier::{OutArray, OutParam, ffi_call, path, reference, text};
+use super::barrier::{OutArray, OutParam, ProcessBound, ffi_call, path, reference, text};
 use super::call_error::CallError;
 use super::types::{Stamp, StreamStamp};
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::engine::TakeoverOptions;
-use crate::node::{AttachPoint, ImportError, Node};
+use crate::node::{AttachPoint, ImportError, Node, Reloader, log_info};
+use crate::os::fork::ForkGeneration;
 use crate::watermark::table::WatermarkTable;
 
 /// A node in this process.
@@ -21,6 +22,14 @@ pub struct NodeHandle {
     pub(super) shards: u32,
     watermarks: Option<Arc<WatermarkTable>>,
     takeover_options: TakeoverOptions,
+    reloader: Reloader,
+    generation: ForkGeneration,
+}
+
+impl ProcessBound for NodeHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.generation
+    }
 }
 
 // Any thread may call functions on a node handle. They use only these fields.
@@ -28,6 +37,7 @@ const _: () = {
     const fn any_thread<T: Send + Sync>() {}
     any_thread::<AttachPoint>();
     any_thread::<TakeoverOptions>();
+    any_thread::<Reloader>();
     any_thread::<Arc<WatermarkTable>>();
 };
 
@@ -37,12 +47,31 @@ impl NodeHandle {
         let node = Node::start(config)?;
         let (attach_point, watermarks) = (node.attach_point(), node.watermarks());
         let takeover_options = node.takeover_options();
-        Ok(Box::into_raw(Box::new(NodeHandle { node, attach_point, shards, watermarks, takeover_options })))
+        let reloader = node.reloader();
+        Ok(Box::into_raw(Box::new(NodeHandle {
+            node,
+            attach_point,
+            shards,
+            watermarks,
+            takeover_options,
+            reloader,
+            generation: ForkGeneration::current(),
+        })))
     }
 
     pub(super) fn takeover_options(&self) -> Result<TakeoverOptions, CallError> {
         self.watermarks()?;
         Ok(self.takeover_options.clone())
+    }
+
+    fn reload(&self, config: Result<Config, ConfigError>) -> Result<(), CallError> {
+        let reloaded = config.and_then(|config| self.reloader.reload(&config));
+        let nodes = reloaded.map_err(|error| CallError::with_message(Status::Config, &error))?;
+        log_info(format_args!("reloaded addresses, certificates and roles"));
+        for node in nodes {
+            log_info(format_args!("loaded the addresses of node {node}"));
+        }
+        Ok(())
     }
 
     fn watermarks(&self) -> Result<&WatermarkTable, CallError> {
@@ -111,6 +140,30 @@ pub unsafe extern "C" fn plimsoll_node_import(
     })
 }
 
+/// Applies the members' addresses of the configuration file at this path, and reads its certificates, roles and Kafka
+/// passwords again, as `plimsoll node` does on SIGHUP. New connections use them, and established connections continue.
+/// Other keys take effect at the next start. PLIMSOLL_CONFIG: a file is invalid, the configuration belongs to another
+/// node, or the change needs a restart. Any thread may call it, but no signal handler.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_node_reload(node: *const NodeHandle, config_path: *const c_char) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes valid pointers or null.
+        let (node, path) = unsafe { (reference(node)?, path(config_path)?) };
+        node.reload(Config::load(path))
+    })
+}
+
+/// Reloads like plimsoll_node_reload, with the configuration in this text. Relative paths in it start at the working
+/// directory. Any thread may call it, but no signal handler.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_node_reload_text(node: *const NodeHandle, config: *const c_char) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes valid pointers or null.
+        let (node, config) = unsafe { (reference(node)?, text(config)?) };
+        node.reload(Config::from_toml(config))
+    })
+}
+
 /// Stops the node and frees the handle, whatever the status; null is allowed. Blocks for a few seconds at most, until
 /// every submitted record has its outcome. Attached streams can still be polled for these outcomes.
 /// PLIMSOLL_DISK_FAILED, PLIMSOLL_PANICKED: the node had already stopped by itself. Any thread may call it while no
@@ -121,6 +174,8 @@ pub unsafe extern "C" fn plimsoll_node_close(node: *mut NodeHandle) -> Status {
         if node.is_null() {
             return Ok(());
         }
+        // SAFETY: the caller passes a live handle.
+        unsafe { reference(node)? };
         // SAFETY: the pointer comes from `plimsoll_node_open`, and the caller gives up ownership.
         let handle = unsafe { Box::from_raw(node) };
         handle.node.stopper().stop();

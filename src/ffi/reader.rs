@@ -4,16 +4,23 @@
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ffi_call, reference};
+use super::barrier::{HandleCell, OutParam, ProcessBound, ffi_call, reference};
 use super::client::{ClientHandle, WAIT_MAX};
 use super::types::Record;
 use crate::client::Reader;
+use crate::os::fork::ForkGeneration;
 use crate::types::{Index, ShardId};
 
 /// A reader of one shard's committed records. It changes to another node when its node fails.
 #[derive(Debug)]
 pub struct ReaderHandle {
     cell: HandleCell<Reader>,
+}
+
+impl ProcessBound for ReaderHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.cell.generation
+    }
 }
 
 /// Opens a reader of the client's cluster, from this index on; the first is 1. Asks the shard's leader how much is

@@ -5,7 +5,7 @@ use core::ffi::c_char;
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutArray, OutParam, ffi_call, path, reference};
+use super::barrier::{HandleCell, OutArray, OutParam, ProcessBound, ffi_call, path, reference};
 use super::call_error::CallError;
 use super::node::NodeHandle;
 use super::stream::connect_options;
@@ -14,6 +14,7 @@ use super::waker::WakerHandle;
 use crate::checkpoint::{Checkpoint, CheckpointWriter};
 use crate::client::ring::{AttachOptions, Attachment, Replica};
 use crate::limits::SHARDS_MAX;
+use crate::os::fork::ForkGeneration;
 use crate::types::ShardId;
 
 /// A replica of the engine's tables. It follows all streams at one node and delivers the records that may be replayed.
@@ -21,6 +22,12 @@ use crate::types::ShardId;
 #[derive(Debug)]
 pub struct ReplicaHandle {
     pub(super) cell: HandleCell<ReplicaState>,
+}
+
+impl ProcessBound for ReplicaHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.cell.generation
+    }
 }
 
 /// A replica, and the checkpoints that its engine is using.

@@ -43,7 +43,7 @@ pub enum Status {
 
     /// A pointer is null that must not be.
     NullArgument = -2,
-    /// A number is out of range.
+    /// A number is out of range, or the handle was inherited over fork.
     BadArgument = -3,
     /// A string is not UTF-8.
     BadUtf8 = -4,

@@ -5,19 +5,26 @@ use core::ffi::c_char;
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, check_pointer, ffi_call, path, reference, slice, text};
+use super::barrier::{HandleCell, OutParam, ProcessBound, check_pointer, ffi_call, path, reference, slice, text};
 use super::call_error::CallError;
 use super::events::EventQueue;
 use super::node::NodeHandle;
 use super::types::{Stamp, StreamOptions};
 use crate::client::ring::{AttachOptions, Attachment, EngineStream};
 use crate::config::cluster_id;
+use crate::os::fork::ForkGeneration;
 use crate::types::{Acks, ClusterId, Epoch, ShardId, Timestamp};
 
 /// A thread's stream: the log of one shard, and the node's reports about it. One thread at a time may use it; it may
 /// move between threads. A call while another thread is in one returns PLIMSOLL_REENTERED and does nothing.
 pub struct StreamHandle {
     pub(super) cell: HandleCell<StreamState>,
+}
+
+impl ProcessBound for StreamHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.cell.generation
+    }
 }
 
 pub(super) struct StreamState {

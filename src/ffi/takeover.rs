@@ -5,13 +5,14 @@ use core::ffi::c_char;
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{OutParam, check_pointer, ffi_call, path, reference, slice};
+use super::barrier::{OutParam, ProcessBound, check_pointer, ffi_call, path, reference, slice};
 use super::call_error::CallError;
 use super::engine::{EngineCallbacks, ForeignEngine, is_in_callback};
 use super::node::NodeHandle;
 use super::types::Stamp;
 use crate::config::Config;
 use crate::engine::{self, SubmitRefusal, Takeover, TakeoverError};
+use crate::os::fork::ForkGeneration;
 use crate::types::{self, Epoch, NodeId, ShardId, Timestamp};
 
 /// The most parts that plimsoll_takeover_try_submit joins.
@@ -25,6 +26,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct TakeoverHandle {
     takeover: Takeover,
     has_checkpoints: bool,
+    generation: ForkGeneration,
+}
+
+impl ProcessBound for TakeoverHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.generation
+    }
 }
 
 /// Options of a takeover. Set `size_bytes`; any other field that is 0 or false has its default.
@@ -156,7 +164,7 @@ impl TakeoverHandle {
         }
         let has_checkpoints = options.checkpoints;
         let takeover = Takeover::new(options).map_err(|error| CallError::with_message(Status::Config, &error))?;
-        Ok(Box::into_raw(Box::new(TakeoverHandle { takeover, has_checkpoints })))
+        Ok(Box::into_raw(Box::new(TakeoverHandle { takeover, has_checkpoints, generation: ForkGeneration::current() })))
     }
 
     fn address(&self) -> usize {
@@ -190,7 +198,7 @@ unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallErr
         return Err(CallError::with_message(Status::Size, &what));
     }
     // SAFETY: the caller guarantees as many bytes.
-    unsafe { reference(structure) }
+    unsafe { super::barrier::structure(structure) }
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a

@@ -2,19 +2,27 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use super::Status;
-use super::barrier::{ffi_call, reference};
+use super::barrier::{ProcessBound, ffi_call, reference};
 use super::stream::{StreamHandle, call_with_output};
 use crate::client::ring::ThreadWaker;
+use crate::os::fork::ForkGeneration;
 
 /// Wakes the thread that waits for a stream or a replica. Any number of threads may use a waker at once.
 #[derive(Debug)]
 pub struct WakerHandle {
     waker: ThreadWaker,
+    generation: ForkGeneration,
+}
+
+impl ProcessBound for WakerHandle {
+    fn generation(&self) -> ForkGeneration {
+        self.generation
+    }
 }
 
 impl WakerHandle {
     pub(super) fn boxed(waker: ThreadWaker) -> *mut WakerHandle {
-        Box::into_raw(Box::new(WakerHandle { waker }))
+        Box::into_raw(Box::new(WakerHandle { waker, generation: ForkGeneration::current() }))
     }
 }
 
@@ -44,6 +52,8 @@ pub unsafe extern "C" fn plimsoll_wake(waker: *const WakerHandle) -> Status {
 pub unsafe extern "C" fn plimsoll_waker_close(waker: *mut WakerHandle) -> Status {
     ffi_call(|| {
         if !waker.is_null() {
+            // SAFETY: the caller passes a live handle.
+            unsafe { reference(waker)? };
             // SAFETY: the pointer comes from `WakerHandle::boxed`, and the caller gives up ownership.
             drop(unsafe { Box::from_raw(waker) });
         }

@@ -283,6 +283,10 @@ mod pages {
         // SAFETY: the range is the chunk, and the advice changes no contents. A system without transparent huge pages
         // rejects it, and provides small pages.
         let _ = unsafe { madvise(base, CHUNK_BYTES, Advice::LinuxHugepage) };
+        // A fork would make the pages copy-on-write while a disk or a card transfers data to them, and would split the
+        // huge pages. Unlike `MADV_DONTFORK`, this leaves no hole in the child for other mappings to fill.
+        // SAFETY: the advice changes only what a child sees, and a child has no lane. Linux has it since 4.14.
+        let _ = unsafe { madvise(base, CHUNK_BYTES, Advice::LinuxWipeOnFork) };
         NonNull::new(base.cast())
     }
 

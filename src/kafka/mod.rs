@@ -134,7 +134,7 @@ impl Gateway {
             let _ = stopped.await;
             Ok(())
         };
-        let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn("kafka", move || {
             prepare();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve())));

@@ -7,14 +7,15 @@
 
 use std::fmt;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 
+use crate::os::fork::{ProcessLocal, ProcessMutex};
 use crate::types::rate_limiter::RateLimiter;
 use crate::types::{Time, printable};
 
@@ -67,21 +68,21 @@ pub fn log(level: Level, what: fmt::Arguments<'_>) {
 /// Receives the lines instead of standard error, on the writing thread.
 pub type LogSink = Box<dyn FnMut(Level, &str) + Send>;
 
-static SINK: Mutex<Option<LogSink>> = Mutex::new(None);
+static SINK: ProcessMutex<Option<LogSink>> = ProcessMutex::new();
 
 /// Sets where the lines go. `None`: to standard error.
 pub fn set_log_sink(sink: Option<LogSink>) {
-    *SINK.lock().unwrap_or_else(PoisonError::into_inner) = sink;
+    *SINK.lock() = sink;
 }
 
 /// Rewrites each line before it is written, on the writing thread.
 pub(crate) type Translation = Box<dyn Fn(&str) -> String + Send>;
 
-static TRANSLATION: Mutex<Option<Translation>> = Mutex::new(None);
+static TRANSLATION: ProcessMutex<Option<Translation>> = ProcessMutex::new();
 
 /// Rewrites all further lines, for a program that has other words for a node's concepts.
 pub(crate) fn translate_log(translation: Translation) {
-    *TRANSLATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(translation);
+    *TRANSLATION.lock() = Some(translation);
 }
 
 /// Starts the writing thread, which first runs `prepare`. Does nothing if the thread is already running.
@@ -101,10 +102,11 @@ pub fn dropped_lines() -> u64 {
     OUTPUT.get().map_or(0, |output| output.counts.dropped.load(Ordering::Relaxed))
 }
 
-static OUTPUT: OnceLock<LogOutput> = OnceLock::new();
+/// A forked child lacks its parent's writing thread, and starts another.
+static OUTPUT: ProcessLocal<LogOutput> = ProcessLocal::new();
 
 fn output(prepare: impl FnOnce() + Send + 'static) -> &'static LogOutput {
-    OUTPUT.get_or_init(|| LogOutput::start(std::io::stderr(), is_journal(), prepare))
+    OUTPUT.get_or_init(|_| LogOutput::start(std::io::stderr(), is_journal(), prepare))
 }
 
 /// Whether standard error leads to the journal, which reads each line's severity from a prefix.
@@ -162,7 +164,7 @@ impl LogOutput {
         // If standard error was closed at start, the next file that the process opens gets its descriptor number.
         let descriptor = rustix::io::fcntl_getfd(&descriptor).is_ok().then_some(descriptor);
         // If the thread cannot start, every line counts as dropped.
-        let _ = std::thread::Builder::new().name("lines".to_owned()).spawn(move || {
+        let _ = crate::os::thread::spawn("lines", move || {
             prepare();
             write_lines(&lines, &shared, descriptor.as_ref(), with_level);
         });
@@ -212,11 +214,10 @@ impl LogLine {
     /// Writes the line, and before it how many are missing. Returns whether that succeeded.
     fn write(&self, descriptor: Option<&impl AsFd>, with_level: bool) -> bool {
         let missing = (self.missing > 0).then(|| format!("{} lines are missing before this one", self.missing));
-        let translated =
-            TRANSLATION.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|translate| translate(&self.text));
+        let translated = TRANSLATION.lock().as_ref().map(|translate| translate(&self.text));
         // Names and paths may hold line feeds, which would forge a line.
         let lines = missing.into_iter().chain([printable(translated.as_ref().unwrap_or(&self.text)).to_string()]);
-        if let Some(sink) = &mut *SINK.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(sink) = &mut *SINK.lock() {
             lines.for_each(|line| sink(self.level, &line));
             return true;
         }
@@ -237,7 +238,6 @@ fn write_all(descriptor: &impl AsFd, mut bytes: &[u8]) -> rustix::io::Result<()>
     while !bytes.is_empty() {
         let mut polled = [PollFd::new(descriptor, PollFlags::OUT)];
         retry_on_intr(|| poll(&mut polled, None))?;
-        // Writing to a pipe without a reader raises SIGPIPE, which kills a host program that does not ignore it.
         if polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL) {
             return Err(Errno::PIPE);
         }

@@ -30,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 use super::pages::{self, Endpoint, PageResponse};
 use super::registry::{MetricRegistry, REFRESH_INTERVAL};
 use crate::os::affinity::avoid_cores;
+use crate::os::fork;
 
 /// Bounds on the resources that clients can use.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +89,7 @@ impl Server {
         let address = listener.local_addr()?;
         let (stop, running) = watch::channel(());
         let (report, started) = std::sync::mpsc::channel();
-        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn("admin", move || {
             avoid_cores(&lanes_on);
             let serve = async {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -155,7 +156,7 @@ impl HttpSite {
 
     async fn accept(self: Rc<HttpSite>, listener: tokio::net::TcpListener) {
         loop {
-            let Ok((socket, _)) = listener.accept().await else {
+            let Ok((socket, _)) = fork::poll_accepted(&listener).await else {
                 // The system is short of descriptors or memory: the oldest silent connection frees some.
                 self.close_oldest(HttpPhase::Idle);
                 sleep(SYSTEM_PAUSE).await;

@@ -25,6 +25,7 @@ use rustix::net::{
 
 use crate::limits::ATTACHMENTS_MAX;
 use crate::logging::{Level, log};
+use crate::os::fork;
 use crate::ring::attach::AttachPoint;
 use crate::ring::transport::{AttachGuard, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
@@ -103,14 +104,14 @@ impl AttachListener {
             accept_after: None,
             is_accept_failing: false,
         };
-        let thread = std::thread::Builder::new().name("attach-server".to_owned()).spawn(move || attach_loop.run())?;
+        let thread = crate::os::thread::spawn("attach-server", move || attach_loop.run())?;
         Ok(AttachServer { stop, thread: Some(thread), path: self.path })
     }
 }
 
 fn seqpacket_socket() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    Ok(net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?)
+    fork::own(|| net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None))
 }
 
 impl Drop for AttachServer {
@@ -189,7 +190,8 @@ impl AttachLoop {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let connections_max = self.attach_point.lanes() * ATTACHMENTS_MAX + PENDING_HELLOS_MAX;
         loop {
-            match net::accept_with(&self.listener, flags) {
+            let accepted = fork::own(|| net::accept_with(&self.listener, flags));
+            match accepted.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO)) {
                 Ok(socket) if self.connections.len() < connections_max => {
                     let Ok(process) = getsockopt(&socket, PeerCredentials) else { continue };
                     self.limit_pending_hellos();
@@ -270,7 +272,7 @@ impl AttachLoop {
             Err(rejection) => reject(&socket, rejection),
         };
         // Without a thread the connection closes, and the engine retries.
-        std::thread::Builder::new().name("attach".to_owned()).spawn(attach).is_ok()
+        crate::os::thread::spawn("attach", attach).is_ok()
     }
 }
 

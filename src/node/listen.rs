@@ -1,7 +1,7 @@
 //! Binds the sockets of a node, before it changes anything.
 
 use std::io;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::error::StartError;
@@ -14,6 +14,7 @@ use crate::address::Address;
 use crate::config::Config;
 use crate::link::tcp::ConnectionSource;
 use crate::logging::log_info;
+use crate::os::fork;
 use crate::types::LaneId;
 
 /// Time for which binding is retried while an address is in use. The kernel cleans up the io_uring of a killed process,
@@ -51,7 +52,9 @@ pub(super) fn listen(
     let (peers, clients) = (&me.peer_of(lane), &me.client_of(lane));
     let stream = |wanted: bool| wanted.then(|| bind_tcp(peers, "peers", running)).transpose();
     let datagrams = |wanted: bool| {
-        wanted.then(|| bind(peers, "peers", IpProtocol::Udp, running, |at| UdpSocket::bind(at))).transpose()
+        wanted
+            .then(|| bind(peers, "peers", IpProtocol::Udp, running, |at| fork::own(|| UdpSocket::bind(at))))
+            .transpose()
     };
     let needs_keys = handshakes.is_some() && PeerSockets::needs_datagram_keys(config);
     let tcp = stream(PeerSockets::needs_tcp(config) || needs_keys)?;
@@ -104,7 +107,7 @@ pub(super) fn bind_tcp(
     purpose: &'static str,
     running: Option<&RunningNode>,
 ) -> Result<TcpListener, StartError> {
-    bind(address, purpose, IpProtocol::Tcp, running, |at| TcpListener::bind(at))
+    bind(address, purpose, IpProtocol::Tcp, running, |at| fork::own(|| TcpListener::bind(at)))
 }
 
 /// Binds a socket. In a trial beside a `running` node, any free port stands in for a port of that node.
@@ -113,11 +116,16 @@ fn bind<T>(
     purpose: &'static str,
     protocol: IpProtocol,
     running: Option<&RunningNode>,
-    bind: impl Fn(&Address) -> io::Result<T>,
+    bind: impl Fn(&[SocketAddr]) -> io::Result<T>,
 ) -> Result<T, StartError> {
     let is_taken = running.is_some_and(|node| node.take_port(protocol, address.port()));
     let at = address.with_port(if is_taken { 0 } else { address.port() });
-    retry_while_in_use(|| bind(&at)).map_err(|error| StartError::Listen { address: address.clone(), purpose, error })
+    let resolve_and_bind = || bind(at.to_socket_addrs()?.as_slice());
+    retry_while_in_use(resolve_and_bind).map_err(|error| StartError::Listen {
+        address: address.clone(),
+        purpose,
+        error,
+    })
 }
 
 /// Retries `bind` for a while if the address is in use, because its last user may be about to end.

@@ -40,7 +40,7 @@ impl AlignerHandle {
         let (sender, changes) = channel();
         let options = ClientOptions { deadline: REQUEST_TIMEOUT, ..config.client_options() };
         let mut aligner = Aligner { node: config.node_id(), options, changes, has_reported: false };
-        let thread = std::thread::Builder::new().name("members".to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn("members", move || {
             use_all_cores();
             aligner.run();
         });

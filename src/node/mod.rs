@@ -22,6 +22,7 @@
 //! - Standard error: one thread of the process writes the log lines of all its nodes. Logging never blocks.
 //! - File descriptors: a node keeps the process's limit, and serves only as many clients as it allows. `plimsoll node`
 //!   raises the limit first.
+//! - Signals: the node's threads block them. A forked child keeps none of the node's ports and locks.
 
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod attach_server;
@@ -40,6 +41,7 @@ mod listen;
 mod members;
 mod memory;
 mod observe;
+mod reload;
 mod restore;
 mod roster;
 mod stopper;
@@ -65,6 +67,7 @@ use self::listen::{listen_for_admin, listen_on_all_lanes, retry_while_in_use};
 use self::memory::MemoryBudget;
 use self::observe::collect;
 use self::observe::overview::OverviewFeed;
+pub use self::reload::{Reloader, SecurityReloader};
 pub use self::roster::MemberLoader;
 use self::roster::Roster;
 pub use self::stopper::Stopper;
@@ -88,8 +91,8 @@ use crate::logging::{log, start_log_writer};
 use crate::metrics;
 use crate::metrics::{LaneMetrics, MetricRegistry};
 use crate::os::affinity::{CoreReservation, OffLaneCores, avoid_lane_cores};
+use crate::os::fork::INHERITED;
 pub use crate::ring::attach::{AttachError, AttachPoint};
-use crate::security::SecurityError;
 use crate::types::{LaneId, StoreId};
 use crate::watermark::table::WatermarkTable;
 
@@ -224,9 +227,14 @@ impl Node {
         self.attach_point.clone()
     }
 
+    /// Returns a handle that loads addresses, certificates and roles again while the node runs.
+    pub fn reloader(&self) -> Reloader {
+        Reloader { security: self.security.clone(), members: self.member_loader() }
+    }
+
     /// Returns a handle that loads certificates and roles again while the node runs.
     pub fn security_reloader(&self) -> SecurityReloader {
-        SecurityReloader(self.security.clone())
+        SecurityReloader(self.reloader())
     }
 
     /// Returns a handle that loads the addresses of further members while the node runs.
@@ -258,7 +266,11 @@ impl Node {
 
     /// Waits until the node has stopped, on request or because a lane has failed. The node works the same without this
     /// call. Returns the first failure of a lane.
+    ///
+    /// # Panics
+    /// In a forked child, which cannot wait for its parent's node.
     pub fn wait(mut self) -> Result<(), NodeError> {
+        assert!(!self.roster.generation.is_inherited(), "{INHERITED}");
         let supervisor = self.supervisor.take().expect("only this function and `drop` take it");
         supervisor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
@@ -266,21 +278,13 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        if self.roster.generation.is_inherited() {
+            // A forked child lacks the threads.
+            return core::mem::forget((self.supervisor.take(), self.metrics_server.take()));
+        }
         self.stopper.stop();
         if let Some(supervisor) = self.supervisor.take() {
             let _ = supervisor.join();
         }
-    }
-}
-
-/// Loads the files and roles of `[security]` again, from any thread.
-#[derive(Clone, Debug)]
-pub struct SecurityReloader(Option<SharedSecurity>);
-
-impl SecurityReloader {
-    /// Applies the files and roles that `config` names to new connections. Established ones continue. After an error,
-    /// those from before stay in use. Has no effect if the node started without `[security]`.
-    pub fn reload(&self, config: &Config) -> Result<(), SecurityError> {
-        self.0.as_ref().map_or(Ok(()), |security| security.reload(config))
     }
 }

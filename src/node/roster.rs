@@ -8,6 +8,7 @@ use crossbeam_utils::CachePadded;
 use super::stopper::Stopper;
 use crate::address::Address;
 use crate::config::{Config, ConfigError, Member, invalid};
+use crate::os::fork::{ForkGeneration, INHERITED};
 use crate::types::{LaneId, NodeId};
 
 /// The configuration of the node's start, with the addresses that were loaded since.
@@ -16,6 +17,7 @@ pub(super) struct Roster {
     /// Number of changes. Every lane reads it in every turn.
     changes: CachePadded<AtomicU32>,
     config: Mutex<Arc<Config>>,
+    pub(super) generation: ForkGeneration,
 }
 
 /// A lane's copy of the [`Roster`].
@@ -34,7 +36,7 @@ pub struct MemberLoader {
 
 impl Roster {
     pub(super) fn new(config: Arc<Config>) -> Roster {
-        Roster { changes: CachePadded::default(), config: Mutex::new(config) }
+        Roster { changes: CachePadded::default(), config: Mutex::new(config), generation: ForkGeneration::current() }
     }
 
     /// Returns the present configuration. Waits for a lock, so lanes use a [`RosterView`].
@@ -47,9 +49,15 @@ impl Roster {
         others(&self.config()).map(|member| (member.node_id(), member.client_of(lane))).collect()
     }
 
-    fn load(&self, loaded: &Config) -> Result<Vec<NodeId>, ConfigError> {
+    /// Runs `first` once the addresses are known to be valid, and applies them if it succeeds.
+    fn load_after(
+        &self,
+        loaded: &Config,
+        first: impl FnOnce() -> Result<(), ConfigError>,
+    ) -> Result<Vec<NodeId>, ConfigError> {
         let mut running = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = merge(&running, loaded)?;
+        first()?;
         let changed: Vec<NodeId> = changed_members(&running, &merged).map(Member::node_id).collect();
         if !changed.is_empty() {
             *running = Arc::new(merged);
@@ -85,7 +93,19 @@ impl MemberLoader {
     /// # Errors
     /// If the tables need a restart, or belong to another node. The earlier addresses then stay in use.
     pub fn load(&self, config: &Config) -> Result<Vec<NodeId>, ConfigError> {
-        let changed = self.roster.load(config)?;
+        self.load_after(config, || Ok(()))
+    }
+
+    /// Like [`MemberLoader::load`]. Runs `first` if the tables are valid, and applies them if it succeeds.
+    pub(super) fn load_after(
+        &self,
+        config: &Config,
+        first: impl FnOnce() -> Result<(), ConfigError>,
+    ) -> Result<Vec<NodeId>, ConfigError> {
+        if self.roster.generation.is_inherited() {
+            return Err(invalid("", INHERITED));
+        }
+        let changed = self.roster.load_after(config, first)?;
         self.stopper.wake_lanes();
         Ok(changed)
     }
@@ -155,11 +175,11 @@ mod tests {
         let mut view = RosterView::new(Arc::clone(&roster), roster.config());
         loaded.members[2].peer = "db3:7100".parse().unwrap();
         loaded.members.remove(1);
-        assert_eq!(roster.load(&loaded).unwrap(), [3, 4, 5].map(NodeId));
+        assert_eq!(roster.load_after(&loaded, || Ok(())).unwrap(), [3, 4, 5].map(NodeId));
         assert_eq!(view.update().unwrap().members.len(), 3);
         assert_eq!(view.config.members.iter().map(|member| member.id).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
         assert_eq!(view.config.members[2].peer.to_string(), "db3:7100");
-        assert_eq!(roster.load(&loaded).unwrap(), []);
+        assert_eq!(roster.load_after(&loaded, || Ok(())).unwrap(), []);
         assert!(view.update().is_none());
     }
 
@@ -175,7 +195,7 @@ mod tests {
             (reused, "conflicts with the settings and members"),
             (Config { node: 2, ..whole }, "but node 1 of cluster"),
         ] {
-            let error = roster.load(&loaded).unwrap_err().to_string();
+            let error = roster.load_after(&loaded, || Ok(())).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
             assert_eq!(roster.config().members.len(), 3);
         }

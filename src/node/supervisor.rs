@@ -112,9 +112,7 @@ impl Supervisor {
                 metrics: lane_metrics.get(usize::from(lane.0)).cloned(),
                 checkpoints: engine.filter(|_| lane == LaneId(0)).map(|(_, connections)| connections.clone()),
             };
-            let thread = std::thread::Builder::new()
-                .name(format!("lane-{lane}"))
-                .spawn(move || builder.run(sockets))
+            let thread = crate::os::thread::spawn(&format!("lane-{lane}"), move || builder.run(sockets))
                 .map_err(|error| StartError::Lane { lane, action: "start its thread", error })?;
             self.lanes.push(thread);
         }
@@ -154,7 +152,7 @@ impl Supervisor {
 
     /// Continues on its own thread, which ends with the last lane.
     pub(super) fn spawn(mut self) -> io::Result<JoinHandle<Result<(), NodeError>>> {
-        std::thread::Builder::new().name("supervisor".to_owned()).spawn(move || self.run())
+        crate::os::thread::spawn("supervisor", move || self.run())
     }
 
     /// Handles events until all lanes have ended. Returns the first failure.

@@ -4,15 +4,17 @@
 //! there stays until its affinity excludes the core.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use rustix::process::{Pid, getpid};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+use super::fork::ProcessMutex;
+
 type Cores = BTreeSet<usize>;
 
 /// The cores of the lanes of all nodes in this process. A core that several nodes share is listed once for each.
-static LANE_CORES: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+static LANE_CORES: ProcessMutex<Vec<usize>> = ProcessMutex::new();
 
 /// Reserves cores for the lanes of a node, until it is dropped.
 #[derive(Debug, Default)]
@@ -90,7 +92,7 @@ pub(crate) fn helper_cores() -> Cores {
 /// Returns the cores to which a thread of this process can pin itself, isolated cores included.
 pub(crate) fn available_cores() -> Cores {
     // The kernel reduces an affinity to the cores that are online and in the process's cpuset.
-    let trial = std::thread::Builder::new().name("cores".to_owned()).spawn(|| {
+    let trial = crate::os::thread::spawn("cores", || {
         set_affinity(&(0..CpuSet::MAX_CPU).collect());
         affinity(None)
     });
@@ -136,7 +138,7 @@ fn choose(allowed: Cores, lanes: &Cores, isolated: &Cores, available: impl FnOnc
 }
 
 fn lane_cores() -> MutexGuard<'static, Vec<usize>> {
-    LANE_CORES.lock().unwrap_or_else(PoisonError::into_inner)
+    LANE_CORES.lock()
 }
 
 /// Returns the affinity of a thread, by default of this thread. Empty if the system does not tell it.

@@ -1,19 +1,27 @@
 //! File locks that are released explicitly.
 
 use std::fs::File;
+use std::io;
 use std::ops::Deref;
+
+use super::fork::ForkGeneration;
 
 /// Open file with a lock (`flock`), which is released on drop.
 ///
 /// Closing the file is not enough to release the lock. A child process that another thread is starting shares the open
 /// file until it runs its own program. An engine that starts programs could otherwise not restart its node.
 #[derive(Debug)]
-pub(crate) struct LockedFile(File);
+pub(crate) struct LockedFile(File, ForkGeneration);
 
 impl LockedFile {
     /// Wraps a file that has just been locked.
     pub(crate) fn new(file: File) -> LockedFile {
-        LockedFile(file)
+        LockedFile(file, ForkGeneration::current())
+    }
+
+    /// Fails in a forked child, where the lock belongs to the parent.
+    pub(crate) fn check_process(&self) -> io::Result<()> {
+        self.1.check()
     }
 }
 
@@ -27,8 +35,10 @@ impl Deref for LockedFile {
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        // If this fails, closing the file releases the lock.
-        let _ = self.0.unlock();
+        if !self.1.is_inherited() {
+            // If this fails, closing the file releases the lock.
+            let _ = self.0.unlock();
+        }
     }
 }
 

@@ -1,10 +1,11 @@
-//! Services of Linux that the rest of the crate shares: cores, clocks, waiting, and files.
+//! Services of Linux that the rest of the crate shares: cores, clocks, threads, forks, waiting, and files.
 
 pub(crate) mod affinity;
 #[cfg(feature = "node")]
 pub mod clock;
 pub(crate) mod durable_file;
 pub(crate) mod flock;
+pub(crate) mod fork;
 #[cfg(feature = "node")]
 pub(crate) mod heap;
 #[cfg(feature = "node")]
@@ -13,5 +14,6 @@ pub mod reactor;
 pub(crate) mod socket_holder;
 pub(crate) mod spin;
 pub(crate) mod text_file;
+pub(crate) mod thread;
 #[cfg(feature = "node")]
 pub(crate) mod time_slice;

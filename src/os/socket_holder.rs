@@ -16,6 +16,8 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, Shutdown, SocketFlags, SocketType, sockopt,
 };
 
+use crate::os::fork;
+
 /// Handle of the thread. Dropping it ends the thread, which closes its sockets in order.
 #[derive(Debug)]
 pub(crate) struct SocketHolder {
@@ -27,9 +29,10 @@ impl SocketHolder {
     pub(crate) fn start(on_end: impl Fn(u64) + Send + 'static) -> io::Result<SocketHolder> {
         let (control, theirs) =
             net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        let control = fork::own(|| io::Result::Ok(control))?;
         let number = theirs.as_raw_fd();
         let (report, started) = channel();
-        std::thread::Builder::new().name("lifeline-holder".to_owned()).spawn(move || match keep_only(number) {
+        crate::os::thread::spawn("lifeline-holder", move || match keep_only(number) {
             Ok(control) => {
                 let _ = report.send(Ok(()));
                 run(&control, on_end);

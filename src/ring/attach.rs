@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use super::transport::{AttachGuard, AttachQueue, RingUser, SessionLock};
 use super::{EngineEnd, LaneEnd, RingRegion, RingSizes};
+use crate::os::fork::ForkGeneration;
 use crate::os::reactor::Waker;
 use crate::os::spin;
 use crate::types::{ClusterId, ShardId};
@@ -23,6 +24,7 @@ pub struct AttachPoint {
     ring_bytes_max: usize,
     checkpoints: PathBuf,
     session_table: Arc<Mutex<SessionTable>>,
+    generation: ForkGeneration,
 }
 
 /// The attached sessions and the memory of their rings.
@@ -59,6 +61,13 @@ pub enum AttachError {
     },
 }
 
+impl AttachError {
+    /// Wraps the error of [`ForkGeneration::check`].
+    pub(crate) fn inherited(error: io::Error) -> AttachError {
+        AttachError::System { action: "cannot attach".to_owned(), error }
+    }
+}
+
 /// Reserves a session's place at a shard and the memory of its rings.
 #[derive(Debug)]
 struct HeldSession {
@@ -88,7 +97,15 @@ impl AttachPoint {
         checkpoints: PathBuf,
     ) -> AttachPoint {
         let (queues, session_table) = (Arc::new(queues), Arc::default());
-        AttachPoint { queues, cluster, shards, ring_bytes_max, checkpoints, session_table }
+        AttachPoint {
+            queues,
+            cluster,
+            shards,
+            ring_bytes_max,
+            checkpoints,
+            session_table,
+            generation: ForkGeneration::current(),
+        }
     }
 
     #[cfg(test)]
@@ -124,6 +141,7 @@ impl AttachPoint {
         session: u64,
         sizes: RingSizes,
     ) -> Result<AttachedRings, AttachError> {
+        self.generation.check().map_err(AttachError::inherited)?;
         let lock = self.lock_session(shard, session, sizes).map_err(AttachError::Rejected)?;
         let (end, lane_end) = super::pair(RingRegion::allocate(sizes));
         let name = format!("session {session:#x} at shard {shard}, in this process");

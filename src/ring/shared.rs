@@ -9,10 +9,12 @@ use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::{RingRegion, RingSizes};
+use crate::os::fork;
 
 /// Creates and maps a region. The descriptor is for the other process.
 pub fn create(sizes: RingSizes) -> io::Result<(RingRegion, OwnedFd)> {
-    let memory = rustix::fs::memfd_create("plimsoll-ring", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
+    let memory =
+        fork::own(|| rustix::fs::memfd_create("plimsoll-ring", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING))?;
     rustix::fs::ftruncate(&memory, RingRegion::bytes_for(sizes) as u64)?;
     rustix::fs::fcntl_add_seals(&memory, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
     Ok((map(&memory, sizes)?, memory))
@@ -35,9 +37,13 @@ fn map(memory: impl AsFd, sizes: RingSizes) -> io::Result<RingRegion> {
     let (len_bytes, access) = (RingRegion::bytes_for(sizes), ProtFlags::READ | ProtFlags::WRITE);
     // Populated, so that submits cause no page faults.
     let flags = MapFlags::SHARED | MapFlags::POPULATE;
-    // SAFETY: a new mapping at an address that the kernel chooses affects no memory in use.
-    let base = unsafe { rustix::mm::mmap(core::ptr::null_mut(), len_bytes, access, flags, memory, 0) }?;
-    let base = NonNull::new(base.cast()).ok_or_else(|| io::Error::other("mapped at address 0"))?;
+    let map = || {
+        // SAFETY: a new mapping at an address that the kernel chooses affects no memory in use.
+        let base = unsafe { rustix::mm::mmap(core::ptr::null_mut(), len_bytes, access, flags, memory, 0) }?;
+        NonNull::new(base.cast()).ok_or_else(|| io::Error::other("mapped at address 0"))
+    };
+    // SAFETY: the mapping is new and has this length, a region may hold any bytes, and `unmap` unshares it.
+    let base = unsafe { fork::share(len_bytes, map) }?;
     // SAFETY: just mapped with this length, aligned to a page and sealed against shrinking. `unmap` releases it.
     Ok(unsafe { RingRegion::from_raw_parts(base, sizes, unmap) })
 }
@@ -45,6 +51,7 @@ fn map(memory: impl AsFd, sizes: RingSizes) -> io::Result<RingRegion> {
 /// # Safety
 /// `base` was mapped with this length and is no longer used.
 unsafe fn unmap(base: NonNull<u8>, len_bytes: usize) {
+    fork::unshare(base);
     // SAFETY: guaranteed by the caller. An error cannot be handled here.
     let _ = unsafe { rustix::mm::munmap(base.as_ptr().cast(), len_bytes) };
 }

@@ -1,8 +1,9 @@
 //! A TLS handshake over a non-blocking or blocking socket.
 
-use std::io::{self, Read};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
 
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use rustls::pki_types::CertificateDer;
 
 use crate::wire::seal::{DatagramKeys, FrameKeys, SECRET_BYTES};
@@ -47,7 +48,7 @@ impl Handshake {
     pub fn advance(&mut self, socket: &TcpStream) -> io::Result<Option<FrameKeys>> {
         loop {
             while self.tls.wants_write() {
-                match self.tls.write_tls(&mut &*socket) {
+                match self.tls.write_tls(&mut QuietWriter(socket)) {
                     Ok(_) => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -71,7 +72,7 @@ impl Handshake {
             }
             if let Err(error) = self.tls.process_new_packets() {
                 // The other end learns the reason.
-                let _ = self.tls.write_tls(&mut &*socket);
+                let _ = self.tls.write_tls(&mut QuietWriter(socket));
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, error));
             }
         }
@@ -106,6 +107,23 @@ impl Handshake {
     /// Returns the certificate of the other end, and those between it and an authority.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         self.tls.peer_certificates().unwrap_or_default()
+    }
+}
+
+/// Writes without raising SIGPIPE. The standard library's `write_vectored` raises it if the other end has closed.
+struct QuietWriter<'a>(&'a TcpStream);
+
+impl Write for QuietWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        Ok(sendmsg(self.0, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

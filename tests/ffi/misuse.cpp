@@ -160,6 +160,8 @@ void null_pointers_are_rejected() {
     RETURNS(null, plimsoll_node_open("nowhere", nullptr));
     RETURNS(null, plimsoll_node_open_text(nullptr, &node));
     RETURNS(null, plimsoll_node_open_text("", nullptr));
+    RETURNS(null, plimsoll_node_reload(nullptr, "nowhere"));
+    RETURNS(null, plimsoll_node_reload_text(nullptr, ""));
     RETURNS(null, plimsoll_node_watermark(nullptr, &stamp));
     RETURNS(null, plimsoll_node_vector(nullptr, nullptr, 0, &count));
     RETURNS(null, plimsoll_stream_options_init(nullptr, sizeof options));

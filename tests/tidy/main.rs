@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod configuration;
+mod guest;
 mod guides;
 mod links;
 mod promises;
@@ -130,13 +131,19 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ring/memory.rs",
     "src/ring/mod.rs",
     "src/ring/shared.rs",
+    "src/os/fork/descriptors.rs",
+    "src/os/fork/mappings.rs",
+    "src/os/fork/mod.rs",
+    "src/os/fork/statics.rs",
     "src/os/socket_holder.rs",
+    "src/os/thread.rs",
     "src/os/time_slice.rs",
     "src/types/checksum.rs",
     "src/types/shared.rs",
     "tests/allocations.rs",
     "tests/engine/seccomp.rs",
     "tests/engine/strict.rs",
+    "tests/forks.rs",
 ];
 
 const COMMENT_COLUMNS_MAX: usize = 120;
@@ -178,6 +185,7 @@ const BANNED: &[(&str, &[&str])] = &[
             "src/machine/",
             "src/metrics/",
             "src/os/clock/",
+            "src/os/fork/",
             "src/disk/",
             "src/link/",
             "src/os/reactor/",
@@ -432,6 +440,9 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
     }
     if top == "compat" {
         return true; // a hook for the first release
+    }
+    if under(path, "os::fork") || under(path, "os::thread") {
+        return true; // required of every module that opens a descriptor or starts a thread
     }
     let own_top = row.split("::").next().unwrap_or("");
     [own_top, "types", "limits"].contains(&top) || allowed.iter().any(|prefix| under(path, prefix))

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::AppendError;
 use crate::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
+use crate::os::fork;
 use crate::types::EntryId;
 
 /// Longest wait while submits are outstanding. The client's descriptor does not signal the end of a DNS lookup.
@@ -42,7 +43,7 @@ pub(super) struct ClientDriver {
 impl ClientDriver {
     pub(super) fn new(client: Client, queue: mpsc::Receiver<QueuedSubmit>) -> io::Result<ClientDriver> {
         #[allow(deprecated, reason = "it is unsound only for a descriptor that it does not own")]
-        let events = AsyncFd::with_interest(client.epoll.try_clone()?, Interest::READABLE)?;
+        let events = AsyncFd::with_interest(fork::own(|| client.epoll.try_clone())?, Interest::READABLE)?;
         Ok(ClientDriver {
             events,
             client,

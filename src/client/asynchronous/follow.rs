@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use crate::client::inherited::check_process;
 use crate::client::{ClientError, CommittedRecord, Reader};
+use crate::os::fork::ForkGeneration;
 use crate::types::{EntryId, Epoch, Timestamp};
 
 /// Bytes that a stream reads ahead of its consumer. A longer record waits alone.
@@ -37,6 +39,8 @@ type Item = Result<OwnedRecord, ClientError>;
 #[derive(Debug)]
 pub struct RecordStream {
     records: mpsc::UnboundedReceiver<(Item, Option<OwnedSemaphorePermit>)>,
+    /// `None` after a forked child has got its error.
+    generation: Option<ForkGeneration>,
 }
 
 impl RecordStream {
@@ -45,7 +49,7 @@ impl RecordStream {
         let room = Arc::new(Semaphore::new(AHEAD_BYTES_MAX));
         let runtime = tokio::runtime::Handle::current();
         // Not the runtime's pool, whose threads a shutdown waits for.
-        let thread = std::thread::Builder::new().name("follow".to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn("follow", move || {
             while !sender.is_closed() {
                 match reader.next_record(WAIT) {
                     Ok(None) => {}
@@ -63,12 +67,21 @@ impl RecordStream {
             }
         });
         thread.map_err(|error| ClientError::System(error.to_string()))?;
-        Ok(RecordStream { records })
+        Ok(RecordStream { records, generation: Some(ForkGeneration::current()) })
     }
 
     /// Waits for the next record. Dropping the future loses no record.
     pub async fn next(&mut self) -> Option<Result<OwnedRecord, ClientError>> {
-        self.records.recv().await.map(|(item, _room)| item)
+        core::future::poll_fn(|context| self.poll_record(context)).await
+    }
+
+    fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Option<Item>> {
+        let Some(generation) = self.generation else { return Poll::Ready(None) };
+        if let Err(error) = check_process(generation) {
+            self.generation = None;
+            return Poll::Ready(Some(Err(error)));
+        }
+        self.records.poll_recv(context).map(|received| received.map(|(item, _room)| item))
     }
 }
 
@@ -76,7 +89,7 @@ impl futures_core::Stream for RecordStream {
     type Item = Result<OwnedRecord, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.records.poll_recv(context).map(|received| received.map(|(item, _room)| item))
+        self.poll_record(context)
     }
 }
 

@@ -9,7 +9,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
+use super::inherited::check_process;
 use super::{Client, ClientError, ClientOptions, Reader, Submit, SubmitError, SubmitOutcome};
+use crate::os::fork::ForkGeneration;
 use crate::types::{EntryId, Index, ShardId};
 
 /// Submits that may wait for the driving task. Further calls wait for room.
@@ -31,6 +33,7 @@ const QUEUED_MAX: usize = 256;
 pub struct AsyncClient {
     queue: mpsc::Sender<QueuedSubmit>,
     options: std::sync::Arc<ClientOptions>,
+    generation: ForkGeneration,
 }
 
 /// The reason why a record has no acknowledgement.
@@ -54,7 +57,7 @@ impl AsyncClient {
         let (queue, submits) = mpsc::channel(QUEUED_MAX);
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
         tokio::spawn(driver.run());
-        Ok(AsyncClient { queue, options })
+        Ok(AsyncClient { queue, options, generation: ForkGeneration::current() })
     }
 
     /// Appends a record, and returns its entry once a quorum has it. The client follows changes of the leader, and
@@ -75,11 +78,15 @@ impl AsyncClient {
     /// Returns the committed records of a shard from this index on, and then each new record. The stream has a thread
     /// and connections of its own, and changes to another node when its node fails.
     pub async fn follow(&self, shard: ShardId, from: Index) -> Result<RecordStream, ClientError> {
+        check_process(self.generation)?;
         let options = ClientOptions::clone(&self.options);
         RecordStream::start(unblock(move || Reader::open_any(options, shard, from)).await?)
     }
 
     async fn send(&self, fields: Submit<'static>, payload: Vec<u8>) -> Result<EntryId, AppendError> {
+        if self.generation.is_inherited() {
+            return Err(AppendError::Outcome(SubmitOutcome::Withdrawn));
+        }
         let (reply, outcome) = oneshot::channel();
         // The task ends early only with its runtime.
         let queued = self.queue.send(QueuedSubmit { fields, payload, reply }).await;

@@ -6,14 +6,17 @@ use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+use rustix::net::sockopt::Timeout;
 use rustix::net::{
     self, AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags,
     SocketType,
 };
 
 use super::AttachOptions;
+use crate::os::fork;
 use crate::os::reactor::Waker;
 use crate::ring::attach::{AttachError, AttachPoint, AttachedRings};
 use crate::ring::doorbell::Doorbell;
@@ -64,9 +67,11 @@ impl AttachTarget {
 type AttachResult = Result<(EngineEnd, LaneConnection), crate::wire::attach::AttachRejection>;
 
 fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<AttachResult> {
-    let socket = net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    net::sockopt::set_socket_timeout(&socket, net::sockopt::Timeout::Recv, Some(ANSWER_TIMEOUT))?;
-    net::connect(&socket, &SocketAddrUnix::new(path)?)?;
+    let socket =
+        fork::own(|| net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None))?;
+    let address = SocketAddrUnix::new(path)?;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    call_until(deadline, &socket, Timeout::Send, || net::connect(&socket, &address))?;
     let hello = AttachHello {
         cluster: options.cluster,
         shard: options.shard,
@@ -74,12 +79,13 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
         submit_bytes: options.sizes.submit_bytes as u64,
         completion_bytes: options.sizes.completion_bytes as u64,
     };
-    net::send(&socket, &hello.encode(), SendFlags::NOSIGNAL)?;
+    call_until(deadline, &socket, Timeout::Send, || net::send(&socket, &hello.encode(), SendFlags::NOSIGNAL))?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut packet = [0; REPLY_BYTES + PATH_BYTES_MAX];
     let mut parts = [io::IoSliceMut::new(&mut packet)];
-    let received = net::recvmsg(&socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let receive = || net::recvmsg(&socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC);
+    let received = call_until(deadline, &socket, Timeout::Recv, receive)?;
     let answer = decode_reply(&packet[..received.bytes])
         .map_err(|malformed| io::Error::other(format!("invalid answer from the node: {malformed}")))?;
     let checkpoints = match answer {
@@ -94,12 +100,35 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
     let (Some(memory), Some(event)) = (descriptors.next(), descriptors.next()) else {
         return Err(io::Error::other("the node's welcome lacks its descriptors"));
     };
+    let event = fork::own(|| io::Result::Ok(event))?;
     let mut end = EngineEnd::from_memory(shared::open(&memory, options.sizes)?);
     // An earlier release has no doorbell.
     if let Some(doorbell) = descriptors.next() {
         end.use_doorbell(Doorbell::new(shared::open(&doorbell, Doorbell::SIZES)?));
     }
     Ok(Ok((end, LaneConnection::Socket { socket, event, checkpoints })))
+}
+
+/// Makes a blocking call on a socket, and repeats it with the remaining time after a signal. The kernel never restarts
+/// a call that has a timeout.
+fn call_until<T>(
+    deadline: Instant,
+    socket: &OwnedFd,
+    direction: Timeout,
+    mut call: impl FnMut() -> Result<T, Errno>,
+) -> io::Result<T> {
+    loop {
+        // A process that was stopped beyond the deadline still takes an answer that has arrived.
+        let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_micros(1));
+        net::sockopt::set_socket_timeout(socket, direction, Some(left))?;
+        match call() {
+            Err(Errno::INTR) if Instant::now() < deadline => {}
+            Err(Errno::INTR | Errno::AGAIN) => {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {ANSWER_TIMEOUT:?}")));
+            }
+            result => return Ok(result?),
+        }
+    }
 }
 
 impl LaneConnection {

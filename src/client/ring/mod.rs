@@ -52,6 +52,7 @@ use super::RequestId;
 pub use crate::compat::names::ring::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, PART_TIMEOUT, RECORD_BYTES_MAX};
 use crate::log::record::{payload_crc, shared_payload_crc};
+use crate::os::fork::{ForkGeneration, INHERITED};
 pub use crate::ring::RingSizes;
 pub use crate::ring::attach::{AttachError, AttachPoint};
 use crate::ring::transport::REQUEST_ROW_BYTES;
@@ -130,6 +131,7 @@ pub struct Attachment {
     end_reason: Option<String>,
     /// Time of the last liveness check in a wait.
     checked_at: Instant,
+    generation: ForkGeneration,
     /// Makes the type `!Sync`.
     _not_sync: PhantomData<Cell<()>>,
 }
@@ -173,6 +175,7 @@ impl Attachment {
             frame: Vec::with_capacity(options.sizes.completion_bytes / 2),
             end_reason: None,
             checked_at: Instant::now(),
+            generation: ForkGeneration::current(),
             _not_sync: PhantomData,
         })
     }
@@ -186,6 +189,7 @@ impl Attachment {
 
     /// Like [`Attachment::reattach`]. Returns whether the attachment had ended.
     fn reattach_if_ended(&mut self) -> Result<bool, AttachError> {
+        self.generation.check().map_err(AttachError::inherited)?;
         self.end_if_node_left();
         if self.end_reason.is_none() {
             return Ok(false);
@@ -228,7 +232,7 @@ impl Attachment {
 
     #[inline]
     fn make_room(&mut self, len_bytes: usize) -> Result<(), RingError> {
-        if self.end_reason.is_some() || self.end.is_closed() {
+        if self.end_reason.is_some() || self.generation.is_inherited() || self.end.is_closed() {
             return Err(self.ended_error());
         }
         match self.end.submits.reserve(len_bytes) {
@@ -400,6 +404,7 @@ impl Attachment {
 
     /// Passes every available reply to `each`. Returns the number of requests that have ended. Never blocks.
     pub fn poll(&mut self, mut each: impl FnMut(Reply<'_>)) -> usize {
+        self.end_if_inherited();
         let mut count = self.outstanding.report_failed(&mut each);
         if self.end_reason.is_some() {
             return count;
@@ -461,7 +466,8 @@ impl Attachment {
 
     fn is_ready(&self) -> bool {
         self.outstanding.has_failed()
-            || (self.end_reason.is_none() && (self.end.completions.has_record() || self.end.is_closed()))
+            || (self.end_reason.is_none()
+                && (self.end.completions.has_record() || self.end.is_closed() || self.generation.is_inherited()))
     }
 
     /// Whether the node still serves this attachment. Makes a system call if the node is another process.
@@ -482,8 +488,17 @@ impl Attachment {
 
     /// Ends the attachment if the node has ended and no reply is left to read.
     fn check_node(&mut self) {
+        self.end_if_inherited();
         if !self.end.completions.has_record() {
             self.end_if_node_left();
+        }
+    }
+
+    /// Ends the attachment in a forked child. The rings and their replies belong to the parent.
+    #[inline]
+    fn end_if_inherited(&mut self) {
+        if self.generation.is_inherited() {
+            self.mark_ended(INHERITED.to_owned());
         }
     }
 

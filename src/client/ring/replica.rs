@@ -162,6 +162,7 @@ impl Replica {
     }
 
     pub(crate) fn checkpoints(&self) -> io::Result<CheckpointStore> {
+        self.rings.iter().try_for_each(|ring| ring.generation.check())?;
         let connection = self.rings.first().and_then(|ring| ring.connection.as_ref());
         let detached = || io::Error::new(io::ErrorKind::NotConnected, "not attached to the node; attach again");
         Ok(CheckpointStore::new(connection.ok_or_else(detached)?.checkpoints().to_owned()))

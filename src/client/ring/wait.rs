@@ -13,6 +13,7 @@ use rustix::thread::futex;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::Attachment;
+use crate::os::fork::ForkGeneration;
 use crate::ring::EngineEnd;
 use crate::ring::wake::{self, EngineWaker};
 
@@ -52,6 +53,8 @@ struct WakeState {
     is_woken: AtomicBool,
     /// The ring on whose word the thread sleeps; any one of several rings. Changes on reattachment.
     ring: Mutex<Option<EngineWaker>>,
+    /// In a forked child, a missing thread may hold the lock of `ring`.
+    generation: ForkGeneration,
 }
 
 impl ThreadWaker {
@@ -59,6 +62,9 @@ impl ThreadWaker {
     /// system call only if the thread sleeps.
     pub fn wake(&self) {
         self.0.is_woken.store(true, Ordering::Release);
+        if self.0.generation.is_inherited() {
+            return;
+        }
         let ring = self.0.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(word) = ring.as_ref().and_then(EngineWaker::take_sleeper) {
             // Not `PRIVATE`: the thread sleeps as if the lane were in another process.
@@ -76,6 +82,9 @@ impl WakeSignal {
 
     /// Sets the ring on whose word the thread sleeps.
     pub(super) fn set_ring(&self, ring: Option<&Attachment>) {
+        if self.0.generation.is_inherited() {
+            return;
+        }
         *self.0.ring.lock().unwrap_or_else(PoisonError::into_inner) = ring.map(|ring| ring.end.waker());
     }
 

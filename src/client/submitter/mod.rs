@@ -195,6 +195,16 @@ impl Submitter {
         self.pending.len() + self.completions.len()
     }
 
+    /// Ends all submits with `outcome`. The shell must send nothing afterwards.
+    #[cfg(feature = "client")]
+    pub(crate) fn abandon(&mut self, outcome: SubmitOutcome, now: Time) {
+        while let Some(&id) = self.pending.keys().next() {
+            self.complete(id, outcome, now);
+        }
+        self.routes.values_mut().for_each(|route| route.queue.clear());
+        self.waiting_shards.clear();
+    }
+
     /// The member that gets the shard's submits, once there was one.
     pub(crate) fn presumed_leader(&self, shard: ShardId) -> Option<usize> {
         self.routes.get(&shard).map(|route| route.member)

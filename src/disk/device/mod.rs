@@ -47,6 +47,7 @@ use super::lane_write::{self, LaneWrite, LaneWriteOptions, TrialArea};
 use super::write_latency::{WriteLatency, measure_rewrites};
 use crate::io::DiskError;
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::os::fork;
 
 /// Advice for a device that the unit may hide or forbid.
 const UNIT_HELP: &str = "Under systemd, a device needs the drop-in /usr/share/plimsoll/drop-ins/raw-device.conf";
@@ -66,7 +67,7 @@ pub struct ClaimedDevice {
 
 /// Returns whether a filesystem, a volume or a node uses the device.
 pub fn is_in_use(path: &Path) -> bool {
-    let opened = options(false, libc::O_EXCL).open(path);
+    let opened = fork::own(|| options(false, libc::O_EXCL).open(path));
     opened.is_err_and(|error| error.raw_os_error() == Some(libc::EBUSY))
 }
 
@@ -127,24 +128,26 @@ impl ClaimedDevice {
         }
         let flags = flags | libc::O_DIRECT | if writes { libc::O_DSYNC } else { 0 };
         let mut file =
-            retry_while_busy(|| options(writes, flags).open(path)).map_err(|error| match error.raw_os_error() {
-                Some(libc::EBUSY) => device_error(
-                    path,
-                    "it is in use: mounted, swapped to, part of a volume or a RAID, or used by another node; \
+            retry_while_busy(|| fork::own(|| options(writes, flags).open(path))).map_err(|error| {
+                match error.raw_os_error() {
+                    Some(libc::EBUSY) => device_error(
+                        path,
+                        "it is in use: mounted, swapped to, part of a volume or a RAID, or used by another node; \
                      `lsblk` and `fuser` show by what",
-                ),
-                Some(libc::EPERM) => device_error(
-                    path,
-                    &format!("{error}; the policy of this service or container forbids it. {UNIT_HELP}"),
-                ),
-                Some(libc::EACCES) => device_error(
-                    path,
-                    &format!("{error}; let the node's user write to it (group `disk`, or a udev rule)"),
-                ),
-                _ => failed(error),
+                    ),
+                    Some(libc::EPERM) => device_error(
+                        path,
+                        &format!("{error}; the policy of this service or container forbids it. {UNIT_HELP}"),
+                    ),
+                    Some(libc::EACCES) => device_error(
+                        path,
+                        &format!("{error}; let the node's user write to it (group `disk`, or a udev rule)"),
+                    ),
+                    _ => failed(error),
+                }
             })?;
         let zeroing = match writes {
-            true => Some(options(true, libc::O_DIRECT).open(path).map_err(failed)?),
+            true => Some(fork::own(|| options(true, libc::O_DIRECT).open(path)).map_err(failed)?),
             false => None,
         };
         let number = |file: &File| file.metadata().map(|found| found.rdev());

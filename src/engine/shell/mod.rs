@@ -4,6 +4,7 @@
 //! *apply thread* runs [`Applier`](super::applier::Applier), and with it all callbacks.
 
 mod apply_thread;
+mod fork_guard;
 mod leadership_thread;
 mod options;
 
@@ -16,6 +17,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::apply_thread::ApplyThread;
+use self::fork_guard::ForkGuard;
 use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
 pub(crate) use self::options::NodeTarget;
@@ -41,9 +43,10 @@ const ROOM_PAUSE: Duration = Duration::from_micros(50);
 /// Replicates an [`Engine`] on one node. See the [module documentation](super).
 ///
 /// Any thread may call any method, also while its thread-local variables are destroyed. Clones share one takeover.
-/// Dropping them stops nothing: call [`Takeover::stop`] before the node stops.
+/// Dropping them stops nothing: call [`Takeover::stop`] before the node stops. In a forked child, the takeover has
+/// failed.
 #[derive(Clone)]
-pub struct Takeover(Arc<SharedTakeover>);
+pub struct Takeover(ForkGuard);
 
 /// The reason why a takeover has not started, has failed, or has not stopped in order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -126,22 +129,8 @@ impl Takeover {
             access.map_err(|error| TakeoverError(error.to_string()))?;
         }
         let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
-        Ok(Takeover(Arc::new(SharedTakeover {
-            state: TakeoverState { ledger: Mutex::default(), streams },
-            changed: Condvar::new(),
-            log_changed: Condvar::new(),
-            options,
-            created: Instant::now(),
-            leadership_waker: rings.waker(),
-            apply_waker: replica.waker(),
-            unstarted: Mutex::new(Some((rings, replica))),
-            apply_thread: Mutex::new(None),
-            deadline: OnceLock::new(),
-            final_watermark: OnceLock::new(),
-            failure: OnceLock::new(),
-            stopped: OnceLock::new(),
-            has_ended: AtomicBool::new(false),
-        })))
+        let wakers = (rings.waker(), replica.waker());
+        Ok(Takeover(ForkGuard::new(SharedTakeover::new(options, streams, wakers, Some((rings, replica))))))
     }
 
     /// Starts the takeover's threads. The engine may hold a clone of the takeover. It is dropped when the takeover
@@ -289,6 +278,30 @@ impl Takeover {
 }
 
 impl SharedTakeover {
+    fn new(
+        options: TakeoverOptions,
+        streams: StreamSet<RingPort>,
+        (leadership_waker, apply_waker): (ThreadWaker, ThreadWaker),
+        unstarted: Option<(RingGroup, Replica)>,
+    ) -> SharedTakeover {
+        SharedTakeover {
+            state: TakeoverState { ledger: Mutex::default(), streams },
+            changed: Condvar::new(),
+            log_changed: Condvar::new(),
+            options,
+            created: Instant::now(),
+            leadership_waker,
+            apply_waker,
+            unstarted: Mutex::new(unstarted),
+            apply_thread: Mutex::new(None),
+            deadline: OnceLock::new(),
+            final_watermark: OnceLock::new(),
+            failure: OnceLock::new(),
+            stopped: OnceLock::new(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+
     fn now(&self) -> Time {
         Time(0).plus(self.created.elapsed())
     }
@@ -416,7 +429,7 @@ impl SharedTakeover {
 }
 
 fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>, String> {
-    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(|| {
+    let spawned = crate::os::thread::spawn(name, || {
         crate::os::affinity::avoid_lane_cores();
         run()
     });

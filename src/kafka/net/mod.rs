@@ -18,6 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use self::limits::{ConnectionLimits, ConnectionPermit};
 use super::api::KafkaSession;
 use super::broker::Broker;
+use crate::os::fork;
 use crate::types::Access;
 
 /// The first byte of a TLS connection. A request that began with it would be far too long.
@@ -27,7 +28,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) async fn accept(broker: Rc<Broker>, listener: TcpListener) {
     let limits = Rc::new(ConnectionLimits::default());
     loop {
-        match listener.accept().await {
+        match fork::poll_accepted(&listener).await {
             Ok((socket, address)) if socket.as_raw_fd() >= broker.options.descriptor_limit => {
                 broker.warn(format_args!("rejected Kafka client {address}: too many open files; raise their limit"));
                 limits.evict_connection();

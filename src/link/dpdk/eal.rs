@@ -9,12 +9,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, channel};
-use std::{fs, ptr, slice, thread};
+use std::{fs, ptr, slice};
 
 use dpdk_bindings as sys;
 use rustix::fs::{Access, access};
 
 use super::{DpdkError, control, diagnostics, host, stale_dirs};
+use crate::os::fork::ForkGeneration;
 use crate::os::pci;
 
 /// Log levels of libdpdk. Warnings and more urgent lines are kept.
@@ -54,11 +55,15 @@ pub(super) fn has_huge_pages() -> bool {
 /// # Errors
 /// If DPDK does not start, or already runs with other arguments.
 pub(super) fn start(arguments: &[String], memory_mib: u64) -> Result<(), DpdkError> {
+    static STARTED_IN: OnceLock<ForkGeneration> = OnceLock::new();
+    if STARTED_IN.get_or_init(ForkGeneration::current).is_inherited() {
+        return Err(DpdkError("DPDK has started in the parent of this forked process; call exec first".to_owned()));
+    }
     let started = STARTED.get_or_init(|| {
         let (sender, receiver) = channel();
         let own = arguments.to_owned();
         let run = move || run(&own, memory_mib, &sender);
-        let spawned = thread::Builder::new().name("plimsoll-dpdk".to_owned()).spawn(run);
+        let spawned = crate::os::thread::spawn("plimsoll-dpdk", run);
         spawned.map_err(|error| DpdkError(format!("cannot start a thread for DPDK: {error}")))?;
         receiver.recv().map_err(|_| DpdkError("the thread that starts DPDK ended early".to_owned()))??;
         Ok(arguments.to_owned())

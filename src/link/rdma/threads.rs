@@ -67,7 +67,7 @@ impl<T: Send + 'static> SetupThreads<T> {
 
 impl<T: Send + 'static> Worker<T> {
     pub(super) fn spawn(self) -> io::Result<()> {
-        std::thread::Builder::new().name("plimsoll-rdma".to_owned()).spawn(move || self.run()).map(drop)
+        crate::os::thread::spawn("plimsoll-rdma", move || self.run()).map(drop)
     }
 
     fn run(self) {

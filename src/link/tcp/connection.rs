@@ -13,6 +13,7 @@ use crate::compat::wire::{Dialect, to_legacy_peer};
 use crate::io::Full;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::link::dscp;
+use crate::os::fork;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::Time;
 use crate::wire::hello::{Greeting, Hello};
@@ -149,7 +150,7 @@ impl PeerConnection {
 pub fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let socket = TcpStream::from(socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?);
+    let socket = TcpStream::from(fork::own(|| socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP)))?);
     set_options(&socket, PEER_TIMEOUT)?;
     match connect(&socket, &address) {
         Ok(()) | Err(rustix::io::Errno::INPROGRESS | rustix::io::Errno::INTR) => Ok(socket),

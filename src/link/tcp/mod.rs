@@ -37,6 +37,7 @@ pub use self::peers::{TcpLink, TcpLinkOptions};
 pub use self::rdma_handshakes::RDMA_HANDSHAKES_MAX;
 pub use self::secured::{DatagramPort, DialRequest, HandshakeResult, Principal, SecurePort, SecuredConnection};
 use crate::logging::Reporter;
+use crate::os::fork;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::Time;
 pub use crate::wire::identity::Identity;
@@ -118,7 +119,7 @@ impl Acceptor {
             }
         };
         for _ in 0..ACCEPTS_PER_POLL {
-            match listener.accept() {
+            match fork::own_accepted(|| listener.accept()) {
                 Ok((socket, address)) => {
                     self.is_starved = false;
                     take(HandshakeResult::Accepted(SecuredConnection::plain(socket, address)));

@@ -3,6 +3,7 @@
 use super::SecuredConnection;
 use super::clients::TcpClientTransport;
 use crate::io::{ClientEvent, Flow};
+use crate::os::fork;
 use crate::wire::hello::{Greeting, Hello};
 
 impl TcpClientTransport {
@@ -16,7 +17,7 @@ impl TcpClientTransport {
         let welcome = Greeting::Welcome(self.welcome()).encode();
         let Ok(peer) = self.identity.check_peer(hello) else { return false };
         let Some(client) = self.slots[slot].as_mut() else { return false };
-        let Ok(socket) = client.stream.socket().try_clone() else { return false };
+        let Ok(socket) = fork::own(|| client.stream.socket().try_clone()) else { return false };
         if hello.extensions.is_lifeline {
             let process = (peer, hello.extensions.incarnation.run);
             if !self.lifelines.insert(client.id, socket, process, sink).unwrap_or(false) {

@@ -9,6 +9,8 @@ use std::net::{SocketAddr, UdpSocket};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with, sockopt};
 
+use crate::os::fork;
+
 #[derive(Debug)]
 pub(super) struct ConnectedSocket {
     pub(super) peer: SocketAddr,
@@ -24,7 +26,7 @@ impl ConnectedSocket {
             _ => peer,
         };
         let family = if own.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-        let socket = UdpSocket::from(socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?);
+        let socket = UdpSocket::from(fork::own(|| socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None))?);
         // A port can have several sockets only if each of them has SO_REUSEPORT set when the next one is bound.
         // Afterwards it is cleared, so that another node configured for this port gets an error.
         let share = |on| {

@@ -111,7 +111,7 @@ impl CheckpointThreads {
 
     fn spawn(&mut self, config: &Config, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let cores = config.cpu.cores.clone();
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn(name, move || {
             avoid_cores(&cores);
             run();
         })?;

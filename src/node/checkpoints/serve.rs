@@ -14,6 +14,7 @@ use super::problems::ProblemLog;
 use crate::checkpoint::{AtPath as _, CheckpointStore, MANIFEST, is_path_error};
 use crate::limits::VOTERS_MAX;
 use crate::link::tcp::SecuredConnection;
+use crate::os::fork;
 use crate::security::FrameSocket;
 use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, encode_reply};
 
@@ -33,7 +34,7 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
         }
         let store = store.clone();
         let problems = Arc::clone(&problems);
-        let Ok(control) = socket.try_clone() else { continue };
+        let Ok(control) = fork::own(|| socket.try_clone()) else { continue };
         let serve = move || {
             let mut socket = FrameSocket::new(socket, keys);
             // The peer reports all other reasons why a transfer has ended early.
@@ -43,7 +44,7 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
             }
             let _ = socket.socket.shutdown(Shutdown::Both);
         };
-        if let Ok(thread) = std::thread::Builder::new().name("checkpoint-peer".to_owned()).spawn(serve) {
+        if let Ok(thread) = crate::os::thread::spawn("checkpoint-peer", serve) {
             served.push((control, thread));
         }
     }

@@ -78,7 +78,7 @@ impl Lifelines {
         let (sender, events) = channel();
         let for_holders = sender.clone();
         let mut dialler = Dialler { identity, security, roster: Arc::clone(roster), peers: Vec::new(), last_token: 0 };
-        let started = std::thread::Builder::new().name("lifelines".to_owned()).spawn(move || {
+        let started = crate::os::thread::spawn("lifelines", move || {
             use_all_cores();
             if let Err(error) = dialler.run(&events, &for_holders) {
                 report_unavailable(&identity, &error);

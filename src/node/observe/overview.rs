@@ -54,7 +54,7 @@ impl OverviewFeed {
         state.requested_at = Some(Instant::now());
         if !state.is_running {
             let feed = self.clone();
-            let thread = std::thread::Builder::new().name("overview".to_owned()).spawn(move || {
+            let thread = crate::os::thread::spawn("overview", move || {
                 use_all_cores();
                 feed.run();
             });

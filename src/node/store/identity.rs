@@ -16,7 +16,7 @@
 //! reveals an older copy of the same directory.
 
 use std::fs::{self, OpenOptions};
-use std::hash::{BuildHasher, Hasher};
+use std::hash::BuildHasher;
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,7 @@ use crate::config::{Config, MemberRole, lane_directory};
 use crate::node::error::StartError;
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
+use crate::os::fork;
 use crate::os::spin;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
@@ -418,8 +419,8 @@ pub(crate) fn check_empty(path: &Path) -> Result<(), StartError> {
 pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
     let file = path.join("lock");
     let failed = |error| StartError::data_dir(&file, "cannot lock it", error);
-    let mut lock =
-        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file).map_err(failed)?;
+    let mut lock = fork::own(|| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file))
+        .map_err(failed)?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(fs::TryLockError::WouldBlock) => {
@@ -463,7 +464,8 @@ pub(crate) fn new_store(joins: bool) -> StoreId {
 
 /// Returns a random number other than 0, from the source that seeds the standard library's hash maps.
 pub(crate) fn random_u64() -> u64 {
-    std::collections::hash_map::RandomState::new().build_hasher().finish().max(1)
+    // Forked processes inherit the seed.
+    std::collections::hash_map::RandomState::new().hash_one(std::process::id()).max(1)
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ impl Scrubber {
             found: DamageSender(sender, Arc::clone(&has_found)),
             stopped,
         };
-        let thread = std::thread::Builder::new().name(format!("scrubber-{lane}")).spawn(move || {
+        let thread = crate::os::thread::spawn(&format!("scrubber-{lane}"), move || {
             use_all_cores();
             search.run();
         });

@@ -21,6 +21,7 @@ use crate::log::verify::verify;
 pub use crate::log::verify::{LogEnd, LogReport, ShardReport};
 use crate::log::{LogOptions, Reclaim};
 use crate::os::flock::LockedFile;
+use crate::os::fork;
 use crate::types::{ClusterId, LaneId, NodeId};
 
 /// The required fields of a data directory's identity.
@@ -175,7 +176,7 @@ impl ReadOnlyLog {
 
 fn lock_shared(directory: &Path) -> Result<LockedFile, String> {
     let path = directory.join("lock");
-    let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let file = fork::own(|| File::open(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)
         .map_err(|error| format!("{}: in use by a running node ({error}); stop it first", directory.display()))?;
     Ok(LockedFile::new(file))

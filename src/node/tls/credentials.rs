@@ -78,7 +78,7 @@ impl Security {
         let security = Security { identity, roles, passwords, accepts_plain: !config.security.required, expiry };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
-            let advice = "renew it with `plimsoll cert`, and send this node SIGHUP";
+            let advice = "renew it with `plimsoll cert`, and reload this node: `plimsoll node` does so on SIGHUP";
             log(Level::Warning, format_args!("a certificate of [security] expires in {days} days; {advice}"));
         }
         if let Err(error) = certificate::check_own(&credentials, &security.roles) {

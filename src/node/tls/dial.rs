@@ -1,11 +1,15 @@
 //! Blocking connections to a peer's port for clients, for threads other than lanes.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
+
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::credentials::SharedSecurity;
 use crate::address::Address;
+use crate::os::fork;
 use crate::security::FrameSocket;
 use crate::wire::hello::{Greeting, Hello, Welcome};
 
@@ -26,11 +30,23 @@ pub(crate) fn connect(address: &Address, security: Option<&SharedSecurity>) -> i
 
 fn connect_plain(address: &Address) -> io::Result<TcpStream> {
     let resolved = address.to_socket_addrs()?.next().ok_or_else(|| io::Error::other("its name has no address"))?;
-    let socket = TcpStream::connect_timeout(&resolved, PEER_TIMEOUT)?;
+    let socket = connect_in_time(resolved)?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(PEER_TIMEOUT))?;
-    socket.set_write_timeout(Some(PEER_TIMEOUT))?;
     Ok(socket)
+}
+
+/// Connects like [`TcpStream::connect_timeout`], with a socket that a forked child does not keep.
+fn connect_in_time(address: SocketAddr) -> io::Result<TcpStream> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = TcpStream::from(fork::own(|| socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None))?);
+    // Linux applies this limit to `connect`, too.
+    socket.set_write_timeout(Some(PEER_TIMEOUT))?;
+    match retry_on_intr(|| rustix::net::connect(&socket, &address)) {
+        Ok(()) | Err(Errno::ISCONN) => Ok(socket),
+        Err(Errno::INPROGRESS | Errno::ALREADY) => Err(io::Error::new(io::ErrorKind::TimedOut, "connection timed out")),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Sends the hello, and returns the peer's welcome. The caller checks it.

@@ -26,6 +26,7 @@ use crate::link::tcp::{
 };
 use crate::logging::{Level, log};
 use crate::os::affinity::avoid_cores;
+use crate::os::fork;
 use crate::security::Handshake;
 use crate::types::NodeId;
 use crate::wire::hello::{Greeting, HelloError};
@@ -148,7 +149,7 @@ impl Handshakes {
     pub(crate) fn start(&mut self, config: &Config, security: SharedSecurity) -> io::Result<()> {
         let handshakes = self.create_loop(security);
         let cores = config.cpu.cores.clone();
-        let thread = std::thread::Builder::new().name("handshakes".to_owned()).spawn(move || {
+        let thread = crate::os::thread::spawn("handshakes", move || {
             avoid_cores(&cores);
             handshakes.run();
         })?;
@@ -240,7 +241,7 @@ impl HandshakeLoop {
 
     fn accept(&mut self, port: usize, now: Instant) {
         for _ in 0..HANDSHAKES_MAX {
-            let (socket, address) = match self.ports[port].listener.accept() {
+            let (socket, address) = match fork::own_accepted(|| self.ports[port].listener.accept()) {
                 Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
@@ -459,7 +460,7 @@ impl PendingHandshake {
     }
 
     fn plain_connection(&self) -> io::Result<SecuredConnection> {
-        Ok(SecuredConnection::plain(self.socket.try_clone()?, self.address))
+        Ok(SecuredConnection::plain(fork::own(|| self.socket.try_clone())?, self.address))
     }
 }
 

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use super::registrations::{Readiness, RegistrationTable, Token};
 use super::waker::Waker;
 use super::{FdOwner, PARK_MAX};
+use crate::os::fork;
 use crate::types::Time;
 
 /// Events taken per system call. Further ones stay in the kernel.
@@ -58,7 +59,7 @@ impl fmt::Debug for Epoll {
 
 impl Epoll {
     pub(super) fn new(waker: Waker) -> io::Result<Epoll> {
-        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let epoll = fork::own(|| epoll::create(CreateFlags::CLOEXEC))?;
         for event in waker.events() {
             epoll::add(&epoll, event, EventData::new_u64(WAKER), EventFlags::IN | EventFlags::ET)?;
         }
@@ -87,7 +88,7 @@ impl Epoll {
     }
 
     pub(super) fn register_for_park(&mut self, fd: BorrowedFd<'_>, owner: FdOwner, key: u32) -> io::Result<()> {
-        let own = fd.try_clone_to_owned()?;
+        let own = fork::own(|| fd.try_clone_to_owned())?;
         self.remove_stale(fd);
         let token = self.table.insert(fd.as_raw_fd(), owner, key);
         let added = epoll::add(&self.epoll, &own, EventData::new_u64(token.0), ONCE);

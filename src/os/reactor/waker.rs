@@ -21,6 +21,8 @@ use crossbeam_utils::CachePadded;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::ReadWriteFlags;
 
+use crate::os::fork;
+
 const AWAKE: u32 = 0;
 const PARKED: u32 = 1;
 const WOKEN: u32 = 2;
@@ -42,7 +44,7 @@ struct WakerInner {
 
 impl Waker {
     pub(super) fn new() -> io::Result<Waker> {
-        let event = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+        let event = || fork::own(|| eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK));
         let state = CachePadded::new(AtomicU32::new(AWAKE));
         Ok(Waker { shared: Arc::new(WakerInner { state, event: event()?, shared_event: event()? }) })
     }
@@ -58,7 +60,7 @@ impl Waker {
 
     /// Returns a descriptor for another process. Writing to it ends the current block or the next one.
     pub fn descriptor(&self) -> io::Result<OwnedFd> {
-        self.shared.shared_event.try_clone()
+        fork::own(|| self.shared.shared_event.try_clone())
     }
 
     /// Announces that the lane will block. Returns `false` if it was woken meanwhile and must not block.

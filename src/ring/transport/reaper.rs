@@ -14,7 +14,7 @@ impl Reaper {
     pub(super) fn start() -> Reaper {
         let (sender, regions) = channel();
         // Without the thread, sending fails and the lane drops the region itself.
-        let _ = std::thread::Builder::new().name("plimsoll-unmap".to_owned()).spawn(move || {
+        let _ = crate::os::thread::spawn("plimsoll-unmap", move || {
             use_all_cores();
             regions.into_iter().for_each(drop);
         });

@@ -11,6 +11,7 @@ use io_uring::{IoUring, squeue};
 
 use super::setup::{COMPLETIONS, SUBMISSIONS};
 use super::{DiskCompletion, is_transient};
+use crate::os::fork;
 
 pub(super) struct PolledRing {
     pub(super) ring: IoUring,
@@ -20,7 +21,9 @@ pub(super) struct PolledRing {
 
 impl PolledRing {
     pub(super) fn new() -> io::Result<PolledRing> {
-        let ring = IoUring::builder().setup_iopoll().setup_cqsize(COMPLETIONS).setup_clamp().build(SUBMISSIONS)?;
+        let mut builder = IoUring::builder();
+        builder.setup_iopoll().setup_cqsize(COMPLETIONS).setup_clamp().dontfork();
+        let ring = fork::own(|| builder.build(SUBMISSIONS))?;
         Ok(PolledRing { ring, in_flight: 0 })
     }
 

@@ -4,6 +4,8 @@ use std::io;
 
 use io_uring::IoUring;
 
+use crate::os::fork;
+
 /// Entries that can be queued between two submissions. A full queue is submitted at once, so this limits nothing.
 pub(super) const SUBMISSIONS: u32 = 256;
 
@@ -37,7 +39,8 @@ impl CompletionMode {
 
     fn set_up(self) -> io::Result<IoUring> {
         let mut builder = IoUring::builder();
-        builder.setup_cqsize(COMPLETIONS).setup_clamp();
+        // A child that maps the queues would keep the ring open, and with it all files that the ring uses.
+        builder.setup_cqsize(COMPLETIONS).setup_clamp().dontfork();
         match self {
             CompletionMode::Deferred => {
                 builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag();
@@ -47,7 +50,7 @@ impl CompletionMode {
             }
             CompletionMode::Plain => {}
         }
-        builder.build(SUBMISSIONS)
+        fork::own(|| builder.build(SUBMISSIONS))
     }
 }
 
