@@ -380,17 +380,23 @@ typedef struct plimsoll_takeover_options {
     uint32_t first_leader;
     // Time that the other engines wait for `first_leader`. Default: 30 s.
     uint32_t first_leader_wait_ms;
-    // Time without a leading engine after which an engine that has caught up fetches the leaderships. Default: 1 s.
+    // An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
+    // plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
     uint32_t patience_ms;
     // Time that the library's thread polls before it sleeps. Default: 20 us.
     uint32_t spin_us;
     // The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
     // record that the engine lacks.
     bool no_checkpoints;
-    // The engine only follows. An engine beside a learner never leads anyway.
+    // The engine only follows. An engine beside a learner leads only after its promotion.
     bool never_leads;
     // Always 0.
     uint16_t reserved;
+    // Time after which another engine leads, if this process is frozen or a callback does not return. At least 200.
+    // Default: 5 s.
+    uint32_t timeout_ms;
+    // Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
+    uint32_t node_wait_ms;
 } plimsoll_takeover_options;
 
 // A record that is safe: it is part of the tables of every engine, for ever.
@@ -407,10 +413,20 @@ typedef struct plimsoll_safe_record {
     bool is_own;
 } plimsoll_safe_record;
 
-// The functions that an engine supplies. One thread of the library calls them, one at a time. Each returns null on
-// success, or else a text that says what failed; the library copies it at once. A failure ends the takeover, and
-// another engine takes over. An exception or longjmp that leaves a callback ends the process. All but `apply` may be
-// null. Callbacks submit with plimsoll_takeover_try_submit, because a full log waits for `save`.
+// A place in a cluster's records. An engine with durable tables stores it with them.
+typedef struct plimsoll_bookmark {
+    // Identifies the founding of the cluster. A new or restored cluster has another history. 0: no bookmark.
+    uint64_t history;
+    // The tables hold the safe records up to this stamp.
+    struct plimsoll_stamp stamp;
+} plimsoll_bookmark;
+
+// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
+// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
+// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
+// longer than `timeout_ms`, unless it is `last_bookmark`, `load`, `save` or `write_view`. An exception or longjmp that
+// leaves a callback ends the process. All but `apply` may be null. Callbacks submit with plimsoll_takeover_try_submit,
+// because a full log waits for `save`.
 typedef struct plimsoll_engine {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;
@@ -424,11 +440,11 @@ typedef struct plimsoll_engine {
     const char *(*flush)(void *context, struct plimsoll_stamp through);
     // Writes the tables as files into the directory, with exactly the records applied so far. The names `manifest` and
     // `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
-    // May be null only with the option `no_checkpoints`.
+    // May be null only with `prepare_save`, or with the option `no_checkpoints`.
     const char *(*save)(void *context, const char *directory);
     // Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
-    // do not change them. Always the first callback; runs again if the log has dropped records that the engine lacks.
-    // May be null only with the option `no_checkpoints`.
+    // do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
+    // engine lacks. May be null only with the option `no_checkpoints`.
     const char *(*load)(void *context, const char *directory);
     // The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     const char *(*start_leading)(void *context, uint32_t epoch);
@@ -436,6 +452,20 @@ typedef struct plimsoll_engine {
     const char *(*stop_leading)(void *context, plimsoll_stop_reason reason);
     // All live records of `last.epoch` were applied, and no later record. The epoch's records after `last` are dead.
     const char *(*epoch_ended)(void *context, struct plimsoll_stamp last);
+    // Replaces `save` by two phases, so that commits do not wait for a checkpoint. Pins the tables with exactly the
+    // records applied so far, sets `*view`, and returns at once. An empty text means "not now". If `*view` stays null,
+    // `save` is used from now on.
+    const char *(*prepare_save)(void *context, void **view);
+    // Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
+    // thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view.
+    const char *(*write_view)(void *context, void *view, const char *directory);
+    // For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
+    // the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after it,
+    // and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    // takeover. An empty text means that the tables are not durable, as does a null callback.
+    const char *(*last_bookmark)(void *context, struct plimsoll_bookmark *bookmark);
+    // Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
+    const char *(*store_bookmark)(void *context, struct plimsoll_bookmark bookmark);
 } plimsoll_engine;
 
 // A part of a record.
@@ -673,8 +703,8 @@ plimsoll_status plimsoll_takeover_open(const struct plimsoll_node *node,
                                        struct plimsoll_takeover **takeover);
 
 // Creates a takeover like plimsoll_takeover_open, at a node in another process of this host. `config_path` is the
-// node's configuration file, which must set engine.socket. PLIMSOLL_CONFIG: the file is invalid, or the node cannot be
-// reached or used.
+// node's configuration file, which must set engine.socket. Waits for `node_wait_ms` if the node does not run yet.
+// PLIMSOLL_CONFIG: the file is invalid, or the node cannot be reached or used.
 plimsoll_status plimsoll_takeover_connect(const char *config_path,
                                           const struct plimsoll_takeover_options *options,
                                           struct plimsoll_takeover **takeover);
@@ -726,9 +756,19 @@ plimsoll_status plimsoll_takeover_submit_epoch(const struct plimsoll_takeover *t
 
 // Writes the epoch in which the engine leads. Waits for at most `timeout_us` until start_leading has returned.
 // PLIMSOLL_NOT_LEADER: the engine does not lead. In a callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
+// This is a hint: another engine may have begun to lead a moment ago. Only PLIMSOLL_FATE_SAFE and
+// plimsoll_takeover_confirm_read allow an answer to a client.
 plimsoll_status plimsoll_takeover_leading(const struct plimsoll_takeover *takeover,
                                           uint64_t timeout_us,
                                           uint32_t *epoch);
+
+// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A
+// read-only transaction that begins after PLIMSOLL_OK is linearizable, on the leader and on a follower. Writes nothing
+// and trusts no clock; concurrent callers share a round trip. PLIMSOLL_BUSY: not confirmed within `timeout_us`.
+// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REFUSED_VERSION: the node is of an earlier release.
+// PLIMSOLL_REENTERED: the call is in a callback.
+plimsoll_status plimsoll_takeover_confirm_read(const struct plimsoll_takeover *takeover,
+                                               uint64_t timeout_us);
 
 // Writes the id of the node that leads shard 0, as far as this node knows; 0 if unknown.
 plimsoll_status plimsoll_takeover_leader(const struct plimsoll_takeover *takeover, uint32_t *node);
@@ -737,8 +777,9 @@ plimsoll_status plimsoll_takeover_leader(const struct plimsoll_takeover *takeove
 plimsoll_status plimsoll_takeover_applied(const struct plimsoll_takeover *takeover,
                                           struct plimsoll_stamp *stamp);
 
-// Writes whether this engine has caught up: a leader is known, and its committed records are applied here.
-plimsoll_status plimsoll_takeover_caught_up(const struct plimsoll_takeover *takeover, bool *is_caught_up);
+// Writes whether this engine has caught up: a leader is known, and its committed records are applied here. A hint.
+plimsoll_status plimsoll_takeover_caught_up(const struct plimsoll_takeover *takeover,
+                                            bool *is_caught_up);
 
 // Makes this engine the leader as soon as it has caught up. Records that the former leader submits during the change
 // may die. Returns at once.

@@ -59,6 +59,7 @@ pub use self::{
     client::ring::{AttachOptions, Attachment, EngineStream, ReadError, Replica, RingError, StreamEvent},
     client::{Client, ClientError, ClientOptions, CommittedItem, CommittedRecord, Reader},
     client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome},
+    engine::{Bookmark, ConfirmError, EngineState, PinnedView},
     engine::{Engine, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError, TakeoverOptions},
     machine::{MachineError, Replicated, StateMachine},
     security::{Credentials, SecurityError},

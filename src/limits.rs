@@ -194,3 +194,12 @@ const _: () = assert!(
 );
 const _: () = assert!(DPDK_QUEUE_FRAMES_MIN as usize >= DPDK_BURST_FRAMES, "a queue holds a burst");
 const _: () = assert!(NEIGHBOURS_MAX >= 2 * VOTERS_MAX, "all peers fit, even if they all change their address");
+
+/// A checkpoint is due when this part of a log cannot be overwritten, in thousandths.
+pub(crate) const CHECKPOINT_FROM_PERMILLE: u16 = 300;
+
+/// From this part of a log on, in thousandths, a node does not rely on its engine for a checkpoint.
+pub(crate) const CHECKPOINT_OVERDUE_PERMILLE: u16 = 750;
+
+/// The timestamp with which the engine of a takeover claims an epoch. Its records follow.
+pub(crate) const CLAIM_TIMESTAMP: u64 = 1;

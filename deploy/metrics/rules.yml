@@ -47,6 +47,12 @@ groups:
         for: 30s
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }} hears no leader for {{ $value }} shards of lane {{ $labels.lane }}." }
+      # A node without an engine is a supported third copy. PlimsollNotWell reports that no engine could take over.
+      - alert: PlimsollEngineNotReady
+        expr: sum by (job, instance) (plimsoll_health_engine{state=~"loading|behind"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The engine beside {{ $labels.instance }} loads, lags or hangs, and cannot take over. See its log." }
       - alert: PlimsollCertificateExpires
         expr: plimsoll_certificate_validity_seconds < 30 * 86400
         labels: { severity: warning }

@@ -1,14 +1,16 @@
 // A bank on RocksDB: threads move money between accounts. `run` in this directory starts it and gives the commands.
 //
-//   bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES CONFIG STREAMS    replicated, with a node in this process
-//   bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES                   alone, with RocksDB's log and sync = true
+//   bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES CONFIG STREAMS           replicated, with a node in this process
+//   bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES CONFIG STREAMS beside    replicated, beside a running node
+//   bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES                          alone, with RocksDB's log and sync = true
 //
 // START, 1 to 65535, is different for each start of a process, and makes the ids of transfers unique. The file ANSWERS gets
-// a line for each answered transfer: + if it is committed, - if it is aborted, and its id.
+// a line for each answered transfer: + if it is committed, - if it is aborted, and its id. One more thread reads the
+// receipt of the last answer of any process, with a confirmed read. The process fails if the receipt is missing.
 //
 // Commands on standard input, whose end stops the process:
 //   go                       starts the threads
-//   halt                     ends the threads; prints their commits, their time, and the stamp that is applied
+//   halt                     ends the threads; prints their commits and reads, their time, and the stamp that is applied
 //   audit EPOCH TIMESTAMP    waits until that stamp is applied; prints sums and a digest of all rows
 
 #include "replicated_db.hpp"
@@ -35,6 +37,7 @@ using Clock = std::chrono::steady_clock;
 constexpr int64_t OPENING_BALANCE = 1000;
 constexpr const char *ACCOUNT = "account/";
 constexpr const char *RECEIPT = "receipt/";
+constexpr off_t ANSWER_BYTES = 16;
 
 struct Settings {
     std::string answers;
@@ -55,6 +58,8 @@ class SyncedDb {
     }
 
     static std::optional<uint32_t> begin(std::chrono::microseconds /*timeout*/) { return 0; }
+
+    static bool confirm(std::chrono::microseconds /*timeout*/) { return true; }
 
     template <typename Reader>
     auto read(Reader reader) const {
@@ -136,7 +141,7 @@ class Bank {
   public:
     Bank(Db &db, const Settings &settings)
         : db_(db), settings_(settings), locks_(settings.accounts),
-          answers_(open(settings.answers.c_str(), O_WRONLY | O_CREAT | O_APPEND, 0644)) {
+          answers_(open(settings.answers.c_str(), O_RDWR | O_CREAT | O_APPEND, 0644)) {
         if (answers_ < 0) throw std::system_error(errno, std::generic_category(), "cannot open " + settings.answers);
     }
 
@@ -159,6 +164,7 @@ class Bank {
             }
         }
         is_open_ = false;
+        if (reader_.joinable()) reader_.join();
         // Ends the waits of the threads, also if the other processes are gone.
         stop(db_);
         for (std::thread &worker : workers_) worker.join();
@@ -174,6 +180,7 @@ class Bank {
         for (uint64_t thread = 0; thread < settings_.threads; thread++) {
             workers_.emplace_back(&Bank::work, this, static_cast<uint32_t>(thread % settings_.streams));
         }
+        reader_ = std::thread(&Bank::check_answers, this);
     }
 
     void halt() {
@@ -182,8 +189,9 @@ class Bank {
         is_open_ = false;
         for (std::thread &worker : workers_) worker.join();
         workers_.clear();
+        if (reader_.joinable()) reader_.join();
         const plimsoll_stamp stamp = applied(db_);
-        std::cout << "halt commits=" << timely << " nanoseconds=" << time.count() << " epoch=" << stamp.epoch
+        std::cout << "halt commits=" << timely << " reads=" << reads_ << " nanoseconds=" << time.count() << " epoch=" << stamp.epoch
                   << " timestamp=" << stamp.timestamp << std::endl;
     }
 
@@ -215,6 +223,23 @@ class Bank {
             const plimsoll_fate fate = transfer(stream, *epoch, id, from, to, static_cast<int64_t>(1 + random() % 100));
             if (fate == PLIMSOLL_FATE_SAFE) commits_++;
             if (fate != PLIMSOLL_FATE_UNKNOWN) answer((fate == PLIMSOLL_FATE_SAFE ? '+' : '-') + id + '\n');
+        }
+    } catch (const std::exception &error) {
+        fail(error);
+    }
+
+    /// Checks that a confirmed read sees the last transfer that any process has answered as committed.
+    void check_answers() try {
+        for (; is_open_; std::this_thread::sleep_for(std::chrono::milliseconds(2))) {
+            std::string line(ANSWER_BYTES, ' ');
+            const off_t last = (lseek(answers_, 0, SEEK_END) / ANSWER_BYTES - 1) * ANSWER_BYTES;
+            if (last < 0 || pread(answers_, line.data(), line.size(), last) != ANSWER_BYTES || line[0] != '+') continue;
+            if (!db_.confirm(std::chrono::milliseconds(100))) continue;
+            const std::string id = line.substr(1, ANSWER_BYTES - 2);
+            if (!db_.read([&](rocksdb::DB &db) { return get(db, RECEIPT + id); })) {
+                throw std::runtime_error("a confirmed read misses the answered transfer " + id);
+            }
+            reads_++;
         }
     } catch (const std::exception &error) {
         fail(error);
@@ -264,9 +289,11 @@ class Bank {
     std::vector<std::mutex> locks_;
     const int answers_;
     std::vector<std::thread> workers_;
+    std::thread reader_;
     std::atomic<bool> is_open_{false};
     std::atomic<uint64_t> transfers_{0};
     std::atomic<uint64_t> commits_{0};
+    std::atomic<uint64_t> reads_{0};
     Clock::time_point began_;
 };
 
@@ -280,8 +307,9 @@ uint64_t number(const char *name, const char *text, uint64_t least, uint64_t mos
 }  // namespace
 
 int main(int argc, char **argv) try {
-    if (argc != 7 && argc != 9) {
-        std::cerr << "usage: bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES [CONFIG STREAMS]\n";
+    const bool is_beside = argc == 10 && std::string(argv[9]) == "beside";
+    if (argc != 7 && argc != 9 && !is_beside) {
+        std::cerr << "usage: bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES [CONFIG STREAMS [beside]]\n";
         return 2;
     }
     Settings settings;
@@ -296,6 +324,11 @@ int main(int argc, char **argv) try {
         return 0;
     }
     settings.streams = number("STREAMS", argv[8], 1, 1024);
+    if (is_beside) {
+        ReplicatedDb db(argv[7], argv[1], rocksdb::Options());
+        Bank(db, settings).serve();
+        return 0;
+    }
     plimsoll::Node node(argv[7]);
     {
         ReplicatedDb db(node, argv[1], rocksdb::Options());

@@ -1,4 +1,4 @@
-// RocksDB, replicated by Plimsoll. Write batches are the records, and RocksDB's checkpoints are Plimsoll's.
+// RocksDB, replicated by Plimsoll. Write batches are the records, and a checkpoint is one table file with a snapshot's rows.
 //
 // A batch reaches the database only when it is safe, on the leader as on the followers. So nothing is ever undone, and
 // RocksDB's own log is off: after a restart, the newest checkpoint and Plimsoll's log restore the database.
@@ -7,7 +7,7 @@
 
 #include <plimsoll/takeover.hpp>
 #include <rocksdb/db.h>
-#include <rocksdb/utilities/checkpoint.h>
+#include <rocksdb/sst_file_writer.h>
 #include <rocksdb/write_batch.h>
 
 #include <filesystem>
@@ -33,8 +33,10 @@ inline std::unique_ptr<rocksdb::DB> open_db(const rocksdb::Options &options, con
 /// A database with one column family. Any number of threads may use it at once.
 class ReplicatedDb : private plimsoll::Engine {
   public:
-    /// `path` is the working copy of the database. Each start replaces it.
-    ReplicatedDb(const plimsoll::Node &node, std::filesystem::path path, rocksdb::Options options)
+    /// `path` is the working copy of the database. Each start replaces it. `node` is a `plimsoll::Node` in this process, or
+    /// the configuration file of a node in another process.
+    template <typename Node>
+    ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options)
         : path_(std::move(path)), options_(std::move(options)), takeover_(node) {
         options_.create_if_missing = true;
         options_.avoid_flush_during_shutdown = true;
@@ -58,6 +60,10 @@ class ReplicatedDb : private plimsoll::Engine {
         return reader(*db_);
     }
 
+    /// Waits until the database holds every batch that any process has answered before this call. A `read` is then
+    /// linearizable, also on a follower. Returns false after the timeout.
+    [[nodiscard]] bool confirm(std::chrono::microseconds timeout) const { return takeover_.confirm_read(timeout); }
+
     /// Commits the writes of a transaction that has begun in `epoch`, and waits for their fate. After PLIMSOLL_FATE_SAFE
     /// they are in this database. Keep the rows locked until then.
     plimsoll_fate commit(uint32_t stream, uint32_t epoch, const rocksdb::WriteBatch &batch) {
@@ -68,6 +74,8 @@ class ReplicatedDb : private plimsoll::Engine {
     plimsoll::Takeover &takeover() { return takeover_; }
 
   private:
+    static constexpr const char *ROWS = "rows";
+
     void apply(const plimsoll_safe_record &record) override {
         rocksdb::WriteBatch batch{std::string(plimsoll::text_of(record))};
         rocksdb::WriteOptions options;
@@ -75,17 +83,25 @@ class ReplicatedDb : private plimsoll::Engine {
         check(db_->Write(options, &batch));
     }
 
-    void save(const std::string &directory) override {
-        rocksdb::Checkpoint *created = nullptr;
-        check(rocksdb::Checkpoint::Create(db_.get(), &created));
-        const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
-        // RocksDB creates a directory of its own. It flushes its memory table, and links the table files there.
-        const std::filesystem::path inner = std::filesystem::path(directory) / "rocksdb";
-        check(checkpoint->CreateCheckpoint(inner));
-        for (const std::filesystem::path &file : std::filesystem::directory_iterator(inner)) {
-            std::filesystem::create_hard_link(file, directory / file.filename());
-        }
-        std::filesystem::remove_all(inner);
+    plimsoll::PinnedView prepare_save() override {
+        const auto release = [this](const rocksdb::Snapshot *pinned) { db_->ReleaseSnapshot(pinned); };
+        const std::shared_ptr<const rocksdb::Snapshot> snapshot(db_->GetSnapshot(), release);
+        return [this, snapshot](const std::string &directory) { write_rows(*snapshot, std::filesystem::path(directory) / ROWS); };
+    }
+
+    /// Writes the rows of a snapshot into a table file, unless there are none. Runs beside `apply`.
+    void write_rows(const rocksdb::Snapshot &snapshot, const std::filesystem::path &file) const {
+        rocksdb::ReadOptions pinned;
+        pinned.snapshot = &snapshot;
+        pinned.fill_cache = false;
+        const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(pinned));
+        row->SeekToFirst();
+        if (!row->Valid()) return check(row->status());
+        rocksdb::SstFileWriter writer(rocksdb::EnvOptions(), options_);
+        check(writer.Open(file));
+        for (; row->Valid(); row->Next()) check(writer.Put(row->key(), row->value()));
+        check(row->status());
+        check(writer.Finish());
     }
 
     void load(const std::optional<std::string> &directory) override {
@@ -97,14 +113,17 @@ class ReplicatedDb : private plimsoll::Engine {
             for (const std::filesystem::path &file : std::filesystem::directory_iterator(*directory)) restore(file);
         }
         db_ = open_db(options_, path_);
+        const std::filesystem::path rows = std::filesystem::path(directory.value_or("")) / ROWS;
+        if (directory && std::filesystem::exists(rows)) check(db_->IngestExternalFile({rows}, {}));
         std::clog << "rocksdb: loaded " + directory.value_or("empty tables") + "\n";
     }
 
-    /// Brings a file of a checkpoint into the working copy. Table files never change, so a link is enough for them.
+    /// Brings a file into the working copy, if the checkpoint is the directory of a whole database. Table files never
+    /// change, so a link is enough for them.
     void restore(const std::filesystem::path &file) const {
         const std::filesystem::path name = file.filename();
-        // These files are Plimsoll's.
-        if (name == "manifest" || name == "replica") return;
+        // The first two files are Plimsoll's.
+        if (name == "manifest" || name == "replica" || name == ROWS) return;
         std::error_code cannot_link;
         if (name.extension() == ".sst") std::filesystem::create_hard_link(file, path_ / name, cannot_link);
         if (name.extension() != ".sst" || cannot_link) std::filesystem::copy_file(file, path_ / name);

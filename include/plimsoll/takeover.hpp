@@ -8,11 +8,14 @@
 #include <algorithm>
 #include <chrono>
 #include <exception>
+#include <functional>
 #include <initializer_list>
+#include <memory>
 #include <optional>
 #include <stdexcept>
 #include <string>
 #include <string_view>
+#include <utility>
 
 namespace plimsoll {
 
@@ -20,8 +23,11 @@ inline std::string_view text_of(const plimsoll_safe_record &record) {
     return {reinterpret_cast<const char *>(record.bytes), record.len};
 }
 
-/// `Engine::save` throws this to postpone a checkpoint.
+/// `Engine::save` and `Engine::prepare_save` throw this to postpone a checkpoint.
 struct NotNow {};
+
+/// Writes the tables as they were at `Engine::prepare_save` into a directory. Runs on another thread.
+using PinnedView = std::function<void(const std::string &directory)>;
 
 /// The functions that an engine supplies. One thread of the library calls them, one at a time. An exception ends the
 /// takeover, with its text as the reason, and another engine takes over.
@@ -43,7 +49,18 @@ class Engine {
         throw std::logic_error("the engine cannot save its tables; override Engine::save, or set no_checkpoints");
     }
 
-    /// Replaces the tables by the files in `directory`, or by empty tables. Always the first call.
+    /// Replaces `save`, so that commits do not wait for a checkpoint: pins the tables with exactly the records applied so
+    /// far, and returns at once. May throw `NotNow`. After an empty result, `save` is used from then on.
+    virtual PinnedView prepare_save() { return {}; }
+
+    /// For tables that survive a restart: returns the last bookmark that is stored in them, or a bookmark of zeros. With a
+    /// bookmark, `apply` continues after it, and `load` runs only if the node's newest checkpoint is ahead of it.
+    virtual std::optional<plimsoll_bookmark> last_bookmark() { return std::nullopt; }
+
+    /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
+    virtual void store_bookmark(plimsoll_bookmark /*bookmark*/) {}
+
+    /// Replaces the tables by the files in `directory`, or by empty tables. The first call after `last_bookmark`.
     virtual void load(const std::optional<std::string> &directory) {
         if (directory) throw std::logic_error("the engine cannot load " + *directory + "; override Engine::load");
     }
@@ -71,19 +88,24 @@ class Engine {
         table.start_leading = on<uint32_t, &Engine::start_leading>;
         table.stop_leading = on<plimsoll_stop_reason, &Engine::stop_leading>;
         table.epoch_ended = on<plimsoll_stamp, &Engine::epoch_ended>;
+        table.prepare_save = on_prepare_save;
+        table.write_view = on_write_view;
+        table.last_bookmark = on_last_bookmark;
+        table.store_bookmark = on<plimsoll_bookmark, &Engine::store_bookmark>;
         return table;
     }
 
-    /// Runs `call` on the engine. Returns null, or the text of an exception, which must not reach the library.
+    /// Runs `call` on the engine. Returns null, or the text of an exception, which must not reach the library. The
+    /// text is kept in the member `text`.
     template <typename Call>
-    static const char *guarded(void *context, Call call) {
+    static const char *guarded(void *context, Call call, std::string Engine::*text = &Engine::error_) {
         Engine &engine = *static_cast<Engine *>(context);
         try {
             call(engine);
             return nullptr;
         } catch (const std::exception &error) {
-            engine.error_ = error.what();
-            return engine.error_.empty() ? "the engine has thrown an exception without a text" : engine.error_.c_str();
+            engine.*text = error.what();
+            return (engine.*text).empty() ? "the engine has thrown an exception without a text" : (engine.*text).c_str();
         } catch (...) {
             return "the engine has thrown an exception that is no std::exception";
         }
@@ -98,16 +120,44 @@ class Engine {
         return guarded(context, [&](Engine &engine) { engine.apply(*record); });
     }
 
-    static const char *on_save(void *context, const char *directory) {
+    /// Runs `call` like `guarded`. Returns an empty text if it throws `NotNow`.
+    template <typename Call>
+    static const char *postponable(void *context, Call call) {
         bool is_postponed = false;
         const char *error = guarded(context, [&](Engine &engine) {
             try {
-                engine.save(directory);
+                call(engine);
             } catch (const NotNow &) {
                 is_postponed = true;
             }
         });
         return is_postponed ? "" : error;
+    }
+
+    static const char *on_save(void *context, const char *directory) {
+        return postponable(context, [&](Engine &engine) { engine.save(directory); });
+    }
+
+    static const char *on_prepare_save(void *context, void **view) {
+        return postponable(context, [&](Engine &engine) {
+            PinnedView pinned = engine.prepare_save();
+            if (pinned) *view = std::make_unique<PinnedView>(std::move(pinned)).release();
+        });
+    }
+
+    static const char *on_write_view(void *context, void *view, const char *directory) {
+        const std::unique_ptr<PinnedView> pinned(static_cast<PinnedView *>(view));
+        if (directory == nullptr) return nullptr;
+        return guarded(context, [&](Engine & /*engine*/) { (*pinned)(directory); }, &Engine::view_error_);
+    }
+
+    static const char *on_last_bookmark(void *context, plimsoll_bookmark *bookmark) {
+        std::optional<plimsoll_bookmark> stored;
+        const char *error = guarded(context, [&](Engine &engine) { stored = engine.last_bookmark(); });
+        if (error != nullptr) return error;
+        if (!stored) return "";
+        *bookmark = *stored;
+        return nullptr;
     }
 
     static const char *on_load(void *context, const char *directory) {
@@ -117,6 +167,8 @@ class Engine {
     }
 
     std::string error_;
+    /// The text of an exception on the thread that writes a pinned view.
+    std::string view_error_;
 };
 
 /// The default options of a takeover.
@@ -201,7 +253,16 @@ class Takeover {
         return epoch;
     }
 
-    /// Returns the epoch in which the engine leads, if it does.
+    /// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A read
+    /// that begins afterwards is linearizable, also on a follower. Returns false after the timeout; throws if the takeover
+    /// has ended.
+    [[nodiscard]] bool confirm_read(std::chrono::microseconds timeout) const {
+        const plimsoll_status status = plimsoll_takeover_confirm_read(get(), microseconds(timeout));
+        if (status != PLIMSOLL_BUSY) check(status);
+        return status == PLIMSOLL_OK;
+    }
+
+    /// Returns the epoch in which the engine leads, if it does. A hint: another engine may have just begun to lead.
     std::optional<uint32_t> leading() const { return wait_until_leading(std::chrono::microseconds(0)); }
 
     /// Waits until the engine leads, and returns the epoch. Returns nothing after the timeout, or if the takeover has ended.

@@ -2,7 +2,7 @@
  * defines PLIMSOLL_USE_VERSION as 1. New programs use the events.
  *
  * Each name of version 1 is a macro for a function or type here, so every file that shares a handle needs the same
- * PLIMSOLL_USE_VERSION. docs/engines.md lists the differences from the library of version 1.
+ * PLIMSOLL_USE_VERSION. docs/streams.md lists the differences from the library of version 1.
  */
 
 #ifndef PLIMSOLL_V1_H

@@ -1,25 +1,63 @@
 //! Calls the engine: decides the order of the callbacks, and when a checkpoint is due. Holds no lock during a callback.
 
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
 use std::path::Path;
 use std::sync::Mutex;
 
+use crossbeam_utils::CachePadded;
+
 use super::buffer::StreamPort;
-use super::ledger::{Ledger, lock};
+use super::leadership::LeadershipOptions;
+use super::ledger::{ApplierTask, Ledger, lock};
 use super::streams::StreamSet;
-use super::{Engine, SafeRecord, StopCause};
+use super::turns::SaveTurns;
+use super::{Bookmark, Engine, PinnedView, SafeRecord, StopCause};
+use crate::limits::CHECKPOINT_FROM_PERMILLE;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
 
-/// A checkpoint is due when this part of a log cannot be overwritten, in thousandths.
-const CHECKPOINT_FROM_PERMILLE: u16 = 300;
+/// The pause after a checkpoint, in looks at the use of the log.
+const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P> {
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) streams: StreamSet<P>,
+    /// Counts the applier's steps: each record, and each turn of its loop. Only the applier writes it.
+    steps: CachePadded<AtomicU64>,
+}
+
+/// A checkpoint that is due now.
+pub(crate) enum DueSave {
+    /// The engine has pinned its tables. Another thread writes them.
+    Pinned(PinnedView),
+    /// Call [`Applier::save`].
+    Blocking,
+}
+
+impl<P> TakeoverState<P> {
+    pub(crate) fn new(streams: StreamSet<P>) -> TakeoverState<P> {
+        TakeoverState { ledger: Mutex::default(), streams, steps: CachePadded::default() }
+    }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+
+    /// Shows that the applier makes progress.
+    #[inline]
+    pub(crate) fn count_step(&self) {
+        self.steps.store(self.steps() + 1, Ordering::Relaxed);
+    }
+
+    /// Notes the applier's next work.
+    pub(crate) fn begin(&self, task: ApplierTask) {
+        self.count_step();
+        lock(&self.ledger).task = task;
+    }
 }
 
 /// The caller of an engine's functions. Its errors are complete messages.
@@ -37,6 +75,14 @@ pub(crate) struct Applier<E> {
     /// The entries that the last checkpoint covers.
     saved: Vec<Index>,
     next_checkpoint: Time,
+    checkpoint_pause: Duration,
+    turns: SaveTurns,
+    /// Whether the engine keeps bookmarks.
+    is_durable: bool,
+    /// The stamp of the last `flush`.
+    flushed: Stamp,
+    /// The tables hold all records up to this stamp, and the replica has not reached it yet.
+    ahead_until: Option<Stamp>,
 }
 
 fn failed(function: &str, error: &io::Error) -> String {
@@ -53,20 +99,48 @@ fn has_claim(epochs: &EpochState) -> bool {
 }
 
 impl<E: Engine> Applier<E> {
-    pub(crate) fn new(engine: E, streams: u32) -> Applier<E> {
+    pub(crate) fn new(engine: E, options: &LeadershipOptions) -> Applier<E> {
         Applier {
             engine,
-            streams,
+            streams: options.streams,
             epoch: Epoch(0),
             has_loaded: false,
             announced: None,
             batch: Vec::new(),
             saved: Vec::new(),
             next_checkpoint: Time(0),
+            checkpoint_pause: CHECKPOINT_PAUSES * options.long_pause(),
+            turns: SaveTurns::new(options),
+            is_durable: false,
+            flushed: Stamp::ZERO,
+            ahead_until: None,
         }
     }
 
+    /// Asks the engine how far its tables are. Returns a bookmark if it has one.
+    pub(crate) fn ask_bookmark(&mut self) -> Result<Option<Bookmark>, String> {
+        let bookmark = self.engine.last_bookmark().map_err(|error| failed("last_bookmark", &error))?;
+        self.is_durable = bookmark.is_some();
+        Ok(bookmark.filter(|bookmark| bookmark.history != 0))
+    }
+
+    /// Continues with the engine's own tables, if they have the cluster's `history`. Call it before the first load.
+    pub(crate) fn continue_from(&mut self, bookmark: Bookmark, history: u64) -> Result<(), String> {
+        if bookmark.history != history {
+            return Err(format!(
+                "the engine's tables have history {:014x}, but the cluster has history {history:014x}: it was founded \
+                 anew or restored. Start the nodes on their former data, or move the tables away, so that the engine \
+                 loads the cluster's tables",
+                bookmark.history
+            ));
+        }
+        self.ahead_until = Some(bookmark.stamp);
+        self.flushed = bookmark.stamp;
+        Ok(())
+    }
+
     /// Replaces the tables by a checkpoint, or by empty tables. `epochs` is the state of the checkpoint's replica.
+    /// Keeps durable tables that hold all records of the checkpoint.
     pub(crate) fn load(
         &mut self,
         directory: Option<&Path>,
@@ -80,7 +154,11 @@ impl<E: Engine> Applier<E> {
         ledger.revoke(&state.streams);
         drop(ledger);
         self.stop_leading(state)?;
-        self.engine.load(directory).map_err(|error| failed("load", &error))?;
+        self.ahead_until.take_if(|stamp| *stamp < replayable(epochs));
+        if self.ahead_until.is_none() {
+            self.engine.load(directory).map_err(|error| failed("load", &error))?;
+            self.flushed = Stamp::ZERO;
+        }
         self.epoch = replayable(epochs).epoch;
         self.has_loaded = true;
         let mut ledger = lock(&state.ledger);
@@ -111,24 +189,49 @@ impl<E: Engine> Applier<E> {
         let first_epoch = batch.first().map_or(self.epoch, |(stamp, ..)| stamp.epoch.min(self.epoch));
         ends.retain(|last| last.epoch >= first_epoch);
         self.has_loaded = false;
-        let own_epoch = lock(&state.ledger).last_tenure();
         let mut rest = &batch[..];
+        if let Some(ahead) = self.ahead_until {
+            rest = &rest[rest.partition_point(|(stamp, ..)| *stamp <= ahead)..];
+            ends.retain(|last| last.epoch >= ahead.epoch);
+            self.ahead_until.take_if(|_| through >= ahead);
+        }
         for last in ends {
             let (records, later) = rest.split_at(rest.partition_point(|(stamp, ..)| *stamp <= last));
-            self.apply_all(records, last, own_epoch)?;
+            self.apply_all(records, last, state)?;
             self.end_epoch(last, state)?;
             rest = later;
         }
-        self.apply_all(rest, through, own_epoch)?;
+        self.apply_all(rest, through, state)?;
         batch.clear();
         self.batch = batch;
         self.epoch = self.epoch.max(through.epoch);
         let mut ledger = lock(&state.ledger);
         ledger.note_watermark(through);
-        ledger.applied = Some(through);
+        ledger.applied = self.ahead_until.is_none().then_some(through);
+        ledger.task = ApplierTask::Applying;
         ledger.registered = registered;
         ledger.has_claim |= has_claim(replay.epochs());
         read.clone_into(&mut ledger.read);
+        ledger.first_position = replay.epochs().position(ShardId(0)).last();
+        ledger.advance_reads();
+        self.check_bookmark(&mut ledger, replay.epochs())
+    }
+
+    /// Fails if the cluster has never reached the engine's bookmark. Two clusters have one history if they were
+    /// restored from the same backup.
+    fn check_bookmark(&self, ledger: &mut Ledger, epochs: &EpochState) -> Result<(), String> {
+        let Some(ahead) = self.ahead_until else { return Ok(()) };
+        let Some(index) = ledger.reads.last_index() else {
+            ledger.reads.request();
+            return Ok(());
+        };
+        let end = ledger.first_position.max(Stamp::epoch_start(epochs.registry().open_epoch()));
+        if ledger.read.first().is_some_and(|read| *read >= index) && end < ahead {
+            return Err(format!(
+                "the engine's tables hold records up to {ahead}, but the cluster has only reached {end}: it was \
+                 restored or imported again. Move the tables away, so that the engine loads the cluster's tables"
+            ));
+        }
         Ok(())
     }
 
@@ -136,15 +239,31 @@ impl<E: Engine> Applier<E> {
         &mut self,
         records: &[(Stamp, ShardId, Box<[u8]>)],
         through: Stamp,
-        own_epoch: Option<Epoch>,
+        state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), String> {
+        // A bookmark must keep up with the checkpoints of other engines, also over epochs without records.
+        if records.is_empty() && !(self.is_durable && through > self.flushed) {
+            return Ok(());
+        }
+        let ledger = lock(&state.ledger);
+        let (own_epoch, history) = (ledger.last_tenure(), ledger.history);
+        drop(ledger);
         for &(stamp, stream, ref bytes) in records {
             let record = SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) };
             self.engine
                 .apply(record)
                 .map_err(|error| format!("{} (record {stamp} of stream {stream})", failed("apply", &error)))?;
+            state.count_step();
         }
-        if records.is_empty() { Ok(()) } else { self.engine.flush(through).map_err(|error| failed("flush", &error)) }
+        self.flushed = through;
+        if self.is_durable {
+            self.engine
+                .store_bookmark(Bookmark::new(history, through))
+                .map_err(|error| failed("store_bookmark", &error))?;
+        }
+        self.engine.flush(through).map_err(|error| failed("flush", &error))?;
+        state.count_step();
+        Ok(())
     }
 
     fn end_epoch(&mut self, last: Stamp, state: &TakeoverState<impl StreamPort>) -> Result<(), String> {
@@ -194,7 +313,9 @@ impl<E: Engine> Applier<E> {
         self.stop_leading(state)?;
         if let Some(epoch) = granted {
             self.announced = granted;
+            state.begin(ApplierTask::Starting);
             self.engine.start_leading(epoch).map_err(|error| failed("start_leading", &error))?;
+            state.begin(ApplierTask::Applying);
             lock(&state.ledger).announced = granted;
         }
         Ok(())
@@ -208,30 +329,74 @@ impl<E: Engine> Applier<E> {
         self.engine.stop_leading(cause).map_err(|error| failed("stop_leading", &error))
     }
 
-    /// Whether the program has requested a checkpoint, or the log needs one that covers more than the last.
-    pub(crate) fn is_checkpoint_due(&self, now: Time, ledger: &Ledger) -> bool {
+    /// Returns the checkpoint that is due: the program has requested it, or the log needs one that covers more than the
+    /// last. The caller begins it before it reads on.
+    pub(crate) fn due_save(
+        &mut self,
+        now: Time,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Result<Option<DueSave>, String> {
+        let mut ledger = lock(&state.ledger);
         let is_needed = ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE && ledger.read != self.saved;
-        (is_needed || ledger.wants_checkpoint) && ledger.applied.is_some() && now >= self.next_checkpoint
+        if !(is_needed || ledger.wants_checkpoint) || ledger.applied.is_none() || now < self.next_checkpoint {
+            self.turns.leave(&mut ledger);
+            return Ok(None);
+        }
+        if !ledger.has_blocking_save {
+            let was_wanted = core::mem::take(&mut ledger.wants_checkpoint);
+            drop(ledger);
+            let prepared = self.engine.prepare_save();
+            if let Some(pinned) = prepared.transpose() {
+                let view = self.note_saved(pinned, "prepare_save", was_wanted, state)?;
+                self.pause_checkpoints(now);
+                return Ok(view.map(DueSave::Pinned));
+            }
+            ledger = lock(&state.ledger);
+            ledger.has_blocking_save = true;
+            ledger.wants_checkpoint |= was_wanted;
+        }
+        if !ledger.wants_checkpoint && !self.turns.is_own_turn(now, &mut ledger) {
+            return Ok(None);
+        }
+        self.turns.leave(&mut ledger);
+        ledger.task = ApplierTask::Saving;
+        Ok(Some(DueSave::Blocking))
     }
 
     /// Lets the engine write its tables into `directory`. Returns false if it has postponed that.
     pub(crate) fn save(&mut self, directory: &Path, state: &TakeoverState<impl StreamPort>) -> Result<bool, String> {
         let was_wanted = core::mem::take(&mut lock(&state.ledger).wants_checkpoint);
-        match self.engine.save(directory) {
-            Ok(()) => {
-                self.saved.clone_from(&lock(&state.ledger).read);
-                Ok(true)
+        let result = self.engine.save(directory);
+        state.begin(ApplierTask::Applying);
+        Ok(self.note_saved(result, "save", was_wanted, state)?.is_some())
+    }
+
+    /// Handles the result of `save` or `prepare_save`. Returns `None` if the engine has postponed the checkpoint.
+    fn note_saved<T>(
+        &mut self,
+        result: io::Result<T>,
+        function: &str,
+        was_wanted: bool,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Result<Option<T>, String> {
+        let mut ledger = lock(&state.ledger);
+        ledger.saves = result.is_ok();
+        match result {
+            Ok(saved) => {
+                self.saved.clone_from(&ledger.read);
+                Ok(Some(saved))
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                lock(&state.ledger).wants_checkpoint |= was_wanted;
-                Ok(false)
+                ledger.wants_checkpoint |= was_wanted;
+                Ok(None)
             }
-            Err(error) => Err(failed("save", &error)),
+            Err(error) => Err(failed(function, &error)),
         }
     }
 
-    /// Starts no checkpoint for `pause`: the node needs time to notice the last checkpoint.
-    pub(crate) fn pause_checkpoints(&mut self, now: Time, pause: Duration) {
-        self.next_checkpoint = now.plus(pause);
+    /// Starts no checkpoint for a while: the node needs time to notice the last checkpoint, and the takeover needs time
+    /// to see the space that it has freed.
+    pub(crate) fn pause_checkpoints(&mut self, now: Time) {
+        self.next_checkpoint = now.plus(self.checkpoint_pause);
     }
 }

@@ -1,7 +1,7 @@
-//! Fetches the leaderships to an engine that has caught up.
+//! Fetches the leaderships to an engine that has caught up, while a node of an earlier release is in the cluster.
 //!
-//! Only an engine knows how far it is, so the engine that wants to lead takes the first step. It asks the leaders for
-//! their commit indexes, reads the logs up to them, and then asks the leaders for a transfer.
+//! Such a node does not know how far the engines are, so the engine that wants to lead takes the first step. It asks
+//! the leaders for their commit indexes, reads the logs up to them, and then asks the leaders for a transfer.
 
 use core::time::Duration;
 
@@ -38,7 +38,7 @@ impl LeadershipFetch {
         ledger: &mut Ledger,
         patience: Duration,
     ) -> Option<LeadershipRequest> {
-        let is_needed = is_wanted || ledger.wants_probe;
+        let is_needed = is_wanted || (ledger.wants_probe && ledger.has_earlier_node());
         match &self.step {
             FetchStep::Idle if is_needed => {
                 self.step = FetchStep::Asking(now);

@@ -7,19 +7,23 @@
 //!    records and advance to the clock, so that as many records as possible live.
 //! 4. **Cut.** Outside of a tenure, a node cuts the epoch in its streams if the epoch was used or is closing.
 //!
-//! If no engine leads for a while, an engine that has caught up fetches the leaderships: see [`super::fetch`].
+//! The nodes bring shard 0 to an engine that can lead, and know the engines from their leases: see [`super::lease`].
+//! Nodes of an earlier release do not. An engine then fetches the leaderships itself: see [`super::fetch`].
 
 use core::time::Duration;
 
+use super::applier::TakeoverState;
 use super::buffer::StreamPort;
 use super::fetch::LeadershipFetch;
-use super::ledger::Ledger;
+use super::lease::Lease;
+use super::ledger::{ApplierTask, Ledger};
 use super::streams::{CLAIM, StreamSet};
 use crate::raft::Role;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
-use crate::wire::client::{Outcome, Reply, StreamRequest, StreamStatus};
+use crate::wire::client::{LeaseRequest, Outcome, Reply, StreamRequest, StreamStatus};
+use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
 
-/// Ticks between two looks at the use of the log, and between two transfers of one shard.
+/// Ticks between two looks at the use of the log, two renewals of the lease, and two transfers of one shard.
 const LONG_PAUSE_TICKS: u32 = 10;
 
 /// The patience doubles after each fetch that has brought no leader, at most this many times.
@@ -34,8 +38,31 @@ pub(crate) struct LeadershipOptions {
     pub(crate) first_leader: Option<NodeId>,
     pub(crate) first_leader_wait: Duration,
     pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
+    /// The token of a round of reads is this number plus the round's number. It must be random, and have 56 bits.
+    pub(crate) first_token: u64,
     /// The pause before a rejected request is repeated, and the longest time between two steps.
     pub(crate) tick: Duration,
+}
+
+impl LeadershipOptions {
+    /// The pause between two looks at the use of the log, and between two renewals of the lease.
+    pub(crate) fn long_pause(&self) -> Duration {
+        LONG_PAUSE_TICKS * self.tick
+    }
+}
+
+/// An event that the program's log must show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TakeoverNotice {
+    /// A callback has begun to hang, or has returned.
+    Hung(bool),
+    /// The node has fallen silent, or answers again.
+    Silent(bool),
+    /// The node has rejected a control record for a reason that does not pass by itself.
+    ControlRejected(ShardId, StreamRequest, Outcome),
+    /// The node has rejected a transfer, because its target is no voter.
+    TransferRejected(ShardId, NodeId),
 }
 
 /// A request of a [`Leadership`].
@@ -47,6 +74,12 @@ pub(crate) enum LeadershipRequest {
     Transfer(ShardId, NodeId),
     /// The status of a shard on the own node.
     Status(ShardId),
+    /// A renewal of the lease, for shard 0 on the own node.
+    Lease(LeaseRequest),
+    /// A read index with this token, for shard 0 on the own node.
+    Confirm(u64),
+    /// A line for the log.
+    Report(TakeoverNotice),
     /// The commit index of every stream, from its leader. [`Leadership::on_indexes`] must get the answer.
     AskIndexes,
     /// The transfer of every stream to the own node, beginning with stream 0. Needs no answer.
@@ -86,6 +119,12 @@ pub(crate) struct Leadership {
     options: LeadershipOptions,
     views: Vec<StreamView>,
     stage: TenureStage,
+    lease: Lease,
+    /// No round of reads begins before this time, because the last one has failed.
+    next_round: Time,
+    /// The round that shows whether the engine has caught up, and when it was requested.
+    probe: Option<(u64, Time)>,
+    rejection: Option<TakeoverNotice>,
     fetch: LeadershipFetch,
     /// The number of streams, from 0, that are known to be registered.
     registered: u32,
@@ -126,6 +165,10 @@ impl Leadership {
             options,
             views: vec![StreamView::default(); options.streams as usize],
             stage: TenureStage::Following,
+            lease: Lease::new(now),
+            next_round: now,
+            probe: None,
+            rejection: None,
             fetch: LeadershipFetch::default(),
             registered: 0,
             first_leader_until: now.plus(options.first_leader_wait),
@@ -139,7 +182,19 @@ impl Leadership {
     /// Handles a reply of the own node about a stream: to a request, or to the subscription.
     pub(crate) fn on_reply(&mut self, now: Time, stream: ShardId, reply: &Reply<'_>, ledger: &mut Ledger) {
         let view = &mut self.views[stream.0 as usize];
+        self.lease.on_reply();
         match *reply {
+            Reply::Records { next: Index(token), commit, records: [], .. } => {
+                let index = (commit > Index::ZERO).then_some(commit);
+                ledger.reads.on_index(token.wrapping_sub(self.options.first_token), index);
+                if index.is_none() {
+                    self.next_round = now.plus(self.options.tick);
+                }
+            }
+            Reply::Records { records, .. } => {
+                self.lease.on_answer();
+                ledger.engines = EngineSurvey::decode(records).unwrap_or_default();
+            }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);
                 self.on_status(now, status);
@@ -156,12 +211,16 @@ impl Leadership {
 
     /// Handles the answer to [`LeadershipRequest::AskIndexes`]. `None`: a leader has not answered.
     pub(crate) fn on_indexes(&mut self, now: Time, indexes: Option<Vec<Index>>) {
-        self.fetch.on_indexes(now.plus(LONG_PAUSE_TICKS * self.options.tick), indexes);
+        self.fetch.on_indexes(now.plus(self.options.long_pause()), indexes);
     }
 
     /// Handles the end of the own node. No reply to an earlier request may follow.
-    pub(crate) fn on_detached(&mut self) {
+    pub(crate) fn on_detached(&mut self, ledger: &mut Ledger) {
         self.views.fill(StreamView::default());
+        self.lease.on_detached();
+        ledger.reads.on_detached();
+        ledger.engines = EngineSurvey::default();
+        ledger.caught_up_until = Time(0);
     }
 
     /// Whether the engine has no tenure, and owes no stream a cut.
@@ -193,8 +252,17 @@ impl Leadership {
             (LeadershipRequest::Control(_, StreamRequest::Advance(claim)), Outcome::Committed { .. }) => {
                 self.stage = TenureStage::Claimed(claim.epoch);
             }
-            (_, Outcome::Accepted) => view.retry_at = now.plus(LONG_PAUSE_TICKS * self.options.tick),
+            (_, Outcome::Accepted) => view.retry_at = now.plus(self.options.long_pause()),
             _ => view.retry_at = now.plus(self.options.tick),
+        }
+        match (request, outcome) {
+            (LeadershipRequest::Control(_, command), Outcome::Invalid | Outcome::Forbidden) => {
+                self.rejection = Some(TakeoverNotice::ControlRejected(stream, command, outcome));
+            }
+            (LeadershipRequest::Transfer(_, to), Outcome::Invalid) => {
+                self.rejection = Some(TakeoverNotice::TransferRejected(stream, to));
+            }
+            _ => {}
         }
     }
 
@@ -204,16 +272,22 @@ impl Leadership {
         &mut self,
         now: Time,
         ledger: &mut Ledger,
-        streams: &StreamSet<impl StreamPort>,
+        state: &TakeoverState<impl StreamPort>,
         requests: &mut Vec<LeadershipRequest>,
     ) {
+        self.watch(now, ledger, state.steps(), requests);
         self.registered = self.registered.max(ledger.registered);
         if ledger.has_claim || self.views[0].status.is_some_and(|status| status.stands_at >= CLAIM) {
             self.first_leader_until = Time(0);
         }
         ledger.leader = self.leader();
         ledger.log_used_permille = self.views.iter().map(|view| view.log_used_permille).max().unwrap_or(0);
-        self.update_stage(now, ledger, streams);
+        self.update_stage(now, ledger, &state.streams);
+        if ledger.has_leases {
+            self.confirm_reads(now, ledger, requests);
+            let note = self.note(now, ledger);
+            requests.extend(self.lease.renew(now, &self.options, note).map(LeadershipRequest::Lease));
+        }
         if self.stage == TenureStage::Following {
             for stream in 0..self.views.len() {
                 let view = &self.views[stream];
@@ -226,12 +300,65 @@ impl Leadership {
         }
         self.fetch_if_wanted(now, ledger, requests);
         if now >= self.next_status {
-            self.next_status = now.plus(LONG_PAUSE_TICKS * self.options.tick);
+            self.next_status = now.plus(self.options.long_pause());
             for (stream, view) in (0..).zip(&mut self.views) {
                 if !core::mem::replace(&mut view.awaits_status, true) {
                     requests.push(LeadershipRequest::Status(ShardId(stream)));
                 }
             }
+        }
+    }
+
+    /// Watches the applier and the node, and reports what has changed.
+    fn watch(&mut self, now: Time, ledger: &mut Ledger, steps: u64, requests: &mut Vec<LeadershipRequest>) {
+        let was_hung = self.lease.is_hung();
+        self.lease.watch(now, &self.options, ledger, steps, self.views[0].awaits_status);
+        if self.views[0].status.is_some() {
+            self.lease.measure_lag(now, self.options.patience, ledger);
+        }
+        if self.lease.is_hung() != was_hung {
+            requests.push(LeadershipRequest::Report(TakeoverNotice::Hung(!was_hung)));
+        }
+        let is_silent = self.lease.silence() >= self.options.patience.max(2 * self.options.long_pause());
+        if core::mem::replace(&mut ledger.is_node_silent, is_silent) != is_silent {
+            requests.push(LeadershipRequest::Report(TakeoverNotice::Silent(is_silent)));
+        }
+        requests.extend(self.rejection.take().map(LeadershipRequest::Report));
+    }
+
+    /// Begins the round that callers wait for, and finds out whether the engine has caught up if the program asks.
+    fn confirm_reads(&mut self, now: Time, ledger: &mut Ledger, requests: &mut Vec<LeadershipRequest>) {
+        let patience = self.options.patience;
+        ledger.advance_reads();
+        if let Some((_, asked_at)) = self.probe.take_if(|(round, _)| ledger.reads.confirmed() >= *round)
+            && now.since(asked_at) <= patience
+        {
+            ledger.wants_probe = false;
+            ledger.caught_up_until = now.plus(patience);
+        }
+        if ledger.wants_probe && self.probe.is_none() {
+            self.probe = Some((ledger.reads.request(), now));
+        }
+        if now >= self.next_round
+            && let Some(round) = ledger.reads.begin()
+        {
+            requests.push(LeadershipRequest::Confirm(self.options.first_token + round));
+        }
+    }
+
+    /// Returns the engine's statement about itself.
+    fn note(&self, now: Time, ledger: &Ledger) -> EngineNote {
+        let LeadershipOptions { node, may_lead, .. } = self.options;
+        let state = self.lease.state(ledger, matches!(self.stage, TenureStage::Leading(_) | TenureStage::Ending(..)));
+        let is_working = state > EngineState::Loading && !self.lease.is_hung() && !ledger.is_stopping;
+        EngineNote {
+            state,
+            may_lead: may_lead && !ledger.is_stopping && self.first_leader(now).is_none_or(|first| first == node),
+            wants_lead: ledger.wants_lead && ledger.granted.is_none(),
+            saves: ledger.saves && is_working,
+            awaits_turn: ledger.awaits_turn && is_working,
+            is_saving: ledger.task == ApplierTask::Saving,
+            wants_copy: ledger.has_blocking_save && ledger.is_home(node),
         }
     }
 
@@ -258,6 +385,7 @@ impl Leadership {
     }
 
     fn update_stage(&mut self, now: Time, ledger: &mut Ledger, streams: &StreamSet<impl StreamPort>) {
+        let is_node_lost = self.lease.silence() >= self.options.timeout;
         if let TenureStage::Claimed(epoch) = self.stage {
             self.stage = TenureStage::Following;
             if self.can_lead_in(epoch) && !ledger.is_stopping {
@@ -266,7 +394,7 @@ impl Leadership {
             }
         }
         if let TenureStage::Leading(epoch) = self.stage
-            && (!self.can_lead_in(epoch) || ledger.granted.is_none() || ledger.is_stopping)
+            && (!self.can_lead_in(epoch) || ledger.granted.is_none() || ledger.is_stopping || is_node_lost)
         {
             ledger.revoke(streams);
             self.stage = TenureStage::Ending(epoch, now.plus(self.options.patience));
@@ -318,7 +446,7 @@ impl Leadership {
         let mut statuses = self.views.iter().map(|view| view.status);
         let is_unused =
             statuses.all(|it| it.is_some_and(|it| it.takes_records && it.epoch == epoch && it.stands_at.0 == 0));
-        if !has_replayed || !is_unused {
+        if !has_replayed || !is_unused || self.lease.is_hung() {
             return None;
         }
         for view in &mut self.views {
@@ -350,6 +478,7 @@ impl Leadership {
         let is_vacant = now.since(self.led_at) >= turn * (1 << self.fetches.min(DOUBLINGS_MAX));
         let leads_all = self.views.iter().all(|view| view.status.is_some_and(|status| status.role == Role::Leader));
         let is_wanted = (ledger.wants_lead || is_vacant)
+            && ledger.has_earlier_node()
             && may_lead
             && !leads_all
             && !ledger.is_stopping

@@ -5,8 +5,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::SubmitFate;
 use super::buffer::StreamPort;
+use super::reads::{ReadProgress, ReadRounds};
 use super::streams::StreamSet;
 use crate::types::{Epoch, Index, NodeId, Stamp, Time, Timestamp};
+use crate::wire::engine::EngineSurvey;
 
 /// The number of tenures whose records keep their fate.
 const TENURES_KEPT: usize = 1024;
@@ -23,6 +25,20 @@ struct TenureFates {
     rest: SubmitFate,
 }
 
+/// The work of the apply thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ApplierTask {
+    /// It reads a checkpoint, or waits for one. That may take any time.
+    #[default]
+    Loading,
+    /// It runs `save`, which may take any time.
+    Saving,
+    /// It runs `start_leading`.
+    Starting,
+    /// It follows the log.
+    Applying,
+}
+
 /// The shared state of a takeover. A thread that holds its lock may lock a stream, but not the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
@@ -32,6 +48,23 @@ pub(crate) struct Ledger {
     pub(crate) applied: Option<Stamp>,
     /// For each stream, the last entry that the applier has read.
     pub(crate) read: Vec<Index>,
+    /// The position of stream 0 after the last entry that the applier has read.
+    pub(crate) first_position: Stamp,
+    pub(crate) task: ApplierTask,
+    /// The history of the tables. 0 until the node has told it.
+    pub(crate) history: u64,
+    pub(crate) reads: ReadRounds,
+    /// All engines, as the node has last reported them.
+    pub(crate) engines: EngineSurvey,
+    /// Whether the node knows leases and confirms reads. A node of an earlier release does not.
+    pub(crate) has_leases: bool,
+    /// Whether the node has not answered for the patience.
+    pub(crate) is_node_silent: bool,
+    /// Whether the engine saves checkpoints, and has not postponed the last one.
+    pub(crate) saves: bool,
+    /// Whether the engine applies no records while it saves.
+    pub(crate) has_blocking_save: bool,
+    pub(crate) awaits_turn: bool,
     /// The number of streams, from 0, whose registration the applier has read.
     pub(crate) registered: u32,
     /// Whether the applier has read that an engine has claimed an epoch.
@@ -89,7 +122,24 @@ impl Ledger {
 
     /// The epoch in which the engine leads.
     pub(crate) fn leading(&self) -> Option<Epoch> {
-        self.announced.filter(|_| self.announced == self.granted)
+        self.announced.filter(|_| self.announced == self.granted && !self.is_node_silent)
+    }
+
+    /// Whether the engine of this node leads, or is about to.
+    pub(crate) fn is_home(&self, node: NodeId) -> bool {
+        self.granted.is_some() || (self.leader == Some(node) && self.engines.eligible.contains(node))
+    }
+
+    /// Whether the own node or a connected peer is of a release without leases.
+    pub(crate) fn has_earlier_node(&self) -> bool {
+        !self.has_leases || !self.engines.unknown.is_empty()
+    }
+
+    /// Confirms the reads that the tables satisfy.
+    pub(crate) fn advance_reads(&mut self) {
+        if let (Some(applied), Some(&read)) = (self.applied, self.read.first()) {
+            self.reads.advance(ReadProgress { read, position: self.first_position, applied });
+        }
     }
 
     /// The epoch of the last tenure.

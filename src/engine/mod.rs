@@ -14,12 +14,17 @@
 //! - **No gap.** The records of an epoch that live are a prefix of its submits, over all streams. An engine therefore
 //!   submits a transaction before other transactions can read its writes.
 //! - **One leader for each epoch.** It has applied all earlier epochs before it starts to lead.
+//! - **Confirmed reads are linearizable.** After [`Takeover::confirm_read`], the tables hold every record that any
+//!   engine had applied or reported as safe before the call.
 
 // buffer.rs      the uncommitted records of a stream, and their resubmission
 // streams.rs     the clock, and the buffers of all streams
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
-// fetch.rs       fetching the leaderships to an engine that has caught up
+// lease.rs       the engine's state for its node; a hung callback, and a silent node
+// fetch.rs       fetching the leaderships from nodes of an earlier release
+// reads.rs       confirmed reads
 // applier.rs     the order of the callbacks, and the time for a checkpoint
+// turns.rs       the order in which engines save
 // ledger.rs      the state that these parts share, and the fate of each record
 // shell/         rings, threads, files and the clock
 //
@@ -30,26 +35,32 @@ pub(crate) mod applier;
 pub(crate) mod buffer;
 pub(crate) mod fetch;
 pub(crate) mod leadership;
+pub(crate) mod lease;
 pub(crate) mod ledger;
+pub(crate) mod reads;
 #[cfg(feature = "client")]
 mod shell;
 pub(crate) mod streams;
+pub(crate) mod turns;
 
+use core::fmt;
 use std::io;
 use std::path::Path;
 
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
-pub use self::shell::{Takeover, TakeoverError, TakeoverOptions};
+pub use self::shell::{ConfirmError, Takeover, TakeoverError, TakeoverOptions};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
+pub use crate::wire::engine::EngineState;
 
 /// The functions that an engine supplies to a [`Takeover`].
 ///
 /// One thread of the takeover calls them, one at a time. An error or a panic ends the takeover: no further function is
-/// called, and the engine of another node starts to lead.
+/// called, and the engine of another node starts to lead. `last_bookmark`, `load` and `save` may take any time. If another
+/// function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too.
 pub trait Engine: Send + 'static {
     /// Applies a safe record to the tables. Every engine gets every safe record once, in the order of the stamps.
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;
@@ -62,11 +73,35 @@ pub trait Engine: Send + 'static {
         Err(io::Error::new(io::ErrorKind::Unsupported, "the engine has no `save`; add it, or turn off `checkpoints`"))
     }
 
+    /// Pins the tables with exactly the records applied so far, and returns at once. Another thread then writes the
+    /// view, while `apply` goes on. `load` waits for that thread. An error of the kind `WouldBlock` postpones the
+    /// checkpoint. An engine that returns `None` is not asked again, and saves with [`Engine::save`].
+    fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
+        Ok(None)
+    }
+
+    /// Returns the last bookmark that is stored in the engine's own tables, or [`Bookmark::default`] if they have none.
+    /// The tables must hold exactly the records up to that bookmark. An engine whose tables do not survive a restart
+    /// returns `None`.
+    ///
+    /// This is the first call. With a bookmark, `apply` continues after it, and `load` is called only if the node's
+    /// newest checkpoint is ahead of the bookmark. A bookmark of another history ends the takeover.
+    fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {
+        Ok(None)
+    }
+
+    /// Passes the bookmark that the next [`Engine::flush`] must store with its batch, atomically. The batch may be
+    /// empty. Called only if [`Engine::last_bookmark`] has returned a value.
+    fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
+        let _ = bookmark;
+        Ok(())
+    }
+
     /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The files
     /// must not be changed, and may be deleted after the call.
     ///
-    /// This is the first call. It is repeated if the log has dropped records that the engine lacks, but never while the
-    /// engine leads.
+    /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the engine
+    /// lacks, but never while the engine leads.
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         match directory {
             None => Ok(()),
@@ -98,6 +133,45 @@ pub trait Engine: Send + 'static {
     fn epoch_ended(&mut self, last: Stamp) -> io::Result<()> {
         let _ = last;
         Ok(())
+    }
+}
+
+/// A place in a cluster's records. An engine with durable tables stores it with them: see [`Engine::last_bookmark`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Bookmark {
+    /// Identifies the founding of the cluster. A new or restored cluster has another history. 0: no bookmark.
+    pub history: u64,
+    /// The tables hold the safe records up to this stamp.
+    pub stamp: Stamp,
+}
+
+impl Bookmark {
+    /// Creates a bookmark from its stored fields.
+    pub fn new(history: u64, stamp: Stamp) -> Bookmark {
+        Bookmark { history, stamp }
+    }
+}
+
+type WriteView = dyn FnOnce(&Path) -> io::Result<()> + Send;
+
+/// The tables of an engine as they were at [`Engine::prepare_save`].
+pub struct PinnedView(Box<WriteView>);
+
+impl PinnedView {
+    /// Creates a view that `write` writes into a directory, as [`Engine::save`] would. An error ends the takeover.
+    pub fn new(write: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) -> PinnedView {
+        PinnedView(Box::new(write))
+    }
+
+    pub(crate) fn write(self, directory: &Path) -> io::Result<()> {
+        (self.0)(directory)
+    }
+}
+
+impl fmt::Debug for PinnedView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PinnedView").finish_non_exhaustive()
     }
 }
 

@@ -10,11 +10,11 @@ use crossbeam_utils::CachePadded;
 
 use super::SubmitRefusal;
 use super::buffer::{StreamBuffer, StreamPort};
-use crate::limits::RECORD_BYTES_MAX;
+use crate::limits::{CLAIM_TIMESTAMP, RECORD_BYTES_MAX};
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// The timestamp with which an engine claims an epoch. Its records follow.
-pub(crate) const CLAIM: Timestamp = Timestamp(1);
+pub(crate) const CLAIM: Timestamp = Timestamp(CLAIM_TIMESTAMP);
 
 #[derive(Debug)]
 struct SharedStream<P> {

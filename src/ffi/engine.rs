@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::types::Stamp;
 use crate::engine;
-use crate::types::{self, Epoch};
+use crate::types::{self, Epoch, Timestamp};
 
 /// A record that is safe: it is part of the tables of every engine, for ever.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +40,22 @@ pub enum StopReason {
     Stopping = 1,
 }
 
-/// The functions that an engine supplies. One thread of the library calls them, one at a time. Each returns null on
-/// success, or else a text that says what failed; the library copies it at once. A failure ends the takeover, and
-/// another engine takes over. An exception or longjmp that leaves a callback ends the process. All but `apply` may be
-/// null. Callbacks submit with plimsoll_takeover_try_submit, because a full log waits for `save`.
+/// A place in a cluster's records. An engine with durable tables stores it with them.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(C)]
+pub struct Bookmark {
+    /// Identifies the founding of the cluster. A new or restored cluster has another history. 0: no bookmark.
+    pub history: u64,
+    /// The tables hold the safe records up to this stamp.
+    pub stamp: Stamp,
+}
+
+/// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
+/// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
+/// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
+/// longer than `timeout_ms`, unless it is `last_bookmark`, `load`, `save` or `write_view`. An exception or longjmp that
+/// leaves a callback ends the process. All but `apply` may be null. Callbacks submit with plimsoll_takeover_try_submit,
+/// because a full log waits for `save`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct EngineCallbacks {
@@ -59,11 +71,11 @@ pub struct EngineCallbacks {
     pub flush: Option<unsafe extern "C" fn(context: *mut c_void, through: Stamp) -> *const c_char>,
     /// Writes the tables as files into the directory, with exactly the records applied so far. The names `manifest` and
     /// `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
-    /// May be null only with the option `no_checkpoints`.
+    /// May be null only with `prepare_save`, or with the option `no_checkpoints`.
     pub save: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
     /// Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
-    /// do not change them. Always the first callback; runs again if the log has dropped records that the engine lacks.
-    /// May be null only with the option `no_checkpoints`.
+    /// do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
+    /// engine lacks. May be null only with the option `no_checkpoints`.
     pub load: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
     /// The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     pub start_leading: Option<unsafe extern "C" fn(context: *mut c_void, epoch: u32) -> *const c_char>,
@@ -71,6 +83,22 @@ pub struct EngineCallbacks {
     pub stop_leading: Option<unsafe extern "C" fn(context: *mut c_void, reason: StopReason) -> *const c_char>,
     /// All live records of `last.epoch` were applied, and no later record. The epoch's records after `last` are dead.
     pub epoch_ended: Option<unsafe extern "C" fn(context: *mut c_void, last: Stamp) -> *const c_char>,
+    /// Replaces `save` by two phases, so that commits do not wait for a checkpoint. Pins the tables with exactly the
+    /// records applied so far, sets `*view`, and returns at once. An empty text means "not now". If `*view` stays null,
+    /// `save` is used from now on.
+    pub prepare_save: Option<unsafe extern "C" fn(context: *mut c_void, view: *mut *mut c_void) -> *const c_char>,
+    /// Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
+    /// thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view.
+    pub write_view: Option<
+        unsafe extern "C" fn(context: *mut c_void, view: *mut c_void, directory: *const c_char) -> *const c_char,
+    >,
+    /// For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
+    /// the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after it,
+    /// and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    /// takeover. An empty text means that the tables are not durable, as does a null callback.
+    pub last_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: *mut Bookmark) -> *const c_char>,
+    /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
+    pub store_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: Bookmark) -> *const c_char>,
 }
 
 thread_local! {
@@ -84,6 +112,7 @@ pub(super) fn is_in_callback(takeover: usize) -> bool {
 }
 
 /// Runs the callbacks of an engine in C.
+#[derive(Clone, Copy)]
 pub(super) struct ForeignEngine {
     pub(super) callbacks: EngineCallbacks,
     /// Address of the takeover's handle.
@@ -95,18 +124,57 @@ unsafe impl Send for ForeignEngine {}
 
 type Callback<T> = Option<unsafe extern "C" fn(*mut c_void, T) -> *const c_char>;
 
+/// A view that the engine has pinned. Dropping it frees the view, unless it was written.
+struct ForeignView {
+    engine: ForeignEngine,
+    view: *mut c_void,
+}
+
+// SAFETY: the contract of `write_view` allows a call from another thread.
+unsafe impl Send for ForeignView {}
+
+/// Converts the result of a callback.
+///
+/// # Safety
+/// `error` is null or a NUL-terminated string.
+unsafe fn result_of(error: *const c_char) -> io::Result<()> {
+    if error.is_null() {
+        return Ok(());
+    }
+    // SAFETY: the caller keeps this function's contract.
+    Err(io::Error::other(unsafe { CStr::from_ptr(error) }.to_string_lossy().into_owned()))
+}
+
+/// Takes an error without a text for "not now".
+fn postponed_if_empty(error: io::Error) -> io::Error {
+    if error.to_string().is_empty() { io::ErrorKind::WouldBlock.into() } else { error }
+}
+
+impl ForeignView {
+    /// Writes the view into the directory unless that is null, and frees it. Does nothing the second time.
+    fn finish(&mut self, directory: *const c_char) -> io::Result<()> {
+        let view = core::mem::take(&mut self.view);
+        let Some(write_view) = self.engine.callbacks.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
+        SERVED.set(self.engine.takeover);
+        // SAFETY: the engine registered this callback with this context, and has pinned the view for one call.
+        unsafe { result_of(write_view(self.engine.callbacks.context, view, directory)) }
+    }
+}
+
+impl Drop for ForeignView {
+    fn drop(&mut self) {
+        // A view is dropped unwritten only after the takeover has failed for another reason.
+        let _ = self.finish(core::ptr::null());
+    }
+}
+
 impl ForeignEngine {
     /// Runs a callback, unless it is null.
     fn call<T>(&self, callback: Callback<T>, argument: T) -> io::Result<()> {
         let Some(callback) = callback else { return Ok(()) };
         SERVED.set(self.takeover);
         // SAFETY: the engine registered this callback with this context, and the argument outlives the call.
-        let error = unsafe { callback(self.callbacks.context, argument) };
-        if error.is_null() {
-            return Ok(());
-        }
-        // SAFETY: a callback returns null or a NUL-terminated string.
-        Err(io::Error::other(unsafe { CStr::from_ptr(error) }.to_string_lossy().into_owned()))
+        unsafe { result_of(callback(self.callbacks.context, argument)) }
     }
 
     fn call_with_directory(&self, name: &str, callback: Callback<*const c_char>, directory: &Path) -> io::Result<()> {
@@ -136,10 +204,32 @@ impl engine::Engine for ForeignEngine {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
-        match self.call_with_directory("save", self.callbacks.save, directory) {
-            Err(error) if error.to_string().is_empty() => Err(io::ErrorKind::WouldBlock.into()),
-            saved => saved,
+        self.call_with_directory("save", self.callbacks.save, directory).map_err(postponed_if_empty)
+    }
+
+    fn prepare_save(&mut self) -> io::Result<Option<engine::PinnedView>> {
+        let mut view = core::ptr::null_mut();
+        self.call(self.callbacks.prepare_save, &raw mut view).map_err(postponed_if_empty)?;
+        if view.is_null() {
+            return Ok(None);
         }
+        let mut pinned = ForeignView { engine: *self, view };
+        let write = move |directory: &Path| pinned.finish(CString::new(directory.as_os_str().as_bytes())?.as_ptr());
+        Ok(Some(engine::PinnedView::new(write)))
+    }
+
+    fn last_bookmark(&mut self) -> io::Result<Option<engine::Bookmark>> {
+        let mut bookmark = Bookmark::default();
+        match self.call(self.callbacks.last_bookmark, &raw mut bookmark) {
+            Err(error) if error.to_string().is_empty() => return Ok(None),
+            result => result?,
+        }
+        let stamp = types::Stamp::new(Epoch(bookmark.stamp.epoch), Timestamp(bookmark.stamp.timestamp));
+        Ok(self.callbacks.last_bookmark.map(|_| engine::Bookmark::new(bookmark.history, stamp)))
+    }
+
+    fn store_bookmark(&mut self, bookmark: engine::Bookmark) -> io::Result<()> {
+        self.call(self.callbacks.store_bookmark, Bookmark { history: bookmark.history, stamp: bookmark.stamp.into() })
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {

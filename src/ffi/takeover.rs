@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use core::ffi::c_char;
+use core::mem::offset_of;
 use core::time::Duration;
 
 use super::Status;
@@ -11,7 +12,7 @@ use super::engine::{EngineCallbacks, ForeignEngine, is_in_callback};
 use super::node::NodeHandle;
 use super::types::Stamp;
 use crate::config::Config;
-use crate::engine::{self, SubmitRefusal, Takeover, TakeoverError};
+use crate::engine::{self, ConfirmError, SubmitRefusal, Takeover, TakeoverError};
 use crate::os::fork::ForkGeneration;
 use crate::types::{self, Epoch, NodeId, ShardId, Timestamp};
 
@@ -49,17 +50,23 @@ pub struct TakeoverOptions {
     pub first_leader: u32,
     /// Time that the other engines wait for `first_leader`. Default: 30 s.
     pub first_leader_wait_ms: u32,
-    /// Time without a leading engine after which an engine that has caught up fetches the leaderships. Default: 1 s.
+    /// An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
+    /// plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
     pub patience_ms: u32,
     /// Time that the library's thread polls before it sleeps. Default: 20 us.
     pub spin_us: u32,
     /// The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
     /// record that the engine lacks.
     pub no_checkpoints: bool,
-    /// The engine only follows. An engine beside a learner never leads anyway.
+    /// The engine only follows. An engine beside a learner leads only after its promotion.
     pub never_leads: bool,
     /// Always 0.
     pub reserved: u16,
+    /// Time after which another engine leads, if this process is frozen or a callback does not return. At least 200.
+    /// Default: 5 s.
+    pub timeout_ms: u32,
+    /// Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
+    pub node_wait_ms: u32,
 }
 
 /// A part of a record.
@@ -119,6 +126,17 @@ impl From<SubmitRefusal> for CallError {
     }
 }
 
+impl From<ConfirmError> for CallError {
+    fn from(error: ConfirmError) -> CallError {
+        let status = match error {
+            ConfirmError::TimedOut => Status::Busy,
+            ConfirmError::Ended => Status::Ended,
+            ConfirmError::EarlierNode => Status::RefusedVersion,
+        };
+        CallError::with_message(status, &error)
+    }
+}
+
 impl From<TakeoverError> for CallError {
     fn from(error: TakeoverError) -> CallError {
         CallError::with_message(Status::Ended, &error)
@@ -143,6 +161,12 @@ impl TakeoverOptions {
         if self.patience_ms != 0 {
             options.patience = Duration::from_millis(self.patience_ms.into());
         }
+        if self.timeout_ms != 0 {
+            options.timeout = Duration::from_millis(self.timeout_ms.into());
+        }
+        if self.node_wait_ms != 0 {
+            options.node_wait = Duration::from_millis(self.node_wait_ms.into());
+        }
         if self.spin_us != 0 {
             options.spin = Duration::from_micros(self.spin_us.into());
         }
@@ -159,8 +183,9 @@ impl TakeoverHandle {
         changes: *const TakeoverOptions,
     ) -> Result<*mut TakeoverHandle, CallError> {
         if !changes.is_null() {
+            let earlier_bytes = offset_of!(TakeoverOptions, timeout_ms);
             // SAFETY: the caller keeps this function's contract.
-            unsafe { sized(changes, "plimsoll_takeover_options")? }.apply_to(&mut options);
+            unsafe { sized(changes, earlier_bytes, "plimsoll_takeover_options")? }.apply_to(&mut options);
         }
         let has_checkpoints = options.checkpoints;
         let takeover = Takeover::new(options).map_err(|error| CallError::with_message(Status::Config, &error))?;
@@ -181,15 +206,16 @@ impl TakeoverHandle {
     }
 }
 
-/// Borrows a structure of the caller that begins with its size.
+/// Copies a structure of the caller that begins with its size. It may have the `earlier_bytes` of an earlier header; the
+/// fields that it lacks then have their defaults.
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallError> {
+unsafe fn sized<T: Copy + Default>(structure: *const T, earlier_bytes: usize, name: &str) -> Result<T, CallError> {
     check_pointer(structure)?;
     // SAFETY: neither null nor misaligned, and every such structure begins with its size.
     let size_bytes = unsafe { structure.cast::<usize>().read() };
-    if size_bytes != size_of::<T>() {
+    if size_bytes != size_of::<T>() && size_bytes != earlier_bytes {
         let what = format!(
             "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and use a library that is at \
              least as new as its header",
@@ -197,8 +223,10 @@ unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallErr
         );
         return Err(CallError::with_message(Status::Size, &what));
     }
-    // SAFETY: the caller guarantees as many bytes.
-    unsafe { super::barrier::structure(structure) }
+    let mut copy = T::default();
+    // SAFETY: the caller guarantees as many bytes. They are whole fields of `T`, and no more than `T` has.
+    unsafe { structure.cast::<u8>().copy_to_nonoverlapping((&raw mut copy).cast(), size_bytes) };
+    Ok(copy)
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a
@@ -220,8 +248,8 @@ pub unsafe extern "C" fn plimsoll_takeover_open(
 }
 
 /// Creates a takeover like plimsoll_takeover_open, at a node in another process of this host. `config_path` is the
-/// node's configuration file, which must set engine.socket. PLIMSOLL_CONFIG: the file is invalid, or the node cannot be
-/// reached or used.
+/// node's configuration file, which must set engine.socket. Waits for `node_wait_ms` if the node does not run yet.
+/// PLIMSOLL_CONFIG: the file is invalid, or the node cannot be reached or used.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_connect(
     config_path: *const c_char,
@@ -249,14 +277,24 @@ pub unsafe extern "C" fn plimsoll_takeover_start(
 ) -> Status {
     const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it";
     const NO_SAVE: &str = "the callback `save` or `load` of plimsoll_engine is null; set both, or set no_checkpoints";
+    const NO_WRITE: &str = "plimsoll_engine has `prepare_save` without `write_view`; set both, or neither";
+    const NO_STORE: &str = "plimsoll_engine has `last_bookmark` without `store_bookmark`; set both, or neither";
     ffi_call(|| {
+        let earlier_bytes = offset_of!(EngineCallbacks, prepare_save);
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, &callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine")?) };
+        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, earlier_bytes, "plimsoll_engine")?) };
         if callbacks.apply.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
         }
-        if handle.has_checkpoints && (callbacks.save.is_none() || callbacks.load.is_none()) {
+        let saves = callbacks.save.is_some() || callbacks.prepare_save.is_some();
+        if handle.has_checkpoints && (!saves || callbacks.load.is_none()) {
             return Err(CallError::with_static(Status::NullArgument, NO_SAVE));
+        }
+        if callbacks.prepare_save.is_some() && callbacks.write_view.is_none() {
+            return Err(CallError::with_static(Status::NullArgument, NO_WRITE));
+        }
+        if callbacks.last_bookmark.is_some() && callbacks.store_bookmark.is_none() {
+            return Err(CallError::with_static(Status::NullArgument, NO_STORE));
         }
         Ok(handle.takeover.start(ForeignEngine { callbacks, takeover: handle.address() })?)
     })
@@ -370,6 +408,8 @@ pub unsafe extern "C" fn plimsoll_takeover_submit_epoch(takeover: *const Takeove
 
 /// Writes the epoch in which the engine leads. Waits for at most `timeout_us` until start_leading has returned.
 /// PLIMSOLL_NOT_LEADER: the engine does not lead. In a callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
+/// This is a hint: another engine may have begun to lead a moment ago. Only PLIMSOLL_FATE_SAFE and
+/// plimsoll_takeover_confirm_read allow an answer to a client.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_leading(
     takeover: *const TakeoverHandle,
@@ -386,6 +426,22 @@ pub unsafe extern "C" fn plimsoll_takeover_leading(
             handle.takeover.wait_until_leading(Duration::from_micros(timeout_us))
         };
         out.set(leading.ok_or(FOLLOWS)?.0);
+        Ok(())
+    })
+}
+
+/// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A
+/// read-only transaction that begins after PLIMSOLL_OK is linearizable, on the leader and on a follower. Writes nothing
+/// and trusts no clock; concurrent callers share a round trip. PLIMSOLL_BUSY: not confirmed within `timeout_us`.
+/// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REFUSED_VERSION: the node is of an earlier release.
+/// PLIMSOLL_REENTERED: the call is in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_takeover_confirm_read(takeover: *const TakeoverHandle, timeout_us: u64) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a live handle or null.
+        let handle = unsafe { reference(takeover)? };
+        handle.check_may_wait()?;
+        handle.takeover.confirm_read(Duration::from_micros(timeout_us))?;
         Ok(())
     })
 }
@@ -412,7 +468,7 @@ pub unsafe extern "C" fn plimsoll_takeover_applied(takeover: *const TakeoverHand
     })
 }
 
-/// Writes whether this engine has caught up: a leader is known, and its committed records are applied here.
+/// Writes whether this engine has caught up: a leader is known, and its committed records are applied here. A hint.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_caught_up(
     takeover: *const TakeoverHandle,

@@ -79,6 +79,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
             verdict.note(if is_certain { Problem::NoLeader } else { Problem::NoLeaderReached }, true);
         }
     }
+    assess_engines(evidence, &mut verdict);
     let has_cause = verdict.blamed_for([Problem::Rejected, Problem::OtherDirectory, Problem::NoMember]);
     verdict.blame(Problem::Empty, evidence.empty().difference(has_cause));
     assess_links(evidence, &mut verdict);
@@ -98,6 +99,18 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         verdict.blame(problem, evidence.select(|witness| witness.has(symptom)));
     }
     verdict.blame(Problem::LogFilling, evidence.select(|witness| witness.status.log_used_permille >= LOG_USED_NOTICE));
+}
+
+/// Notes whether an engine leads, and whether another engine could take over. Only shard 0 reports engines.
+fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
+    let Some(witness) = evidence.best_witness().filter(|witness| witness.has(Symptom::HasTakeover)) else { return };
+    let (Some(report), Some(leader)) = (witness.report, witness.status.leader) else { return };
+    let engines = report.engines;
+    let is_leading = engines.leading.contains(leader);
+    verdict.note(Problem::NoEngine, !is_leading && !engines.unknown.contains(leader));
+    // A follower does not see the engines of the nodes that it has no link to.
+    let spare = engines.eligible.union(engines.unknown).intersection(report.voters).without(leader);
+    verdict.note(Problem::NoSpareEngine, is_leading && witness.leads() && report.voters.len() > 1 && spare.is_empty());
 }
 
 /// Notes the witnesses whose own log says that they do not count. A leader's log would be more recent.

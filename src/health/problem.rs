@@ -71,6 +71,7 @@ problems! {
     NoMajority Outage "no_majority" "cannot commit: the leader hears no majority of voters that can write"
     NoRoom Outage "no_room" "cannot commit: the leader's log is full, and no voter with room can take over"
     CommitStalled Outage "commit_stalled" "cannot commit: records have waited for seconds, because no majority confirms them. Check the disks and logs of the voters"
+    NoEngine Outage "no_engine" "has no leading engine, so no transaction commits. Start an engine beside a voter, or see the logs of the engines"
     NoLeaderReached Unknown "no_leader_reached" "may or may not commit: no leader with a majority was reached. Check the nodes that do not answer, and the way to them"
 
     EntriesLost NodeOutage "entries_lost" "holds committed entries that the leader lacks, and no longer follows it. Keep its data directory; its log names the entries"
@@ -91,6 +92,7 @@ problems! {
     LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk"
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
+    NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"
     Changing Warning "changing" "did not yet finish a change of the members. See `plimsoll members list`"
     FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     LogFilling Warning "log_filling" "uses half of its log or more"
@@ -100,6 +102,9 @@ problems! {
 impl Problem {
     /// Returns one sentence for each node with this problem, or one for the shards.
     pub(crate) fn describe(self, occurrence: Occurrence) -> Vec<String> {
+        if matches!(self, Problem::NoEngine | Problem::NoSpareEngine) {
+            return Vec::from([format!("the cluster {}", self.text())]);
+        }
         if occurrence.nodes.is_empty() {
             return Vec::from([format!("{occurrence} {}", self.text())]);
         }

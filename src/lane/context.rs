@@ -11,6 +11,7 @@ use super::latencies::Latencies;
 use super::outbox::Outbox;
 use super::relay::GatewayRelay;
 use super::shard::catch_up::CatchUps;
+use super::shard::engines::EngineWatch;
 use super::shard::founding::FoundingSearch;
 use super::shard::heartbeats::Heartbeats;
 use super::shard::lifelines::PeerLifelines;
@@ -39,6 +40,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) space: SpaceWatch,
     pub(super) founding: FoundingSearch,
     pub(super) relay: GatewayRelay,
+    pub(super) engines: EngineWatch,
     pub(super) repairs: LaneRepairs,
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
@@ -85,6 +87,7 @@ impl<P: Platform> Context<P> {
             space: SpaceWatch::default(),
             founding: FoundingSearch::default(),
             relay: GatewayRelay::default(),
+            engines: EngineWatch::default(),
             repairs: LaneRepairs::default(),
             latencies: Latencies::new(&options.peers),
             streams: None,

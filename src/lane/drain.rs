@@ -190,7 +190,8 @@ fn transfer_all<P: Platform>(
     let retry_at = cx.now.plus(cx.options.election_timeout);
     cx.drain = DrainState::Transferring { until, retry_at, attempts };
     for shard in shards.iter_mut().filter(|shard| shard.raft.role() == Role::Leader) {
-        let successors = shard.raft.transfer_targets(cx.now);
+        let mut successors = shard.raft.transfer_targets(cx.now);
+        shard.prefer_engines(cx, &mut successors, false);
         // A node can send acknowledgements and still not receive, so the next attempt asks another one.
         if let Some(&to) = successors.get(attempts % successors.len().max(1)) {
             let steps_down = attempts > 0 && (is_disk_stalled || is_blocked(shard, cx, until));

@@ -13,6 +13,7 @@
 //! | `heartbeats` | one heartbeat for all idle shards |
 //! | `lifelines`, `watchers` | the end of a peer's process, and clients that wait for a new leader |
 //! | `streams` | the engine's streams and their watermark |
+//! | `engines` | the leases of engines, and which engine is to lead |
 //! | `members` | changes of the members |
 //! | `founding` | the id of the cluster's founding |
 //! | `balance` | which node is to lead which shard |
@@ -48,6 +49,7 @@ pub mod turn;
 use alloc::vec::Vec;
 
 pub use self::drain::{DRAIN_BOUND, DrainSummary};
+pub use self::shard::engines::EngineEvent;
 pub use self::shard::health::Impairment;
 pub use self::turn::{Lane, StopReason, Turn};
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
@@ -130,6 +132,19 @@ pub trait Observer {
         Self: Sized,
     {
         self.with_founding(|state| state.recipients.contains(peer)).unwrap_or(false)
+    }
+
+    /// Whether a peer has connected last with wire version 5 or a later one.
+    fn reads_engine_notes(&mut self, peer: NodeId) -> bool
+    where
+        Self: Sized,
+    {
+        self.with_founding(|state| state.lease_readers.contains(peer)).unwrap_or(false)
+    }
+
+    /// The engine beside this node has come or gone, or this node passes the lead to another engine.
+    fn engine_event(&mut self, event: EngineEvent) {
+        let _ = event;
     }
 
     /// A peer has raised the number of its data directory.

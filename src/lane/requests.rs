@@ -150,6 +150,9 @@ impl Requests {
 
 fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client: ClientId) {
     let gone = cx.clients.find(client);
+    if let Some(gone) = gone {
+        super::shard::engines::on_client_closed(cx, gone);
+    }
     for shard in shards {
         shard.reads.remove_client(gone);
         shard.watchers.remove_client(gone);
@@ -185,6 +188,8 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Change { request, shard, .. }
         | Request::Founding { request, shard }
         | Request::Leadership { request, shard, .. }
+        | Request::Lease { request, shard, .. }
+        | Request::Confirm { request, shard, .. }
         | Request::Health { request, shard } => (request, shard),
     }
 }
@@ -229,6 +234,8 @@ fn on_request<P: Platform>(
             cx.clients.answer(client, request, outcome);
         }
         Request::ReadIndex { request, .. } => shard.read_index(cx, client, request),
+        Request::Lease { request, lease, .. } => shard.lease(cx, client, request, lease),
+        Request::Confirm { request, token, .. } => shard.confirm(cx, client, request, token),
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),
         Request::Idle { request, stamp, .. } => shard.on_idle(cx, client, request, stamp),
         Request::Relay { request, message, .. } => {

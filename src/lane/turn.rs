@@ -33,7 +33,7 @@ use super::shard::health::{HealthCheck, Impairment};
 use super::shard::peers::Peers;
 use super::shard::repair::{self, LaneRepairs};
 use super::shard::streams::{self, LaneStreams};
-use super::shard::{Shard, catch_up, founding, heartbeats, position_of};
+use super::shard::{Shard, catch_up, engines, founding, heartbeats, position_of};
 use super::stall::{LATE_MIN, StallDetector};
 use super::{LaneOptions, Observer, Platform};
 use crate::io::{ClientTransport, Clock, DiskError, Parker, PeerTransport, SegmentId};
@@ -127,6 +127,7 @@ impl<P: Platform> Lane<P> {
         let Lane { shards, context: cx, .. } = self;
         cx.streams = Some(LaneStreams::new(table, shards.len()));
         shards.iter_mut().for_each(|shard| shard.restore_stream(cx));
+        engines::restore(shards, cx);
     }
 
     /// Runs turns until the lane has drained or its disk has failed. `before_turn` runs before each turn, for other
@@ -232,7 +233,7 @@ impl<P: Platform> Lane<P> {
         let cx = &self.context;
         let has_stream_news = cx.streams.as_ref().is_some_and(|streams| streams.is_due(cx));
         let has_timer = cx.now >= cx.timers.next().min(cx.timers.unknown_deadline) || self.health.is_due(cx.now);
-        has_timer || has_stream_news || cx.drain.is_requested()
+        has_timer || has_stream_news || cx.are_engines_due() || cx.drain.is_requested()
     }
 
     /// Runs everything that no record waits for.
@@ -244,6 +245,9 @@ impl<P: Platform> Lane<P> {
             founding::advance(shards, cx, link);
         }
         health.run(shards, cx, !turn_stats.was_busy());
+        if cx.are_engines_due() {
+            engines::run(shards, cx);
+        }
         drain::poll(shards, cx, health.impairment() == Some(Impairment::DiskStalled));
         expire_submits(shards, cx);
     }
@@ -290,6 +294,7 @@ impl<P: Platform> Lane<P> {
     fn end_turn(&mut self, work: usize) -> Turn {
         self.transmit();
         self.context.relay.send(&mut self.link);
+        self.context.engines.send(&mut self.link);
         self.link.flush();
         let cx = &mut self.context;
         if core::mem::replace(&mut self.last_write, cx.log.last_write()) != self.last_write {
@@ -345,6 +350,7 @@ impl<P: Platform> Lane<P> {
             from = at + 1;
         }
         cx.heartbeats.extend_deadlines(stall);
+        cx.engines.extend_deadlines(stall);
         self.link.extend_deadlines(stall);
     }
 
@@ -391,7 +397,7 @@ impl<P: Platform> Lane<P> {
     /// The next time at which the lane must run even if nothing arrives.
     fn next_wake(&self) -> Time {
         let cx = &self.context;
-        let streams = cx.streams.as_ref().map_or(Time::NEVER, LaneStreams::next_wake);
+        let streams = cx.streams.as_ref().map_or(Time::NEVER, LaneStreams::next_wake).min(cx.engines.next_wake());
         if cx.drain.is_disconnecting() {
             // The first closing turn starts to write the proof.
             return cx.now;

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use crate::health::{Occurrence, Problem, Verdict};
 use crate::types::NodeId;
+use crate::wire::engine::EngineState;
 
 /// The verdict of one lane on its shards, from its own observations.
 #[derive(Clone, Copy, Debug, Default)]
@@ -11,6 +12,8 @@ pub(crate) struct LaneVerdict {
     /// The node that the lane belongs to.
     pub(crate) node: NodeId,
     pub(crate) verdict: Verdict,
+    /// The state of the engine beside this node, in the lane of shard 0 of a cluster with a takeover.
+    pub(crate) engine: Option<EngineState>,
 }
 
 impl LaneVerdict {
@@ -48,6 +51,11 @@ pub(super) fn render(lanes: &[LaneVerdict], is_ready: bool) -> String {
             problems.extend(problem_samples(lane, problem, occurrence));
         }
     }
+    let mut engine = Vec::new();
+    if let Some(own) = lanes.iter().find_map(|lane| lane.engine) {
+        engine
+            .extend(EngineState::ALL.map(|state| (format!("{{state=\"{}\"}}", state.name()), u8::from(state == own))));
+    }
     let plain = |is_true: bool| [(String::new(), u8::from(is_true))];
     [
         gauge("ready", "1 if /health/ready answers 200: this node serves, and knows of no outage.", &plain(is_ready)),
@@ -58,6 +66,7 @@ pub(super) fn render(lanes: &[LaneVerdict], is_ready: bool) -> String {
         ),
         gauge("spare_voters", "Voters that may still fail in the shards that this node leads.", &spare),
         gauge("problem", "Shards of the lane with this problem. Absent while there are none.", &problems),
+        gauge("engine", "1 for the state of the engine beside this node. Absent without a takeover.", &engine),
     ]
     .concat()
 }

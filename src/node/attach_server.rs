@@ -23,13 +23,14 @@ use rustix::net::{
     SocketType,
 };
 
+use super::store::founding::SharedFounding;
 use crate::limits::ATTACHMENTS_MAX;
 use crate::logging::{Level, log};
 use crate::os::fork;
 use crate::ring::attach::AttachPoint;
 use crate::ring::transport::{AttachGuard, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
-use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, encode_reply};
+use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, NodeGreeting, encode_reply};
 
 /// Time limit for the hello of a new connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,10 +93,11 @@ impl AttachListener {
         Ok(AttachListener { socket, path: path.to_owned(), uids: uids.to_vec() })
     }
 
-    pub(super) fn serve(self, attach_point: AttachPoint) -> io::Result<AttachServer> {
+    pub(super) fn serve(self, attach_point: AttachPoint, founding: SharedFounding) -> io::Result<AttachServer> {
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let attach_loop = AttachLoop {
             attach_point,
+            founding,
             uids: self.uids,
             reported_uids: BTreeSet::new(),
             listener: self.socket,
@@ -127,6 +129,7 @@ impl Drop for AttachServer {
 
 struct AttachLoop {
     attach_point: AttachPoint,
+    founding: SharedFounding,
     uids: Vec<u32>,
     /// Users for which the log says that they may not attach.
     reported_uids: BTreeSet<u32>,
@@ -266,7 +269,8 @@ impl AttachLoop {
         let guard = Arc::new(OnceLock::new());
         self.connections[at].guard = Some(Arc::clone(&guard));
         let attach_point = self.attach_point.clone();
-        let attach = move || match attach_engine(&attach_point, process, &socket, &packet[..len_bytes]) {
+        let greeting = NodeGreeting::new(self.founding.origin().founding);
+        let attach = move || match attach_engine(&attach_point, greeting, process, &socket, &packet[..len_bytes]) {
             // If the engine has closed its socket meanwhile, this drops the last reference and detaches it.
             Ok(attached) => drop(guard.set(attached)),
             Err(rejection) => reject(&socket, rejection),
@@ -285,6 +289,7 @@ fn reject(socket: &OwnedFd, rejection: AttachRejection) {
 /// Handles a hello: creates the rings and sends them to the engine.
 fn attach_engine(
     attach_point: &AttachPoint,
+    greeting: NodeGreeting,
     process: UnixCredentials,
     socket: &OwnedFd,
     packet: &[u8],
@@ -310,17 +315,23 @@ fn attach_engine(
     let checkpoints = attach_point.checkpoints().as_os_str();
     let mut descriptors = vec![memory.as_fd(), event.as_fd()];
     descriptors.extend(queue.doorbell().map(|(_, memory)| memory.as_fd()));
-    send_welcome(socket, checkpoints.as_encoded_bytes(), &descriptors).map_err(|error| failed("the socket", error))?;
+    send_welcome(socket, greeting, checkpoints.as_encoded_bytes(), &descriptors)
+        .map_err(|error| failed("the socket", error))?;
     Ok(guard)
 }
 
-fn send_welcome(socket: &OwnedFd, checkpoints: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+fn send_welcome(
+    socket: &OwnedFd,
+    greeting: NodeGreeting,
+    checkpoints: &[u8],
+    descriptors: &[BorrowedFd<'_>],
+) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
         return Err(io::Error::other("no room for descriptors"));
     }
-    let welcome = encode_reply(Ok(()));
+    let welcome = greeting.encode();
     net::sendmsg(
         socket,
         &[io::IoSlice::new(&welcome), io::IoSlice::new(checkpoints)],

@@ -182,7 +182,8 @@ impl Node {
             config.checkpoints(),
         );
         if let Some(listener) = engine_listener {
-            supervisor.attach_server = Some(listener.serve(attach_point.clone()).map_err(socket_failed)?);
+            let founding = supervisor.data_dir.peers.founding.clone();
+            supervisor.attach_server = Some(listener.serve(attach_point.clone(), founding).map_err(socket_failed)?);
         }
         let start_gateway = |it| kafka::start(&roster, it, &attach_point, watermarks.clone(), security.clone());
         supervisor.gateway = kafka_listener.map(start_gateway).transpose()?;

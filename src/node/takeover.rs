@@ -1,7 +1,7 @@
 //! The options for the takeover of an engine beside a node.
 
 use super::Node;
-use crate::config::{Config, ConfigError, MemberRole, invalid};
+use crate::config::{Config, ConfigError, invalid};
 use crate::engine::{NodeTarget, TakeoverOptions};
 use crate::log::Reclaim;
 
@@ -25,7 +25,6 @@ impl Config {
 
 fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
     TakeoverOptions {
-        may_lead: config.own_member().is_none_or(|member| member.role == MemberRole::Voter),
         has_streams: config.engine.streams,
         keeps_records: config.log.reclaim != Reclaim::Oldest,
         ..TakeoverOptions::new(target, config.node_id(), config.first_reserved_shard().0, config.client_options())

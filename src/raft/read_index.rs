@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::effects::{Effects, ReadId};
 use super::{Raft, RoleState, quorum};
 use crate::limits::READ_INDEXES_WAITING_MAX;
-use crate::types::Index;
+use crate::types::{Index, NodeId, Term};
 
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
@@ -78,6 +78,14 @@ impl Raft {
         } else {
             leader.reads.waiting.push(read);
         }
+    }
+
+    /// As leader, returns a read index for a follower without a round, if the two nodes are a quorum. The follower was
+    /// in `term` after its read began, so neither node had helped to elect a later leader by then.
+    pub(crate) fn read_index_for(&self, follower: NodeId, term: Term) -> Option<Index> {
+        let RoleState::Leader(leader) = &self.state else { return None };
+        let is_quorum = quorum::reached_by_quorum(&self.members, |node| node == self.id || node == follower);
+        (is_quorum && term == self.vote.term && self.commit >= leader.noop_index).then_some(self.commit)
     }
 
     /// As leader, answers the reads whose round a quorum has echoed. The leader counts as having echoed every round.

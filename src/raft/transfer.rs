@@ -80,6 +80,12 @@ impl Raft {
         self.is_peer_alive(id, now) && !leader.followers.iter().any(is_stalled)
     }
 
+    /// As leader, returns whether this follower was heard within the election timeout and reports no impairment.
+    pub(crate) fn is_fit_follower(&self, id: NodeId, now: Time) -> bool {
+        let RoleState::Leader(leader) = &self.state else { return false };
+        self.is_peer_alive(id, now) && leader.followers.iter().any(|it| it.id == id && it.fitness == Fitness::Fit)
+    }
+
     /// As leader, returns whether a follower is alive and reports an impairment, such as a full log.
     pub fn has_impaired_follower(&self, now: Time) -> bool {
         let RoleState::Leader(leader) = &self.state else { return false };

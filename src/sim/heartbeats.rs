@@ -21,6 +21,11 @@ impl Plan {
         let random = &mut Random::new(self.seed ^ 0x6f6c_6465);
         random.chance(150_000) && random.below(self.nodes as u64) == node as u64
     }
+
+    /// Whether any node is of an older release.
+    pub(super) fn has_older_release(&self) -> bool {
+        (0..self.nodes).any(|node| self.is_older_release(node))
+    }
 }
 
 impl Environment {

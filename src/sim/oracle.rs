@@ -158,6 +158,10 @@ pub struct RunCounts {
     pub checkpoints: u64,
     /// Checkpoints that a node has fetched.
     pub fetched: u64,
+    /// Times that a node has passed the lead to the engine of another node.
+    pub passes: u64,
+    /// Reads that a takeover has confirmed.
+    pub confirmed: u64,
 }
 
 /// The observed state of the whole cluster.
@@ -210,6 +214,7 @@ impl Oracle {
             Ok(messages) => messages,
             Err(_) if wire::incarnation::decode(frame).is_ok() || FoundingNote::decode(frame).is_ok() => return,
             Err(_) if wire::repair::RepairMessage::decode(frame).is_ok() => return,
+            Err(_) if wire::engine::EngineMessage::decode(frame).is_ok() => return,
             Err(malformed) => {
                 return self.fail(format!("node {} sends a malformed frame: {malformed}", from + 1));
             }

@@ -19,7 +19,7 @@ use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
 use crate::io::pool::BufferPool;
 use crate::io::{Parker, PeerTransport};
-use crate::lane::{Lane, LaneOptions, Observer, StopReason};
+use crate::lane::{EngineEvent, Lane, LaneOptions, Observer, StopReason};
 use crate::log::record::RecordKind;
 use crate::log::{self, Log, OpenError, RepairNote};
 use crate::raft::effects::LostCommit;
@@ -90,6 +90,16 @@ impl Observer for SimObserver {
     fn speaks_version_4(&mut self, peer: NodeId) -> bool {
         let plan = &self.env.borrow().plan;
         !plan.is_older_release(self.node) && !plan.is_older_release(node_index(peer))
+    }
+
+    fn reads_engine_notes(&mut self, peer: NodeId) -> bool {
+        self.speaks_version_4(peer)
+    }
+
+    fn engine_event(&mut self, event: EngineEvent) {
+        let mut env = self.env.borrow_mut();
+        env.oracle.counts.passes += u64::from(matches!(event, EngineEvent::LeadPassed(..)));
+        env.record_event(self.node, TraceEvent::Engine { event });
     }
 
     fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
@@ -440,13 +450,13 @@ impl Simulator {
         if let Some(silence_ns) = plan.suspect_after_ns {
             lane.suspect_leaders_after(Duration::from_nanos(silence_ns));
         }
-        let env = &mut *self.env.borrow_mut();
         if plan.engine {
             let table = Arc::new(WatermarkTable::new(plan.shards));
             lane.serve_engine(Arc::clone(&table));
             self.watermark_tables[node] = Some(table);
-            self.engine.observe(env, node, None);
+            self.engine.observe(&mut self.env.borrow_mut(), node, None);
         }
+        let env = &mut *self.env.borrow_mut();
         for shard in (0..plan.shards).map(ShardId) {
             let status = lane.status(shard).expect("the shard lives in the lane");
             let before = lane.before(shard).expect("the shard lives in the lane").index;

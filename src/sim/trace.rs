@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::plan::Fault;
+use crate::lane::EngineEvent;
 use crate::raft::{Message, RoleChange};
 use crate::types::{Index, NodeId, ShardId, WriteSequence};
 
@@ -21,6 +22,8 @@ pub(super) enum TraceEvent {
     FaultInjected { fault: Fault },
     Flipped { segment: u64, offset: usize },
     Phase { name: &'static str },
+    Engine { event: EngineEvent },
+    Mishap { name: &'static str },
 }
 
 pub(super) struct Trace {
@@ -65,6 +68,8 @@ fn format_line(now_ns: u64, node: usize, note: &TraceEvent) -> String {
         TraceEvent::Stopped { why } => format!("stopped: {why}"),
         TraceEvent::FaultInjected { fault } => format!("fault injected: {fault:?}"),
         TraceEvent::Flipped { segment, offset } => format!("a bit flips in segment {segment} at byte {offset}"),
+        TraceEvent::Engine { event } => event.to_string(),
+        TraceEvent::Mishap { name } => format!("the engine {name}"),
         TraceEvent::Phase { name } => format!("phase: {name}"),
     };
     format!("{:>14.6} s  node {}  {what}", now_ns as f64 / 1e9, node + 1)

@@ -70,6 +70,7 @@ pub mod control;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod encoding;
 pub mod epochs;
+pub(crate) mod hints;
 pub mod replay;
 pub mod table;
 #[cfg(test)]

@@ -24,6 +24,7 @@ use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use crossbeam_utils::CachePadded;
 
 use super::epochs::{self, Registry, StreamPosition, StreamProgress};
+use super::hints::EngineHints;
 use super::{EPOCHS_KEPT, REGISTRY_SHARD};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 
@@ -45,6 +46,7 @@ pub struct WatermarkTable {
     has_damaged_checkpoint: AtomicBool,
     /// The number of lanes that cannot scan a stream, because an entry is damaged.
     stuck_scans: AtomicU32,
+    pub(crate) hints: CachePadded<EngineHints>,
 }
 
 /// The state of all registered streams, from one consistent view.
@@ -121,6 +123,7 @@ impl WatermarkTable {
             is_log_filling: CachePadded::default(),
             has_damaged_checkpoint: AtomicBool::new(false),
             stuck_scans: AtomicU32::new(0),
+            hints: CachePadded::default(),
         }
     }
 

@@ -14,7 +14,8 @@
 //!
 //! reply    0 magic             u32
 //!          4 code              u32  0 welcome, else the reason of an AttachRejection
-//!          8 detail            u64
+//!          8 detail            u64  of a welcome: the node's wire version in the low byte, and its history above;
+//!                                   0 before wire version 5
 //!         16 checkpoints            the path of the directory with the node's checkpoints
 //! ```
 //! Both ends are on one host, so numbers are in its byte order.
@@ -22,7 +23,8 @@
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
-use crate::types::{ClusterId, ShardId};
+use super::hello::Versions;
+use crate::types::{ClusterId, FoundingId, ShardId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"PLR1");
 const VERSION: u32 = 1;
@@ -49,6 +51,38 @@ pub struct AttachHello {
     pub submit_bytes: u64,
     /// Size of the completion ring in bytes.
     pub completion_bytes: u64,
+}
+
+/// A node's statement about itself in a welcome. A node of an earlier release states nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeGreeting {
+    pub(crate) wire_version: u8,
+    /// See [`history_of`]. 0 if the node does not know its founding yet.
+    pub(crate) history: u64,
+}
+
+/// Returns the number by which engines tell two foundings of a cluster apart. It has 56 bits, and is never 0.
+pub(crate) fn history_of(founding: FoundingId) -> u64 {
+    (founding.get() & u64::MAX >> 8).max(1)
+}
+
+impl NodeGreeting {
+    /// Returns the greeting of a node of this build.
+    pub(crate) fn new(founding: Option<FoundingId>) -> NodeGreeting {
+        NodeGreeting { wire_version: Versions::OWN.wire_max, history: founding.map_or(0, history_of) }
+    }
+
+    /// Returns a welcome without its path.
+    pub(crate) fn encode(&self) -> [u8; REPLY_BYTES] {
+        let detail = self.history << 8 | u64::from(self.wire_version);
+        bytemuck::cast(AttachReplyRow { magic: MAGIC, code: 0, detail })
+    }
+
+    /// Reads the greeting in a packet that [`decode_reply`] has accepted as a welcome.
+    pub(crate) fn of_welcome(packet: &[u8]) -> NodeGreeting {
+        let row: AttachReplyRow = bytemuck::pod_read_unaligned(&packet[..REPLY_BYTES]);
+        NodeGreeting { wire_version: row.detail as u8, history: row.detail >> 8 }
+    }
 }
 
 /// Reason why a node rejects an attachment.
@@ -226,5 +260,9 @@ mod tests {
         }
         let welcome = [&encode_reply(Ok(()))[..], b"/checkpoints"].concat();
         assert_eq!(decode_reply(&welcome), Ok(Ok(&b"/checkpoints"[..])));
+        assert_eq!(NodeGreeting::of_welcome(&welcome), NodeGreeting::default());
+        let greeting = NodeGreeting::new(FoundingId::new(u64::MAX));
+        assert_eq!(decode_reply(&greeting.encode()), Ok(Ok(&[][..])));
+        assert_eq!(NodeGreeting::of_welcome(&greeting.encode()), greeting);
     }
 }

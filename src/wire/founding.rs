@@ -73,6 +73,8 @@ pub(crate) struct SavedFounding {
     pub(crate) exists: bool,
     /// Peers that have read log format 3 when they connected last.
     pub(crate) rewrite_readers: NodeSet,
+    /// Whether an engine of the cluster has ever held a lease.
+    pub(crate) has_takeover: bool,
 }
 
 /// A node's knowledge of its cluster's founding. All lanes of the node share it.
@@ -94,6 +96,8 @@ pub struct FoundingState {
     pub(crate) recipients: NodeSet,
     /// Peers that have connected to this process, and do not read log format 3.
     pub(crate) older_formats: NodeSet,
+    /// Peers whose build knows the leases of engines.
+    pub(crate) lease_readers: NodeSet,
 }
 
 impl FoundingState {
@@ -172,6 +176,10 @@ impl FoundingState {
         self.recipients = self.recipients.without(peer);
         if extensions.shape != 0 {
             self.recipients.insert(peer);
+        }
+        self.lease_readers = self.lease_readers.without(peer);
+        if extensions.versions.wire_max >= super::engine::LEASES_SINCE {
+            self.lease_readers.insert(peer);
         }
         let (joined, left) = if extensions.versions.format_max >= REWRITTEN_LOG_VERSION {
             (&mut self.saved.rewrite_readers, &mut self.older_formats)

@@ -57,6 +57,8 @@ pub enum FrameKind {
     Relay = 17,
     /// A request for the copy of a damaged entry, or that copy: `wire/repair.rs`.
     Repair = 20,
+    /// The state of the engine beside a node, or a read index for that engine: [`super::engine`].
+    Engine = 21,
 }
 
 impl FrameKind {
@@ -70,6 +72,7 @@ impl FrameKind {
                 | FrameKind::Heartbeat
                 | FrameKind::Relay
                 | FrameKind::Repair
+                | FrameKind::Engine
         )
     }
 
@@ -89,6 +92,7 @@ impl FrameKind {
             12 => FrameKind::Heartbeat,
             17 => FrameKind::Relay,
             20 => FrameKind::Repair,
+            21 => FrameKind::Engine,
             _ => return Err(DecodeError::Field("kind")),
         })
     }

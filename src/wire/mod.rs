@@ -7,7 +7,7 @@
 //!           4 len_bytes   u32  of the whole frame
 //!           8 kind        u8   1 hello, 2 welcome, 3 reject, 4 peer, 5 request, 6 reply, 7 rdma handshake,
 //!                            8 piece request, 9 piece reply, 10 incarnation, 11 founding, 12 heartbeat, 17 relay,
-//!                            20 repair
+//!                            20 repair, 21 engine
 //!           9 version     u8   of this layout: 1. Greetings state the wire versions of the sender
 //!          10 count       u16  messages in the table
 //!          12 reserved    16 B 0
@@ -20,6 +20,7 @@ pub mod attach;
 pub mod checkpoint;
 pub mod client;
 pub mod datagram;
+pub mod engine;
 pub mod ethernet;
 pub mod founding;
 pub mod frame;

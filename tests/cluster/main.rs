@@ -41,6 +41,7 @@ mod stop;
 mod support;
 mod survivors;
 mod system_calls;
+mod takeover;
 mod traffic;
 
 use std::path::Path;

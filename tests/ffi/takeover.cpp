@@ -7,6 +7,7 @@
 #include <plimsoll/takeover.hpp>
 
 #include <atomic>
+#include <cstddef>
 #include <cstdlib>
 #include <fstream>
 #include <functional>
@@ -93,6 +94,7 @@ class Journal : public plimsoll::Engine {
         CHECK(fails_with(PLIMSOLL_REENTERED, "callback", [&] { takeover.wait(stamp); }));
         CHECK(fails_with(PLIMSOLL_REENTERED, "callback", [&] { takeover.wait_until_leading(1s); }));
         CHECK(fails_with(PLIMSOLL_REENTERED, "callback", [&] { takeover.stop(); }));
+        CHECK(fails_with(PLIMSOLL_REENTERED, "callback", [&] { CHECK(takeover.confirm_read(1s)); }));
         CHECK(plimsoll_takeover_close(takeover.get()) == PLIMSOLL_REENTERED);
     }
 
@@ -147,6 +149,7 @@ void null_pointers_are_rejected() {
              plimsoll_takeover_wait_for_log(nullptr, stamp, 0, &fate),
              plimsoll_takeover_submit_epoch(nullptr, &number),
              plimsoll_takeover_leading(nullptr, 0, &number),
+             plimsoll_takeover_confirm_read(nullptr, 0),
              plimsoll_takeover_leader(nullptr, &number),
              plimsoll_takeover_applied(nullptr, &stamp),
              plimsoll_takeover_caught_up(nullptr, &flag),
@@ -183,7 +186,19 @@ void invalid_options_and_engines_are_rejected(const plimsoll::Node &node) {
     CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "apply", start));
     engine.apply = [](void * /*context*/, const plimsoll_safe_record * /*record*/) -> const char * { return nullptr; };
     CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "no_checkpoints", start));
+    engine.load = [](void * /*context*/, const char * /*directory*/) -> const char * { return nullptr; };
+    engine.prepare_save = [](void * /*context*/, void ** /*view*/) -> const char * { return nullptr; };
+    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "write_view", start));
+    // The structure of an earlier header ends before this callback.
+    engine.size_bytes = offsetof(plimsoll_engine, prepare_save);
+    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "no_checkpoints", start));
     CHECK(plimsoll_takeover_close(takeover) == PLIMSOLL_OK);
+
+    options = plimsoll::takeover_options();
+    options.timeout_ms = 1;
+    CHECK(fails_with(PLIMSOLL_CONFIG, "timeout", [&] { const plimsoll::Takeover refused(node, options); }));
+    options.size_bytes = offsetof(plimsoll_takeover_options, timeout_ms);
+    const plimsoll::Takeover accepted(node, options);
 }
 
 void invalid_submits_are_rejected(plimsoll::Takeover &takeover, uint32_t epoch) {
@@ -226,7 +241,9 @@ std::string records_are_applied_in_the_order_of_submits(const plimsoll::Node &no
     CHECK(journal.takeover.try_submit(1, epoch, {"jo", "", "ined"}, stamp) == PLIMSOLL_OK);
     CHECK(journal.takeover.wait_for_log(stamp) == PLIMSOLL_FATE_SAFE);
     CHECK(journal.takeover.fate(stamp) == PLIMSOLL_FATE_PENDING && journal.takeover.wait(stamp, 1ms) == PLIMSOLL_FATE_PENDING);
+    CHECK(!journal.takeover.confirm_read(50ms));
     journal.is_blocked = false;
+    CHECK(journal.takeover.confirm_read(100s) && journal.text() == "1:joined,");
     stamp = journal.commit(0, epoch, "waits");
     CHECK(order_of(journal.takeover.applied()) >= order_of(stamp));
     submit_while_a_thread_ends(journal, epoch);
@@ -240,6 +257,51 @@ std::string records_are_applied_in_the_order_of_submits(const plimsoll::Node &no
     CHECK(journal.takeover.fate(stamp) == PLIMSOLL_FATE_SAFE && !journal.takeover.submit(0, epoch, "late"));
     CHECK(journal.leads == 1 && journal.stops == 1 && journal.losses == 0 && !journal.takeover.failure());
     return journal.text();
+}
+
+// An engine whose table, a count of records, survives its takeover.
+class DurableCount : public plimsoll::Engine {
+  public:
+    std::atomic<int> count{0};
+    std::atomic<int> loads{0};
+    std::atomic<int> pinned{0};
+    std::atomic<bool> may_write{false};
+
+  private:
+    void apply(const plimsoll_safe_record & /*record*/) override { count++; }
+    std::optional<plimsoll_bookmark> last_bookmark() override { return bookmark_; }
+    void store_bookmark(plimsoll_bookmark bookmark) override { bookmark_ = bookmark; }
+    void load(const std::optional<std::string> & /*directory*/) override { loads++; }
+
+    plimsoll::PinnedView prepare_save() override {
+        pinned++;
+        return [this](const std::string & /*directory*/) {
+            await([&] { return may_write.load(); });
+            throw std::runtime_error("the view has no room");
+        };
+    }
+
+    plimsoll_bookmark bookmark_{};
+};
+
+void durable_engine_continues_and_pins_views(const plimsoll::Node &node) {
+    DurableCount engine;
+    for (int start = 1; start <= 2; start++) {
+        plimsoll::Takeover takeover(node);
+        takeover.start(engine);
+        const uint32_t epoch = takeover.wait_until_leading(std::chrono::microseconds::max()).value();
+        if (start == 2) {
+            takeover.request_checkpoint();
+            await([&] { return engine.pinned > 0; });
+        }
+        const int before = engine.count;
+        CHECK(start == 1 || before == 1);
+        CHECK(takeover.wait(takeover.submit(0, epoch, "durable").value()) == PLIMSOLL_FATE_SAFE);
+        CHECK(engine.count == before + 1 && engine.loads == 1);
+        engine.count = 1;
+        engine.may_write = start == 2;
+        if (start == 2) await([&] { return takeover.failure().value_or("").find("the view has no room") != std::string::npos; });
+    }
 }
 
 void next_engine_loads_the_checkpoint_and_fails_with_its_reason(const char *config, const std::string &text) {
@@ -300,6 +362,7 @@ int main(int argc, char **argv) try {
         const std::string text = records_are_applied_in_the_order_of_submits(node);
         CHECK(text == "1:joined,0:waits,1:first,0:last,1:pending,");
         next_engine_loads_the_checkpoint_and_fails_with_its_reason(argv[2], text);
+        durable_engine_continues_and_pins_views(node);
     }
     leadership_moves_on_request(argv + 3);
     return 0;

@@ -390,6 +390,8 @@ class Replication {
         options.first_leader = static_cast<uint32_t>(parts.preferred + 1);
         // The first election takes up to two timeouts.
         options.first_leader_wait_ms = first_leader_wait_ms + 2 * settings.timeout_ms();
+        // `apply` waits for Mako's workers without a bound, and Mako's leader cannot survive its replacement.
+        options.timeout_ms = UINT32_MAX;
         options.no_checkpoints = !settings.has_snapshots;
         if (plimsoll_takeover_open(parts.node, &options, &parts.takeover) == PLIMSOLL_OK) return parts;
         why = last_error();

@@ -43,6 +43,9 @@ struct Arguments {
     /// Restricts the run, as printed by --shrink
     #[arg(long, value_parser = parse_bounds, default_value = "0:0:0:0")]
     bounds: Bounds,
+    /// Runs only the seeds whose engines use the takeover
+    #[arg(long)]
+    takeovers: bool,
     /// Continues after a violation
     #[arg(long)]
     keep_going: bool,
@@ -123,6 +126,8 @@ impl Totals {
         all.restarts += one.restarts;
         all.checkpoints += one.checkpoints;
         all.fetched += one.fetched;
+        all.passes += one.passes;
+        all.confirmed += one.confirmed;
         self.hash = mix(self.hash ^ run.hash);
     }
 
@@ -152,6 +157,8 @@ impl Totals {
             ("closed epochs", counts.epochs, seconds / 50),
             ("dead threads of engines", counts.deaths, seconds / 50),
             ("epochs cut after a thread's death", counts.cuts, seconds / 200),
+            ("leads passed between engines", counts.passes, seconds / 500),
+            ("confirmed reads of engines", counts.confirmed, seconds / 50),
         ];
         // Seven seeds of ten have short logs, and few of those have an engine that must save checkpoints.
         let of_short_logs = [
@@ -173,6 +180,7 @@ impl Totals {
             self.counts;
         let RunCounts { disk_stops, rollbacks, datagrams, repaired, sessions, reads_back, flips, repairs, .. } =
             self.counts;
+        let RunCounts { passes, confirmed, .. } = self.counts;
         let RunCounts {
             replayed,
             dead,
@@ -202,6 +210,7 @@ impl Totals {
                 "dead": dead, "epochs": epochs, "deaths": deaths, "cuts": cuts, "ratio": ratio, "drops": drops, "restarts": restarts,
                 "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
+                "passes": passes, "confirmed": confirmed,
             });
             println!("{all}");
         } else {
@@ -212,7 +221,8 @@ impl Totals {
                  {faults} faults, {crashes} crashes, {disk_stops} failed disks, {rollbacks} rollbacks, {changes} changes of members, {refused} refused commands, {replacements} replaced disks, {reads_back} disk \
                  reads; {datagrams} datagrams, {repaired} retransmitted fragments, {sessions} reconnected sessions; \
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
-                 {cuts} epochs cut for them; logs dropped entries {drops} times and began again {restarts} times, \
+                 {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads; \
+                 logs dropped entries {drops} times and began again {restarts} times, \
                  {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs; hash {hash}",
                 self.seeds,
                 self.violations,
@@ -290,6 +300,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let mut histories = Vec::new();
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
+    let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -303,7 +314,7 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0);
+    let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !arguments.takeovers);
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
     }

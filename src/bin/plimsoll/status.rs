@@ -36,6 +36,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     } else {
         print_line(&format!("{overview}"));
         overview.problems().iter().for_each(|problem| print_line(&format!("- {problem}")));
+        if let Some(engines) = overview.describe_engines() {
+            print_line(&format!("\n{engines}"));
+        }
         print_line(&format!("\n{}", as_table(&overview, shards.map(ShardId))));
     }
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
@@ -56,7 +59,7 @@ fn as_json(overview: &Overview, shards: impl Iterator<Item = ShardId>) -> String
             Err(error) => json!({ "node": node.node.0, "shard": shard.0, "error": error.to_string() }),
         }
     });
-    json!({
+    let mut all = json!({
         "verdict": overview.to_string(),
         "is_well": overview.is_well(),
         "is_served": overview.unserved().is_empty(),
@@ -64,8 +67,12 @@ fn as_json(overview: &Overview, shards: impl Iterator<Item = ShardId>) -> String
         "problems": overview.problems(),
         "findings": overview.findings().iter().map(finding_as_json).collect::<Vec<_>>(),
         "shards": rows.collect::<Vec<_>>(),
-    })
-    .to_string()
+    });
+    let engines = overview.engines();
+    if !engines.is_empty() {
+        all["engines"] = engines.iter().map(|(node, state)| json!({ "node": node.0, "state": state.name() })).collect();
+    }
+    all.to_string()
 }
 
 fn finding_as_json(finding: &ClusterProblem) -> serde_json::Value {

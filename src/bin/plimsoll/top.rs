@@ -47,6 +47,9 @@ fn picture(before: &Overview, after: &Overview) -> String {
     for node in after.activity_since(before) {
         picture += &if node.answers { row(&node) } else { format!("\n{:>4} does not answer", node.node) };
     }
+    if let Some(engines) = after.describe_engines() {
+        picture += &format!("\n{engines}");
+    }
     for problem in after.problems() {
         picture += &format!("\n- {problem}");
     }

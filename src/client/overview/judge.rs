@@ -1,6 +1,7 @@
 //! Turns the answers of all nodes into evidence for [`assess`], and its verdict into text.
 
 use core::fmt;
+use std::collections::BTreeMap;
 use std::io;
 
 use super::{NodeOverview, Overview};
@@ -8,6 +9,7 @@ use crate::client::ClientError;
 use crate::health::{Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess};
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::Symptom;
+use crate::wire::engine::EngineState;
 
 /// One kind of problem of a cluster, for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +83,23 @@ impl Overview {
     /// Returns how many more voters may fail in every shard. `None` if a shard does not commit, or no leader answers.
     pub fn spare_voters(&self) -> Option<usize> {
         self.verdict.spare_voters().filter(|_| self.unserved.is_empty())
+    }
+
+    /// Returns the state of the engine beside each node that tells it. Empty if the cluster has never had a takeover,
+    /// or shard 0 was not requested.
+    pub fn engines(&self) -> BTreeMap<NodeId, EngineState> {
+        let answering = self.nodes.iter().filter_map(|node| self.witness(node, ShardId(0)));
+        let reports = answering.filter_map(|witness| Some((witness.node, witness.report?)));
+        let telling = reports.filter(|(_, report)| report.has(Symptom::HasTakeover));
+        telling.map(|(node, report)| (node, report.engines.state_of(node))).collect()
+    }
+
+    /// Returns a line with the state of each engine. `None` if [`Overview::engines`] is empty.
+    pub fn describe_engines(&self) -> Option<String> {
+        let engines = self.engines();
+        let state = |node: NodeId| engines.get(&node).map_or("unknown", |state| state.name());
+        let parts: Vec<String> = self.nodes.iter().map(|it| format!("node {} {}", it.node, state(it.node))).collect();
+        (!engines.is_empty()).then(|| format!("engines: {}", parts.join(", ")))
     }
 
     /// Returns each kind of problem, the most urgent first. [`Overview::problems`] has the same as text.

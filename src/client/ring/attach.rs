@@ -18,11 +18,12 @@ use rustix::net::{
 use super::AttachOptions;
 use crate::os::fork;
 use crate::os::reactor::Waker;
+use crate::os::socket_holder::SocketHolder;
 use crate::ring::attach::{AttachError, AttachPoint, AttachedRings};
 use crate::ring::doorbell::Doorbell;
 use crate::ring::transport::AttachGuard;
 use crate::ring::{EngineEnd, shared};
-use crate::wire::attach::{AttachHello, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
+use crate::wire::attach::{AttachHello, NodeGreeting, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -38,7 +39,17 @@ pub(super) enum AttachTarget {
 #[derive(Debug)]
 pub(super) enum LaneConnection {
     Embedded { waker: Waker, _guard: AttachGuard, checkpoints: PathBuf },
-    Socket { socket: OwnedFd, event: OwnedFd, checkpoints: PathBuf },
+    Socket { socket: NodeSocket, event: OwnedFd, checkpoints: PathBuf, greeting: NodeGreeting },
+}
+
+/// The socket whose end tells the node that an attachment has ended.
+#[derive(Debug)]
+pub(super) enum NodeSocket {
+    Own(OwnedFd),
+    /// A thread holds the socket, so that it closes before a killed process has freed its memory.
+    Held {
+        _holder: SocketHolder,
+    },
 }
 
 impl AttachTarget {
@@ -92,6 +103,7 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
         Ok(path) => PathBuf::from(OsStr::from_bytes(path)),
         Err(rejection) => return Ok(Err(rejection)),
     };
+    let greeting = NodeGreeting::of_welcome(&packet);
     let mut descriptors = control.drain().filter_map(|message| match message {
         RecvAncillaryMessage::ScmRights(descriptors) => Some(descriptors),
         _ => None,
@@ -106,7 +118,7 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
     if let Some(doorbell) = descriptors.next() {
         end.use_doorbell(Doorbell::new(shared::open(&doorbell, Doorbell::SIZES)?));
     }
-    Ok(Ok((end, LaneConnection::Socket { socket, event, checkpoints })))
+    Ok(Ok((end, LaneConnection::Socket { socket: NodeSocket::Own(socket), event, checkpoints, greeting })))
 }
 
 /// Makes a blocking call on a socket, and repeats it with the remaining time after a signal. The kernel never restarts
@@ -147,10 +159,31 @@ impl LaneConnection {
         checkpoints
     }
 
+    /// Returns the node's statement about itself. A node in this process states no history, because it cannot be
+    /// replaced.
+    pub(super) fn greeting(&self) -> NodeGreeting {
+        match self {
+            LaneConnection::Embedded { .. } => NodeGreeting::new(None),
+            LaneConnection::Socket { greeting, .. } => *greeting,
+        }
+    }
+
+    /// Moves the socket to a thread of its own. [`LaneConnection::is_hung_up`] notices nothing afterwards.
+    pub(super) fn move_to_holder(&mut self) -> io::Result<()> {
+        if let LaneConnection::Socket { socket, .. } = self
+            && let NodeSocket::Own(own) = socket
+        {
+            let holder = SocketHolder::start(|_| {})?;
+            holder.hold(&*own, 0)?;
+            *socket = NodeSocket::Held { _holder: holder };
+        }
+        Ok(())
+    }
+
     /// Whether the node's process has ended. The node sends nothing more, so anything readable on the socket is its
     /// end.
     pub(super) fn is_hung_up(&self) -> bool {
-        let LaneConnection::Socket { socket, .. } = self else { return false };
+        let LaneConnection::Socket { socket: NodeSocket::Own(socket), .. } = self else { return false };
         let mut byte = [0; 1];
         !matches!(
             net::recv(socket, &mut byte, RecvFlags::DONTWAIT | RecvFlags::PEEK),

@@ -1,15 +1,19 @@
-//! Attachments for a takeover: a wait for several rings, and notices of idle streams.
+//! Attachments for a takeover: a wait for several rings, notices of idle streams, and the lease.
 
 use core::time::Duration;
+use std::io;
 
+use super::attach::AttachTarget;
 use super::wait::{self, ThreadWaker, WakeSignal};
 use super::{Attachment, RingError};
 use crate::client::RequestId;
 use crate::ring::attach::AttachError;
 use crate::types::{ShardId, Stamp};
-use crate::wire::client::Request;
+use crate::wire::attach::NodeGreeting;
+use crate::wire::client::{LeaseRequest, Request};
+use crate::wire::engine::LEASES_SINCE;
 
-/// Attachments to the first shards, which one thread uses.
+/// Attachments that one thread uses. The first ones are to the first shards.
 #[derive(Debug)]
 pub(crate) struct RingGroup {
     rings: Vec<Attachment>,
@@ -20,6 +24,54 @@ impl Attachment {
     /// Promises that no record up to `stamp` follows. The node rejects that behind a rejected record.
     pub(crate) fn report_idle(&mut self, stamp: Stamp) -> Result<RequestId, RingError> {
         self.send_request(|request, shard| Request::Idle { request, shard, stamp })
+    }
+
+    /// Begins or renews the engine's lease.
+    pub(crate) fn lease(&mut self, lease: LeaseRequest) -> Result<RequestId, RingError> {
+        self.send_request(|request, shard| Request::Lease { request, shard, lease })
+    }
+
+    /// Requests a read index, also on a follower.
+    pub(crate) fn confirm(&mut self, token: u64) -> Result<RequestId, RingError> {
+        self.send_request(|request, shard| Request::Confirm { request, shard, token })
+    }
+
+    /// Lets the node notice a kill of this process before the process has freed its memory. The attachment then does
+    /// not notice a kill of the node.
+    pub(crate) fn close_first(&mut self) -> io::Result<()> {
+        self.connection.as_mut().map_or(Ok(()), |connection| connection.move_to_holder())
+    }
+
+    /// Whether the node knows leases and confirmed reads, and states its history.
+    pub(crate) fn has_leases(&self) -> bool {
+        self.greeting().wire_version >= LEASES_SINCE
+    }
+
+    pub(super) fn greeting(&self) -> NodeGreeting {
+        self.connection.as_ref().map(|connection| connection.greeting()).unwrap_or_default()
+    }
+
+    /// Ends the attachment unless its node has this history. 0 accepts every node.
+    ///
+    /// # Errors
+    /// Of the kind `InvalidData` if the node has another history.
+    pub(super) fn require_history(&mut self, history: u64) -> Result<(), AttachError> {
+        let found = self.greeting().history;
+        let is_replaceable = matches!(self.target, AttachTarget::Socket(_));
+        if history == 0 || found == history || !is_replaceable || !self.has_leases() {
+            return Ok(());
+        }
+        let error = if found == 0 {
+            io::Error::new(io::ErrorKind::NotConnected, "it has lost its data, and has not joined a cluster yet")
+        } else {
+            let why = format!(
+                "it has history {found:014x}, but the tables have history {history:014x}: the cluster was founded anew \
+                 or restored. Start the engine again, so that it loads the cluster's tables"
+            );
+            io::Error::new(io::ErrorKind::InvalidData, why)
+        };
+        self.mark_ended(error.to_string());
+        Err(AttachError::System { action: "cannot continue with the node".to_owned(), error })
     }
 
     /// Allocates the memory for this number of outstanding requests.
@@ -60,11 +112,13 @@ impl RingGroup {
         self.rings.iter().any(Attachment::has_ended)
     }
 
-    /// Ends all attachments and attaches again. No reply to an earlier request follows.
-    pub(crate) fn reattach(&mut self) -> Result<(), AttachError> {
+    /// Ends all attachments and attaches again. No reply to an earlier request follows. Fails unless the node has
+    /// `history`, or that is 0.
+    pub(crate) fn reattach(&mut self, history: u64) -> Result<(), AttachError> {
         for ring in &mut self.rings {
             ring.mark_ended("another attachment has ended".to_owned());
             ring.reattach()?;
+            ring.require_history(history)?;
             ring.poll(|_| {});
         }
         self.signal.set_ring(self.rings.first());

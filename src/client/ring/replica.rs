@@ -8,14 +8,14 @@ use super::stream::ReadError;
 use super::tail::TailReader;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
+use crate::client::RequestId;
 use crate::client::records::CommittedItem;
 use crate::ring::attach::AttachError;
 use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
-
-/// The longest sleep of [`Replica::await_first_entry`].
-const FIRST_ENTRY_PAUSE: Duration = Duration::from_millis(20);
+use crate::wire::attach::history_of;
+use crate::wire::client::{Reply, Request, decode_founding};
 
 /// A replica of an engine's tables: reads all streams on one node and returns the records that may be replayed.
 ///
@@ -63,6 +63,10 @@ pub struct Replica {
     is_resumed_too_old: bool,
     /// The watermark at the last successful poll. That of a checkpoint may cover records that it still defers.
     watermark: Stamp,
+    /// The history of the cluster whose records were read. 0 until the node knows it.
+    history: u64,
+    /// The request for the founding on the first ring.
+    history_request: Option<RequestId>,
 }
 
 #[derive(Debug)]
@@ -85,6 +89,7 @@ impl Replica {
         let readers = rings.iter().map(|ring| ShardReader::new(ring, Index(1))).collect();
         let signal = WakeSignal::new(rings.first());
         let replay = ReplayQueue::new(bytes_max);
+        let history = rings.first().map_or(0, |ring| ring.greeting().history);
         Replica {
             rings,
             readers,
@@ -94,6 +99,8 @@ impl Replica {
             resumed: None,
             is_resumed_too_old: false,
             watermark: Stamp::ZERO,
+            history,
+            history_request: None,
         }
     }
 
@@ -137,28 +144,24 @@ impl Replica {
         Ok(Some(checkpoint))
     }
 
-    /// Waits until the log of the first shard shows whether a replay without a checkpoint is possible: it has its first
-    /// entry, or has dropped records. In the second case, polls return [`ReadError::Compacted`]. Returns false then, or
-    /// when `gives_up` returns true. Call it before the first poll. It consumes no record.
-    pub(crate) fn await_first_entry(&mut self, gives_up: impl Fn() -> bool) -> bool {
-        while !gives_up() {
-            let (ring, reader) = (&mut self.rings[0], &mut self.readers[0]);
-            match reader.poll(ring, &mut ReplayQueue::new(self.bytes_max)) {
-                Err(ReadError::Compacted { .. }) => return false,
-                Ok(()) if reader.tail.cursor.position() == Index(1) => {}
-                // The next poll reports any other error again.
-                _ => {
-                    *reader = ShardReader::new(ring, Index(1));
-                    return true;
-                }
+    /// Returns whether a replay without a checkpoint is possible, once the log of the first shard shows it: it has its
+    /// first entry, or has dropped records. In the second case, polls return [`ReadError::Compacted`]. Otherwise waits
+    /// for at most `timeout`. Call it before the first poll. It consumes no record.
+    pub(crate) fn has_first_entry(&mut self, timeout: Duration) -> Option<bool> {
+        self.receive();
+        let (ring, reader) = (&mut self.rings[0], &mut self.readers[0]);
+        match reader.poll(ring, &mut ReplayQueue::new(self.bytes_max)) {
+            Err(ReadError::Compacted { .. }) => Some(false),
+            Ok(()) if reader.tail.cursor.position() == Index(1) => {
+                wait::wait(&mut self.rings[..1], Some(&self.signal), timeout);
+                None
             }
-            if !ring.has_ended() {
-                wait::wait(&mut self.rings[..1], Some(&self.signal), FIRST_ENTRY_PAUSE);
-            } else if self.reattach().is_err() {
-                std::thread::sleep(FIRST_ENTRY_PAUSE);
+            // The next poll reports any other error again.
+            _ => {
+                *reader = ShardReader::new(ring, Index(1));
+                Some(true)
             }
         }
-        false
     }
 
     pub(crate) fn checkpoints(&self) -> io::Result<CheckpointStore> {
@@ -181,11 +184,11 @@ impl Replica {
     }
 
     /// Reads committed records into the replay queue, which the caller drains. Sets `read` to the last entry of each
-    /// shard that was read.
+    /// shard that the queue knows.
     pub(crate) fn read(&mut self, read: &mut Vec<Index>) -> Result<&mut ReplayQueue, ReadError> {
         self.poll_rings()?;
         read.clear();
-        read.extend(self.readers.iter().map(|reader| reader.tail.cursor.position().previous()));
+        read.extend(self.readers.iter().map(|reader| reader.resumes_at.previous()));
         Ok(&mut self.replay)
     }
 
@@ -194,7 +197,38 @@ impl Replica {
         self.rings.iter().any(Attachment::has_ended)
     }
 
+    /// The history of the cluster whose records were read. 0 until the node knows it.
+    pub(crate) fn history(&self) -> u64 {
+        self.history
+    }
+
+    /// Whether the node tells its history. A node of an earlier release does not.
+    pub(crate) fn learns_history(&self) -> bool {
+        self.rings.first().is_some_and(Attachment::has_leases)
+    }
+
+    /// Passes the replies of all rings to their readers, and asks for the history until it is known.
+    pub(crate) fn receive(&mut self) {
+        for (at, (ring, reader)) in self.rings.iter_mut().zip(&mut self.readers).enumerate() {
+            ring.poll(|reply| {
+                let (Reply::Records { request, .. } | Reply::Outcome { request, .. }) = reply else { return };
+                if at > 0 || self.history_request.take_if(|asked| asked.0 == request).is_none() {
+                    reader.tail.handle_reply(&reply);
+                } else if let Reply::Records { records, .. } = reply {
+                    self.history = decode_founding(records).map_or(0, history_of);
+                }
+            });
+            reader.is_end_reported = ring.end_reason.is_some();
+        }
+        if self.history == 0 && self.history_request.is_none() && self.learns_history() {
+            // If the ring is full or has ended, the next call retries.
+            self.history_request =
+                self.rings[0].send_request(|request, shard| Request::Founding { request, shard }).ok();
+        }
+    }
+
     fn poll_rings(&mut self) -> Result<(), ReadError> {
+        self.receive();
         for (ring, reader) in self.rings.iter_mut().zip(&mut self.readers) {
             reader.poll(ring, &mut self.replay).inspect_err(|error| {
                 self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. });
@@ -238,8 +272,15 @@ impl Replica {
     }
 
     /// Attaches again after the node has restarted, and continues at the same position.
+    ///
+    /// # Errors
+    /// If the node does not answer, or does not know its cluster yet: call it again later. An [`AttachError::System`]
+    /// of the kind `InvalidData` is final: the cluster was founded anew or restored, and has other records.
     pub fn reattach(&mut self) -> Result<(), AttachError> {
-        let attached = self.rings.iter_mut().try_for_each(Attachment::reattach);
+        let attached = self
+            .rings
+            .iter_mut()
+            .try_for_each(|ring| if ring.reattach_if_ended()? { ring.require_history(self.history) } else { Ok(()) });
         // Even after an error, since the first ring may be new.
         self.signal.set_ring(self.rings.first());
         for (ring, reader) in self.rings.iter().zip(&mut self.readers) {
@@ -273,12 +314,8 @@ impl ShardReader {
     }
 
     fn poll(&mut self, ring: &mut Attachment, replay: &mut ReplayQueue) -> Result<(), ReadError> {
-        let ShardReader { tail, resumes_at, deferred, is_end_reported } = self;
+        let ShardReader { tail, resumes_at, deferred, .. } = self;
         let shard = ring.options.shard;
-        ring.poll(|reply| {
-            tail.handle_reply(&reply);
-        });
-        *is_end_reported = ring.end_reason.is_some();
         if let Some((control, payload)) = deferred.take() {
             if replay.push(shard, &control, &payload).is_err() {
                 *deferred = Some((control, payload));

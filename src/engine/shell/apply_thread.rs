@@ -1,72 +1,172 @@
 //! The thread that connects an [`Applier`] to the node's log and checkpoints.
 
 use core::time::Duration;
-use std::io;
 use std::thread::JoinHandle;
 
-use super::leadership_thread::{NODE_ENDED, REATTACH_PAUSE};
-use super::options::NodeTarget;
+use super::leadership_thread::NODE_ENDED;
+use super::options::{ATTACH_PAUSE, NodeTarget};
+use super::retries::RetryLog;
 use super::{SharedTakeover, spawn};
+use crate::checkpoint::{Checkpoint, CheckpointWriter};
 use crate::client::ring::{ReadError, Replica};
-use crate::engine::Engine;
-use crate::engine::applier::Applier;
-use crate::engine::ledger::lock;
+use crate::engine::applier::{Applier, DueSave};
+use crate::engine::ledger::{ApplierTask, lock};
+use crate::engine::{Engine, PinnedView};
+use crate::logging::log_info;
 use crate::types::{Index, ShardId, Stamp, Time};
 
 /// The longest sleep.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Time for the node to notice a checkpoint, and for the takeover to see the space that it has freed.
-const CHECKPOINT_PAUSE: Duration = Duration::from_millis(200);
-
 /// The pause between two looks for a checkpoint that the node fetches.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause between two looks for the node's answer about its history.
+const HISTORY_PAUSE: Duration = Duration::from_millis(2);
 
 /// Time for the node to replace a checkpoint that cannot be read.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct ApplyThread<'a, E> {
     shared: &'a SharedTakeover,
+    /// Declared before the engine, whose view it may use.
+    saving: SavingThread,
     replica: Replica,
     applier: Applier<E>,
     read: Vec<Index>,
-    /// The thread that makes a checkpoint durable.
-    saving: Option<JoinHandle<io::Result<()>>>,
+    /// The history that the ledger knows.
+    history: u64,
     /// Since when the needed checkpoint cannot be read.
     unreadable_since: Option<Time>,
+    retries: RetryLog,
+}
+
+/// The thread that writes a pinned view, and makes a checkpoint durable. Dropping it waits for that thread.
+#[derive(Default)]
+struct SavingThread(Option<JoinHandle<Result<(), String>>>);
+
+impl SavingThread {
+    fn start(&mut self, writer: CheckpointWriter, view: Option<PinnedView>) -> Result<(), String> {
+        self.0 = Some(spawn("engine-save", move || {
+            if let Some(view) = view {
+                view.write(writer.path())
+                    .map_err(|error| format!("the engine cannot write its pinned view: {error}"))?;
+            }
+            writer.save().map(drop).map_err(|error| format!("cannot finish a checkpoint: {error}"))
+        })?);
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), String> {
+        self.0.take().map_or(Ok(()), |thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    }
+}
+
+impl Drop for SavingThread {
+    fn drop(&mut self) {
+        // The takeover has failed for another reason already.
+        drop(self.0.take().map(JoinHandle::join));
+    }
 }
 
 impl<E: Engine> ApplyThread<'_, E> {
     pub(super) fn new(shared: &SharedTakeover, replica: Replica, engine: E) -> ApplyThread<'_, E> {
-        let applier = Applier::new(engine, shared.options.streams);
-        ApplyThread { shared, replica, applier, read: Vec::new(), saving: None, unreadable_since: None }
+        ApplyThread {
+            shared,
+            saving: SavingThread::default(),
+            replica,
+            applier: Applier::new(engine, &shared.options.for_leadership()),
+            read: Vec::new(),
+            history: 0,
+            unreadable_since: None,
+            retries: RetryLog::default(),
+        }
     }
 
     pub(super) fn run(mut self) -> Result<(), String> {
         let shared = self.shared;
-        // Without a readable checkpoint, the log may still have all records.
-        let checkpoint = if shared.options.checkpoints { self.replica.resume().ok().flatten() } else { None };
-        let has_nothing_to_apply = || shared.final_watermark.get() == Some(&Stamp::ZERO);
-        let gives_up = || shared.failure.get().is_some() || shared.is_overdue() || has_nothing_to_apply();
-        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
-        if checkpoint.is_some() || !shared.options.checkpoints || self.replica.await_first_entry(gives_up) {
-            self.applier.load(
-                checkpoint.as_ref().map(|it| it.path()),
-                self.replica.replay().epochs(),
-                &shared.state,
-            )?;
+        lock(&shared.state.ledger).saves = shared.options.checkpoints;
+        self.note_history();
+        if !self.find_bookmark()? {
+            return Ok(());
         }
-        drop(checkpoint);
-        let result = self.follow();
-        if result.is_ok() && shared.failure.get().is_none() {
+        let newest = if shared.options.checkpoints { self.replica.resume() } else { Ok(None) };
+        // Without a readable checkpoint, the log may still have all records.
+        let checkpoint = newest.unwrap_or_else(|error| {
+            self.retries.report(format_args!("begins with the log, because it cannot read its checkpoint: {error}"));
+            None
+        });
+        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
+        if checkpoint.is_some() || !shared.options.checkpoints || self.may_begin_empty()? {
+            self.load(checkpoint)?;
+        }
+        self.follow()?;
+        if shared.failure.get().is_none() {
             self.applier.announce(&shared.state)?;
         }
-        result.and(self.finish_checkpoint())
+        self.saving.finish()
+    }
+
+    /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node knows its history.
+    /// Returns false if the takeover stops meanwhile.
+    fn find_bookmark(&mut self) -> Result<bool, String> {
+        let Some(bookmark) = self.applier.ask_bookmark()? else { return Ok(true) };
+        while self.history == 0 {
+            if lock(&self.shared.state.ledger).is_stopping {
+                return Ok(false);
+            }
+            if !self.replica.is_attached() {
+                self.reattach()?;
+            } else if !self.replica.learns_history() {
+                self.retries
+                    .report(format_args!("loads the tables, because its node is too old to check their history"));
+                return Ok(true);
+            }
+            self.replica.receive();
+            self.note_history();
+            std::thread::sleep(HISTORY_PAUSE);
+        }
+        self.applier.continue_from(bookmark, self.history)?;
+        log_info(format_args!("the engine's tables hold the records up to {}", bookmark.stamp));
+        Ok(true)
+    }
+
+    /// Waits until the log shows whether it has all records. Returns false if the takeover ends first.
+    fn may_begin_empty(&mut self) -> Result<bool, String> {
+        let shared = self.shared;
+        while shared.failure.get().is_none()
+            && !shared.is_overdue()
+            && shared.final_watermark.get() != Some(&Stamp::ZERO)
+        {
+            if let Some(has_all) = self.replica.has_first_entry(IDLE_TIMEOUT) {
+                return Ok(has_all);
+            }
+            if self.replica.has_ended() {
+                self.reattach()?;
+            }
+        }
+        Ok(false)
+    }
+
+    fn note_history(&mut self) {
+        if self.history != self.replica.history() {
+            self.history = self.replica.history();
+            lock(&self.shared.state.ledger).history = self.history;
+        }
+    }
+
+    fn load(&mut self, checkpoint: Option<Checkpoint>) -> Result<(), String> {
+        let state = &self.shared.state;
+        self.saving.finish()?;
+        self.applier.load(checkpoint.as_ref().map(Checkpoint::path), self.replica.replay().epochs(), state)?;
+        state.begin(ApplierTask::Applying);
+        Ok(())
     }
 
     fn follow(&mut self) -> Result<(), String> {
         let shared = self.shared;
         while shared.failure.get().is_none() && !shared.is_overdue() {
+            shared.state.count_step();
             self.applier.announce(&shared.state)?;
             shared.changed.notify_all();
             let applied = lock(&shared.state.ledger).applied;
@@ -75,18 +175,35 @@ impl<E: Engine> ApplyThread<'_, E> {
             }
             self.checkpoint_if_due()?;
             self.replica.wait(IDLE_TIMEOUT);
-            match self.replica.read(&mut self.read) {
-                Ok(replay) => self.applier.apply(replay, &self.read, &shared.state)?,
-                Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
-                Err(error) => return Err(error.to_string()),
-            }
-            if lock(&shared.state.ledger).applied.map(|it| it.epoch) != applied.map(|it| it.epoch) {
-                shared.leadership_waker.wake();
-                shared.log_changed.notify_all();
-            }
+            self.apply()?;
             if self.replica.has_ended() {
                 self.reattach()?;
             }
+        }
+        Ok(())
+    }
+
+    /// Applies the safe records that have arrived, and wakes the threads that wait for a new epoch or for a read.
+    fn apply(&mut self) -> Result<(), String> {
+        let shared = self.shared;
+        let observe = || {
+            let ledger = lock(&shared.state.ledger);
+            (ledger.applied.map(|applied| applied.epoch), ledger.reads.confirmed())
+        };
+        self.note_history();
+        let (epoch, confirmed) = observe();
+        match self.replica.read(&mut self.read) {
+            Ok(replay) => self.applier.apply(replay, &self.read, &shared.state)?,
+            Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
+            Err(error) => return Err(error.to_string()),
+        }
+        let (next_epoch, next_confirmed) = observe();
+        if next_confirmed != confirmed {
+            shared.read_confirmed.notify_all();
+        }
+        if next_epoch != epoch {
+            shared.leadership_waker.wake();
+            shared.log_changed.notify_all();
         }
         Ok(())
     }
@@ -95,8 +212,9 @@ impl<E: Engine> ApplyThread<'_, E> {
         if matches!(self.shared.options.target, NodeTarget::Embedded(_)) {
             return Err(NODE_ENDED.to_owned());
         }
-        if self.replica.reattach().is_err() {
-            std::thread::sleep(REATTACH_PAUSE);
+        if let Err(error) = self.replica.reattach() {
+            self.retries.report_attach(&error)?;
+            std::thread::sleep(ATTACH_PAUSE);
         }
         Ok(())
     }
@@ -104,13 +222,19 @@ impl<E: Engine> ApplyThread<'_, E> {
     /// Continues from a checkpoint, because the shard's log begins with `first`. The node may have to fetch it first.
     fn resume(&mut self, shard: ShardId, first: Index) -> Result<(), String> {
         let shared = self.shared;
+        shared.state.begin(ApplierTask::Loading);
         let resumed = if shared.options.checkpoints { self.replica.resume() } else { Ok(None) };
         match resumed {
             Ok(Some(checkpoint)) => {
                 self.unreadable_since = None;
-                return self.applier.load(Some(checkpoint.path()), self.replica.replay().epochs(), &shared.state);
+                return self.load(Some(checkpoint));
             }
-            Ok(None) if shared.options.checkpoints && shared.options.keeps_records => {}
+            Ok(None) if shared.options.checkpoints && shared.options.keeps_records => {
+                self.retries.report(format_args!(
+                    "waits until its node has fetched a checkpoint, because shard {shard} has dropped records that the \
+                     engine lacks"
+                ));
+            }
             Ok(None) => {
                 return Err(format!(
                     "the log of shard {shard} has dropped records that the engine lacks, and begins with entry \
@@ -122,6 +246,7 @@ impl<E: Engine> ApplyThread<'_, E> {
                 if shared.now().since(since) >= REPAIR_TIMEOUT {
                     return Err(format!("cannot continue from a checkpoint: {error}"));
                 }
+                self.retries.report(format_args!("waits until its node has replaced a checkpoint: {error}"));
             }
         }
         std::thread::sleep(RESUME_PAUSE);
@@ -130,27 +255,22 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     fn checkpoint_if_due(&mut self) -> Result<(), String> {
         let shared = self.shared;
-        if self.saving.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.finish_checkpoint()?;
-            self.applier.pause_checkpoints(shared.now(), CHECKPOINT_PAUSE);
+        if self.saving.0.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.saving.finish()?;
+            self.applier.pause_checkpoints(shared.now());
         }
-        let may_save = shared.options.checkpoints && self.saving.is_none() && !self.replica.has_ended();
-        if !may_save || !self.applier.is_checkpoint_due(shared.now(), &lock(&shared.state.ledger)) {
+        if !shared.options.checkpoints || self.saving.0.is_some() || self.replica.has_ended() {
             return Ok(());
         }
+        let Some(due) = self.applier.due_save(shared.now(), &shared.state)? else { return Ok(()) };
+        shared.leadership_waker.wake();
         let writer = self.replica.checkpoint().map_err(|error| format!("cannot begin a checkpoint: {error}"))?;
-        if self.applier.save(writer.path(), &shared.state)? {
-            self.saving = Some(spawn("engine-save", move || writer.save().map(drop))?);
+        match due {
+            DueSave::Pinned(view) => self.saving.start(writer, Some(view))?,
+            DueSave::Blocking if self.applier.save(writer.path(), &shared.state)? => self.saving.start(writer, None)?,
+            DueSave::Blocking => {}
         }
-        self.applier.pause_checkpoints(shared.now(), CHECKPOINT_PAUSE);
+        self.applier.pause_checkpoints(shared.now());
         Ok(())
-    }
-
-    fn finish_checkpoint(&mut self) -> Result<(), String> {
-        match self.saving.take().map(JoinHandle::join) {
-            None | Some(Ok(Ok(()))) => Ok(()),
-            Some(Ok(Err(error))) => Err(format!("cannot finish a checkpoint: {error}")),
-            Some(Err(panic)) => std::panic::resume_unwind(panic),
-        }
     }
 }

@@ -1,56 +1,54 @@
-//! The thread that connects a [`Leadership`] to the own node and to the leaders.
+//! The thread that connects a [`Leadership`] to the own node, and to leaders of an earlier release.
 
 use core::time::Duration;
 use std::thread::JoinHandle;
 
-use super::options::NodeTarget;
+use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
+use super::retries::RetryLog;
 use super::{SharedTakeover, spawn};
+use crate::client::ring::RingError;
 use crate::client::ring::group::RingGroup;
-use crate::client::{Client, ClientOptions};
+use crate::client::{Client, ClientError, ClientOptions};
 use crate::engine::SubmitFate;
-use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
+use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
+use crate::logging::{Level, log, log_info};
 use crate::types::{Index, NodeId, ShardId};
-
-/// The longest sleep. A rejected record or request is repeated after this time.
-const TICK: Duration = Duration::from_millis(5);
-
-/// The pause between two attempts to attach to a node that has ended.
-pub(super) const REATTACH_PAUSE: Duration = Duration::from_millis(50);
+use crate::wire::client::LeaseRequest;
 
 /// The failure of a takeover whose embedded node has ended.
 pub(super) const NODE_ENDED: &str = "the node has stopped or failed before the takeover; see the node's log";
 
 pub(super) struct LeadershipThread<'a> {
     shared: &'a SharedTakeover,
+    /// One ring for each stream, and then the lifelines.
     rings: RingGroup,
     leadership: Leadership,
-    is_subscribed: bool,
     requests: Vec<LeadershipRequest>,
     /// The thread that asks the leaders for their commit indexes.
-    asking: Option<JoinHandle<Option<Vec<Index>>>>,
+    asking: Option<JoinHandle<Result<Vec<Index>, ClientError>>>,
+    /// The thread that asks the leaders for transfers.
+    fetching: Option<JoinHandle<Result<(), ClientError>>>,
+    retries: RetryLog,
 }
 
 impl LeadershipThread<'_> {
     pub(super) fn new(shared: &SharedTakeover, rings: RingGroup) -> LeadershipThread<'_> {
-        let options = LeadershipOptions {
-            node: shared.options.node,
-            streams: shared.options.streams,
-            may_lead: shared.options.may_lead,
-            first_leader: shared.options.first_leader,
-            first_leader_wait: shared.options.first_leader_wait,
-            patience: shared.options.patience,
-            tick: TICK,
-        };
-        let leadership = Leadership::new(options, shared.now());
-        LeadershipThread { shared, rings, leadership, is_subscribed: false, requests: Vec::new(), asking: None }
+        LeadershipThread {
+            shared,
+            rings,
+            leadership: Leadership::new(shared.options.for_leadership(), shared.now()),
+            requests: Vec::new(),
+            asking: None,
+            fetching: None,
+            retries: RetryLog::default(),
+        }
     }
 
     pub(super) fn run(mut self) -> Result<(), String> {
+        self.introduce()?;
         while !self.shared.is_overdue() {
-            if !self.is_subscribed {
-                self.is_subscribed = self.rings.iter_mut().all(|ring| ring.subscribe().is_ok());
-            }
+            self.collect_fetch();
             if self.step() {
                 break;
             }
@@ -58,11 +56,36 @@ impl LeadershipThread<'_> {
                 self.reattach()?;
                 continue;
             }
-            while let Some(request) = self.requests.pop() {
-                self.send(request)?;
-            }
+            let mut requests = core::mem::take(&mut self.requests);
+            requests.drain(..).try_for_each(|request| self.send(request))?;
+            self.requests = requests;
             self.leadership.serve(self.shared.now(), &self.shared.state.streams);
             self.rings.wait(TICK);
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the streams on new rings, and ties the lease to the lifelines.
+    fn introduce(&mut self) -> Result<(), String> {
+        let has_leases = self.rings.ring(ShardId(0)).has_leases();
+        lock(&self.shared.state.ledger).has_leases = has_leases;
+        if !has_leases {
+            self.retries.report(format_args!(
+                "has a node of an earlier release, which does not notice the end of this engine and confirms no reads; \
+                 upgrade the node"
+            ));
+        }
+        for (at, ring) in (0..).zip(self.rings.iter_mut()) {
+            if at < self.shared.options.streams {
+                check_sent(ring.subscribe())?;
+            } else if has_leases {
+                check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }))?;
+                if let Err(error) = ring.close_first() {
+                    self.retries.report(format_args!(
+                        "has no lifeline, so its node notices a kill only after the memory is freed: {error}"
+                    ));
+                }
+            }
         }
         Ok(())
     }
@@ -71,28 +94,31 @@ impl LeadershipThread<'_> {
     fn step(&mut self) -> bool {
         let LeadershipThread { shared, rings, leadership, requests, .. } = self;
         let now = shared.now();
-        if let Some(asking) = self.asking.take_if(|asking| asking.is_finished()) {
-            leadership.on_indexes(now, asking.join().ok().flatten());
-        }
         let mut ledger = lock(&shared.state.ledger);
-        let granted = ledger.granted;
+        let (granted, confirmed) = (ledger.granted, ledger.reads.confirmed());
         let mut replies = 0;
         for (stream, ring) in (0..).zip(rings.iter_mut()) {
             ring.poll(|reply| {
-                replies += 1;
-                leadership.on_reply(now, ShardId(stream), &reply, &mut ledger);
+                if stream < shared.options.streams {
+                    replies += 1;
+                    leadership.on_reply(now, ShardId(stream), &reply, &mut ledger);
+                }
             });
         }
         if rings.has_ended() {
-            leadership.on_detached();
+            leadership.on_detached(&mut ledger);
         }
-        leadership.step(now, &mut ledger, &shared.state.streams, requests);
+        leadership.step(now, &mut ledger, &shared.state, requests);
         let is_done = ledger.is_stopping
             && leadership.has_resigned()
             && ledger.last_submitted().is_none_or(|last| ledger.log_fate(last) != SubmitFate::Pending);
         let has_tenure_changed = granted != ledger.granted;
         let has_news = replies > 0 && ledger.last_tenure().is_some();
+        let has_confirmed = confirmed != ledger.reads.confirmed();
         drop(ledger);
+        if has_confirmed {
+            shared.read_confirmed.notify_all();
+        }
         if has_tenure_changed {
             shared.apply_waker.wake();
         }
@@ -104,64 +130,137 @@ impl LeadershipThread<'_> {
 
     /// Attaches again to a node in another process. The last step has ended the tenure.
     fn reattach(&mut self) -> Result<(), String> {
-        if matches!(self.shared.options.target, NodeTarget::Embedded(_)) {
+        let shared = self.shared;
+        if matches!(shared.options.target, NodeTarget::Embedded(_)) {
             return Err(NODE_ENDED.to_owned());
         }
         self.requests.clear();
-        self.leadership.on_detached();
-        self.is_subscribed = false;
-        while self.rings.reattach().is_err() && !self.shared.is_overdue() {
-            std::thread::sleep(REATTACH_PAUSE);
+        self.leadership.on_detached(&mut lock(&shared.state.ledger));
+        while !shared.is_overdue() {
+            let history = lock(&shared.state.ledger).history;
+            let Err(error) = self.rings.reattach(history) else {
+                log_info(format_args!("the takeover has attached to its node again"));
+                self.retries.clear();
+                return self.introduce();
+            };
+            self.retries.report_attach(&error)?;
+            std::thread::sleep(ATTACH_PAUSE);
         }
         Ok(())
     }
 
     fn send(&mut self, request: LeadershipRequest) -> Result<(), String> {
         let options = &self.shared.options;
-        // A ring has room for the few requests without a reply. If it has ended, the next step notices that.
-        let _ = match request {
+        let (streams, node, timeout) = (options.streams, options.node, options.patience);
+        match request {
             LeadershipRequest::Control(stream, command) => {
-                self.reattach_submits();
-                self.rings.ring(stream).stream_request(command)
+                self.reattach_submits()?;
+                check_sent(self.rings.ring(stream).stream_request(command))
             }
-            LeadershipRequest::Transfer(stream, to) => self.rings.ring(stream).transfer(to),
-            LeadershipRequest::Status(stream) => self.rings.ring(stream).status(),
+            LeadershipRequest::Transfer(stream, to) => check_sent(self.rings.ring(stream).transfer(to)),
+            LeadershipRequest::Status(stream) => check_sent(self.rings.ring(stream).status()),
+            LeadershipRequest::Lease(lease) => check_sent(self.rings.ring(ShardId(0)).lease(lease)),
+            LeadershipRequest::Confirm(token) => check_sent(self.rings.ring(ShardId(0)).confirm(token)),
+            LeadershipRequest::Report(notice) => {
+                self.report(notice);
+                Ok(())
+            }
             LeadershipRequest::AskIndexes => {
-                let (client, streams, timeout) = (options.client.clone(), options.streams, options.patience);
+                let client = options.client.clone();
                 self.asking = Some(spawn("engine-fetch", move || ask_indexes(client, streams, timeout))?);
-                return Ok(());
+                Ok(())
             }
             LeadershipRequest::Fetch => {
-                let (client, streams, timeout) = (options.client.clone(), options.streams, options.patience);
-                let node = options.node;
-                return spawn("engine-fetch", move || fetch(client, streams, node, timeout)).map(drop);
+                let client = options.client.clone();
+                self.fetching = Some(spawn("engine-fetch", move || fetch(client, streams, node, timeout))?);
+                Ok(())
             }
+        }
+    }
+
+    fn report(&mut self, notice: TakeoverNotice) {
+        let options = &self.shared.options;
+        match notice {
+            TakeoverNotice::Hung(true) => log(
+                Level::Warning,
+                format_args!(
+                    "a callback of the engine has not returned for {:?}, so another engine leads if one is ready; if \
+                     the callback needs that long, raise the takeover's `timeout`",
+                    options.timeout
+                ),
+            ),
+            TakeoverNotice::Hung(false) => log_info(format_args!("the callback of the engine has returned")),
+            TakeoverNotice::Silent(true) => log(
+                Level::Warning,
+                format_args!(
+                    "node {} has not answered its takeover for {:?}; check it",
+                    options.node, options.patience
+                ),
+            ),
+            TakeoverNotice::Silent(false) => log_info(format_args!("node {} answers its takeover again", options.node)),
+            TakeoverNotice::ControlRejected(shard, command, outcome) => {
+                self.retries
+                    .report(format_args!("repeats {command:?} in shard {shard}, which is rejected: {outcome:?}"));
+            }
+            TakeoverNotice::TransferRejected(shard, to) => self.retries.report(format_args!(
+                "cannot pass shard {shard} to node {to}, which is no voter there; see `plimsoll members list`"
+            )),
+        }
+    }
+
+    /// Takes the results of the threads that talk to leaders of an earlier release.
+    fn collect_fetch(&mut self) {
+        if let Some(asking) = self.asking.take_if(|thread| thread.is_finished()) {
+            let indexes = self.result_of(asking);
+            self.leadership.on_indexes(self.shared.now(), indexes);
+        }
+        if let Some(fetching) = self.fetching.take_if(|thread| thread.is_finished()) {
+            self.result_of(fetching);
+        }
+    }
+
+    fn result_of<T>(&mut self, thread: JoinHandle<Result<T, ClientError>>) -> Option<T> {
+        let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let report = |error: &ClientError| {
+            self.retries
+                .report(format_args!("cannot reach the leaders at their client addresses, and tries again: {error}"));
         };
-        Ok(())
+        result.inspect_err(report).ok()
     }
 
     /// Renews the attachments for submits that have ended, before a tenure needs them. If that fails, the tenure ends.
-    fn reattach_submits(&self) {
+    fn reattach_submits(&mut self) -> Result<(), String> {
+        let mut result = Ok(());
         self.shared.state.streams.for_each(|buffer| {
-            if let Some(ring) = &mut buffer.port.0 {
-                let _ = ring.reattach();
+            if let (Some(ring), Ok(())) = (&mut buffer.port.0, &result) {
+                result = ring.reattach();
             }
         });
+        result.or_else(|error| self.retries.report_attach(&error))
     }
 }
 
-fn connect(options: ClientOptions, timeout: Duration) -> Option<Client> {
-    Client::connect(ClientOptions { deadline: timeout, connect_timeout: timeout / 4, ..options }).ok()
+/// Checks that a request was sent. A ring has room for the few requests without a reply. If it has ended, the next step
+/// notices that.
+fn check_sent<T>(sent: Result<T, RingError>) -> Result<(), String> {
+    match sent {
+        Ok(_) | Err(RingError::Ended(_)) => Ok(()),
+        Err(error) => Err(format!("cannot send a request to the node: {error}")),
+    }
 }
 
-/// Returns the commit index of each stream, or `None` if a leader does not answer.
-fn ask_indexes(options: ClientOptions, streams: u32, timeout: Duration) -> Option<Vec<Index>> {
+fn connect(options: ClientOptions, timeout: Duration) -> Result<Client, ClientError> {
+    Client::connect(ClientOptions { deadline: timeout, connect_timeout: timeout / 4, ..options })
+}
+
+/// Returns the commit index of each stream.
+fn ask_indexes(options: ClientOptions, streams: u32, timeout: Duration) -> Result<Vec<Index>, ClientError> {
     let mut client = connect(options, timeout)?;
-    (0..streams).map(|stream| Some(client.read_index(ShardId(stream), timeout).ok()?.1)).collect()
+    (0..streams).map(|stream| Ok(client.read_index(ShardId(stream), timeout)?.1)).collect()
 }
 
 /// Asks the leader of each stream for a transfer to `node`. Gives up at the first refusal.
-fn fetch(options: ClientOptions, streams: u32, node: NodeId, timeout: Duration) -> Option<()> {
+fn fetch(options: ClientOptions, streams: u32, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
     let mut client = connect(options, timeout)?;
-    (0..streams).try_for_each(|stream| client.transfer(ShardId(stream), node, timeout).ok().map(drop))
+    (0..streams).try_for_each(|stream| client.transfer(ShardId(stream), node, timeout).map(drop))
 }

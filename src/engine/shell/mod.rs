@@ -4,9 +4,11 @@
 //! *apply thread* runs [`Applier`](super::applier::Applier), and with it all callbacks.
 
 mod apply_thread;
+mod confirm;
 mod fork_guard;
 mod leadership_thread;
 mod options;
+mod retries;
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::apply_thread::ApplyThread;
+pub use self::confirm::ConfirmError;
 use self::fork_guard::ForkGuard;
 use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
@@ -62,6 +65,8 @@ struct SharedTakeover {
     changed: Condvar,
     /// Signals that the watermark has moved, or that the takeover has ended.
     log_changed: Condvar,
+    /// Signals that a round of reads is confirmed, or that the takeover has ended.
+    read_confirmed: Condvar,
     options: TakeoverOptions,
     created: Instant,
     leadership_waker: ThreadWaker,
@@ -116,11 +121,12 @@ impl Takeover {
     /// Attaches to the node. Nothing else happens before [`Takeover::start`].
     ///
     /// # Errors
-    /// If an option is invalid, the node does not answer, or the node already has a takeover.
+    /// If an option is invalid, the node does not answer within [`TakeoverOptions::node_wait`], or the node already has
+    /// a takeover.
     pub fn new(options: TakeoverOptions) -> Result<Takeover, TakeoverError> {
         options.check()?;
         let submits = options.attach_all(options.streams, RingPurpose::Submits)?;
-        let rings = RingGroup::new(options.attach_all(options.streams, RingPurpose::Leadership)?);
+        let mut rings = options.attach_leadership()?;
         // The log drops entries only if a checkpoint covers all its shards.
         let replayed = if options.checkpoints { options.shards } else { options.streams };
         let replica = Replica::new(options.attach_all(replayed, RingPurpose::Replay)?, DEFERRED_BYTES_MAX);
@@ -129,8 +135,11 @@ impl Takeover {
             access.map_err(|error| TakeoverError(error.to_string()))?;
         }
         let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
+        let has_leases = rings.ring(ShardId(0)).has_leases();
         let wakers = (rings.waker(), replica.waker());
-        Ok(Takeover(ForkGuard::new(SharedTakeover::new(options, streams, wakers, Some((rings, replica))))))
+        let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
+        lock(&shared.state.ledger).has_leases = has_leases;
+        Ok(Takeover(ForkGuard::new(shared)))
     }
 
     /// Starts the takeover's threads. The engine may hold a clone of the takeover. It is dropped when the takeover
@@ -203,7 +212,11 @@ impl Takeover {
         self.0.wait_for_fate(&self.0.log_changed, stamp, timeout, Ledger::log_fate)
     }
 
-    /// The epoch in which the engine leads, once [`Engine::start_leading`] has returned.
+    /// The epoch in which the engine leads, once [`Engine::start_leading`] has returned. `None` while the node has
+    /// not answered for [`TakeoverOptions::patience`].
+    ///
+    /// This is a hint: another engine may have begun to lead a moment ago. Only [`SubmitFate::Safe`] and
+    /// [`Takeover::confirm_read`] allow an answer to a client.
     pub fn leading(&self) -> Option<Epoch> {
         lock(&self.0.state.ledger).leading()
     }
@@ -229,10 +242,12 @@ impl Takeover {
     }
 
     /// Whether the engine leads, or has applied the records that were committed a moment ago. If not, the takeover asks
-    /// the leaders how far they are, so call it again later. The answer holds for [`TakeoverOptions::patience`].
+    /// the leader how far it is, so call it again later. The answer is a hint, which holds for
+    /// [`TakeoverOptions::patience`].
     pub fn is_caught_up(&self) -> bool {
         let mut ledger = lock(&self.0.state.ledger);
-        let is_caught_up = ledger.granted.is_some() || self.0.now() < ledger.caught_up_until;
+        let is_caught_up =
+            !ledger.is_node_silent && (ledger.granted.is_some() || self.0.now() < ledger.caught_up_until);
         ledger.wants_probe |= !is_caught_up;
         is_caught_up
     }
@@ -249,8 +264,8 @@ impl Takeover {
         lock(&self.0.state.ledger).wants_lead = false;
     }
 
-    /// Lets the engine save a checkpoint soon, even if the log needs none. Returns at once. Has no effect without
-    /// [`TakeoverOptions::checkpoints`].
+    /// Lets the engine save a checkpoint soon, even if the log needs none, and without waiting for its turn. Returns at
+    /// once. Has no effect without [`TakeoverOptions::checkpoints`].
     pub fn request_checkpoint(&self) {
         lock(&self.0.state.ledger).wants_checkpoint = true;
         self.0.apply_waker.wake();
@@ -285,9 +300,10 @@ impl SharedTakeover {
         unstarted: Option<(RingGroup, Replica)>,
     ) -> SharedTakeover {
         SharedTakeover {
-            state: TakeoverState { ledger: Mutex::default(), streams },
+            state: TakeoverState::new(streams),
             changed: Condvar::new(),
             log_changed: Condvar::new(),
+            read_confirmed: Condvar::new(),
             options,
             created: Instant::now(),
             leadership_waker,
@@ -368,6 +384,7 @@ impl SharedTakeover {
         self.has_ended.store(true, Ordering::Relaxed);
         self.changed.notify_all();
         self.log_changed.notify_all();
+        self.read_confirmed.notify_all();
     }
 
     fn stop(&self, timeout: Duration) -> Result<(), TakeoverError> {

@@ -1,12 +1,17 @@
 //! The options of a takeover, and its attachments to the node.
 
 use core::time::Duration;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use super::TakeoverError;
+use super::retries::RetryLog;
 use crate::client::ClientOptions;
+use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, RingSizes};
+use crate::engine::leadership::LeadershipOptions;
 use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN};
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
@@ -17,6 +22,14 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const PATIENCE_MIN: Duration = Duration::from_millis(20);
 const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+
+const TIMEOUT_MIN: Duration = Duration::from_millis(200);
+
+/// The longest sleep of the leadership thread. A rejected record or request is repeated after this time.
+pub(super) const TICK: Duration = Duration::from_millis(5);
+
+/// The pause between two attempts to attach to a node that does not run.
+pub(super) const ATTACH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The way to the own node.
 #[derive(Clone, Debug)]
@@ -31,6 +44,10 @@ pub(super) enum RingPurpose {
     Submits = 0x7a6b_0001,
     Leadership = 0x7a6b_0002,
     Replay = 0x7a6b_0003,
+    /// The last thread of a killed process frees its memory before it closes its sockets. So there are two lifelines,
+    /// each with a thread of its own.
+    FirstLifeline = 0x7a6b_0004,
+    SecondLifeline = 0x7a6b_0005,
 }
 
 /// The options of a [`Takeover`](super::Takeover). `Node::takeover_options` and `Config::takeover_options` create them.
@@ -43,15 +60,22 @@ pub struct TakeoverOptions {
     /// Whether the engine saves checkpoints. The default is true. Without checkpoints, the node needs
     /// `log.reclaim = "oldest"`, and the takeover fails if the log drops a record before the engine has applied it.
     pub checkpoints: bool,
-    /// Whether this engine may lead. The default is true, except on a learner.
+    /// Whether this engine may lead. The default is true. The engine of a learner leads only after its promotion.
     pub may_lead: bool,
     /// The node whose engine leads first in a new cluster. The default is any node. Equal in all engines.
     pub first_leader: Option<NodeId>,
     /// Time after which another engine leads a new cluster if the first leader stays away. The default is 30 s.
     pub first_leader_wait: Duration,
-    /// Time without a leading engine after which an engine that has caught up fetches the leaderships. The default is
-    /// 1 s. An engine has caught up if it applies all committed records within this time.
+    /// An engine has caught up if it applies all safe records within this time. It then has this time to begin leading,
+    /// before the next engine gets its turn. [`Takeover::leading`](super::Takeover::leading) ends when the node has not
+    /// answered for this time. The default is 1 s.
     pub patience: Duration,
+    /// Time after which another engine leads, if this engine's process is frozen or a callback does not return. `load`
+    /// and `save` may take longer. The default is 5 s, and the minimum is 200 ms.
+    pub timeout: Duration,
+    /// Time for which [`Takeover::new`](super::Takeover::new) waits for a node in another process to start. The default
+    /// is 10 s.
+    pub node_wait: Duration,
     /// Bytes of uncommitted records that each stream keeps for resubmission. The default is 4 MiB. A longer record
     /// waits for an empty buffer, and enlarges it.
     pub buffer_bytes: usize,
@@ -77,6 +101,8 @@ impl TakeoverOptions {
             first_leader: None,
             first_leader_wait: Duration::from_secs(30),
             patience: Duration::from_secs(1),
+            timeout: Duration::from_secs(5),
+            node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),
             target,
@@ -89,7 +115,7 @@ impl TakeoverOptions {
     }
 
     pub(super) fn check(&self) -> Result<(), TakeoverError> {
-        let TakeoverOptions { streams, shards, patience, buffer_bytes, .. } = self;
+        let TakeoverOptions { streams, shards, patience, timeout, buffer_bytes, .. } = self;
         let stranger = self.first_leader.filter(|first| self.client.members.iter().all(|(id, _)| id != first));
         let mistake = if !self.has_streams {
             "the node has no streams; set `engine.streams = true` on all nodes".to_owned()
@@ -97,6 +123,8 @@ impl TakeoverOptions {
             format!("`streams` is {streams}; give 1 to {shards}, the number of shards")
         } else if !(PATIENCE_MIN..=PATIENCE_MAX).contains(patience) {
             format!("`patience` is {patience:?}; give {PATIENCE_MIN:?} to {PATIENCE_MAX:?}")
+        } else if *timeout < TIMEOUT_MIN {
+            format!("`timeout` is {timeout:?}; give {TIMEOUT_MIN:?} or more")
         } else if !(1..=RING_BYTES_MAX).contains(buffer_bytes) {
             format!("`buffer_bytes` is {buffer_bytes}; give 1 to {RING_BYTES_MAX}")
         } else if let Some(first) = stranger {
@@ -105,6 +133,31 @@ impl TakeoverOptions {
             return Ok(());
         };
         Err(TakeoverError(mistake))
+    }
+
+    /// Returns the settings of the parts without I/O.
+    pub(super) fn for_leadership(&self) -> LeadershipOptions {
+        LeadershipOptions {
+            node: self.node,
+            streams: self.streams,
+            may_lead: self.may_lead,
+            first_leader: self.first_leader,
+            first_leader_wait: self.first_leader_wait,
+            patience: self.patience,
+            timeout: self.timeout,
+            first_token: RandomState::new().hash_one(self.node.0) >> 8,
+            tick: TICK,
+        }
+    }
+
+    /// Attaches the rings of the leadership thread: one for each stream, and then the lifelines.
+    pub(super) fn attach_leadership(&self) -> Result<RingGroup, TakeoverError> {
+        let mut rings = self.attach_all(self.streams, RingPurpose::Leadership)?;
+        if matches!(self.target, NodeTarget::Socket(_)) {
+            rings.push(self.attach(ShardId(0), RingPurpose::FirstLifeline)?);
+            rings.push(self.attach(ShardId(0), RingPurpose::SecondLifeline)?);
+        }
+        Ok(RingGroup::new(rings))
     }
 
     /// Attaches to each of the first shards.
@@ -116,7 +169,9 @@ impl TakeoverOptions {
         let default = RingSizes::default();
         let (submit_bytes, completion_bytes) = match purpose {
             RingPurpose::Submits => (default.submit_bytes, 1 << 20),
-            RingPurpose::Leadership => (RING_BYTES_MIN, RING_BYTES_MIN),
+            RingPurpose::Leadership | RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => {
+                (RING_BYTES_MIN, RING_BYTES_MIN)
+            }
             RingPurpose::Replay => (RING_BYTES_MIN, default.completion_bytes),
         };
         let options = AttachOptions {
@@ -124,7 +179,8 @@ impl TakeoverOptions {
             spin: self.spin,
             ..AttachOptions::new(self.client.cluster, shard, purpose as u64)
         };
-        let until = Instant::now() + RELEASE_TIMEOUT;
+        let begun = Instant::now();
+        let mut retries = RetryLog::default();
         loop {
             let attached = match &self.target {
                 NodeTarget::Embedded(attach_point) => Attachment::embedded(attach_point, options),
@@ -132,14 +188,29 @@ impl TakeoverOptions {
             };
             match attached {
                 Ok(attachment) => return Ok(attachment),
-                Err(AttachError::Rejected(AttachRejection::Held)) if Instant::now() < until => {
+                Err(AttachError::Rejected(AttachRejection::Held)) if begun.elapsed() < RELEASE_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(1));
                 }
                 Err(AttachError::Rejected(AttachRejection::Held)) => {
                     return Err(TakeoverError(format!("node {} already has a takeover; stop it first", self.node)));
                 }
+                Err(error) if self.is_node_away(&error) && begun.elapsed() < self.node_wait => {
+                    retries.report(format_args!("waits up to {:?} for its node: {error}", self.node_wait));
+                    std::thread::sleep(ATTACH_PAUSE);
+                }
                 Err(error) => return Err(TakeoverError(format!("cannot attach to shard {shard}: {error}"))),
             }
         }
+    }
+
+    /// Whether the error says that a node in another process has not started yet, or is restarting.
+    fn is_node_away(&self, error: &AttachError) -> bool {
+        let is_away = match error {
+            AttachError::Rejected(rejection) => *rejection == AttachRejection::Stopping,
+            AttachError::System { error, .. } => {
+                matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset)
+            }
+        };
+        is_away && matches!(self.target, NodeTarget::Socket(_))
     }
 }

@@ -315,6 +315,9 @@ impl Shard {
         if !is_free || !is_due || has_reserve || cx.drain.is_requested() {
             return false;
         }
+        if why == Impairment::LogFull && self.awaits_checkpoint(cx) {
+            return false;
+        }
         if why == Impairment::DiskStalled && made > 0 {
             cx.observer.leadership_released(self.id, None, why);
             self.step(cx, Input::StepDown, &[]);
@@ -326,6 +329,8 @@ impl Shard {
             let last = self.raft.last().index;
             successors.retain(|node| self.raft.progress().any(|progress| progress == (*node, last)));
         }
+        // A slow node that serves is better than a fast node without an engine.
+        self.prefer_engines(cx, &mut successors, why.is_slowness());
         let Some(&to) = successors.get(made % successors.len().max(1)) else { return false };
         let pause = if why == Impairment::DiskStalled { 1 } else { RETRY_TIMEOUTS };
         let next_at = cx.now.plus(pause * cx.options.election_timeout);

@@ -12,6 +12,7 @@
 pub(super) mod addresses;
 pub(super) mod balance;
 pub(super) mod catch_up;
+pub(super) mod engines;
 pub(super) mod founding;
 pub(super) mod health;
 pub(super) mod heartbeats;
@@ -358,7 +359,7 @@ impl Shard {
             }
             cx.outbox.push(to, self.id, message, spans, &cx.log);
         }
-        self.reads.answer_indexes(&mut cx.effects, &mut cx.clients, self.raft.leader());
+        self.reads.answer_indexes(cx, self.raft.leader());
     }
 
     /// Follower: appends the new records of the leader, as received.
@@ -384,6 +385,7 @@ impl Shard {
     fn on_role_change<P: Platform>(&mut self, cx: &mut Context<P>, change: RoleChange) {
         cx.observer.role_changed(self.id, change);
         self.stream.role_changed(change.role, self.raft.last().index);
+        self.review_engines(cx);
         self.report_leadership(cx);
         if change.leader.is_some() {
             self.elections = self.elections.saturating_add(1);

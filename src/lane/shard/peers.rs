@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::reserved::{CatchUp, cut_append};
 use super::streams::LaneStreams;
-use super::{Shard, catch_up, founding, heartbeats, position_of, repair};
+use super::{Shard, catch_up, engines, founding, heartbeats, position_of, repair};
 use crate::io::{PeerEvent, PeerTransport};
 use crate::lane::context::Context;
 use crate::lane::{Observer, Platform};
@@ -12,6 +12,7 @@ use crate::log::record;
 use crate::raft::{AppendPlan, Input, Message};
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire;
+use crate::wire::engine::EngineMessage;
 use crate::wire::founding::FoundingNote;
 use crate::wire::repair::RepairMessage;
 
@@ -31,11 +32,12 @@ impl Peers {
                 cx.connected_peers.insert(peer, cx.observer.store_tag(peer));
                 heartbeats::on_connected(shards, cx, peer);
                 catch_up::on_contact(cx, peer, true);
+                engines::on_link(cx, peer, true);
             }
-            PeerEvent::Down { peer, by_peer: false } => cx.connected_peers.remove(peer),
-            PeerEvent::Down { peer, by_peer: true } => {
+            PeerEvent::Down { peer, by_peer } => {
                 cx.connected_peers.remove(peer);
-                for shard in shards {
+                engines::on_link(cx, peer, false);
+                for shard in shards.iter_mut().filter(|_| by_peer) {
                     shard.on_link_closed(cx, peer);
                     shard.balance_after_restart(cx, peer);
                 }
@@ -51,15 +53,7 @@ impl Peers {
                         self.on_message(shards, cx, (from, shard, message), records);
                     }
                 }
-                Err(malformed) => match (wire::incarnation::decode(bytes), FoundingNote::decode(bytes)) {
-                    (Ok(raised), _) => cx.observer.incarnation_raised(from, raised),
-                    (_, Ok(note)) => founding::on_note(cx, from, note),
-                    _ => match (RepairMessage::decode(bytes), wire::relay::decode(bytes)) {
-                        (Ok(message), _) => repair::on_message(cx, from, message),
-                        (_, Ok(message)) => crate::lane::relay::on_message(cx, from, message),
-                        _ => cx.observer.malformed_frame(from, &malformed),
-                    },
-                },
+                Err(malformed) => on_other_frame(shards, cx, from, bytes, &malformed),
             },
         }
     }
@@ -133,6 +127,29 @@ impl Peers {
             cx.connected_peers.has_new_peers = false;
         }
         cx.connected_peers.have_peers_promised = false;
+    }
+}
+
+/// Handles a frame without messages of the protocol. `malformed` says why it has none.
+fn on_other_frame<P: Platform>(
+    shards: &mut [Shard],
+    cx: &mut Context<P>,
+    from: NodeId,
+    bytes: &[u8],
+    malformed: &wire::DecodeError,
+) {
+    if let Ok(message) = EngineMessage::decode(bytes) {
+        engines::on_message(shards, cx, from, message);
+    } else if let Ok(raised) = wire::incarnation::decode(bytes) {
+        cx.observer.incarnation_raised(from, raised);
+    } else if let Ok(note) = FoundingNote::decode(bytes) {
+        founding::on_note(cx, from, note);
+    } else if let Ok(message) = RepairMessage::decode(bytes) {
+        repair::on_message(cx, from, message);
+    } else if let Ok(message) = wire::relay::decode(bytes) {
+        crate::lane::relay::on_message(cx, from, message);
+    } else {
+        cx.observer.malformed_frame(from, malformed);
     }
 }
 

@@ -4,13 +4,14 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::Shard;
+use super::engines::EngineWatch;
 use super::streams::last_dropped;
 use crate::io::ClientTransport;
 use crate::lane::Platform;
 use crate::lane::clients::{ClientRef, Clients, has_share};
 use crate::lane::context::Context;
 use crate::limits::{APPEND_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX};
-use crate::raft::{Effects, Input, ReadId, Span};
+use crate::raft::{Input, ReadId, Span};
 use crate::types::{Index, NodeId};
 use crate::wire::client::{BusyReason, Outcome, Reply, encode_latencies};
 use crate::wire::frame::{FrameBuilder, FrameKind};
@@ -58,8 +59,46 @@ pub(crate) enum ReadContent {
 #[derive(Clone, Copy, Debug)]
 struct ReadIndexRequest {
     id: ReadId,
-    client: ClientRef,
-    request: u64,
+    asker: IndexAsker,
+}
+
+/// The receiver of a read index.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IndexAsker {
+    Client {
+        client: ClientRef,
+        request: u64,
+    },
+    /// The engine beside this node.
+    Engine {
+        client: ClientRef,
+        request: u64,
+        token: u64,
+    },
+    /// The engine beside a peer.
+    Peer {
+        peer: NodeId,
+        token: u64,
+    },
+}
+
+impl IndexAsker {
+    /// Answers with the index, or says that `leader` leads instead of this node.
+    fn answer(self, index: Option<Index>, leader: Option<NodeId>, clients: &mut Clients, engines: &mut EngineWatch) {
+        match self {
+            IndexAsker::Client { client, request } => {
+                clients.remove_request(client);
+                match index {
+                    Some(index) => clients.reply(client, &Reply::ReadIndex { request, index }),
+                    None => clients.answer(client, request, Outcome::NotLeader { leader }),
+                }
+            }
+            IndexAsker::Engine { client, request, token } => {
+                clients.reply(client, &Reply::confirmation(request, token, index));
+            }
+            IndexAsker::Peer { peer, token } => engines.answer_peer(peer, token, index),
+        }
+    }
 }
 
 impl LogRead {
@@ -92,19 +131,16 @@ impl Reads {
     }
 
     /// Answers the read index requests that the protocol has decided, mostly in order, so the search is short.
-    pub(crate) fn answer_indexes(&mut self, effects: &mut Effects, clients: &mut Clients, leader: Option<NodeId>) {
+    pub(crate) fn answer_indexes<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
+        let Context { effects, clients, engines, .. } = cx;
         if effects.reads_ready.is_empty() && effects.reads_rejected.is_empty() {
             return;
         }
         for (id, index) in effects.reads_ready.drain(..) {
-            let ReadIndexRequest { client, request, .. } = self.take_index_request(id);
-            clients.remove_request(client);
-            clients.reply(client, &Reply::ReadIndex { request, index });
+            self.take_index_request(id).asker.answer(Some(index), leader, clients, engines);
         }
         for id in effects.reads_rejected.drain(..) {
-            let ReadIndexRequest { client, request, .. } = self.take_index_request(id);
-            clients.remove_request(client);
-            clients.answer(client, request, Outcome::NotLeader { leader });
+            self.take_index_request(id).asker.answer(None, leader, clients, engines);
         }
     }
 
@@ -120,10 +156,15 @@ impl Shard {
         if !has_share(cx.clients.pending_requests(client), self.reads.indexes.len(), READ_INDEXES_WAITING_MAX) {
             return cx.clients.answer(client, request, Outcome::Busy(BusyReason::Reads));
         }
+        cx.clients.add_request(client);
+        self.request_index(cx, IndexAsker::Client { client, request });
+    }
+
+    /// Passes a request for a read index to the protocol, which rejects it if too many wait.
+    pub(super) fn request_index<P: Platform>(&mut self, cx: &mut Context<P>, asker: IndexAsker) {
         cx.last_read_id.0 += 1;
         let id = cx.last_read_id;
-        cx.clients.add_request(client);
-        self.reads.indexes.push_back(ReadIndexRequest { id, client, request });
+        self.reads.indexes.push_back(ReadIndexRequest { id, asker });
         self.step(cx, Input::ReadIndex(id), &[]);
     }
 

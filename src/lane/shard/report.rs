@@ -91,6 +91,10 @@ impl Shard {
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
+        if self.position == 0 && cx.engines.has_takeover() {
+            report.note(Symptom::HasTakeover, true);
+            report.engines = self.survey_engines(cx);
+        }
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
         report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());

@@ -5,7 +5,7 @@
 //! ones. It fetches a peer's if this node needs a newer one than its engine has saved:
 //! - The leader's log begins behind the newest checkpoint here, so this node cannot catch up from the log alone.
 //! - The own log begins behind it, because a checkpoint was deleted.
-//! - The own log fills up. An engine that leads may save no checkpoints.
+//! - The own log fills up. A node whose engine leads or is absent fetches early, because that engine saves none.
 //! - The *scrubber* has found the newest checkpoint damaged. That checkpoint then covers nothing.
 //!
 //! The *server* sends the newest checkpoint to peers. A lane hands over their connections.
@@ -153,7 +153,9 @@ impl Keeper {
         let pause = |time: Duration| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         while pause(LOOK_INTERVAL) {
             self.look();
-            if Instant::now() >= self.next_fetch {
+            // A longer pause follows a failure of the own disk.
+            let has_news = self.table.hints.take_peer_checkpoint();
+            if Instant::now() + if has_news { FETCH_INTERVAL } else { Duration::ZERO } >= self.next_fetch {
                 self.fetch(&pause);
             }
         }

@@ -18,7 +18,7 @@ use crate::node::links::{AnyLink, Links};
 use crate::raft::Role;
 use crate::types::{Histogram, NodeId};
 use crate::watermark::table::WatermarkTable;
-use crate::wire::client::RecordStage;
+use crate::wire::client::{RecordStage, Symptom};
 
 /// Clusters with more shards report sums per lane instead of metrics per shard.
 const SHARD_METRICS_MAX: u32 = 1024;
@@ -66,11 +66,13 @@ pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option
     let foreign = rival.into_iter().collect();
     let node = config.node_id();
     let nodes = config.members.iter().map(Member::node_id).collect();
+    let first = lane.health_reports().next().filter(|(_, report)| report.has(Symptom::HasTakeover));
+    let engine = first.map(|(_, report)| report.engines.state_of(node));
     let verdicts = lane.health_reports().map(|(status, report)| {
         let witnesses = &[Witness { node, status, report: Some(report) }];
         assess(&ShardEvidence { shard: status.shard, nodes, witnesses, foreign, ..ShardEvidence::default() })
     });
-    LaneVerdict { node, verdict: verdicts.fold(Verdict::default(), Verdict::merge) }
+    LaneVerdict { node, verdict: verdicts.fold(Verdict::default(), Verdict::merge), engine }
 }
 
 fn latencies_of(stage: RecordStage, latencies: &Histogram, sink: &mut dyn MetricSink) {

@@ -11,7 +11,7 @@ use crossbeam_utils::atomic::AtomicCell;
 
 use super::log_usage::LogUsageMonitor;
 use crate::io::{DiskError, LinkFallback};
-use crate::lane::{Impairment, Observer};
+use crate::lane::{EngineEvent, Impairment, Observer};
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
 use crate::node::event::LaneEvent;
@@ -182,6 +182,11 @@ impl Observer for LaneObserver {
         let records = self.peers.lock();
         let current = records.0.iter().find(|record| record.node == peer).and_then(|record| record.current);
         current.is_some_and(|current| !current.incarnation.is_known())
+    }
+
+    fn engine_event(&mut self, event: EngineEvent) {
+        let level = if matches!(event, EngineEvent::Silent(_)) { Level::Warning } else { Level::Info };
+        log(level, format_args!("{event}"));
     }
 
     fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {

@@ -118,6 +118,14 @@ impl OverviewFeed {
     }
 
     fn encode(&self, before: &Overview, after: &Overview, diagnosis: Option<Diagnosis>) -> Value {
+        let engines = after.engines();
+        let encode_with_engine = |activity: &NodeActivity| {
+            let mut node = encode_node(activity);
+            if let Some(state) = engines.get(&activity.node) {
+                node["engine"] = state.name().into();
+            }
+            node
+        };
         json!({
             "cluster": &*self.cluster,
             "seen_by": self.node.0,
@@ -127,7 +135,7 @@ impl OverviewFeed {
             "is_served": after.unserved().is_empty(),
             "problems": after.problems(),
             "why": diagnosis.map(|diagnosis| diagnosis.to_string()),
-            "nodes": after.activity_since(before).iter().map(encode_node).collect::<Vec<_>>(),
+            "nodes": after.activity_since(before).iter().map(encode_with_engine).collect::<Vec<_>>(),
         })
     }
 }

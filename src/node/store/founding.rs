@@ -25,6 +25,9 @@ use crate::wire::identity::PeerRecords;
 
 pub(crate) const FILE: &str = "history.toml";
 
+/// An empty file whose existence says that an engine of the cluster has held a lease.
+const TAKEOVER_FILE: &str = "takeover";
+
 const FORMAT: u32 = 1;
 
 /// Time after its start for which an empty node waits for all peers before it founds a cluster with a majority. A peer
@@ -102,7 +105,9 @@ impl SharedFounding {
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
             let known =
                 config.members.iter().map(Member::node_id).filter(|node| file.rewrite_readers.contains(&node.0));
-            saved = SavedFounding { founding, exists: file.cluster_exists, rewrite_readers: known.collect() };
+            let has_takeover = config.data_dir.join(TAKEOVER_FILE).exists();
+            saved =
+                SavedFounding { founding, exists: file.cluster_exists, rewrite_readers: known.collect(), has_takeover };
             for entry in &file.run {
                 let incarnation = Incarnation { number: entry.incarnation, run: parse_store(&path, &entry.run)?.0 };
                 records.connected(NodeId(entry.node), parse_store(&path, &entry.store)?, incarnation);
@@ -122,7 +127,10 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, exists, rewrite_readers } = self.lock().state.saved;
+        let SavedFounding { founding, exists, rewrite_readers, has_takeover } = self.lock().state.saved;
+        if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
+            durable_file::replace(&directory.join(TAKEOVER_FILE), &[])?;
+        }
         let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
         let founding = hex(founding.map_or(0, FoundingId::get));
         let mut file =

@@ -85,6 +85,10 @@ fn try_frame(input: &[u8]) -> Result<(), DecodeError> {
             let set: Vec<u64> = found.words().collect();
             assert_eq!(heartbeat::Heartbeat::encode(&mut FrameBuilder::new(kind), found.is_answer, &set), input);
         }
+        FrameKind::Engine => {
+            let message = crate::wire::engine::EngineMessage::decode(input)?;
+            assert_eq!(crate::wire::engine::EngineMessage::decode(&message.encode()), Ok(message));
+        }
         FrameKind::Relay => assert_eq!(relay::encode(relay::decode(input)?), input),
         FrameKind::Repair => {
             let (mut again, record) = repair::RepairMessage::decode(input)?.encode();

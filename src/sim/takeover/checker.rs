@@ -4,13 +4,14 @@
 //! - Every record that was reported as safe is applied, and no record that was reported as dead.
 //! - An epoch has one leading engine at most, which has applied all earlier epochs.
 //! - All engines see an epoch end at the same place, between its records and the records of the next epoch.
+//! - After a confirmed read, the tables hold every record that was applied or reported as safe before its call.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use crate::engine::streams::CLAIM;
-use crate::engine::{Engine, SafeRecord, StopCause, SubmitFate};
+use crate::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate};
 use crate::log::record::payload_crc;
 use crate::types::{Epoch, ShardId, Stamp};
 
@@ -28,6 +29,7 @@ pub(super) struct SimTables {
 pub(super) enum EngineCall {
     Apply { stream: ShardId, stamp: Stamp, crc: u32, is_own: bool },
     Load,
+    StoreBookmark(Bookmark),
     StartLeading(Epoch),
     StopLeading,
     EpochEnded(Stamp),
@@ -35,7 +37,12 @@ pub(super) enum EngineCall {
 
 /// An engine that only records its calls.
 #[derive(Debug, Default)]
-pub(super) struct RecordingEngine(pub(super) Vec<EngineCall>);
+pub(super) struct RecordingEngine {
+    pub(super) calls: Vec<EngineCall>,
+    pub(super) pins_views: bool,
+    /// The answer to `last_bookmark`.
+    pub(super) bookmark: Option<Bookmark>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct IssuedRecord {
@@ -54,11 +61,13 @@ pub(super) struct TakeoverChecker {
     /// For each epoch with a leader, the number of records that the leader had applied when it started.
     tenures: BTreeMap<Epoch, usize>,
     ends: BTreeMap<Epoch, Stamp>,
+    /// The last record that was reported as safe.
+    last_safe: Option<Stamp>,
 }
 
 impl RecordingEngine {
     fn record(&mut self, call: EngineCall) -> io::Result<()> {
-        self.0.push(call);
+        self.calls.push(call);
         Ok(())
     }
 }
@@ -71,6 +80,18 @@ impl Engine for RecordingEngine {
 
     fn save(&mut self, _: &Path) -> io::Result<()> {
         Ok(())
+    }
+
+    fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
+        Ok(self.pins_views.then(|| PinnedView::new(|_| Ok(()))))
+    }
+
+    fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {
+        Ok(self.bookmark)
+    }
+
+    fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
+        self.record(EngineCall::StoreBookmark(bookmark))
     }
 
     fn load(&mut self, _: Option<&Path>) -> io::Result<()> {
@@ -91,6 +112,11 @@ impl Engine for RecordingEngine {
 }
 
 impl SimTables {
+    /// Creates the tables of an engine that starts with this number of records on its disk.
+    pub(super) fn with_records(applied: usize) -> SimTables {
+        SimTables { applied, ..SimTables::default() }
+    }
+
     /// The epoch of the last `start_leading`, until `stop_leading`.
     pub(super) fn leading(&self) -> Option<Epoch> {
         self.leading
@@ -127,6 +153,9 @@ impl TakeoverChecker {
                 tables.epoch = None;
                 tables.leading.is_none()
             }
+            EngineCall::StoreBookmark(bookmark) => {
+                self.history.partition_point(|stamp| *stamp <= bookmark.stamp) == tables.applied
+            }
             EngineCall::StartLeading(epoch) => {
                 self.tenures.insert(epoch, tables.applied).is_none() && tables.leading.replace(epoch).is_none()
             }
@@ -155,6 +184,9 @@ impl TakeoverChecker {
 
     /// Records the fate of a record in the log.
     pub(super) fn on_log_fate(&mut self, stamp: Stamp, fate: SubmitFate) -> Result<(), String> {
+        if fate == SubmitFate::Safe {
+            self.last_safe = self.last_safe.max(Some(stamp));
+        }
         let reported = &mut self.issued.get_mut(&stamp).expect("the stamp was issued").reported;
         match (core::mem::replace(reported, fate), fate) {
             (before @ (SubmitFate::Safe | SubmitFate::Dead), _) if before != fate => {
@@ -162,6 +194,11 @@ impl TakeoverChecker {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The last record that any engine has applied or reported as safe. A read that begins now must see it.
+    pub(super) fn last_visible(&self) -> Option<Stamp> {
+        self.last_safe.max(self.history.last().copied())
     }
 
     /// Whether these tables contain the record.

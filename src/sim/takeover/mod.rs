@@ -1,28 +1,31 @@
 //! An engine beside every node, with the production takeover. `checker` holds its invariants.
 //!
-//! Engines submit in bursts while they lead. They are killed, stop in order, stall in a callback, and request the lead.
-//! In some runs they end with their node, and in other runs they attach again. When all faults have ended, an engine
-//! must lead and commit a record, and all engines must apply it. That engine then ends beside its running node, and
-//! the same must happen again, without the help of an election.
+//! Engines submit in bursts while they lead, and confirm reads. `mishaps` has their faults. In some runs they end with
+//! their node, and in other runs they attach again. When all faults have ended, an engine must lead and commit a
+//! record, and all engines must apply it. That engine then fails beside its running node, and the same must happen
+//! again, without the help of an election.
 
 mod checker;
 mod connection;
+mod mishaps;
 mod process;
 mod replica;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use self::checker::TakeoverChecker;
+use self::mishaps::LastMishap;
 use self::process::{CONNECTIONS, EngineProcess};
-use self::replica::SavedCheckpoints;
+use self::replica::{SavedCheckpoints, SavedTables};
 use super::clients::SimClients;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
 use super::plan::Plan;
+use crate::engine::Bookmark;
 use crate::engine::leadership::LeadershipOptions;
-use crate::engine::ledger::lock;
 use crate::log::Reclaim;
 use crate::types::random::Random;
 use crate::types::{Index, Stamp};
@@ -36,16 +39,16 @@ const TICKS_PER_ELECTION: u64 = 4;
 /// The takeover's patience, in election timeouts.
 const PATIENCE_TIMEOUTS: u64 = 6;
 
-const ALWAYS_PPM: u32 = 1_000_000;
+/// The length of a lease, in election timeouts.
+const LEASE_TIMEOUTS: u64 = 10;
 
-/// The end of the leading engine after all other faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LastMishap {
-    /// The engine is killed and restarted.
-    Kill,
-    /// The engine stops in order, and stays away until another engine has committed a record.
-    Stop,
-}
+/// The probability that an engine begins a read when it gets a reply, or at a tick, in parts per million.
+const READS_PPM: u32 = 50_000;
+
+/// The most reads of an engine that wait at once.
+const READS_MAX: usize = 8;
+
+const ALWAYS_PPM: u32 = 1_000_000;
 
 /// The state that all processes share.
 struct TakeoverWorld {
@@ -55,6 +58,11 @@ struct TakeoverWorld {
     checkpoints: SavedCheckpoints,
     /// The share of records that the leader rejects without a cause, in parts per million.
     rejected_ppm: u32,
+    pins_views: bool,
+    /// Whether the tables of an engine survive its process.
+    is_durable: bool,
+    /// For each node, the bookmark on its engine's disk, and the number of records there.
+    stored: Vec<(Bookmark, usize)>,
 }
 
 /// The engines of all nodes. There are none unless the plan has a takeover.
@@ -72,13 +80,17 @@ pub(super) struct SimTakeovers {
     last_record: Option<Stamp>,
     /// `None` once it has happened.
     last_mishap: Option<LastMishap>,
-    /// The node whose engine stays away.
+    /// The node whose engine stays in its last mishap.
     away: Option<usize>,
+    /// For each node, the time before which its engine does not start.
+    away_until_ns: Vec<u64>,
+    /// The time in which no engine runs, and how often the lead had been passed at its beginning.
+    stillness: Option<(Range<u64>, Option<u64>)>,
 }
 
 impl Plan {
     /// Whether the engine uses the takeover. It fails on a log that drops records without a checkpoint.
-    pub(super) fn has_takeover(&self) -> bool {
+    pub fn has_takeover(&self) -> bool {
         let keeps_records = self.disk.segments_max.is_none() || self.disk.reclaim == Reclaim::Saved;
         self.engine && keeps_records && Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM)
     }
@@ -111,13 +123,13 @@ impl SimTakeovers {
             first_leader: random.chance(300_000).then(|| node_id(random.below(plan.nodes as u64) as usize)),
             first_leader_wait: Duration::from_nanos(15 * plan.election_ns),
             patience: Duration::from_nanos(PATIENCE_TIMEOUTS * plan.election_ns),
+            timeout: Duration::from_nanos(LEASE_TIMEOUTS * plan.election_ns),
+            first_token: 0,
             tick: Duration::from_nanos(plan.election_ns / TICKS_PER_ELECTION),
         };
         let mut checkpoints = SavedCheckpoints::default();
-        checkpoints.insert(vec![Index::ZERO; plan.shards as usize], 0, &ReplayQueue::new(0));
+        checkpoints.insert(vec![Index::ZERO; plan.shards as usize], SavedTables::new(0, &ReplayQueue::new(0)));
         let rejected_ppm = *random.pick(&[0, 10_000, 100_000]);
-        // A change of the members may leave a single voter.
-        let has_successor = !plan.changes_members;
         SimTakeovers {
             processes: (0..nodes).map(|_| None).collect(),
             world: TakeoverWorld {
@@ -126,17 +138,18 @@ impl SimTakeovers {
                 checker: TakeoverChecker::default(),
                 checkpoints,
                 rejected_ppm,
+                pins_views: random.chance(300_000),
+                is_durable: random.chance(400_000),
+                stored: vec![Default::default(); nodes],
             },
             is_embedded: random.chance(600_000),
             mishap_ppm: *random.pick(&[0, 2_000, 10_000]),
             prompt_ppm: *random.pick(&[ALWAYS_PPM, 900_000, 600_000]),
             quiet: false,
             last_record: None,
-            last_mishap: Some(if has_successor && random.chance(500_000) {
-                LastMishap::Stop
-            } else {
-                LastMishap::Kill
-            }),
+            last_mishap: Some(LastMishap::draw(&plan, random)),
+            away_until_ns: vec![0; nodes],
+            stillness: None,
             away: None,
         }
     }
@@ -172,8 +185,12 @@ impl SimTakeovers {
 
     fn run(&mut self, env: &mut Environment, operator: &mut SimClients, node: usize, ppm: u32) -> Result<(), String> {
         let Some(process) = &mut self.processes[node] else { return Ok(()) };
-        if self.is_embedded && env.nodes[node].paused {
+        if (self.is_embedded && env.nodes[node].paused) || env.now_ns < process.frozen_until_ns {
             return Ok(());
+        }
+        let reads = !self.quiet && process.reads.len() < READS_MAX && !env.plan.is_older_release(node);
+        if reads && env.random.chance(READS_PPM) {
+            process.begin_read(&self.world);
         }
         if !process.is_detached() {
             process.run(env, &mut self.world, operator, ppm)?;
@@ -196,13 +213,20 @@ impl SimTakeovers {
     fn on_tick(&mut self, env: &mut Environment, node: usize) -> Result<(), String> {
         let is_up = env.nodes[node].up;
         let has_committed = self.has_committed();
+        if has_committed {
+            self.end_last_mishap();
+        }
+        self.check_stillness(env)?;
         let Some(process) = &mut self.processes[node] else {
-            let is_away = self.away == Some(node) && !has_committed;
+            let is_away = self.away == Some(node) || env.now_ns < self.away_until_ns[node];
             if is_up && !is_away && (env.calm || env.random.chance(300_000)) {
                 self.processes[node] = Some(EngineProcess::start(env, &mut self.world, node)?);
             }
             return Ok(());
         };
+        if env.now_ns < process.frozen_until_ns {
+            return Ok(());
+        }
         if is_up && process.is_detached() && !self.is_embedded {
             process.detach(env);
             process.attach(env);
@@ -218,7 +242,8 @@ impl SimTakeovers {
         for _ in 1..env.random.skewed(1, 12) {
             process.submit(env, &mut self.world)?;
         }
-        if !env.calm && env.random.chance(5 * self.mishap_ppm) {
+        let mishap_ppm = if process.is_saving() { 20 * self.mishap_ppm } else { 5 * self.mishap_ppm };
+        if !env.calm && env.random.chance(mishap_ppm) {
             self.cause_mishap(env, node);
         }
         Ok(())
@@ -227,31 +252,6 @@ impl SimTakeovers {
     /// Whether a record was applied that was submitted after the last fault.
     fn has_committed(&self) -> bool {
         self.last_record.is_some() && self.world.checker.history.last() >= self.last_record.as_ref()
-    }
-
-    fn cause_last_mishap(&mut self, env: &mut Environment, node: usize) {
-        let Some(mishap) = self.last_mishap.take() else { return };
-        self.last_record = None;
-        match &self.processes[node] {
-            Some(process) if mishap == LastMishap::Stop => {
-                let mut ledger = lock(&process.state.ledger);
-                ledger.is_stopping = true;
-                ledger.revoke(&process.state.streams);
-                self.away = Some(node);
-            }
-            _ => self.kill(env, node),
-        }
-    }
-
-    fn cause_mishap(&mut self, env: &mut Environment, node: usize) {
-        let Some(process) = &mut self.processes[node] else { return };
-        match env.random.below(5) {
-            0 => self.kill(env, node),
-            1 => lock(&process.state.ledger).is_stopping = true,
-            2 => process.stalled_until_ns = env.now_ns + env.random.skewed(1, 20) * env.plan.election_ns,
-            3 => lock(&process.state.ledger).wants_lead = true,
-            _ => lock(&process.state.ledger).wants_checkpoint = true,
-        }
     }
 
     /// Notes the checkpoint that a node has fetched. It may be merged from the node's own checkpoint and a peer's.
@@ -276,6 +276,10 @@ impl SimTakeovers {
             if is_sound && state != Some((history.len(), None)) {
                 let all = history.len();
                 return Err(format!("the engine of node {} stops at {state:?} (applied, pending) of {all}", node + 1));
+            }
+            // A leader of an older release confirms no read of a follower.
+            if is_sound && !env.plan.has_older_release() && process.as_ref().is_some_and(|it| !it.reads.is_empty()) {
+                return Err(format!("the engine of node {} does not get a read confirmed", node + 1));
             }
         }
         Ok(())

@@ -1,18 +1,16 @@
 //! The process of a simulated engine: the production takeover, with simulated threads.
 
 use std::path::Path;
-use std::sync::Mutex;
-use std::time::Duration;
 
 use super::TakeoverWorld;
-use super::checker::{RecordingEngine, SimTables};
+use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
-use super::replica::SimReplica;
-use crate::engine::SubmitFate;
-use crate::engine::applier::{Applier, TakeoverState};
-use crate::engine::leadership::{Leadership, LeadershipRequest};
-use crate::engine::ledger::lock;
+use super::replica::{SavedTables, SimReplica};
+use crate::engine::applier::{Applier, DueSave, TakeoverState};
+use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
+use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::streams::StreamSet;
+use crate::engine::{Bookmark, SubmitFate};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
 use crate::types::{Index, ShardId, Stamp, Time};
@@ -26,6 +24,20 @@ const REPLAY: usize = 2;
 
 /// The longest record. Buffers hold a few records, so they wrap around and fill up.
 const RECORD_BYTES_MAX: u64 = 200;
+
+/// The history of every simulated cluster.
+const HISTORY: u64 = 1;
+
+/// The longest time that an engine needs to write a checkpoint, in election timeouts.
+const SAVE_TIMEOUTS_MAX: u64 = 12;
+
+/// A checkpoint that is being written.
+struct UnfinishedSave {
+    until_ns: u64,
+    is_blocking: bool,
+    covered: Vec<Index>,
+    tables: SavedTables,
+}
 
 pub(super) struct EngineProcess {
     /// Differs between all processes of a run.
@@ -45,31 +57,50 @@ pub(super) struct EngineProcess {
     indexes: Option<(u64, Option<Vec<Index>>)>,
     /// The apply thread does not run before this time.
     pub(super) stalled_until_ns: u64,
+    /// No thread runs before this time.
+    pub(super) frozen_until_ns: u64,
+    saving: Option<UnfinishedSave>,
+    /// The reads that wait for their round, and the record that each must see.
+    pub(super) reads: Vec<(u64, Option<Stamp>)>,
 }
 
 impl EngineProcess {
     pub(super) fn start(env: &mut Environment, world: &mut TakeoverWorld, node: usize) -> Result<Self, String> {
-        let options = world.options(node);
+        let options = LeadershipOptions { first_token: env.random.draw() >> 8, ..world.options(node) };
         let first_client = world.first_client + node * CONNECTIONS;
         let ports = (0..options.streams).map(|_| SimPort::default());
         let streams = StreamSet::new(ports, env.random.skewed(50, 5_000) as usize);
         let deferred_bytes_max = env.random.skewed(300, 100_000) as usize;
         let covered = &env.oracle.checkpoints[node];
+        let (bookmark, applied) = world.stored[node];
+        let bookmark = world.is_durable.then_some(bookmark);
+        let engine = RecordingEngine { calls: Vec::new(), pins_views: world.pins_views, bookmark };
         let mut process = EngineProcess {
             id: env.random.draw(),
             node,
             streams: options.streams,
             connections: core::array::from_fn(|at| EngineConnection::new(first_client + at, node)),
-            state: TakeoverState { ledger: Mutex::default(), streams },
+            state: TakeoverState::new(streams),
             leadership: Leadership::new(options, Time(env.now_ns)),
-            applier: Applier::new(RecordingEngine::default(), options.streams),
+            applier: Applier::new(engine, &options),
             replica: SimReplica::resume(covered, world.checkpoints.get(covered), deferred_bytes_max),
             deferred_bytes_max,
-            tables: SimTables::default(),
+            tables: SimTables::with_records(applied),
             pending: Vec::new(),
             indexes: None,
             stalled_until_ns: 0,
+            frozen_until_ns: 0,
+            saving: None,
+            reads: Vec::new(),
         };
+        let mut ledger = lock(&process.state.ledger);
+        ledger.has_leases = !env.plan.is_older_release(node);
+        ledger.saves = env.plan.needs_checkpoints();
+        ledger.history = HISTORY;
+        drop(ledger);
+        if let Some(bookmark) = process.applier.ask_bookmark()? {
+            process.applier.continue_from(bookmark, HISTORY)?;
+        }
         process.load(world)?;
         process.attach(env);
         Ok(process)
@@ -90,10 +121,11 @@ impl EngineProcess {
         self.connections.iter_mut().for_each(|connection| connection.close(env));
         self.state.streams.for_each(|buffer| buffer.port.end());
         self.replica.on_detached();
-        self.leadership.on_detached();
-        self.leadership.step(Time(env.now_ns), &mut lock(&self.state.ledger), &self.state.streams, &mut Vec::new());
+        let mut ledger = lock(&self.state.ledger);
+        self.leadership.on_detached(&mut ledger);
+        self.leadership.step(Time(env.now_ns), &mut ledger, &self.state, &mut Vec::new());
         // The requests of that step were not sent.
-        self.leadership.on_detached();
+        self.leadership.on_detached(&mut ledger);
     }
 
     pub(super) fn attach(&mut self, env: &mut Environment) {
@@ -133,7 +165,18 @@ impl EngineProcess {
             let connection = &self.connections[SUBMITS];
             with_port(&self.state.streams, stream, |port| connection.send_all(env, stream, port, rejected_ppm));
         }
+        self.check_reads(env, world)?;
         self.check_fates(world)
+    }
+
+    /// Whether the engine writes a checkpoint.
+    pub(super) fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Begins a read that must be confirmed.
+    pub(super) fn begin_read(&mut self, world: &TakeoverWorld) {
+        self.reads.push((lock(&self.state.ledger).reads.request(), world.checker.last_visible()));
     }
 
     /// Submits a record if the engine believes that it leads. Returns its stamp.
@@ -162,7 +205,7 @@ impl EngineProcess {
         let mut requests = Vec::new();
         let connection = &mut self.connections[LEADERSHIP];
         connection.poll(|stream, _, reply| self.leadership.on_reply(now, stream, &reply, &mut ledger));
-        self.leadership.step(now, &mut ledger, &self.state.streams, &mut requests);
+        self.leadership.step(now, &mut ledger, &self.state, &mut requests);
         drop(ledger);
         self.leadership.serve(now, &self.state.streams);
         for request in requests {
@@ -180,6 +223,9 @@ impl EngineProcess {
                 Request::Transfer { request: request_number(shard, 1), shard, to }
             }
             LeadershipRequest::Status(shard) => Request::Status { request: request_number(shard, 2), shard },
+            LeadershipRequest::Lease(lease) => Request::Lease { request: 0, shard: ShardId(0), lease },
+            LeadershipRequest::Confirm(token) => Request::Confirm { request: 0, shard: ShardId(0), token },
+            LeadershipRequest::Report(_) => return,
             LeadershipRequest::AskIndexes => {
                 let indexes = streams.map(|shard| {
                     let leader = env.oracle.leader(shard).filter(|leader| env.nodes[*leader].up)?;
@@ -195,40 +241,93 @@ impl EngineProcess {
     }
 
     fn run_applier(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<(), String> {
+        if let Some(save) = self.saving.take_if(|save| env.now_ns >= save.until_ns) {
+            self.finish_save(env, world, save)?;
+        }
+        if self.saving.as_ref().is_some_and(|save| save.is_blocking) {
+            return Ok(());
+        }
+        self.state.count_step();
         self.replica.poll(env, &mut self.connections[REPLAY]);
         let newest = &env.oracle.checkpoints[self.node];
         if !self.replica.is_compacted() {
             self.applier.apply(&mut self.replica.replay, &self.replica.read, &self.state)?;
-        } else if *newest != self.replica.resumed {
-            self.replica = SimReplica::resume(newest, world.checkpoints.get(newest), self.deferred_bytes_max);
-            self.load(world)?;
+        } else {
+            self.state.begin(ApplierTask::Loading);
+            if *newest != self.replica.resumed && self.saving.is_none() {
+                self.replica = SimReplica::resume(newest, world.checkpoints.get(newest), self.deferred_bytes_max);
+                self.load(world)?;
+            }
         }
         self.applier.announce(&self.state)?;
         self.check_calls(world)?;
-        let now = Time(env.now_ns);
-        if env.plan.needs_checkpoints() && self.applier.is_checkpoint_due(now, &lock(&self.state.ledger)) {
+        let may_save = env.plan.needs_checkpoints() && self.saving.is_none() && !self.replica.is_compacted();
+        if may_save && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state)? {
+            let timeouts = if env.calm { 1 } else { SAVE_TIMEOUTS_MAX };
+            self.saving = Some(UnfinishedSave {
+                until_ns: env.now_ns + env.random.skewed(1, timeouts * env.plan.election_ns),
+                is_blocking: matches!(due, DueSave::Blocking),
+                covered: self.replica.read.clone(),
+                tables: SavedTables::new(self.tables.applied, &self.replica.replay),
+            });
+        }
+        Ok(())
+    }
+
+    fn finish_save(
+        &mut self,
+        env: &mut Environment,
+        world: &mut TakeoverWorld,
+        save: UnfinishedSave,
+    ) -> Result<(), String> {
+        if save.is_blocking {
             self.applier.save(Path::new(""), &self.state)?;
-            self.applier.pause_checkpoints(now, Duration::from_nanos(env.plan.election_ns));
-            let covered = &self.replica.read;
-            if covered.iter().zip(newest).all(|(own, newest)| own >= newest) && !self.replica.is_compacted() {
-                world.checkpoints.insert(covered.clone(), self.tables.applied, &self.replica.replay);
-                env.oracle.checkpoints[self.node].clone_from(covered);
-                env.oracle.counts.checkpoints += 1;
+        }
+        self.applier.pause_checkpoints(Time(env.now_ns));
+        let newest = &mut env.oracle.checkpoints[self.node];
+        if save.covered.iter().zip(&*newest).all(|(own, newest)| own >= newest) {
+            newest.clone_from(&save.covered);
+            world.checkpoints.insert(save.covered, save.tables);
+            env.oracle.counts.checkpoints += 1;
+        }
+        Ok(())
+    }
+
+    /// Loads the checkpoint from which the replica has resumed, unless the engine's own tables are ahead of it.
+    fn load(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
+        self.applier.load(None, self.replica.replay.epochs(), &self.state)?;
+        self.state.begin(ApplierTask::Applying);
+        self.check_calls(world)
+    }
+
+    fn check_calls(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
+        for call in self.applier.engine.calls.drain(..) {
+            world.checker.on_call(self.id, &mut self.tables, call)?;
+            match call {
+                EngineCall::Load => {
+                    self.tables.applied = world.checkpoints.get(&self.replica.resumed).applied;
+                    world.stored[self.node] = (Bookmark::default(), 0);
+                }
+                // The disk of an engine need not have its last batches.
+                EngineCall::StoreBookmark(bookmark) if !(self.id ^ bookmark.stamp.timestamp.0).is_multiple_of(3) => {
+                    world.stored[self.node] = (bookmark, self.tables.applied);
+                }
+                _ => {}
             }
         }
         Ok(())
     }
 
-    /// Loads the checkpoint from which the replica has resumed.
-    fn load(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
-        self.applier.load(None, self.replica.replay.epochs(), &self.state)?;
-        self.check_calls(world)?;
-        self.tables.applied = world.checkpoints.get(&self.replica.resumed).applied;
+    fn check_reads(&mut self, env: &mut Environment, world: &TakeoverWorld) -> Result<(), String> {
+        let ledger = lock(&self.state.ledger);
+        let is_confirmed = |(round, _): &mut (u64, _)| ledger.applied.is_some() && *round <= ledger.reads.confirmed();
+        for (_, needed) in self.reads.extract_if(.., is_confirmed) {
+            env.oracle.counts.confirmed += 1;
+            if let Some(needed) = needed.filter(|needed| !world.checker.contains(&self.tables, *needed)) {
+                return Err(format!("a confirmed read does not see {needed}, which was visible before the read began"));
+            }
+        }
         Ok(())
-    }
-
-    fn check_calls(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
-        self.applier.engine.0.drain(..).try_for_each(|call| world.checker.on_call(self.id, &mut self.tables, call))
     }
 
     fn check_fates(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {

@@ -44,7 +44,7 @@ pub(super) struct SimReplica {
 }
 
 impl SavedTables {
-    fn new(applied: usize, replay: &ReplayQueue) -> SavedTables {
+    pub(super) fn new(applied: usize, replay: &ReplayQueue) -> SavedTables {
         let mut bytes = Vec::new();
         replay.encode(&mut bytes);
         SavedTables { applied, replay: bytes }
@@ -56,8 +56,8 @@ impl SavedTables {
 }
 
 impl SavedCheckpoints {
-    pub(super) fn insert(&mut self, covered: Vec<Index>, applied: usize, replay: &ReplayQueue) {
-        self.0.insert(covered, SavedTables::new(applied, replay));
+    pub(super) fn insert(&mut self, covered: Vec<Index>, tables: SavedTables) {
+        self.0.insert(covered, tables);
     }
 
     pub(super) fn get(&self, covered: &[Index]) -> &SavedTables {
@@ -77,7 +77,7 @@ impl SavedCheckpoints {
         }
         let [(earlier, deferred), (later, mut replay)] = both;
         replay.merge(deferred, |shard| earlier[shard.0 as usize] > later[shard.0 as usize]);
-        self.insert(merged.to_vec(), self.get(later).applied, &replay);
+        self.insert(merged.to_vec(), SavedTables::new(self.get(later).applied, &replay));
     }
 }
 

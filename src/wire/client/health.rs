@@ -13,6 +13,7 @@ use bytemuck::{Pod, Zeroable};
 
 use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
+use crate::wire::engine::EngineSurvey;
 
 /// The first wire version with the request for a shard's health.
 pub(crate) const HEALTH_SINCE: u8 = 4;
@@ -40,6 +41,8 @@ pub(crate) enum Symptom {
     HoldsState = 16,
     /// The shard accepts stored states: it is no stream of an engine, and has no legacy member.
     AcceptsStates = 17,
+    /// The shard is shard 0, and an engine of the cluster has held a lease.
+    HasTakeover = 18,
 }
 
 /// Observations of one node about a shard. They contain no judgement.
@@ -74,6 +77,8 @@ pub(crate) struct HealthReport {
     pub(crate) fallback: NodeSet,
     /// The name of the node's preferred link, padded with zeros.
     pub(crate) preferred_link: [u8; 8],
+    /// With [`Symptom::HasTakeover`]: the engines beside all nodes.
+    pub(crate) engines: EngineSurvey,
 }
 
 impl HealthReport {

@@ -4,7 +4,8 @@
 //! request  0 kind         u8   1 submit, 2 read, 3 status, 4 transfer, 5 read index, 6 stream, 7 subscribe,
 //!                              8 release, 9 base, 10 members, 11 set members, 12 addresses (since wire version 2),
 //!                              13 latencies (since wire version 3), 14 health, 15 change of members, 16 founding,
-//!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4)
+//!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
+//!                              25 lease, 26 confirm (see `lease.rs`)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -57,6 +58,7 @@ mod addresses;
 mod busy;
 mod health;
 mod latencies;
+mod lease;
 mod members;
 mod outcome;
 mod relay;
@@ -74,6 +76,7 @@ pub use self::busy::BusyReason;
 pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
 use self::latencies::check_latencies;
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
+pub use self::lease::LeaseRequest;
 pub use self::members::ShardMembers;
 pub(crate) use self::members::encode_founding;
 #[cfg(feature = "client")]
@@ -160,6 +163,10 @@ pub enum Request<'a> {
     Relay { request: u64, shard: ShardId, message: SharedBytes<'a> },
     /// Waits for messages from the gateways of peers. Only for the node's gateway. `shard` is any shard of the lane.
     Inbox { request: u64, shard: ShardId },
+    /// Begins or renews the lease of the engine beside the node.
+    Lease { request: u64, shard: ShardId, lease: LeaseRequest },
+    /// Requests a read index, also on a follower. `token` must differ from the tokens of earlier processes.
+    Confirm { request: u64, shard: ShardId, token: u64 },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -285,6 +292,8 @@ const LEADERSHIP: u8 = 24;
 const IDLE: u8 = 17;
 const RELAY: u8 = 22;
 const INBOX: u8 = 23;
+const LEASE: u8 = 25;
+const CONFIRM: u8 = 26;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -311,26 +320,16 @@ impl Request<'_> {
     }
 
     fn row(&self) -> RequestRow {
+        let plain =
+            |kind, request, shard: ShardId| RequestRow { kind, shard: shard.0, request, ..RequestRow::default() };
         match *self {
             Request::Submit(ref submit) => submit.row(),
-            Request::Read { request, shard, from, bytes_max, wait } => RequestRow {
-                kind: READ,
-                flag: u8::from(wait),
-                shard: shard.0,
-                request,
-                position: from.0,
-                number: bytes_max,
-                ..RequestRow::default()
-            },
-            Request::Status { request, shard } => {
-                RequestRow { kind: STATUS, shard: shard.0, request, ..RequestRow::default() }
+            Request::Read { request, shard, from, bytes_max, wait } => {
+                RequestRow { flag: u8::from(wait), position: from.0, number: bytes_max, ..plain(READ, request, shard) }
             }
-            Request::Transfer { request, shard, to } => {
-                RequestRow { kind: TRANSFER, shard: shard.0, request, number: to.0, ..RequestRow::default() }
-            }
-            Request::ReadIndex { request, shard } => {
-                RequestRow { kind: READ_INDEX, shard: shard.0, request, ..RequestRow::default() }
-            }
+            Request::Status { request, shard } => plain(STATUS, request, shard),
+            Request::Transfer { request, shard, to } => RequestRow { number: to.0, ..plain(TRANSFER, request, shard) },
+            Request::ReadIndex { request, shard } => plain(READ_INDEX, request, shard),
             Request::Stream { request, shard, command } => {
                 RequestRow { kind: STREAM, shard: shard.0, request, ..command.row() }
             }
@@ -338,41 +337,29 @@ impl Request<'_> {
                 RequestRow { kind: IDLE, flag: 0, shard: shard.0, request, ..StreamRequest::Advance(stamp).row() }
             }
             Request::Relay { request, shard, message } => relay::relay_row(request, shard, message),
-            Request::Inbox { request, shard } => {
-                RequestRow { kind: INBOX, shard: shard.0, request, ..RequestRow::default() }
-            }
-            Request::Subscribe { request, shard } => {
-                RequestRow { kind: SUBSCRIBE, shard: shard.0, request, ..RequestRow::default() }
-            }
+            Request::Inbox { request, shard } => plain(INBOX, request, shard),
+            Request::Subscribe { request, shard } => plain(SUBSCRIBE, request, shard),
             Request::Release { request, shard, through } => {
-                RequestRow { kind: RELEASE, shard: shard.0, request, position: through.0, ..RequestRow::default() }
+                RequestRow { position: through.0, ..plain(RELEASE, request, shard) }
             }
-            Request::Base { request, shard } => {
-                RequestRow { kind: BASE, shard: shard.0, request, ..RequestRow::default() }
-            }
-            Request::Members { request, shard } => {
-                RequestRow { kind: MEMBERS, shard: shard.0, request, ..RequestRow::default() }
-            }
+            Request::Base { request, shard } => plain(BASE, request, shard),
+            Request::Members { request, shard } => plain(MEMBERS, request, shard),
             Request::SetMembers { request, shard, voters, learners } => {
                 RequestRow { kind: SET_MEMBERS, shard: shard.0, request, ..set_members_row(voters, learners) }
             }
-            Request::Addresses { request, shard } => {
-                RequestRow { kind: ADDRESSES, shard: shard.0, request, ..RequestRow::default() }
-            }
-            Request::Latencies { request, shard } => {
-                RequestRow { kind: LATENCIES, shard: shard.0, request, ..RequestRow::default() }
-            }
+            Request::Addresses { request, shard } => plain(ADDRESSES, request, shard),
+            Request::Latencies { request, shard } => plain(LATENCIES, request, shard),
             Request::Change { request, shard, change } => {
                 RequestRow { kind: CHANGE, shard: shard.0, request, ..change_row(change) }
             }
-            Request::Founding { request, shard } => {
-                RequestRow { kind: FOUNDING, shard: shard.0, request, ..RequestRow::default() }
-            }
+            Request::Founding { request, shard } => plain(FOUNDING, request, shard),
             Request::Leadership { request, shard, after } => {
-                RequestRow { kind: LEADERSHIP, shard: shard.0, request, term: after.0, ..RequestRow::default() }
+                RequestRow { term: after.0, ..plain(LEADERSHIP, request, shard) }
             }
-            Request::Health { request, shard } => {
-                RequestRow { kind: HEALTH, shard: shard.0, request, ..RequestRow::default() }
+            Request::Health { request, shard } => plain(HEALTH, request, shard),
+            Request::Lease { request, shard, ref lease } => RequestRow { shard: shard.0, request, ..lease.row() },
+            Request::Confirm { request, shard, token } => {
+                RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
         }
     }
@@ -450,6 +437,8 @@ fn decode_request_row<'a>(
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },
         FOUNDING => Request::Founding { request, shard },
         LEADERSHIP => Request::Leadership { request, shard, after: Term(check_position("term", row.term)?) },
+        LEASE => Request::Lease { request, shard, lease: LeaseRequest::from_row(&row)? },
+        CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };
     // Unused fields must be zero, so encoding the request again must give the same bytes.

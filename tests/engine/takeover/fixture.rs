@@ -1,14 +1,16 @@
-//! Engines that count and checksum their records, on nodes in this process.
+//! Engines that count and checksum their records, on nodes in this process or in others.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{fs, io};
 
-use plimsoll::engine::{Engine, SafeRecord, StopCause, SubmitFate, Takeover, TakeoverOptions};
+use plimsoll::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate, Takeover, TakeoverOptions};
+use plimsoll::local::Cluster;
 use plimsoll::node::Node;
-use plimsoll::types::Stamp;
+use plimsoll::types::{Epoch, NodeId, ShardId, Stamp};
 
-use crate::support::{wait_for, wait_for_some};
-use crate::*;
+use crate::support::{PATIENCE, wait_for, wait_for_some};
 
 /// An engine fails when it applies its own record with this content.
 pub(super) const POISON: &[u8] = b"poison";
@@ -32,6 +34,26 @@ pub(super) struct Observed {
     pub(super) saves: u32,
     pub(super) loads: u32,
     pub(super) postpones_saves: bool,
+    pub(super) pins_views: bool,
+    /// `Some` in an engine with durable tables.
+    pub(super) bookmark: Option<Bookmark>,
+    /// Calls of this function do not return.
+    pub(super) blocks: Option<&'static str>,
+    /// Whether a call is being blocked.
+    pub(super) is_blocked: bool,
+}
+
+/// Returns when the test does not block this function.
+fn pass(observed: &Mutex<Observed>, function: &str) {
+    if observed.lock().unwrap().blocks == Some(function) {
+        observed.lock().unwrap().is_blocked = true;
+        wait_for("the end of a block", || observed.lock().unwrap().blocks != Some(function));
+        observed.lock().unwrap().is_blocked = false;
+    }
+}
+
+fn write_digest(directory: &Path, digest: Digest) -> io::Result<()> {
+    fs::write(directory.join("digest"), format!("{} {}", digest.records, digest.crc))
 }
 
 pub(super) struct Counter(pub(super) Arc<Mutex<Observed>>);
@@ -41,6 +63,7 @@ impl Engine for Counter {
         if record.is_own && record.bytes == POISON {
             return Err(io::Error::other("poisoned"));
         }
+        pass(&self.0, "apply");
         let mut observed = self.0.lock().unwrap();
         assert!(observed.applied.last() < Some(&record.stamp));
         assert!(observed.ends.last().is_none_or(|last| last.epoch < record.stamp.epoch));
@@ -52,12 +75,33 @@ impl Engine for Counter {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
+        pass(&self.0, "save");
         let mut observed = self.0.lock().unwrap();
         observed.saves += 1;
         if observed.postpones_saves {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        fs::write(directory.join("digest"), format!("{} {}", observed.digest.records, observed.digest.crc))
+        write_digest(directory, observed.digest)
+    }
+
+    fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
+        let observed = Arc::clone(&self.0);
+        let Observed { digest, pins_views, .. } = *self.0.lock().unwrap();
+        let view = PinnedView::new(move |directory| {
+            pass(&observed, "write");
+            observed.lock().unwrap().saves += 1;
+            write_digest(directory, digest)
+        });
+        Ok(pins_views.then_some(view))
+    }
+
+    fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {
+        Ok(self.0.lock().unwrap().bookmark)
+    }
+
+    fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
+        self.0.lock().unwrap().bookmark = Some(bookmark);
+        Ok(())
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
@@ -73,6 +117,7 @@ impl Engine for Counter {
     }
 
     fn start_leading(&mut self, epoch: Epoch) -> io::Result<()> {
+        pass(&self.0, "start_leading");
         self.0.lock().unwrap().led.push(epoch);
         Ok(())
     }
@@ -105,10 +150,22 @@ impl Member {
         member
     }
 
-    pub(super) fn beside(mut options: TakeoverOptions) -> Member {
+    /// Starts an engine beside a node that runs in another process.
+    pub(super) fn attach(cluster: &Cluster, id: u32, tune: impl FnOnce(&mut TakeoverOptions)) -> Member {
+        let mut options = cluster.config(NodeId(id)).takeover_options().unwrap();
+        options.node_wait = PATIENCE;
+        tune(&mut options);
+        Member::beside(options)
+    }
+
+    pub(super) fn beside(options: TakeoverOptions) -> Member {
+        Member::with_tables(options, Observed::default())
+    }
+
+    pub(super) fn with_tables(mut options: TakeoverOptions, tables: Observed) -> Member {
         options.spin = Duration::ZERO;
         let takeover = Takeover::new(options).unwrap();
-        let observed = Arc::default();
+        let observed = Arc::new(Mutex::new(tables));
         takeover.start(Counter(Arc::clone(&observed))).unwrap();
         Member { takeover, observed, node: None }
     }
@@ -124,8 +181,19 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
+        if let Ok(mut observed) = self.observed.lock() {
+            observed.blocks = None;
+        }
         let _ = self.takeover.stop(Duration::ZERO);
     }
+}
+
+/// Gives each node a socket for its engine, and starts it.
+pub(super) fn start_with_sockets(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.reconfigure(id, |it| it.engine.socket = Some(it.data_dir.with_extension("engines"))).unwrap();
+    }
+    cluster.start_all().unwrap();
 }
 
 /// Waits until one of the engines leads. Returns its position and its epoch.

@@ -1,9 +1,12 @@
 //! The takeover with real nodes. The simulator tests it under faults.
 
+mod checkpoints;
 mod documented;
+mod failures;
 mod fixture;
 mod import;
 mod process;
+mod reads;
 mod users;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};
@@ -167,6 +170,7 @@ fn mistakes_are_named() {
     assert_eq!(refusal(|it| it.streams = 3), "`streams` is 3; give 1 to 2, the number of shards");
     assert!(refusal(|it| it.buffer_bytes = 0).starts_with("`buffer_bytes` is 0"));
     assert!(refusal(|it| it.patience = Duration::ZERO).starts_with("`patience` is 0ns"));
+    assert!(refusal(|it| it.timeout = Duration::ZERO).starts_with("`timeout` is 0ns"));
     assert!(refusal(|it| it.first_leader = Some(NodeId(9))).starts_with("`first_leader` is node 9"));
 
     let members = [Member::beside(node.takeover_options())];

@@ -7,7 +7,7 @@ use crate::lane::Platform;
 use crate::lane::clients::ClientRef;
 use crate::lane::context::Context;
 use crate::lane::shard::{AcceptedSubmit, Shard};
-use crate::limits::SUBMITS_PENDING_MAX;
+use crate::limits::{CLAIM_TIMESTAMP, SUBMITS_PENDING_MAX};
 use crate::log::NewEntry;
 use crate::log::record::{self, RecordKind};
 use crate::types::{Acks, EntryId, Epoch, Index, ShardId, Stamp, Time};
@@ -90,7 +90,7 @@ impl Shard {
             // A stream that is about to open is reported as open before the end of its epoch is known. The engine may
             // then begin transactions, so such an epoch is not complete.
             let complete = !position.is_open() && !leader.has_opened;
-            if complete || cx.now.since(since) >= cx.options.epoch_grace {
+            if complete || table.hints.is_absent() || cx.now.since(since) >= cx.options.epoch_grace {
                 self.append_control(cx, ControlRecord::EndOfEpoch { epoch: open, complete });
             }
         } else if !closing {
@@ -101,6 +101,19 @@ impl Shard {
         }
         if self.id == REGISTRY_SHARD {
             self.close_epoch(cx, streams);
+        }
+    }
+
+    /// As leader, cuts the open epoch if it has entries in this stream, because their engine has ended.
+    pub(in crate::lane) fn cut_claimed_epoch<P: Platform>(&mut self, cx: &mut Context<P>) {
+        let Some(open) = cx.streams.as_ref().map(|streams| streams.table.open_epoch()) else { return };
+        let has_ended = has_ended_epoch(self, open);
+        if let Some(leader) = &mut self.stream.leader
+            && leader.last_appended.is_some_and(|last| last > Stamp::epoch_start(open))
+            && !has_ended
+        {
+            leader.cut_due = Some(true);
+            cx.due_streams.insert(self.position);
         }
     }
 
@@ -237,6 +250,9 @@ impl Shard {
         match self.append_control(cx, control) {
             Some(id) => {
                 let timestamp = control.encode().0.timestamp;
+                if matches!(control, ControlRecord::Advance(_)) && timestamp.0 == CLAIM_TIMESTAMP {
+                    self.note_claim(cx, client);
+                }
                 self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp });
             }
             None => cx.clients.answer(client, request, NOT_YET),

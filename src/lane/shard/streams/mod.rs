@@ -20,7 +20,7 @@ use super::Shard;
 use crate::io::Disk;
 use crate::lane::Platform;
 use crate::lane::context::{Context, ShardSet};
-use crate::limits::APPEND_BYTES_MAX;
+use crate::limits::{APPEND_BYTES_MAX, CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
 use crate::log::record::{RecordHeader, RecordKind};
 use crate::log::{Log, Reclaim};
 use crate::raft::{Role, Span};
@@ -71,6 +71,10 @@ pub(crate) struct ShardStream {
     idle: Option<IdleState>,
     leader: Option<StreamLeader>,
     subscribers: Vec<Subscriber>,
+    /// This leader does not transfer the stream to the leader of shard 0 before this time.
+    pub(super) follows_at: Time,
+    /// The first and the last time at which this leader has found its log full, while it waited for a checkpoint.
+    pub(super) full_during: Option<(Time, Time)>,
 }
 
 /// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry it. A
@@ -113,6 +117,7 @@ impl ShardStream {
     /// Handles a change of leadership. `last` is a new leader's first entry.
     pub(crate) fn role_changed(&mut self, role: Role, last: Index) {
         self.leader = (role == Role::Leader).then(|| StreamLeader::new(last));
+        self.follows_at = Time(0);
     }
 
     /// Returns for how many ticks of repair the next header to scan has been unreadable, if it is.
@@ -312,9 +317,10 @@ impl LaneStreams {
     }
 
     /// Requests a newer checkpoint if most of the log is filled with entries that none on this disk covers, or if the
-    /// log is damaged.
+    /// log is damaged. Requests it earlier if no engine saves checkpoints on this node.
     pub(crate) fn report_log_usage<D: Disk>(&self, log: &Log<D>) {
-        if log.age_permille(None) >= 750 || log.is_damaged() {
+        let from = if self.table.hints.wants_copy() { CHECKPOINT_FROM_PERMILLE } else { CHECKPOINT_OVERDUE_PERMILLE };
+        if log.age_permille(None) >= from || log.is_damaged() {
             self.table.report_log_filling();
         }
     }

@@ -1,6 +1,6 @@
 //! Clients that subscribe to the status of a stream.
 
-use super::LaneStreams;
+use super::{LaneStreams, ShardStream};
 use crate::lane::Platform;
 use crate::lane::clients::{ClientRef, Clients};
 use crate::lane::context::Context;
@@ -88,6 +88,13 @@ impl Shard {
             subscriber.next_epoch = open;
             subscriber.send(clients, status)
         });
+    }
+}
+
+impl ShardStream {
+    /// Whether a client for which `counts` holds subscribes to the stream.
+    pub(in crate::lane) fn has_subscriber(&self, counts: impl Fn(ClientRef) -> bool) -> bool {
+        self.subscribers.iter().any(|subscriber| counts(subscriber.client))
     }
 }
 

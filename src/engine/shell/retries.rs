@@ -1,0 +1,52 @@
+//! Errors that a takeover retries: which of them are final, and their lines in the log.
+
+use core::fmt;
+use core::time::Duration;
+use std::io::ErrorKind;
+use std::time::Instant;
+
+use crate::logging::{Level, log};
+use crate::ring::attach::AttachError;
+use crate::wire::attach::AttachRejection;
+
+/// The interval at which the log repeats a problem that lasts.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of different problems whose last line is remembered.
+const REMEMBERED: usize = 8;
+
+/// Logs each problem when it appears, and once a minute while it lasts.
+#[derive(Debug, Default)]
+pub(super) struct RetryLog(Vec<(String, Instant)>);
+
+impl RetryLog {
+    /// Logs a sentence that begins with "the takeover".
+    pub(super) fn report(&mut self, problem: fmt::Arguments<'_>) {
+        let problem = problem.to_string();
+        self.0.retain(|(_, logged_at)| logged_at.elapsed() < REPEAT_INTERVAL);
+        if self.0.len() < REMEMBERED && self.0.iter().all(|(known, _)| *known != problem) {
+            log(Level::Warning, format_args!("the takeover {problem}"));
+            self.0.push((problem, Instant::now()));
+        }
+    }
+
+    /// Logs a failed attempt to attach again. Returns the error instead if no later attempt can succeed.
+    pub(super) fn report_attach(&mut self, error: &AttachError) -> Result<(), String> {
+        let is_final = match error {
+            AttachError::Rejected(rejection) => {
+                matches!(rejection, AttachRejection::Cluster { .. } | AttachRejection::Shard { .. })
+            }
+            AttachError::System { error, .. } => error.kind() == ErrorKind::InvalidData,
+        };
+        if is_final {
+            return Err(error.to_string());
+        }
+        self.report(format_args!("has lost its node, and tries again: {error}"));
+        Ok(())
+    }
+
+    /// Forgets the problems, because they have passed.
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}

@@ -1,0 +1,175 @@
+//! Brings the leaderships to an engine that can lead.
+//!
+//! The leader of shard 0 passes that shard to a peer whose engine is eligible, if
+//! - its own engine is not eligible, or is saving while the peer's engine is not,
+//! - the peer's engine has requested the lead, or
+//! - its own engine is eligible, but has not begun to lead within its patience.
+//!
+//! All other streams follow shard 0. Without an eligible engine nothing moves. The pauses double while moves bring no
+//! leading engine.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::EngineEvent;
+use crate::lane::context::Context;
+use crate::lane::shard::Shard;
+use crate::lane::{Observer, Platform};
+use crate::raft::{Input, Role};
+use crate::types::{NodeId, Time};
+use crate::wire::engine::{EngineNote, EngineState};
+
+/// The pauses between moves double at most this many times.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// Election timeouts that an engine of an earlier release has for its claim, after it has fetched shard 0.
+const CLAIM_TIMEOUTS: u32 = 6;
+
+/// Election timeouts between two transfers of a stream to the leader of shard 0.
+const FOLLOW_TIMEOUTS: u32 = 2;
+
+/// Election timeouts for which a leader with a full log waits for the copy of a checkpoint.
+const COPY_TIMEOUTS: u32 = 40;
+
+/// The moves of shard 0 that this node has begun.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LeadMoves {
+    /// The number of moves since this node has seen a leading engine.
+    made: u32,
+    next_at: Time,
+    /// The last time at which this node was elected, or its engine was leading.
+    led_at: Time,
+}
+
+impl LeadMoves {
+    pub(super) fn on_elected(&mut self, now: Time) {
+        self.led_at = now;
+    }
+
+    pub(super) fn forget_attempts(&mut self) {
+        self.made = 0;
+        self.next_at = Time(0);
+    }
+
+    fn factor(&self) -> u32 {
+        1 << self.made.min(DOUBLINGS_MAX)
+    }
+}
+
+/// Orders engines by how soon they could lead, and whether they have asked for it.
+fn rank(note: &EngineNote) -> (bool, bool, bool) {
+    let is_eligible = note.is_eligible();
+    (is_eligible, is_eligible && !note.is_saving, is_eligible && note.wants_lead)
+}
+
+impl Shard {
+    /// As leader of shard 0, transfers it to a peer whose engine should lead instead.
+    pub(super) fn pass_lead_if_better<P: Platform>(&mut self, cx: &mut Context<P>) {
+        if self.raft.role() != Role::Leader {
+            if self.raft.leader().is_some_and(|leader| cx.engines.note_of(leader).state == EngineState::Leading) {
+                cx.engines.moves.forget_attempts();
+            }
+            return;
+        }
+        let own = cx.own_note();
+        if own.state == EngineState::Leading {
+            cx.engines.moves.led_at = cx.now;
+            if !cx.engines.notes.iter().any(|peer| peer.note.wants_lead) {
+                return cx.engines.moves.forget_attempts();
+            }
+        }
+        let is_free = self.raft.transfer_target().is_none() && !cx.drain.is_requested();
+        if !is_free || cx.now < cx.engines.moves.next_at || self.awaits_earlier_engine(cx) {
+            return;
+        }
+        if !cx.engines.notes.iter().any(|peer| peer.note.is_eligible()) {
+            return;
+        }
+        // A resting shard does not know when it has heard its followers.
+        self.wake(cx);
+        let successors = self.better_engines(cx, &own);
+        let moves = &mut cx.engines.moves;
+        let Some(&to) = successors.get(moves.made as usize % successors.len().max(1)) else { return };
+        moves.next_at = cx.now.plus(moves.factor() * cx.options.election_timeout);
+        moves.made = moves.made.saturating_add(1);
+        cx.observer.engine_event(EngineEvent::LeadPassed(to, own.state));
+        self.step(cx, Input::Transfer { to }, &[]);
+    }
+
+    /// Whether an engine of an earlier release may have fetched this shard, and is about to claim an epoch.
+    fn awaits_earlier_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
+        let is_recent = cx.now.since(cx.engines.moves.led_at) < CLAIM_TIMEOUTS * cx.options.election_timeout;
+        is_recent
+            && cx.engines.lease.is_none()
+            && !cx.engines.owes_cut
+            && self.raft.election_requested_by().is_some()
+            && self.stream.has_subscriber(|client| cx.clients.id(client).is_some() && cx.engines.ended != Some(client))
+    }
+
+    /// Returns the peers whose engine should lead instead of the own engine, best first.
+    fn better_engines<P: Platform>(&self, cx: &Context<P>, own: &EngineNote) -> Vec<NodeId> {
+        let watch = &cx.engines;
+        let patience = watch.lease.map(|lease| lease.terms.patience).unwrap_or_default();
+        let is_vacant = cx.now.since(watch.moves.led_at) >= patience.saturating_mul(watch.moves.factor());
+        let is_better = |note: &EngineNote| match own.state {
+            EngineState::Leading => rank(note) == (true, true, true),
+            _ => rank(note) > rank(own) || (is_vacant && note.is_eligible()),
+        };
+        let is_sound = |node: &NodeId| {
+            self.raft.is_fit_follower(*node, cx.now) && self.followers_behind().all(|behind| behind != *node)
+        };
+        let mut successors = self.raft.transfer_targets(cx.now);
+        successors.retain(|node| is_better(&watch.note_of(*node)) && self.raft.can_take_over(*node, cx.now));
+        // A node that is slow or behind is still better than no engine at all.
+        if own.is_eligible() || successors.iter().any(is_sound) {
+            successors.retain(is_sound);
+        }
+        successors.sort_by_key(|node| Reverse(rank(&watch.note_of(*node))));
+        successors
+    }
+
+    /// As leader of a stream, transfers it to the node that leads shard 0. Returns whether the stream has yet to move.
+    pub(super) fn follow_home<P: Platform>(&mut self, cx: &mut Context<P>, home: NodeId) -> bool {
+        let is_registered = cx.streams.as_ref().is_some_and(|streams| streams.table.floor(self.id).is_some());
+        if self.raft.role() != Role::Leader || !is_registered {
+            return false;
+        }
+        self.wake(cx);
+        let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
+        if is_due && !cx.drain.is_requested() && self.raft.can_take_over(home, cx.now) {
+            self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
+            self.step(cx, Input::Transfer { to: home }, &[]);
+        }
+        true
+    }
+
+    /// Whether a leader with a full log keeps the stream, because its node is about to fetch a follower's checkpoint.
+    /// A transfer would end the epoch of the engine that leads here. Call it repeatedly while the log is full.
+    pub(crate) fn awaits_checkpoint<P: Platform>(&mut self, cx: &Context<P>) -> bool {
+        let hints = cx.streams.as_ref().filter(|_| cx.is_stream(self.id)).map(|streams| &streams.table.hints);
+        if !hints.is_some_and(|hints| hints.wants_copy() && !hints.is_absent()) || cx.log.lacks_space() {
+            return false;
+        }
+        let timeout = cx.options.election_timeout;
+        let full = self.stream.full_during.filter(|(_, last)| cx.now.since(*last) < COPY_TIMEOUTS / 4 * timeout);
+        let since = full.map_or(cx.now, |(since, _)| since);
+        self.stream.full_during = Some((since, cx.now));
+        cx.now.since(since) < COPY_TIMEOUTS * timeout
+    }
+
+    /// Moves the successors with an eligible engine to the front. With `must_have_engine` and an eligible engine on
+    /// this node, removes the others.
+    pub(crate) fn prefer_engines<P: Platform>(
+        &self,
+        cx: &Context<P>,
+        successors: &mut Vec<NodeId>,
+        must_have_engine: bool,
+    ) {
+        let Some(streams) = cx.streams.as_ref().filter(|_| cx.is_stream(self.id)) else { return };
+        let eligible = streams.table.hints.eligible();
+        if must_have_engine && eligible.contains(cx.options.node) {
+            successors.retain(|node| eligible.contains(*node));
+        }
+        successors.sort_by_key(|node| !(eligible.contains(*node) && self.raft.can_take_over(*node, cx.now)));
+    }
+}

@@ -1,0 +1,58 @@
+//! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5.
+//!
+//! ```text
+//! 25 lease    position: the note (`wire/engine.rs`); session: the timeout in ns; serial: the patience in ns;
+//!             flag 1: a lifeline
+//! 26 confirm  position: the token
+//! ```
+//! The answer to a lease has an `EngineSurvey` instead of records. The answer to a confirmation has no records: `next`
+//! is the token, and `commit` is the read index, or 0 if no leader has confirmed one.
+
+use core::time::Duration;
+
+use super::{LEASE, Reply, RequestRow};
+use crate::types::Index;
+use crate::wire::DecodeError;
+use crate::wire::engine::EngineNote;
+
+/// The terms on which an engine holds its lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseRequest {
+    pub(crate) note: EngineNote,
+    /// The time after which the lease ends, unless it is renewed.
+    pub(crate) timeout: Duration,
+    /// The time after which the node passes the lead on if the engine has caught up and does not begin to lead.
+    pub(crate) patience: Duration,
+    /// The request renews nothing. It only lets the lease end as soon as its client disconnects.
+    pub(crate) is_lifeline: bool,
+}
+
+impl LeaseRequest {
+    pub(super) fn row(&self) -> RequestRow {
+        let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        RequestRow {
+            kind: LEASE,
+            flag: u8::from(self.is_lifeline),
+            position: self.note.to_word(),
+            session: nanoseconds(self.timeout),
+            serial: nanoseconds(self.patience),
+            ..RequestRow::default()
+        }
+    }
+
+    pub(super) fn from_row(row: &RequestRow) -> Result<LeaseRequest, DecodeError> {
+        Ok(LeaseRequest {
+            note: EngineNote::from_word(row.position)?,
+            timeout: Duration::from_nanos(row.session),
+            patience: Duration::from_nanos(row.serial),
+            is_lifeline: row.flag == 1,
+        })
+    }
+}
+
+impl Reply<'_> {
+    /// Returns the answer to [`Request::Confirm`](super::Request::Confirm).
+    pub(crate) fn confirmation(request: u64, token: u64, index: Option<Index>) -> Reply<'static> {
+        Reply::Records { request, next: Index(token), commit: index.unwrap_or_default(), records: &[] }
+    }
+}

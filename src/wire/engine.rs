@@ -1,0 +1,219 @@
+//! The state of the engine beside a node, and the frame with which nodes tell each other about their engines.
+//!
+//! ```text
+//! row  0 kind   u64  1 note, 2 ask for a read index of shard 0, 3 answer
+//!      8 first  u64  1: the note; 2, 3: the token of the engine's round
+//!     16 second u64  1: a number that changes with the sender's newest checkpoint; 2: the sender's term;
+//!                    3: the read index, 0 if the sender has none
+//!
+//! note bits 0 to 7   0 absent, 1 loading, 2 behind, 3 ready, 4 leading
+//!      bits 8 to 13  the flags of `EngineNote`, in their order; readers ignore later bits
+//! ```
+//! A peer gets this frame only if it speaks wire version 5.
+
+use bytemuck::{Pod, Zeroable};
+
+use super::DecodeError;
+use super::frame::{self, FrameKind, check_position};
+use crate::types::{Index, NodeId, NodeSet, Term};
+
+/// The first wire version with the leases of engines, and with confirmed reads.
+pub(crate) const LEASES_SINCE: u8 = 5;
+
+/// The state of the engine beside a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum EngineState {
+    /// No takeover holds a lease at the node.
+    #[default]
+    Absent = 0,
+    /// The engine loads its tables, or waits for a checkpoint.
+    Loading = 1,
+    /// The engine lacks records that have been safe for a while, or a callback hangs.
+    Behind = 2,
+    /// The engine has caught up.
+    Ready = 3,
+    /// The engine accepts transactions.
+    Leading = 4,
+}
+
+/// An engine's statement about itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EngineNote {
+    pub(crate) state: EngineState,
+    pub(crate) may_lead: bool,
+    /// The program has requested the lead.
+    pub(crate) wants_lead: bool,
+    /// The engine saves a checkpoint when its log needs one.
+    pub(crate) saves: bool,
+    /// The engine waits for its turn to save.
+    pub(crate) awaits_turn: bool,
+    /// The engine saves, and applies no records meanwhile.
+    pub(crate) is_saving: bool,
+    /// The engine leaves checkpoints to other engines, so its node must fetch them.
+    pub(crate) wants_copy: bool,
+}
+
+/// A node's knowledge of all engines. The engine of a node in none of the first four sets is absent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct EngineSurvey {
+    pub(crate) loading: NodeSet,
+    pub(crate) behind: NodeSet,
+    pub(crate) ready: NodeSet,
+    pub(crate) leading: NodeSet,
+    /// Voters whose engine has caught up and may lead.
+    pub(crate) eligible: NodeSet,
+    /// Connected peers of an earlier release, which say nothing about their engines.
+    pub(crate) unknown: NodeSet,
+    pub(crate) savers: NodeSet,
+    pub(crate) awaiting_turn: NodeSet,
+    pub(crate) saving: NodeSet,
+}
+
+/// The content of the frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EngineMessage {
+    Note {
+        note: EngineNote,
+        checkpoint: u64,
+    },
+    /// A follower requests a read index of shard 0 for its engine.
+    Ask {
+        token: u64,
+        term: Term,
+    },
+    Answer {
+        token: u64,
+        index: Option<Index>,
+    },
+}
+
+impl EngineState {
+    /// All states, in the order of their numbers on the wire.
+    pub(crate) const ALL: [EngineState; 5] =
+        [EngineState::Absent, EngineState::Loading, EngineState::Behind, EngineState::Ready, EngineState::Leading];
+
+    /// Returns the name in `plimsoll status`, in JSON and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            EngineState::Absent => "absent",
+            EngineState::Loading => "loading",
+            EngineState::Behind => "behind",
+            EngineState::Ready => "ready",
+            EngineState::Leading => "leading",
+        }
+    }
+}
+
+impl EngineNote {
+    /// Whether the engine has caught up and may lead.
+    pub(crate) fn is_eligible(&self) -> bool {
+        self.may_lead && self.state >= EngineState::Ready
+    }
+
+    pub(crate) fn to_word(self) -> u64 {
+        let flags = [self.may_lead, self.wants_lead, self.saves, self.awaits_turn, self.is_saving, self.wants_copy];
+        (8..).zip(flags).fold(self.state as u64, |word, (bit, flag)| word | u64::from(flag) << bit)
+    }
+
+    pub(crate) fn from_word(word: u64) -> Result<EngineNote, DecodeError> {
+        let state = *EngineState::ALL.get(usize::from(word as u8)).ok_or(DecodeError::Field("state"))?;
+        let [may_lead, wants_lead, saves, awaits_turn, is_saving, wants_copy] =
+            core::array::from_fn(|at| word >> (8 + at) & 1 == 1);
+        Ok(EngineNote { state, may_lead, wants_lead, saves, awaits_turn, is_saving, wants_copy })
+    }
+}
+
+impl EngineSurvey {
+    /// Adds the engine of a node.
+    pub(crate) fn add(&mut self, node: NodeId, note: &EngineNote, is_voter: bool) {
+        for (set, belongs) in [
+            (&mut self.loading, note.state == EngineState::Loading),
+            (&mut self.behind, note.state == EngineState::Behind),
+            (&mut self.ready, note.state == EngineState::Ready),
+            (&mut self.leading, note.state == EngineState::Leading),
+            (&mut self.eligible, is_voter && note.is_eligible()),
+            (&mut self.savers, note.saves),
+            (&mut self.awaiting_turn, note.awaits_turn),
+            (&mut self.saving, note.is_saving),
+        ] {
+            if belongs {
+                set.insert(node);
+            }
+        }
+    }
+
+    /// Returns the state of a node's engine.
+    pub(crate) fn state_of(&self, node: NodeId) -> EngineState {
+        let sets = [self.loading, self.behind, self.ready, self.leading];
+        sets.iter().position(|set| set.contains(node)).map_or(EngineState::Absent, |at| EngineState::ALL[at + 1])
+    }
+
+    /// Decodes the answer to a lease. A later build may append fields.
+    pub(crate) fn decode(body: &[u8]) -> Option<EngineSurvey> {
+        body.get(..size_of::<EngineSurvey>()).map(bytemuck::pod_read_unaligned)
+    }
+}
+
+impl EngineMessage {
+    /// Encodes the message as a whole frame.
+    pub(crate) fn encode(&self) -> [u8; 96] {
+        let [kind, first, second] = match *self {
+            EngineMessage::Note { note, checkpoint } => [1, note.to_word(), checkpoint],
+            EngineMessage::Ask { token, term } => [2, token, term.0],
+            EngineMessage::Answer { token, index } => [3, token, index.unwrap_or_default().0],
+        };
+        frame::encode_row(FrameKind::Engine, &bytemuck::cast([kind, first, second, 0, 0, 0, 0, 0]))
+    }
+
+    /// Decodes a whole frame.
+    pub(crate) fn decode(frame: &[u8]) -> Result<EngineMessage, DecodeError> {
+        let (table, body) = frame::decode_kind(FrameKind::Engine, frame)?;
+        let [row] = table else { return Err(DecodeError::Field("count")) };
+        let [kind, first, second, reserved @ ..]: [u64; 8] = bytemuck::pod_read_unaligned(row);
+        if reserved != [0; 5] || !body.is_empty() {
+            return Err(DecodeError::Field("reserved"));
+        }
+        if kind == 1 {
+            return Ok(EngineMessage::Note { note: EngineNote::from_word(first)?, checkpoint: second });
+        }
+        let token = check_position("token", first)?;
+        let position = check_position("position", second)?;
+        match kind {
+            2 => Ok(EngineMessage::Ask { token, term: Term(position) }),
+            3 => Ok(EngineMessage::Answer { token, index: (position > 0).then_some(Index(position)) }),
+            _ => Err(DecodeError::Field("kind")),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_round_trip() {
+        let notes = (8..14).zip(EngineState::ALL.into_iter().cycle()).map(|(bit, state)| {
+            let word = 1 << bit | state as u64;
+            let note = EngineNote::from_word(word).unwrap();
+            assert_eq!((note.state, note.to_word()), (state, word));
+            EngineMessage::Note { note, checkpoint: 7 }
+        });
+        let others = [
+            EngineMessage::Ask { token: 5, term: Term(3) },
+            EngineMessage::Answer { token: 5, index: Some(Index(9)) },
+            EngineMessage::Answer { token: 5, index: None },
+        ];
+        for message in notes.chain(others) {
+            assert_eq!(EngineMessage::decode(&message.encode()), Ok(message));
+        }
+    }
+
+    #[test]
+    fn later_flags_are_ignored_and_unknown_states_are_rejected() {
+        assert_eq!(EngineNote::from_word(1 << 40 | 3).map(|note| note.state), Ok(EngineState::Ready));
+        assert_eq!(EngineNote::from_word(5), Err(DecodeError::Field("state")));
+    }
+}

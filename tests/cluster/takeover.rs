@@ -1,0 +1,50 @@
+//! The takeover over each link: engines beside node processes, with logs that wrap around.
+
+#[allow(dead_code, reason = "the suite `engine` uses the rest")]
+#[path = "../engine/takeover/fixture.rs"]
+mod fixture;
+
+use plimsoll::local::{ClusterOptions, relax_timeouts};
+use plimsoll::node::Config;
+use plimsoll::types::NodeId;
+
+use self::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
+use crate::support::PATIENCE;
+use crate::{cluster, small};
+
+const CAPACITY_MIB: u64 = 32;
+const RECORD_BYTES: usize = 256 << 10;
+const RECORDS_PER_LAP: usize = (CAPACITY_MIB << 20) as usize / RECORD_BYTES;
+
+#[test]
+fn engines_replace_each_other_while_the_logs_wrap_around() {
+    let tune = |config: &mut Config| {
+        config.engine.streams = true;
+        relax_timeouts(config);
+    };
+    let shape = ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: CAPACITY_MIB, tune, ..small() };
+    let mut cluster = cluster("takeover", &shape);
+    start_with_sockets(&mut cluster);
+    let mut members: Vec<Member> = (1..=3).map(|id| Member::attach(&cluster, id, |_| {})).collect();
+    commit(&members, 1, 10, 100);
+
+    // The leading engine stops, and returns when the logs have dropped its next records.
+    let stopped = leader(&members).0;
+    members.remove(stopped).takeover.stop(PATIENCE).unwrap();
+    commit(&members, 1, RECORDS_PER_LAP, RECORD_BYTES);
+    members.insert(stopped, Member::attach(&cluster, stopped as u32 + 1, |_| {}));
+    assert_equal_tables(&members, 10 + RECORDS_PER_LAP as u64);
+    assert!(members[stopped].observed().loads > 0);
+
+    let killed = leader(&members).0;
+    cluster.kill(NodeId(killed as u32 + 1)).unwrap();
+    let orphan = members.remove(killed);
+    commit(&members, 0, 10, 100);
+    cluster.start(NodeId(killed as u32 + 1)).unwrap();
+    members.push(orphan);
+    for member in &members {
+        member.takeover.confirm_read(PATIENCE).unwrap();
+        assert_eq!(member.digest().records, 20 + RECORDS_PER_LAP as u64);
+    }
+    assert_equal_tables(&members, 20 + RECORDS_PER_LAP as u64);
+}

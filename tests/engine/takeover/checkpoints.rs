@@ -1,0 +1,148 @@
+//! Checkpoints that commits do not wait for, and engines that continue with their own tables.
+
+use plimsoll::CheckpointStore;
+use plimsoll::engine::{Bookmark, EngineState, TakeoverOptions};
+use plimsoll::node::Node;
+use plimsoll::types::Stamp;
+
+use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, start_with_sockets};
+use super::{LONG_BYTES, small};
+use crate::support::{wait_for, wait_for_some};
+use crate::*;
+
+fn has_checkpoint(cluster: &Cluster, id: u32) -> bool {
+    CheckpointStore::new(cluster.config(NodeId(id)).checkpoints()).newest().unwrap().is_some()
+}
+
+/// Stops an engine, and returns the tables that it has left on its disk.
+fn stored_tables(member: Member) -> Observed {
+    member.takeover.stop(PATIENCE).unwrap();
+    let observed = member.observed();
+    Observed { digest: observed.digest, bookmark: observed.bookmark, ..Observed::default() }
+}
+
+#[test]
+fn leader_and_third_copy_get_the_checkpoints_of_a_follower() {
+    let mut cluster = with_streams("takeover-leader-last", small(3, 2));
+    start_with_sockets(&mut cluster);
+    let patient = |options: &mut TakeoverOptions| options.timeout = 10 * PATIENCE;
+    let members = [Member::attach(&cluster, 1, patient), Member::attach(&cluster, 2, |it| it.may_lead = false)];
+    leader(&members);
+    members[1].takeover.confirm_read(PATIENCE).unwrap();
+    // Less than half of the log.
+    commit(&members, 1, 45, LONG_BYTES);
+    wait_for("checkpoints on all nodes", || (1..=3).all(|id| has_checkpoint(&cluster, id)));
+    commit(&members, 1, 200, LONG_BYTES);
+    assert_equal_tables(&members, 245);
+    assert_eq!(members[0].observed().saves, 0);
+}
+
+#[test]
+fn followers_save_in_turns() {
+    let cluster = with_streams("takeover-save-turns", small(3, 2));
+    let members: Vec<Member> = (1..=3).map(|id| Member::start(&cluster, id, |it| it.may_lead = id == 1)).collect();
+    leader(&members);
+    for follower in &members[1..] {
+        follower.observed().blocks = Some("save");
+        follower.takeover.confirm_read(PATIENCE).unwrap();
+    }
+    commit(&members, 1, 45, LONG_BYTES);
+    let first = wait_for_some("a follower that saves", || (1..3).find(|at| members[*at].observed().is_blocked));
+    let second = &members[3 - first];
+    for _ in 0..200 {
+        commit(&members, 0, 1, 10);
+        second.takeover.confirm_read(PATIENCE).unwrap();
+    }
+    assert!(!second.observed().is_blocked);
+    members[first].observed().blocks = None;
+    wait_for("the turn of the other follower", || second.observed().is_blocked);
+}
+
+#[test]
+fn engine_that_saves_for_longer_than_its_timeout_keeps_the_lead() {
+    let cluster = with_streams("takeover-long-save", small(3, 2));
+    let short = |options: &mut TakeoverOptions| options.timeout = Duration::from_millis(500);
+    let members: Vec<Member> = (1..=3).map(|id| Member::start(&cluster, id, short)).collect();
+    let (at, _) = leader(&members);
+    members[at].observed().blocks = Some("save");
+    members[at].takeover.request_checkpoint();
+    // A follower that hangs from now on shows when the timeout has passed.
+    wait_for("the save", || members[at].observed().is_blocked);
+    let hung = (at + 1) % 3;
+    members[hung].observed().blocks = Some("apply");
+    let epoch = members[at].takeover.leading().unwrap();
+    members[at].takeover.submit(SHARD, epoch, b"hangs").unwrap();
+    let options = cluster.client_options();
+    let mut client = Client::connect(options.clone()).unwrap();
+    let engines = wait_for_some("the hung follower", || {
+        let engines = client::overview::Overview::collect(&mut client, 0..1, options.deadline).engines();
+        (engines.get(&NodeId(hung as u32 + 1)) == Some(&EngineState::Behind)).then_some(engines)
+    });
+    assert_eq!(engines[&NodeId(at as u32 + 1)], EngineState::Leading);
+}
+
+#[test]
+fn records_commit_while_a_pinned_view_is_written() {
+    let cluster = with_streams("takeover-pinned", small(1, 2));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let tables = Observed { pins_views: true, blocks: Some("write"), ..Observed::default() };
+    let members = [Member::with_tables(node.takeover_options(), tables)];
+    commit(&members, 1, 5, 10);
+    members[0].takeover.request_checkpoint();
+    wait_for("the writer of the view", || members[0].observed().is_blocked);
+    commit(&members, 0, 7, 10);
+    members[0].observed().blocks = None;
+    wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
+    let digest = members[0].digest();
+    drop(members);
+
+    let members = [Member::beside(node.takeover_options())];
+    assert_equal_tables(&members, 12);
+    assert_eq!((members[0].digest(), members[0].observed().applied.len()), (digest, 7));
+}
+
+#[test]
+fn durable_tables_continue_without_a_copy_unless_they_are_too_old() {
+    let cluster = with_streams("takeover-durable", small(1, 2));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let start = |tables| [Member::with_tables(node.takeover_options(), tables)];
+    let members = start(Observed { bookmark: Some(Bookmark::default()), ..Observed::default() });
+    commit(&members, 1, 5, 10);
+    let [member] = members;
+    let old = stored_tables(member);
+
+    let members = start(Observed { digest: old.digest, bookmark: old.bookmark, ..Observed::default() });
+    commit(&members, 0, 3, 10);
+    members[0].takeover.request_checkpoint();
+    wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
+    commit(&members, 1, 2, 10);
+    assert_equal_tables(&members, 10);
+    assert_eq!(members[0].observed().applied.len(), 5);
+    let [member] = members;
+
+    let members = start(stored_tables(member));
+    commit(&members, 0, 1, 10);
+    assert_equal_tables(&members, 11);
+    let digest = members[0].digest();
+    assert_eq!(members[0].observed().loads, 0);
+    drop(members);
+
+    let bookmark = old.bookmark.unwrap();
+    let members = start(old);
+    assert_equal_tables(&members, 11);
+    assert_eq!(members[0].digest(), digest);
+    assert_eq!(members[0].observed().loads, 1);
+    drop(members);
+
+    let beyond = Bookmark::new(bookmark.history, Stamp::new(Epoch(1000), Timestamp(5)));
+    let members = start(Observed { bookmark: Some(beyond), ..Observed::default() });
+    let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
+    assert!(failure.contains("but the cluster has only reached"), "{failure}");
+    drop(members);
+
+    let foreign = Bookmark::new(bookmark.history ^ 2, bookmark.stamp);
+    let members = start(Observed { bookmark: Some(foreign), ..Observed::default() });
+    let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
+    assert!(failure.starts_with("the engine's tables have history"), "{failure}");
+    assert_eq!(members[0].observed().loads, 0);
+}

@@ -1,0 +1,211 @@
+//! Engines that are killed, frozen or hung beside nodes that keep running, and what operators see of them.
+
+use std::io::Read as _;
+use std::process::{Command, Stdio};
+
+use plimsoll::client::overview::Overview;
+use plimsoll::engine::{EngineState, Takeover, TakeoverOptions};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
+use super::small;
+use crate::support::{KillOnDrop, wait_for, wait_for_some};
+use crate::*;
+
+const CHILD_VARIABLE: &str = "PLIMSOLL_TEST_TAKEOVER_CHILD";
+
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A timeout that no test waits for.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
+
+fn running(name: &str, nodes: u32) -> Cluster {
+    let mut cluster = with_streams(name, small(nodes, 2));
+    start_with_sockets(&mut cluster);
+    cluster
+}
+
+fn overview(cluster: &Cluster) -> Overview {
+    let options = cluster.client_options();
+    let mut client = wait_for_some("a node", || Client::connect(options.clone()).ok());
+    Overview::collect(&mut client, 0..2, options.deadline)
+}
+
+/// Waits until `plimsoll status` would name exactly these problems.
+fn await_problems(cluster: &Cluster, expected: &[&str]) {
+    wait_for(format!("the problems {expected:?}"), || {
+        overview(cluster).findings().iter().map(|problem| problem.name).eq(expected.iter().copied())
+    });
+}
+
+fn await_state(cluster: &Cluster, node: u32, state: EngineState) {
+    wait_for(format!("engine {node} to be {state:?}"), || {
+        overview(cluster).engines().get(&NodeId(node)) == Some(&state)
+    });
+}
+
+/// Starts an engine beside node 1 in a process of its own, and waits until it leads.
+fn leading_child(cluster: &Cluster, timeout: Duration) -> KillOnDrop {
+    let child = Command::new(std::env::current_exe().unwrap())
+        .args(["takeover::failures::child", "--exact", "--ignored"])
+        .env(CHILD_VARIABLE, format!("{} {}", timeout.as_millis(), cluster.config_path(NODE).display()))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn();
+    let child = KillOnDrop(child.unwrap());
+    await_state(cluster, 1, EngineState::Leading);
+    child
+}
+
+#[test]
+#[ignore = "the child process of other tests"]
+fn child() {
+    let Ok(arguments) = std::env::var(CHILD_VARIABLE) else { return };
+    let (timeout_ms, config) = arguments.split_once(' ').unwrap();
+    let mut options = Config::load(config.as_ref()).unwrap().takeover_options().unwrap();
+    options.timeout = Duration::from_millis(timeout_ms.parse().unwrap());
+    let member = Member::beside(options);
+    member.takeover.request_lead();
+    // Blocks until it is killed, or until its parent has ended.
+    let _ = std::io::stdin().read(&mut [0; 1]);
+}
+
+fn signal(child: &KillOnDrop, signal: Signal) {
+    kill_process(Pid::from_child(&child.0), signal).unwrap();
+}
+
+#[test]
+fn killed_engine_is_replaced_and_status_sees_every_engine() {
+    let mut cluster = running("takeover-killed", 3);
+    await_problems(&cluster, &[]);
+    assert_eq!(overview(&cluster).describe_engines(), None, "the cluster has never had a takeover");
+
+    // Node 3 is a third copy.
+    let members = [Member::attach(&cluster, 2, |_| {})];
+    let child = leading_child(&cluster, LONG_TIMEOUT);
+    await_problems(&cluster, &[]);
+    drop(child);
+    commit(&members, 1, 3, 10);
+    await_problems(&cluster, &["no_spare_engine"]);
+    let line = "engines: node 1 absent, node 2 leading, node 3 absent";
+    wait_for(line, || overview(&cluster).describe_engines().as_deref() == Some(line));
+
+    drop(members);
+    await_problems(&cluster, &["no_engine"]);
+    assert_eq!(overview(&cluster).unserved(), [SHARD]);
+    wait_for("the markers", || cluster.ids().iter().all(|id| cluster.config(*id).data_dir.join("takeover").exists()));
+    for id in cluster.ids() {
+        cluster.kill(id).unwrap();
+    }
+    cluster.start_all().unwrap();
+    await_problems(&cluster, &["no_engine"]);
+
+    let members = [Member::attach(&cluster, 3, |_| {})];
+    commit(&members, 0, 1, 10);
+    assert_equal_tables(&members, 4);
+}
+
+#[test]
+fn frozen_engine_is_replaced_and_returns_as_a_follower() {
+    let cluster = running("takeover-frozen", 3);
+    let members = [Member::attach(&cluster, 2, |_| {})];
+    let child = leading_child(&cluster, SHORT_TIMEOUT);
+    wait_for("the end of the other tenure", || members[0].takeover.leading().is_none());
+    signal(&child, Signal::STOP);
+    commit(&members, 1, 3, 10);
+    await_state(&cluster, 1, EngineState::Absent);
+    signal(&child, Signal::CONT);
+    await_problems(&cluster, &[]);
+}
+
+#[test]
+fn epoch_of_a_killed_engine_ends_without_a_successor() {
+    let cluster = running("takeover-no-successor", 3);
+    let child = leading_child(&cluster, LONG_TIMEOUT);
+    let follower = Member::attach(&cluster, 2, |options| options.may_lead = false);
+    let epoch = follower.takeover.confirm_read(PATIENCE).unwrap().epoch;
+    await_problems(&cluster, &["no_spare_engine"]);
+    drop(child);
+    wait_for("the end of the epoch", || follower.takeover.applied().epoch > epoch);
+}
+
+#[test]
+fn hung_apply_is_replaced() {
+    let cluster = with_streams("takeover-hung", small(3, 2));
+    let short = |options: &mut TakeoverOptions| options.timeout = SHORT_TIMEOUT;
+    let mut members: Vec<Member> = (1..=3).map(|id| Member::start(&cluster, id, short)).collect();
+    let hung = wait_for_some("a hung leader", || {
+        let (at, epoch) = leader(&members);
+        members[at].observed().blocks = Some("apply");
+        let stamp = members[at].takeover.submit(SHARD, epoch, b"hangs").ok();
+        let is_safe =
+            stamp.is_some_and(|it| members[at].takeover.wait_for_log(it, PATIENCE) == plimsoll::SubmitFate::Safe);
+        members[at].observed().blocks.take_if(|_| !is_safe);
+        is_safe.then_some(at)
+    });
+    let state_of_hung = hung as u32 + 1;
+    let hung = members.remove(hung);
+    commit(&members, 1, 3, 10);
+    await_state(&cluster, state_of_hung, EngineState::Behind);
+    hung.observed().blocks = None;
+    members.push(hung);
+    assert_equal_tables(&members, 4);
+    await_problems(&cluster, &[]);
+}
+
+#[test]
+fn silent_node_ends_the_tenure_of_its_engine() {
+    let mut cluster = running("takeover-silent", 1);
+    let members = [Member::attach(&cluster, 1, |options| options.timeout = SHORT_TIMEOUT)];
+    let takeover = &members[0].takeover;
+    commit(&members, 0, 1, 10);
+    cluster.signal(NODE, Signal::STOP).unwrap();
+    wait_for("the end of the tenure", || takeover.submit_epoch().is_none());
+    wait_for("the silence", || takeover.leading().is_none() && !takeover.is_caught_up());
+    cluster.signal(NODE, Signal::CONT).unwrap();
+    commit(&members, 0, 1, 10);
+}
+
+#[test]
+fn engine_fails_when_its_node_returns_with_another_history() {
+    let mut cluster = running("takeover-history", 1);
+    let members = [Member::attach(&cluster, 1, |_| {})];
+    commit(&members, 0, 5, 10);
+    cluster.kill(NODE).unwrap();
+    std::fs::remove_dir_all(&cluster.config(NODE).data_dir).unwrap();
+    cluster.start(NODE).unwrap();
+    let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
+    assert!(failure.contains("the cluster was founded anew or restored"), "{failure}");
+    assert_eq!(members[0].digest().records, 5);
+}
+
+#[test]
+fn engine_waits_for_its_node() {
+    let mut cluster = running("takeover-early", 1);
+    cluster.kill(NODE).unwrap();
+    let mut options = cluster.config(NODE).takeover_options().unwrap();
+    options.node_wait = Duration::ZERO;
+    assert!(
+        Takeover::new(options.clone()).unwrap_err().to_string().contains("is a node with this engine.socket running?")
+    );
+    options.node_wait = PATIENCE;
+    let early = std::thread::spawn(move || Member::beside(options));
+    cluster.start(NODE).unwrap();
+    commit(&[early.join().unwrap()], 0, 1, 10);
+}
+
+#[test]
+fn engine_of_a_promoted_learner_leads() {
+    let mut cluster = with_streams("takeover-promoted", small(2, 2));
+    for id in cluster.ids() {
+        cluster.reconfigure(id, |config| config.members[1].role = plimsoll::config::MemberRole::Learner).unwrap();
+    }
+    start_with_sockets(&mut cluster);
+    let members = [Member::attach(&cluster, 2, |_| {})];
+    await_state(&cluster, 2, EngineState::Ready);
+    await_problems(&cluster, &["no_engine", "no_spare"]);
+    let mut promote = Command::new(cluster.program());
+    let output = promote.args(["members", "promote", "2", "--config"]).arg(cluster.config_path(NODE)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    commit(&members, 1, 1, 10);
+}

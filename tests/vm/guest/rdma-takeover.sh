@@ -1,0 +1,8 @@
+# The takeover of engines, with logs that wrap around, over RDMA. Three nodes share one device.
+# bound_s: 400
+set -e
+. /guest/rxe
+export PLIMSOLL_LINK=rdma
+# See rdma-cluster.sh.
+export PLIMSOLL_EMULATED_SLOWNESS=5
+run-tests /tests/cluster takeover::
