@@ -460,8 +460,8 @@ typedef struct plimsoll_engine {
     // thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view.
     const char *(*write_view)(void *context, void *view, const char *directory);
     // For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
-    // the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after it,
-    // and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    // the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after
+    // it, and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
     // takeover. An empty text means that the tables are not durable, as does a null callback.
     const char *(*last_bookmark)(void *context, struct plimsoll_bookmark *bookmark);
     // Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.

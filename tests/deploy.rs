@@ -81,8 +81,8 @@ fn templates_differ_from_their_units_only_in_the_places_of_each_cluster() {
 
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() {
-    // These have no `Family`. `tests/cluster/health.rs` finds them on real nodes.
-    let verdicts = ["plimsoll_health_ready", "plimsoll_health_problem"];
+    // These have no `Family`. `tests/cluster/health.rs` and `takeover.rs` there find them on real nodes.
+    let verdicts = ["plimsoll_health_ready", "plimsoll_health_problem", "plimsoll_health_engine"];
     let names: BTreeSet<&str> = Family::ALL.iter().map(|family| family.name()).chain(verdicts).collect();
     let metrics = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/metrics");
     let read = |file: &str| fs::read_to_string(metrics.join(file)).unwrap();

@@ -50,7 +50,7 @@ groups:
       # A node without an engine is a supported third copy. PlimsollNotWell reports that no engine could take over.
       - alert: PlimsollEngineNotReady
         expr: sum by (job, instance) (plimsoll_health_engine{state=~"loading|behind"}) == 1
-        for: 10m
+        for: 1m
         labels: { severity: warning }
         annotations: { summary: "The engine beside {{ $labels.instance }} loads, lags or hangs, and cannot take over. See its log." }
       - alert: PlimsollCertificateExpires

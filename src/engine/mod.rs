@@ -59,8 +59,8 @@ pub use crate::wire::engine::EngineState;
 /// The functions that an engine supplies to a [`Takeover`].
 ///
 /// One thread of the takeover calls them, one at a time. An error or a panic ends the takeover: no further function is
-/// called, and the engine of another node starts to lead. `last_bookmark`, `load` and `save` may take any time. If another
-/// function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too.
+/// called, and the engine of another node starts to lead. `last_bookmark`, `load` and `save` may take any time. If
+/// another function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too.
 pub trait Engine: Send + 'static {
     /// Applies a safe record to the tables. Every engine gets every safe record once, in the order of the stamps.
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;
@@ -100,8 +100,8 @@ pub trait Engine: Send + 'static {
     /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The files
     /// must not be changed, and may be deleted after the call.
     ///
-    /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the engine
-    /// lacks, but never while the engine leads.
+    /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
+    /// engine lacks, but never while the engine leads.
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         match directory {
             None => Ok(()),

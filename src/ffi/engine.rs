@@ -93,8 +93,8 @@ pub struct EngineCallbacks {
         unsafe extern "C" fn(context: *mut c_void, view: *mut c_void, directory: *const c_char) -> *const c_char,
     >,
     /// For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
-    /// the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after it,
-    /// and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    /// the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after
+    /// it, and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
     /// takeover. An empty text means that the tables are not durable, as does a null callback.
     pub last_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: *mut Bookmark) -> *const c_char>,
     /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.

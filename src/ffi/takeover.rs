@@ -206,8 +206,8 @@ impl TakeoverHandle {
     }
 }
 
-/// Copies a structure of the caller that begins with its size. It may have the `earlier_bytes` of an earlier header; the
-/// fields that it lacks then have their defaults.
+/// Copies a structure of the caller that begins with its size. It may have the `earlier_bytes` of an earlier header;
+/// the fields that it lacks then have their defaults.
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.

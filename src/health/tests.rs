@@ -270,3 +270,20 @@ fn two_foundings_never_count_as_serving() {
     scene.evidence.foreign = set(&[3]);
     assert!(!scene.verdict().commits());
 }
+
+#[test]
+fn engines_are_judged_only_with_a_takeover() {
+    let mut scene = Scene::well();
+    scene.expect(&[]);
+    scene.report(2).note(Symptom::HasTakeover, true);
+    scene.report(2).engines.leading = set(&[3]);
+    scene.expect(&[(Problem::NoEngine, &[])]);
+    scene.report(2).engines.leading = set(&[2]);
+    scene.report(2).engines.eligible = set(&[2]);
+    scene.expect(&[(Problem::NoSpareEngine, &[])]);
+    scene.report(2).engines.unknown = set(&[1]);
+    scene.expect(&[]);
+    scene.report(2).engines.unknown = set(&[]);
+    scene.report(2).engines.eligible = set(&[2, 3]);
+    scene.expect(&[]);
+}

@@ -58,7 +58,11 @@ fn text_with_every_metric() -> String {
 
     let lane = Arc::new(LaneMetrics::default());
     let mut writer = LaneMetricsWriter::new(Arc::clone(&lane), LaneId(0), |_| ());
-    writer.set_verdict(LaneVerdict { node: leader.node, verdict });
+    writer.set_verdict(LaneVerdict {
+        node: leader.node,
+        verdict,
+        engine: Some(crate::wire::engine::EngineState::Ready),
+    });
     MetricRegistry::new(vec![lane], || (), put_every_family, String::new).metrics()
 }
 

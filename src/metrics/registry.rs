@@ -291,7 +291,7 @@ mod tests {
         change(&mut witness.status, witness.report.as_mut().expect("it has a report"));
         let verdict =
             assess(&ShardEvidence { nodes: NodeSet(0b111), witnesses: &[witness], ..ShardEvidence::default() });
-        LaneVerdict { node: witness.node, verdict }
+        LaneVerdict { node: witness.node, verdict, engine: None }
     }
 
     #[test]

@@ -85,6 +85,8 @@ fn paused_nodes_keep_their_leader_and_replace_a_dead_one() {
         plan.disk.segments_max = None;
         let timeout_ns = plan.election_ns;
         let mut simulator = Simulator::new(plan, false);
+        // The node of an engine that fails transfers its shards.
+        simulator.takeovers.mishap_ppm = 0;
         simulator.run_until(20 * timeout_ns, |_| false);
         for _ in 0..400 {
             let next_ns = starve(&simulator);

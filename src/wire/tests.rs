@@ -456,8 +456,7 @@ fn error_of(kind: FrameKind, row: [u8; 64], body: &[u8], change: impl Fn(&mut [u
         FrameKind::Relay => super::relay::decode(&frame).err(),
         FrameKind::Repair => super::repair::RepairMessage::decode(&frame).err(),
         FrameKind::Heartbeat => crate::wire::heartbeat::Heartbeat::decode(&frame, 2).err(),
-        FrameKind::PieceRequest => crate::wire::checkpoint::PieceRequest::decode(&frame).err(),
-        FrameKind::PieceReply => crate::wire::checkpoint::decode_reply(&frame).err(),
+        FrameKind::PieceRequest | FrameKind::PieceReply => unreachable!("`checkpoint.rs` tests its own frames"),
         FrameKind::Hello | FrameKind::Welcome | FrameKind::Reject => Greeting::decode(&frame).err(),
     }
     .unwrap()

@@ -45,7 +45,7 @@ fn await_findings(cluster: &Cluster, expected: &[(&str, &[u32])]) -> (Option<i32
 
 /// Waits until a page of a node has this status and contains this text.
 #[track_caller]
-fn await_page(cluster: &Cluster, node: NodeId, path: &str, status: u16, text: &str) {
+pub(crate) fn await_page(cluster: &Cluster, node: NodeId, path: &str, status: u16, text: &str) {
     wait_for(format!("{path} of node {node} answers {status} with {text}"), || {
         let (found, _, body) = get(cluster, node, path);
         found == status && body.contains(text)

@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("ioctl", "FIONBIO"),
     ("fcntl", "F_DUPFD_CLOEXEC"),
     ("fcntl", "F_GETFD"),
+    ("fcntl", "F_SETSIG"),
     ("setsockopt", ""),
     ("getsockopt", ""),
     ("getsockname", ""),

@@ -9,6 +9,7 @@ use plimsoll::node::Config;
 use plimsoll::types::NodeId;
 
 use self::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
+use crate::health::await_page;
 use crate::support::PATIENCE;
 use crate::{cluster, small};
 
@@ -22,7 +23,7 @@ fn engines_replace_each_other_while_the_logs_wrap_around() {
         config.engine.streams = true;
         relax_timeouts(config);
     };
-    let shape = ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: CAPACITY_MIB, tune, ..small() };
+    let shape = ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: CAPACITY_MIB, admin: true, tune, ..small() };
     let mut cluster = cluster("takeover", &shape);
     start_with_sockets(&mut cluster);
     let mut members: Vec<Member> = (1..=3).map(|id| Member::attach(&cluster, id, |_| {})).collect();
@@ -31,8 +32,11 @@ fn engines_replace_each_other_while_the_logs_wrap_around() {
     // The leading engine stops, and returns when the logs have dropped its next records.
     let stopped = leader(&members).0;
     members.remove(stopped).takeover.stop(PATIENCE).unwrap();
+    let node = NodeId(stopped as u32 + 1);
+    await_page(&cluster, node, "/metrics", 200, "plimsoll_health_engine{state=\"absent\"} 1\n");
+    await_page(&cluster, node, "/overview.json", 200, r#""engine":"leading""#);
     commit(&members, 1, RECORDS_PER_LAP, RECORD_BYTES);
-    members.insert(stopped, Member::attach(&cluster, stopped as u32 + 1, |_| {}));
+    members.insert(stopped, Member::attach(&cluster, node.0, |_| {}));
     assert_equal_tables(&members, 10 + RECORDS_PER_LAP as u64);
     assert!(members[stopped].observed().loads > 0);
 

@@ -6,6 +6,7 @@ mod balance;
 mod bases;
 mod batching;
 mod catch_up;
+mod engines;
 mod fairness;
 mod health;
 mod heartbeats;

@@ -23,7 +23,7 @@ impl Platform for TrioPlatform {
 #[derive(Default)]
 pub(super) struct TrioLink {
     connecting: Vec<NodeId>,
-    frames: MockLink,
+    pub(super) frames: MockLink,
 }
 
 impl PeerTransport for TrioLink {
@@ -46,6 +46,9 @@ impl Observer for TrioObserver {
     fn speaks_version_4(&mut self, peer: NodeId) -> bool {
         !self.0.contains(peer)
     }
+    fn reads_engine_notes(&mut self, peer: NodeId) -> bool {
+        !self.0.contains(peer)
+    }
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         panic!("node {peer} sent a malformed frame: {what}");
     }
@@ -64,7 +67,7 @@ pub(super) struct Arrival {
 pub(super) struct Trio {
     pub(super) lanes: Vec<Lane<TrioPlatform>>,
     pub(super) shards: u32,
-    clients: MockClientTransport,
+    pub(super) clients: MockClientTransport,
     clock: MockClock,
     /// The time between two turns of a lane.
     pub(super) step: Duration,
@@ -107,6 +110,15 @@ impl Trio {
         trio.run_until(TIMEOUT, |trio| trio.statuses(2).all(|status| status.commit == Index(1)));
         assert!(trio.leads_all(0));
         trio
+    }
+
+    /// Makes the shards streams of an engine.
+    pub(super) fn serve_engines(&mut self) {
+        for lane in &mut self.lanes {
+            lane.serve_engine(alloc::sync::Arc::new(crate::watermark::table::WatermarkTable::new(self.shards)));
+            lane.link_mut().connecting = lane.context.options.peers.clone();
+        }
+        self.turn();
     }
 
     pub(super) fn now(&self) -> Time {

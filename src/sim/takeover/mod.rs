@@ -72,7 +72,7 @@ pub(super) struct SimTakeovers {
     /// Whether an engine ends with its node.
     is_embedded: bool,
     /// The probability of each kind of mishap at a tick, in parts per million.
-    mishap_ppm: u32,
+    pub(super) mishap_ppm: u32,
     /// The probability that a thread runs at once after a reply, in parts per million.
     prompt_ppm: u32,
     pub(super) quiet: bool,

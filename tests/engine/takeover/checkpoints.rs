@@ -35,6 +35,7 @@ fn leader_and_third_copy_get_the_checkpoints_of_a_follower() {
     commit(&members, 1, 200, LONG_BYTES);
     assert_equal_tables(&members, 245);
     assert_eq!(members[0].observed().saves, 0);
+    assert!(!cluster.log(NODE).contains("because the log is full"), "{}", cluster.log(NODE));
 }
 
 #[test]

@@ -106,6 +106,28 @@ fn killed_engine_is_replaced_and_status_sees_every_engine() {
 }
 
 #[test]
+fn third_copy_passes_on_a_stream_of_another_lane_once_it_is_registered() {
+    let mut cluster = with_streams("takeover-lanes", ClusterOptions { lanes: 2, ..small(3, 2) });
+    start_with_sockets(&mut cluster);
+    let mut client = wait_for_some("a node", || Client::connect(cluster.client_options()).ok());
+    wait_for("the transfer", || client.transfer(ShardId(1), NodeId(3), PATIENCE).is_ok());
+    let members = [Member::attach(&cluster, 2, |options| {
+        options.streams = 1;
+        options.timeout = LONG_TIMEOUT;
+    })];
+    commit(&members, 0, 1, 10);
+    await_problems(&cluster, &["no_spare_engine"]);
+    // Node 3 has known for a while where its streams belong. The engine must not read the registration.
+    members[0].observed().blocks = Some("apply");
+    members[0].takeover.submit(SHARD, leader(&members).1, b"blocks").unwrap();
+    let mut ring =
+        Attachment::connect(cluster.config(NodeId(2)).engine.socket.as_deref().unwrap(), options(&cluster, 1)).unwrap();
+    wait_for("the blocked engine", || members[0].observed().is_blocked);
+    ring.stream_request(plimsoll::client::ring::StreamRequest::Register(ShardId(1))).unwrap();
+    wait_for("the stream to move", || overview(&cluster).leader(ShardId(1)) == Some(NodeId(2)));
+}
+
+#[test]
 fn frozen_engine_is_replaced_and_returns_as_a_follower() {
     let cluster = running("takeover-frozen", 3);
     let members = [Member::attach(&cluster, 2, |_| {})];

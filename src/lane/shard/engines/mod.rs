@@ -53,7 +53,7 @@ pub enum EngineEvent {
 pub(crate) struct EngineWatch {
     /// Whether this is the lane of shard 0, and an engine of the cluster has held a lease.
     has_takeover: bool,
-    lease: Option<Lease>,
+    lease: Option<HeldLease>,
     lifelines: Vec<ClientRef>,
     /// The client of the last lease that has ended with a lifeline. Its last renewals may still arrive.
     ended: Option<ClientRef>,
@@ -75,7 +75,7 @@ pub(crate) struct EngineWatch {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Lease {
+struct HeldLease {
     client: ClientRef,
     terms: LeaseRequest,
     /// `None` for an engine of an earlier release, which renews nothing. It counts as leading after its claim.
@@ -262,20 +262,20 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         announce(first, cx);
     }
     cx.engines.home = cx.streams.as_ref().and_then(|streams| streams.table.hints.home());
-    let mut is_following = false;
     if let Some(home) = cx.engines.home {
         for shard in shards.iter_mut().filter(|shard| shard.id != REGISTRY_SHARD) {
-            is_following |= shard.follow_home(cx, home);
+            shard.follow_home(cx, home);
         }
     }
-    let has_work = cx.engines.has_takeover || is_following;
+    // A stream may be registered later, and a transfer may fail.
+    let has_work = cx.engines.has_takeover || cx.engines.home.is_some();
     cx.engines.next_at = if has_work { cx.now.plus(cx.options.heartbeat) } else { Time::NEVER };
 }
 
 fn expire<P: Platform>(cx: &mut Context<P>) {
     let (now, lifetime) = (cx.now, NOTE_TIMEOUTS * cx.options.election_timeout);
     cx.engines.notes.retain(|note| now.since(note.heard_at) < lifetime);
-    if let Some(Lease { renewed_at: Some(renewed_at), terms, .. }) = cx.engines.lease
+    if let Some(HeldLease { renewed_at: Some(renewed_at), terms, .. }) = cx.engines.lease
         && now.since(renewed_at) >= terms.timeout
     {
         end_lease(cx, EngineEvent::Silent(terms.timeout));
@@ -327,7 +327,7 @@ impl Shard {
             watch.lifelines.insert(0, client);
             watch.lifelines.truncate(LIFELINES_MAX);
         } else if watch.ended != Some(client) {
-            let before = watch.lease.replace(Lease { client, terms, renewed_at: Some(cx.now) });
+            let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
             if before.is_none_or(|before| before.terms != terms) {
                 watch.wake();
             }
@@ -345,7 +345,7 @@ impl Shard {
         if self.id == REGISTRY_SHARD && cx.engines.lease.is_none() && cx.engines.ended != Some(client) {
             let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
             let terms = LeaseRequest { note, ..LeaseRequest::default() };
-            cx.engines.lease = Some(Lease { client, terms, renewed_at: None });
+            cx.engines.lease = Some(HeldLease { client, terms, renewed_at: None });
             cx.engines.wake();
         }
     }

@@ -128,11 +128,11 @@ impl Shard {
         successors
     }
 
-    /// As leader of a stream, transfers it to the node that leads shard 0. Returns whether the stream has yet to move.
-    pub(super) fn follow_home<P: Platform>(&mut self, cx: &mut Context<P>, home: NodeId) -> bool {
+    /// As leader of a stream, transfers it to the node that leads shard 0.
+    pub(super) fn follow_home<P: Platform>(&mut self, cx: &mut Context<P>, home: NodeId) {
         let is_registered = cx.streams.as_ref().is_some_and(|streams| streams.table.floor(self.id).is_some());
         if self.raft.role() != Role::Leader || !is_registered {
-            return false;
+            return;
         }
         self.wake(cx);
         let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
@@ -140,7 +140,6 @@ impl Shard {
             self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
             self.step(cx, Input::Transfer { to: home }, &[]);
         }
-        true
     }
 
     /// Whether a leader with a full log keeps the stream, because its node is about to fetch a follower's checkpoint.

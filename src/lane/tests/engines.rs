@@ -1,0 +1,58 @@
+//! Leases and confirmed reads. The simulator runs them with whole takeovers.
+
+use super::trio::{HEARTBEAT, TIMEOUT, Trio};
+use super::*;
+use crate::lane::shard::engines;
+use crate::wire::client::LeaseRequest;
+use crate::wire::engine::{EngineMessage, EngineNote, EngineState};
+
+const FIRST: ShardId = ShardId(0);
+
+fn trio() -> Trio {
+    let mut trio = Trio::new(1, NodeSet::default());
+    trio.serve_engines();
+    trio
+}
+
+fn lease(is_lifeline: bool) -> Request<'static> {
+    let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
+    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline };
+    Request::Lease { request: 1, shard: FIRST, lease }
+}
+
+/// The state of the engine beside the leader, as a follower knows it.
+fn state_at_follower(trio: &mut Trio) -> EngineState {
+    trio.run_for(2 * HEARTBEAT);
+    let lane = &trio.lanes[2];
+    lane.shards[0].survey_engines(&lane.context).state_of(NodeId(1))
+}
+
+#[test]
+fn closed_lifeline_ends_the_lease_despite_a_late_renewal() {
+    let mut trio = trio();
+    let lifeline = [MockEvent::Opened(BOB), MockEvent::Request(BOB, lease(true).encode(), Vec::new())];
+    trio.clients.0.borrow_mut().inbox.extend(lifeline);
+    assert_eq!(state_at_follower(&mut trio), EngineState::Absent);
+    trio.request(&lease(false), &[]);
+    assert_eq!(state_at_follower(&mut trio), EngineState::Leading);
+
+    trio.clients.0.borrow_mut().inbox.push_back(MockEvent::Closed(BOB));
+    trio.request(&lease(false), &[]);
+    assert_eq!(state_at_follower(&mut trio), EngineState::Absent);
+    assert!(trio.leads_all(0), "no other engine could lead");
+}
+
+#[test]
+fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
+    let mut trio = trio();
+    trio.isolate(0);
+    let status = trio.statuses(0).next().unwrap();
+    let mut answer_to = |term| {
+        let lane = &mut trio.lanes[0];
+        engines::on_message(&mut lane.shards, &mut lane.context, NodeId(2), EngineMessage::Ask { token: 7, term });
+        lane.turn().unwrap();
+        lane.link_mut().frames.outbox.drain(..).find_map(|(_, frame)| EngineMessage::decode(&frame).ok())
+    };
+    assert_eq!(answer_to(status.term), Some(EngineMessage::Answer { token: 7, index: Some(status.commit) }));
+    assert_eq!(answer_to(Term(status.term.0 + 1)), None);
+}
