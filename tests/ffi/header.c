@@ -10,8 +10,11 @@ _Static_assert(sizeof(plimsoll_event) == 80, "event");
 _Static_assert(sizeof(plimsoll_replayed_record) == 40, "replayed record");
 _Static_assert(sizeof(plimsoll_stream_options) == 56, "stream options");
 _Static_assert(sizeof(plimsoll_safe_record) == 40, "safe record");
-_Static_assert(sizeof(plimsoll_engine) == 72, "engine");
-_Static_assert(sizeof(plimsoll_takeover_options) == 40, "takeover options");
+_Static_assert(sizeof(plimsoll_engine) == 104, "engine");
+_Static_assert(sizeof(plimsoll_takeover_options) == 48, "takeover options");
+_Static_assert(offsetof(plimsoll_engine, prepare_save) == 72, "engine of earlier programs");
+_Static_assert(offsetof(plimsoll_takeover_options, timeout_ms) == 40, "takeover options of earlier programs");
+_Static_assert(sizeof(plimsoll_bookmark) == 24, "bookmark");
 _Static_assert(sizeof(plimsoll_part) == 16, "part");
 _Static_assert(sizeof(plimsoll_status) == 4 && sizeof(plimsoll_acks) == 4, "enumerations");
 
