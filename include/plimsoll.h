@@ -392,12 +392,18 @@ typedef struct plimsoll_takeover_options {
     bool never_leads;
     // Always 0.
     uint16_t reserved;
+} plimsoll_takeover_options;
+
+// Further options of a takeover. Set `size_bytes`; any other field that is 0 has its default.
+typedef struct plimsoll_takeover_timeouts {
+    // The structure's size in the caller's program. Later versions may add fields at its end.
+    size_t size_bytes;
     // Time after which another engine leads, if this process is frozen or a callback does not return. At least 200.
     // Default: 5 s.
     uint32_t timeout_ms;
     // Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
     uint32_t node_wait_ms;
-} plimsoll_takeover_options;
+} plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.
 typedef struct plimsoll_safe_record {
@@ -412,14 +418,6 @@ typedef struct plimsoll_safe_record {
     // Whether it was submitted through this takeover.
     bool is_own;
 } plimsoll_safe_record;
-
-// A place in a cluster's records. An engine with durable tables stores it with them.
-typedef struct plimsoll_bookmark {
-    // Identifies the founding of the cluster. A new or restored cluster has another history. 0: no bookmark.
-    uint64_t history;
-    // The tables hold the safe records up to this stamp.
-    struct plimsoll_stamp stamp;
-} plimsoll_bookmark;
 
 // The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
 // beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
@@ -452,6 +450,21 @@ typedef struct plimsoll_engine {
     const char *(*stop_leading)(void *context, plimsoll_stop_reason reason);
     // All live records of `last.epoch` were applied, and no later record. The epoch's records after `last` are dead.
     const char *(*epoch_ended)(void *context, struct plimsoll_stamp last);
+} plimsoll_engine;
+
+// A place in a cluster's records. An engine with durable tables stores it with them.
+typedef struct plimsoll_bookmark {
+    // Identifies the founding of the cluster. A new or restored cluster has another history. 0: no bookmark.
+    uint64_t history;
+    // The tables hold the safe records up to this stamp.
+    struct plimsoll_stamp stamp;
+} plimsoll_bookmark;
+
+// Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
+// its context. Each pair may be null.
+typedef struct plimsoll_engine_extras {
+    // The structure's size in the caller's program. Later versions may add fields at its end.
+    size_t size_bytes;
     // Replaces `save` by two phases, so that commits do not wait for a checkpoint. Pins the tables with exactly the
     // records applied so far, sets `*view`, and returns at once. An empty text means "not now". If `*view` stays null,
     // `save` is used from now on.
@@ -466,7 +479,7 @@ typedef struct plimsoll_engine {
     const char *(*last_bookmark)(void *context, struct plimsoll_bookmark *bookmark);
     // Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
     const char *(*store_bookmark)(void *context, struct plimsoll_bookmark bookmark);
-} plimsoll_engine;
+} plimsoll_engine_extras;
 
 // A part of a record.
 typedef struct plimsoll_part {
@@ -702,6 +715,12 @@ plimsoll_status plimsoll_takeover_open(const struct plimsoll_node *node,
                                        const struct plimsoll_takeover_options *options,
                                        struct plimsoll_takeover **takeover);
 
+// Creates a takeover like plimsoll_takeover_open. `timeouts` may be null.
+plimsoll_status plimsoll_takeover_open_with(const struct plimsoll_node *node,
+                                            const struct plimsoll_takeover_options *options,
+                                            const struct plimsoll_takeover_timeouts *timeouts,
+                                            struct plimsoll_takeover **takeover);
+
 // Creates a takeover like plimsoll_takeover_open, at a node in another process of this host. `config_path` is the
 // node's configuration file, which must set engine.socket. Waits for `node_wait_ms` if the node does not run yet.
 // PLIMSOLL_CONFIG: the file is invalid, or the node cannot be reached or used.
@@ -709,11 +728,22 @@ plimsoll_status plimsoll_takeover_connect(const char *config_path,
                                           const struct plimsoll_takeover_options *options,
                                           struct plimsoll_takeover **takeover);
 
+// Creates a takeover like plimsoll_takeover_connect. `timeouts` may be null.
+plimsoll_status plimsoll_takeover_connect_with(const char *config_path,
+                                               const struct plimsoll_takeover_options *options,
+                                               const struct plimsoll_takeover_timeouts *timeouts,
+                                               struct plimsoll_takeover **takeover);
+
 // Starts the thread that runs the engine's callbacks. The structure is copied; its context must stay valid until the
 // takeover is stopped or closed. PLIMSOLL_NULL_ARGUMENT: a needed callback is null. PLIMSOLL_ENDED: the takeover was
 // started or stopped before.
 plimsoll_status plimsoll_takeover_start(const struct plimsoll_takeover *takeover,
                                         const struct plimsoll_engine *engine);
+
+// Starts a takeover like plimsoll_takeover_start, with further callbacks. `extras` is copied, and may be null.
+plimsoll_status plimsoll_takeover_start_with(const struct plimsoll_takeover *takeover,
+                                             const struct plimsoll_engine *engine,
+                                             const struct plimsoll_engine_extras *extras);
 
 // Copies and submits a record of 1 byte to 64 MiB, and writes its stamp. Stamps follow the order of the submits over
 // all streams, and a record lives only if all earlier records of its epoch do. So submit a transaction before others

@@ -88,6 +88,12 @@ class Engine {
         table.start_leading = on<uint32_t, &Engine::start_leading>;
         table.stop_leading = on<plimsoll_stop_reason, &Engine::stop_leading>;
         table.epoch_ended = on<plimsoll_stamp, &Engine::epoch_ended>;
+        return table;
+    }
+
+    static plimsoll_engine_extras extras() {
+        plimsoll_engine_extras table{};
+        table.size_bytes = sizeof table;
         table.prepare_save = on_prepare_save;
         table.write_view = on_write_view;
         table.last_bookmark = on_last_bookmark;
@@ -178,6 +184,13 @@ inline plimsoll_takeover_options takeover_options() {
     return options;
 }
 
+/// The default timeouts of a takeover.
+inline plimsoll_takeover_timeouts takeover_timeouts() {
+    plimsoll_takeover_timeouts timeouts{};
+    timeouts.size_bytes = sizeof timeouts;
+    return timeouts;
+}
+
 /// Replicates an engine, and decides when it leads. Any number of threads may use it at once. The destructor stops it:
 /// destroy it before its engine and its node.
 class Takeover {
@@ -193,6 +206,14 @@ class Takeover {
         check(plimsoll_takeover_connect(config_path, &options, &takeover_));
     }
 
+    Takeover(const Node &node, const plimsoll_takeover_options &options, const plimsoll_takeover_timeouts &timeouts) {
+        check(plimsoll_takeover_open_with(node.get(), &options, &timeouts, &takeover_));
+    }
+
+    Takeover(const char *config_path, const plimsoll_takeover_options &options, const plimsoll_takeover_timeouts &timeouts) {
+        check(plimsoll_takeover_connect_with(config_path, &options, &timeouts, &takeover_));
+    }
+
     Takeover(const Takeover &) = delete;
     Takeover &operator=(const Takeover &) = delete;
     // The handle stays set, because the last callbacks may use it.
@@ -201,7 +222,8 @@ class Takeover {
     /// Starts the thread that calls the engine.
     void start(Engine &engine) {
         const plimsoll_engine callbacks = engine.callbacks();
-        check(plimsoll_takeover_start(get(), &callbacks));
+        const plimsoll_engine_extras extras = Engine::extras();
+        check(plimsoll_takeover_start_with(get(), &callbacks, &extras));
     }
 
     /// Copies and submits a record, and returns its stamp. Returns nothing if the engine does not lead in `epoch`. Waits

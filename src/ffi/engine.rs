@@ -83,6 +83,15 @@ pub struct EngineCallbacks {
     pub stop_leading: Option<unsafe extern "C" fn(context: *mut c_void, reason: StopReason) -> *const c_char>,
     /// All live records of `last.epoch` were applied, and no later record. The epoch's records after `last` are dead.
     pub epoch_ended: Option<unsafe extern "C" fn(context: *mut c_void, last: Stamp) -> *const c_char>,
+}
+
+/// Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
+/// its context. Each pair may be null.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(C)]
+pub struct EngineExtras {
+    /// The structure's size in the caller's program. Later versions may add fields at its end.
+    pub size_bytes: usize,
     /// Replaces `save` by two phases, so that commits do not wait for a checkpoint. Pins the tables with exactly the
     /// records applied so far, sets `*view`, and returns at once. An empty text means "not now". If `*view` stays null,
     /// `save` is used from now on.
@@ -115,6 +124,7 @@ pub(super) fn is_in_callback(takeover: usize) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct ForeignEngine {
     pub(super) callbacks: EngineCallbacks,
+    pub(super) extras: EngineExtras,
     /// Address of the takeover's handle.
     pub(super) takeover: usize,
 }
@@ -154,7 +164,7 @@ impl ForeignView {
     /// Writes the view into the directory unless that is null, and frees it. Does nothing the second time.
     fn finish(&mut self, directory: *const c_char) -> io::Result<()> {
         let view = core::mem::take(&mut self.view);
-        let Some(write_view) = self.engine.callbacks.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
+        let Some(write_view) = self.engine.extras.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
         SERVED.set(self.engine.takeover);
         // SAFETY: the engine registered this callback with this context, and has pinned the view for one call.
         unsafe { result_of(write_view(self.engine.callbacks.context, view, directory)) }
@@ -209,7 +219,7 @@ impl engine::Engine for ForeignEngine {
 
     fn prepare_save(&mut self) -> io::Result<Option<engine::PinnedView>> {
         let mut view = core::ptr::null_mut();
-        self.call(self.callbacks.prepare_save, &raw mut view).map_err(postponed_if_empty)?;
+        self.call(self.extras.prepare_save, &raw mut view).map_err(postponed_if_empty)?;
         if view.is_null() {
             return Ok(None);
         }
@@ -220,16 +230,16 @@ impl engine::Engine for ForeignEngine {
 
     fn last_bookmark(&mut self) -> io::Result<Option<engine::Bookmark>> {
         let mut bookmark = Bookmark::default();
-        match self.call(self.callbacks.last_bookmark, &raw mut bookmark) {
+        match self.call(self.extras.last_bookmark, &raw mut bookmark) {
             Err(error) if error.to_string().is_empty() => return Ok(None),
             result => result?,
         }
         let stamp = types::Stamp::new(Epoch(bookmark.stamp.epoch), Timestamp(bookmark.stamp.timestamp));
-        Ok(self.callbacks.last_bookmark.map(|_| engine::Bookmark::new(bookmark.history, stamp)))
+        Ok(self.extras.last_bookmark.map(|_| engine::Bookmark::new(bookmark.history, stamp)))
     }
 
     fn store_bookmark(&mut self, bookmark: engine::Bookmark) -> io::Result<()> {
-        self.call(self.callbacks.store_bookmark, Bookmark { history: bookmark.history, stamp: bookmark.stamp.into() })
+        self.call(self.extras.store_bookmark, Bookmark { history: bookmark.history, stamp: bookmark.stamp.into() })
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {

@@ -29,6 +29,7 @@ mod request;
 mod status;
 mod stream;
 mod takeover;
+mod takeover_options;
 #[cfg(debug_assertions)]
 mod test_hook;
 #[cfg(test)]
@@ -41,7 +42,7 @@ pub use self::client::{
     ClientHandle, TlsFiles, plimsoll_client_append, plimsoll_client_close, plimsoll_client_connect,
     plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_submit,
 };
-pub use self::engine::{Bookmark, EngineCallbacks, SafeRecord, StopReason};
+pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeRecord, StopReason};
 pub use self::error::{
     PLIMSOLL_VERSION_MAJOR, PLIMSOLL_VERSION_MINOR, PLIMSOLL_VERSION_PATCH, plimsoll_last_error, plimsoll_status_text,
     plimsoll_version,
@@ -73,14 +74,15 @@ pub use self::stream::{
     plimsoll_stream_reattach, plimsoll_stream_stands_at, plimsoll_submit,
 };
 pub use self::takeover::{
-    Fate, PLIMSOLL_PARTS_MAX, Part, TakeoverHandle, TakeoverOptions, plimsoll_takeover_applied,
-    plimsoll_takeover_cancel_lead_request, plimsoll_takeover_caught_up, plimsoll_takeover_check,
-    plimsoll_takeover_close, plimsoll_takeover_confirm_read, plimsoll_takeover_connect, plimsoll_takeover_leader,
-    plimsoll_takeover_leading, plimsoll_takeover_open, plimsoll_takeover_request_checkpoint,
-    plimsoll_takeover_request_lead, plimsoll_takeover_start, plimsoll_takeover_stop, plimsoll_takeover_submit,
-    plimsoll_takeover_submit_epoch, plimsoll_takeover_try_submit, plimsoll_takeover_wait,
+    Fate, PLIMSOLL_PARTS_MAX, Part, TakeoverHandle, plimsoll_takeover_applied, plimsoll_takeover_cancel_lead_request,
+    plimsoll_takeover_caught_up, plimsoll_takeover_check, plimsoll_takeover_close, plimsoll_takeover_confirm_read,
+    plimsoll_takeover_connect, plimsoll_takeover_connect_with, plimsoll_takeover_leader, plimsoll_takeover_leading,
+    plimsoll_takeover_open, plimsoll_takeover_open_with, plimsoll_takeover_request_checkpoint,
+    plimsoll_takeover_request_lead, plimsoll_takeover_start, plimsoll_takeover_start_with, plimsoll_takeover_stop,
+    plimsoll_takeover_submit, plimsoll_takeover_submit_epoch, plimsoll_takeover_try_submit, plimsoll_takeover_wait,
     plimsoll_takeover_wait_for_log,
 };
+pub use self::takeover_options::{TakeoverOptions, TakeoverTimeouts};
 pub use self::types::{
     Acks, Completion, Event, EventData, EventKind, Kind, Record, ReplayedRecord, Role, Stamp, StreamOptions,
     StreamStamp,

@@ -2,19 +2,19 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use core::ffi::c_char;
-use core::mem::offset_of;
 use core::time::Duration;
 
 use super::Status;
 use super::barrier::{OutParam, ProcessBound, check_pointer, ffi_call, path, reference, slice};
 use super::call_error::CallError;
-use super::engine::{EngineCallbacks, ForeignEngine, is_in_callback};
+use super::engine::{EngineCallbacks, EngineExtras, ForeignEngine, is_in_callback};
 use super::node::NodeHandle;
+use super::takeover_options::{TakeoverOptions, TakeoverTimeouts};
 use super::types::Stamp;
 use crate::config::Config;
 use crate::engine::{self, ConfirmError, SubmitRefusal, Takeover, TakeoverError};
 use crate::os::fork::ForkGeneration;
-use crate::types::{self, Epoch, NodeId, ShardId, Timestamp};
+use crate::types::{self, Epoch, ShardId, Timestamp};
 
 /// The most parts that plimsoll_takeover_try_submit joins.
 pub const PLIMSOLL_PARTS_MAX: usize = 8;
@@ -34,39 +34,6 @@ impl ProcessBound for TakeoverHandle {
     fn generation(&self) -> ForkGeneration {
         self.generation
     }
-}
-
-/// Options of a takeover. Set `size_bytes`; any other field that is 0 or false has its default.
-#[derive(Clone, Copy, Debug, Default)]
-#[repr(C)]
-pub struct TakeoverOptions {
-    /// The structure's size in the caller's program. Later versions may add fields at its end.
-    pub size_bytes: usize,
-    /// Room in each stream for records that are not committed yet. Default: 4 MiB.
-    pub buffer_bytes: usize,
-    /// The engine uses the shards 0 to `streams` - 1. Default: all shards.
-    pub streams: u32,
-    /// Id of the node whose engine leads first in a new cluster. Default: any node.
-    pub first_leader: u32,
-    /// Time that the other engines wait for `first_leader`. Default: 30 s.
-    pub first_leader_wait_ms: u32,
-    /// An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
-    /// plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
-    pub patience_ms: u32,
-    /// Time that the library's thread polls before it sleeps. Default: 20 us.
-    pub spin_us: u32,
-    /// The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
-    /// record that the engine lacks.
-    pub no_checkpoints: bool,
-    /// The engine only follows. An engine beside a learner leads only after its promotion.
-    pub never_leads: bool,
-    /// Always 0.
-    pub reserved: u16,
-    /// Time after which another engine leads, if this process is frozen or a callback does not return. At least 200.
-    /// Default: 5 s.
-    pub timeout_ms: u32,
-    /// Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
-    pub node_wait_ms: u32,
 }
 
 /// A part of a record.
@@ -143,49 +110,21 @@ impl From<TakeoverError> for CallError {
     }
 }
 
-impl TakeoverOptions {
-    /// Changes the options whose fields are set here.
-    fn apply_to(&self, options: &mut engine::TakeoverOptions) {
-        if self.buffer_bytes != 0 {
-            options.buffer_bytes = self.buffer_bytes;
-        }
-        if self.streams != 0 {
-            options.streams = self.streams;
-        }
-        if self.first_leader != 0 {
-            options.first_leader = Some(NodeId(self.first_leader));
-        }
-        if self.first_leader_wait_ms != 0 {
-            options.first_leader_wait = Duration::from_millis(self.first_leader_wait_ms.into());
-        }
-        if self.patience_ms != 0 {
-            options.patience = Duration::from_millis(self.patience_ms.into());
-        }
-        if self.timeout_ms != 0 {
-            options.timeout = Duration::from_millis(self.timeout_ms.into());
-        }
-        if self.node_wait_ms != 0 {
-            options.node_wait = Duration::from_millis(self.node_wait_ms.into());
-        }
-        if self.spin_us != 0 {
-            options.spin = Duration::from_micros(self.spin_us.into());
-        }
-        options.checkpoints &= !self.no_checkpoints;
-        options.may_lead &= !self.never_leads;
-    }
-}
-
 impl TakeoverHandle {
     /// # Safety
-    /// `changes` is null, or points to as many bytes as the structure's first field says.
+    /// `changes` and `timeouts` are null, or point to as many bytes as their first field says.
     unsafe fn open(
         mut options: engine::TakeoverOptions,
         changes: *const TakeoverOptions,
+        timeouts: *const TakeoverTimeouts,
     ) -> Result<*mut TakeoverHandle, CallError> {
         if !changes.is_null() {
-            let earlier_bytes = offset_of!(TakeoverOptions, timeout_ms);
             // SAFETY: the caller keeps this function's contract.
-            unsafe { sized(changes, earlier_bytes, "plimsoll_takeover_options")? }.apply_to(&mut options);
+            unsafe { sized(changes, "plimsoll_takeover_options")? }.apply_to(&mut options);
+        }
+        if !timeouts.is_null() {
+            // SAFETY: as above.
+            unsafe { sized(timeouts, "plimsoll_takeover_timeouts")? }.apply_to(&mut options);
         }
         let has_checkpoints = options.checkpoints;
         let takeover = Takeover::new(options).map_err(|error| CallError::with_message(Status::Config, &error))?;
@@ -206,16 +145,15 @@ impl TakeoverHandle {
     }
 }
 
-/// Copies a structure of the caller that begins with its size. It may have the `earlier_bytes` of an earlier header;
-/// the fields that it lacks then have their defaults.
+/// Borrows a structure of the caller that begins with its size.
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<T: Copy + Default>(structure: *const T, earlier_bytes: usize, name: &str) -> Result<T, CallError> {
+unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallError> {
     check_pointer(structure)?;
     // SAFETY: neither null nor misaligned, and every such structure begins with its size.
     let size_bytes = unsafe { structure.cast::<usize>().read() };
-    if size_bytes != size_of::<T>() && size_bytes != earlier_bytes {
+    if size_bytes != size_of::<T>() {
         let what = format!(
             "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and use a library that is at \
              least as new as its header",
@@ -223,10 +161,8 @@ unsafe fn sized<T: Copy + Default>(structure: *const T, earlier_bytes: usize, na
         );
         return Err(CallError::with_message(Status::Size, &what));
     }
-    let mut copy = T::default();
-    // SAFETY: the caller guarantees as many bytes. They are whole fields of `T`, and no more than `T` has.
-    unsafe { structure.cast::<u8>().copy_to_nonoverlapping((&raw mut copy).cast(), size_bytes) };
-    Ok(copy)
+    // SAFETY: the caller guarantees as many bytes.
+    unsafe { super::barrier::structure(structure) }
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a
@@ -238,11 +174,23 @@ pub unsafe extern "C" fn plimsoll_takeover_open(
     options: *const TakeoverOptions,
     takeover: *mut *mut TakeoverHandle,
 ) -> Status {
+    // SAFETY: the caller passes valid pointers or null.
+    unsafe { plimsoll_takeover_open_with(node, options, core::ptr::null(), takeover) }
+}
+
+/// Creates a takeover like plimsoll_takeover_open. `timeouts` may be null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_takeover_open_with(
+    node: *const NodeHandle,
+    options: *const TakeoverOptions,
+    timeouts: *const TakeoverTimeouts,
+    takeover: *mut *mut TakeoverHandle,
+) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (node, mut out) = unsafe { (reference(node)?, OutParam::new(takeover)?) };
         // SAFETY: as above.
-        out.set(unsafe { TakeoverHandle::open(node.takeover_options()?, options)? });
+        out.set(unsafe { TakeoverHandle::open(node.takeover_options()?, options, timeouts)? });
         Ok(())
     })
 }
@@ -256,13 +204,25 @@ pub unsafe extern "C" fn plimsoll_takeover_connect(
     options: *const TakeoverOptions,
     takeover: *mut *mut TakeoverHandle,
 ) -> Status {
+    // SAFETY: the caller passes valid pointers or null.
+    unsafe { plimsoll_takeover_connect_with(config_path, options, core::ptr::null(), takeover) }
+}
+
+/// Creates a takeover like plimsoll_takeover_connect. `timeouts` may be null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_takeover_connect_with(
+    config_path: *const c_char,
+    options: *const TakeoverOptions,
+    timeouts: *const TakeoverTimeouts,
+    takeover: *mut *mut TakeoverHandle,
+) -> Status {
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (path, mut out) = unsafe { (path(config_path)?, OutParam::new(takeover)?) };
         let config = Config::load(path).map_err(|error| CallError::with_message(Status::Config, &error))?;
         let defaults = config.takeover_options().map_err(|error| CallError::with_message(Status::Config, &error))?;
         // SAFETY: as above.
-        out.set(unsafe { TakeoverHandle::open(defaults, options)? });
+        out.set(unsafe { TakeoverHandle::open(defaults, options, timeouts)? });
         Ok(())
     })
 }
@@ -275,28 +235,44 @@ pub unsafe extern "C" fn plimsoll_takeover_start(
     takeover: *const TakeoverHandle,
     engine: *const EngineCallbacks,
 ) -> Status {
+    // SAFETY: the caller passes valid pointers or null.
+    unsafe { plimsoll_takeover_start_with(takeover, engine, core::ptr::null()) }
+}
+
+/// Starts a takeover like plimsoll_takeover_start, with further callbacks. `extras` is copied, and may be null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_takeover_start_with(
+    takeover: *const TakeoverHandle,
+    engine: *const EngineCallbacks,
+    extras: *const EngineExtras,
+) -> Status {
     const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it";
     const NO_SAVE: &str = "the callback `save` or `load` of plimsoll_engine is null; set both, or set no_checkpoints";
-    const NO_WRITE: &str = "plimsoll_engine has `prepare_save` without `write_view`; set both, or neither";
-    const NO_STORE: &str = "plimsoll_engine has `last_bookmark` without `store_bookmark`; set both, or neither";
+    const NO_WRITE: &str = "plimsoll_engine_extras has `prepare_save` without `write_view`; set both, or neither";
+    const NO_STORE: &str = "plimsoll_engine_extras has `last_bookmark` without `store_bookmark`; set both, or neither";
     ffi_call(|| {
-        let earlier_bytes = offset_of!(EngineCallbacks, prepare_save);
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, earlier_bytes, "plimsoll_engine")?) };
+        let (handle, &callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine")?) };
+        let extras = if extras.is_null() {
+            EngineExtras::default()
+        } else {
+            // SAFETY: as above.
+            *unsafe { sized(extras, "plimsoll_engine_extras")? }
+        };
         if callbacks.apply.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
         }
-        let saves = callbacks.save.is_some() || callbacks.prepare_save.is_some();
+        let saves = callbacks.save.is_some() || extras.prepare_save.is_some();
         if handle.has_checkpoints && (!saves || callbacks.load.is_none()) {
             return Err(CallError::with_static(Status::NullArgument, NO_SAVE));
         }
-        if callbacks.prepare_save.is_some() && callbacks.write_view.is_none() {
+        if extras.prepare_save.is_some() && extras.write_view.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_WRITE));
         }
-        if callbacks.last_bookmark.is_some() && callbacks.store_bookmark.is_none() {
+        if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_STORE));
         }
-        Ok(handle.takeover.start(ForeignEngine { callbacks, takeover: handle.address() })?)
+        Ok(handle.takeover.start(ForeignEngine { callbacks, extras, takeover: handle.address() })?)
     })
 }
 

@@ -7,7 +7,6 @@
 #include <plimsoll/takeover.hpp>
 
 #include <atomic>
-#include <cstddef>
 #include <cstdlib>
 #include <fstream>
 #include <functional>
@@ -187,18 +186,17 @@ void invalid_options_and_engines_are_rejected(const plimsoll::Node &node) {
     engine.apply = [](void * /*context*/, const plimsoll_safe_record * /*record*/) -> const char * { return nullptr; };
     CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "no_checkpoints", start));
     engine.load = [](void * /*context*/, const char * /*directory*/) -> const char * { return nullptr; };
-    engine.prepare_save = [](void * /*context*/, void ** /*view*/) -> const char * { return nullptr; };
-    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "write_view", start));
-    // The structure of an earlier header ends before this callback.
-    engine.size_bytes = offsetof(plimsoll_engine, prepare_save);
-    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "no_checkpoints", start));
+    plimsoll_engine_extras extras{};
+    const std::function<void()> start_with = [&] { plimsoll::check(plimsoll_takeover_start_with(takeover, &engine, &extras)); };
+    CHECK(fails_with(PLIMSOLL_SIZE, "plimsoll_engine_extras", start_with));
+    extras.size_bytes = sizeof extras;
+    extras.prepare_save = [](void * /*context*/, void ** /*view*/) -> const char * { return nullptr; };
+    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "write_view", start_with));
     CHECK(plimsoll_takeover_close(takeover) == PLIMSOLL_OK);
 
-    options = plimsoll::takeover_options();
-    options.timeout_ms = 1;
-    CHECK(fails_with(PLIMSOLL_CONFIG, "timeout", [&] { const plimsoll::Takeover refused(node, options); }));
-    options.size_bytes = offsetof(plimsoll_takeover_options, timeout_ms);
-    const plimsoll::Takeover accepted(node, options);
+    plimsoll_takeover_timeouts timeouts = plimsoll::takeover_timeouts();
+    timeouts.timeout_ms = 1;
+    CHECK(fails_with(PLIMSOLL_CONFIG, "timeout", [&] { const plimsoll::Takeover refused(node, plimsoll::takeover_options(), timeouts); }));
 }
 
 void invalid_submits_are_rejected(plimsoll::Takeover &takeover, uint32_t epoch) {

@@ -390,10 +390,12 @@ class Replication {
         options.first_leader = static_cast<uint32_t>(parts.preferred + 1);
         // The first election takes up to two timeouts.
         options.first_leader_wait_ms = first_leader_wait_ms + 2 * settings.timeout_ms();
-        // `apply` waits for Mako's workers without a bound, and Mako's leader cannot survive its replacement.
-        options.timeout_ms = UINT32_MAX;
         options.no_checkpoints = !settings.has_snapshots;
-        if (plimsoll_takeover_open(parts.node, &options, &parts.takeover) == PLIMSOLL_OK) return parts;
+        plimsoll_takeover_timeouts timeouts{};
+        timeouts.size_bytes = sizeof timeouts;
+        // `apply` waits for Mako's workers without a bound, and Mako's leader cannot survive its replacement.
+        timeouts.timeout_ms = UINT32_MAX;
+        if (plimsoll_takeover_open_with(parts.node, &options, &timeouts, &parts.takeover) == PLIMSOLL_OK) return parts;
         why = last_error();
         plimsoll_node_close(parts.node);
         return std::nullopt;
