@@ -442,7 +442,8 @@ typedef struct plimsoll_engine {
     const char *(*save)(void *context, const char *directory);
     // Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
     // do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
-    // engine lacks. May be null only with the option `no_checkpoints`.
+    // engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
+    // null only with the option `no_checkpoints`.
     const char *(*load)(void *context, const char *directory);
     // The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     const char *(*start_leading)(void *context, uint32_t epoch);

@@ -61,6 +61,7 @@ class Engine {
     virtual void store_bookmark(plimsoll_bookmark /*bookmark*/) {}
 
     /// Replaces the tables by the files in `directory`, or by empty tables. The first call after `last_bookmark`.
+    /// An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables.
     virtual void load(const std::optional<std::string> &directory) {
         if (directory) throw std::logic_error("the engine cannot load " + *directory + "; override Engine::load");
     }

@@ -79,8 +79,8 @@ pub(crate) struct Applier<E> {
     turns: SaveTurns,
     /// Whether the engine keeps bookmarks.
     is_durable: bool,
-    /// The stamp of the last `flush`.
-    flushed: Stamp,
+    /// The bookmark of the last `flush`, or the default after a load.
+    flushed: Bookmark,
     /// The tables hold all records up to this stamp, and the replica has not reached it yet.
     ahead_until: Option<Stamp>,
 }
@@ -112,7 +112,7 @@ impl<E: Engine> Applier<E> {
             checkpoint_pause: CHECKPOINT_PAUSES * options.long_pause(),
             turns: SaveTurns::new(options),
             is_durable: false,
-            flushed: Stamp::ZERO,
+            flushed: Bookmark::default(),
             ahead_until: None,
         }
     }
@@ -135,7 +135,7 @@ impl<E: Engine> Applier<E> {
             ));
         }
         self.ahead_until = Some(bookmark.stamp);
-        self.flushed = bookmark.stamp;
+        self.flushed = bookmark;
         Ok(())
     }
 
@@ -157,7 +157,7 @@ impl<E: Engine> Applier<E> {
         self.ahead_until.take_if(|stamp| *stamp < replayable(epochs));
         if self.ahead_until.is_none() {
             self.engine.load(directory).map_err(|error| failed("load", &error))?;
-            self.flushed = Stamp::ZERO;
+            self.flushed = Bookmark::default();
         }
         self.epoch = replayable(epochs).epoch;
         self.has_loaded = true;
@@ -241,13 +241,15 @@ impl<E: Engine> Applier<E> {
         through: Stamp,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), String> {
-        // A bookmark must keep up with the checkpoints of other engines, also over epochs without records.
-        if records.is_empty() && !(self.is_durable && through > self.flushed) {
+        let ledger = lock(&state.ledger);
+        let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
+        drop(ledger);
+        // A bookmark must keep up with the checkpoints of other engines, also over epochs without records. After a
+        // load it replaces any bookmark in the loaded files.
+        let is_bookmark_stale = through > self.flushed.stamp || bookmark.history != self.flushed.history;
+        if records.is_empty() && !(self.is_durable && is_bookmark_stale) {
             return Ok(());
         }
-        let ledger = lock(&state.ledger);
-        let (own_epoch, history) = (ledger.last_tenure(), ledger.history);
-        drop(ledger);
         for &(stamp, stream, ref bytes) in records {
             let record = SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) };
             self.engine
@@ -255,11 +257,9 @@ impl<E: Engine> Applier<E> {
                 .map_err(|error| format!("{} (record {stamp} of stream {stream})", failed("apply", &error)))?;
             state.count_step();
         }
-        self.flushed = through;
+        self.flushed = bookmark;
         if self.is_durable {
-            self.engine
-                .store_bookmark(Bookmark::new(history, through))
-                .map_err(|error| failed("store_bookmark", &error))?;
+            self.engine.store_bookmark(bookmark).map_err(|error| failed("store_bookmark", &error))?;
         }
         self.engine.flush(through).map_err(|error| failed("flush", &error))?;
         state.count_step();

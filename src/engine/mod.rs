@@ -98,7 +98,8 @@ pub trait Engine: Send + 'static {
     }
 
     /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The files
-    /// must not be changed, and may be deleted after the call.
+    /// must not be changed, and may be deleted after the call. An engine with durable tables deletes its bookmark, and
+    /// any bookmark in the loaded tables.
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
     /// engine lacks, but never while the engine leads.

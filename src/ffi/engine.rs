@@ -75,7 +75,8 @@ pub struct EngineCallbacks {
     pub save: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
     /// Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
     /// do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
-    /// engine lacks. May be null only with the option `no_checkpoints`.
+    /// engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
+    /// null only with the option `no_checkpoints`.
     pub load: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
     /// The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     pub start_leading: Option<unsafe extern "C" fn(context: *mut c_void, epoch: u32) -> *const c_char>,

@@ -66,7 +66,7 @@ impl Attachment {
         } else {
             let why = format!(
                 "it has history {found:014x}, but the tables have history {history:014x}: the cluster was founded anew \
-                 or restored. Start the engine again, so that it loads the cluster's tables"
+                 or restored. Start the nodes on their former data, or start the engine again without its tables"
             );
             io::Error::new(io::ErrorKind::InvalidData, why)
         };

@@ -192,7 +192,10 @@ impl TakeoverOptions {
                     std::thread::sleep(Duration::from_millis(1));
                 }
                 Err(AttachError::Rejected(AttachRejection::Held)) => {
-                    return Err(TakeoverError(format!("node {} already has a takeover; stop it first", self.node)));
+                    return Err(TakeoverError(format!(
+                        "node {} already has a takeover; stop it first, or kill its process if that is frozen",
+                        self.node
+                    )));
                 }
                 Err(error) if self.is_node_away(&error) && begun.elapsed() < self.node_wait => {
                     retries.report(format_args!("waits up to {:?} for its node: {error}", self.node_wait));

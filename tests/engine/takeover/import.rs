@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use plimsoll::checkpoint::CheckpointStore;
+use plimsoll::engine::Bookmark;
 use plimsoll::log::Reclaim;
 use plimsoll::node::{ImportError, Node};
 
+use super::fixture::{Member, Observed};
 use super::process::{TABLE, TakeoverProcess};
 use super::small;
 use crate::support::{KillOnDrop, wait_for};
@@ -90,6 +92,20 @@ fn every_engine_begins_with_the_database_also_on_an_emptied_node() {
     assert_eq!(engine.next_line(), "loaded 100");
     assert_eq!(engine.ask("count 107"), "at 107");
     assert_eq!(engines[1].ask("await 107"), "at 107");
+}
+
+#[test]
+fn durable_engine_gets_a_bookmark_of_the_new_cluster_without_a_record() {
+    let mut cluster = with_sockets("import-bookmark", 1);
+    let database = database(&cluster, "database", "100");
+    fs::write(database.join("digest"), "100 0").unwrap();
+    imported(&cluster, 1, &database);
+    cluster.start(NODE).unwrap();
+    let mut options = cluster.config(NODE).takeover_options().unwrap();
+    options.may_lead = false;
+    let member = Member::with_tables(options, Observed { bookmark: Some(Bookmark::default()), ..Observed::default() });
+    wait_for("a bookmark", || member.observed().bookmark.is_some_and(|bookmark| bookmark.history != 0));
+    assert_eq!(member.digest().records, 100);
 }
 
 #[test]
