@@ -6,6 +6,7 @@
 //!             0000000042/
 //!             0000000043.unfinished/   being written
 //!             fetched.unfinished/      being fetched from another node
+//!             damage-found/            empty: a reader asks the node to check the newest checkpoint
 //! ```
 //! `manifest` lists all files with their checksums, and says up to which entry the checkpoint covers each shard.
 //! `replica` holds the state of a [`Replica`](crate::client::ring::Replica), which continues there.
@@ -18,6 +19,7 @@
 //! replaces a damaged one.
 
 mod access;
+mod damage;
 mod manifest;
 mod merge;
 mod path_error;

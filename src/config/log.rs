@@ -55,7 +55,7 @@ impl LogConfig {
     }
 
     /// The configured or default capacity. `None` if it depends on a device.
-    fn known_capacity_mib(&self) -> Option<u64> {
+    pub(crate) fn known_capacity_mib(&self) -> Option<u64> {
         self.capacity_mib.or(self.device.0.is_empty().then_some(CAPACITY_MIB))
     }
 

@@ -139,6 +139,12 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
+    /// Whether the engine has a bookmark that the replica has not reached yet.
+    #[cfg(feature = "client")]
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.ahead_until.is_some()
+    }
+
     /// Replaces the tables by a checkpoint, or by empty tables. `epochs` is the state of the checkpoint's replica.
     /// Keeps durable tables that hold all records of the checkpoint.
     pub(crate) fn load(

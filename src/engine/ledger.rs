@@ -153,6 +153,12 @@ impl Ledger {
         Some(Stamp::new(tenure.epoch, tenure.last_submitted?))
     }
 
+    /// Whether the takeover stops, and none of its records is pending.
+    #[cfg(feature = "client")]
+    pub(crate) fn may_end(&self) -> bool {
+        self.is_stopping && self.last_submitted().is_none_or(|last| self.log_fate(last) != SubmitFate::Pending)
+    }
+
     /// Notes a watermark. It covers only records of its own epoch.
     pub(crate) fn note_watermark(&mut self, watermark: Stamp) {
         self.watermark = self.watermark.max(watermark);

@@ -30,6 +30,8 @@ pub(crate) struct StreamSet<P> {
     streams: Box<[CachePadded<SharedStream<P>>]>,
     /// The timestamp of the last record of the tenure.
     clock: CachePadded<AtomicU64>,
+    /// The length of the longest record that the log is sure to have room for.
+    pub(crate) log_room_bytes: usize,
 }
 
 impl<P: StreamPort> SharedStream<P> {
@@ -62,7 +64,7 @@ impl<P: StreamPort> StreamSet<P> {
             let buffer = Mutex::new(StreamBuffer::new(port, buffer_bytes));
             CachePadded::new(SharedStream { buffer, last: AtomicU64::new(0), has_backlog: AtomicBool::new(false) })
         });
-        StreamSet { streams: streams.collect(), clock: CachePadded::default() }
+        StreamSet { streams: streams.collect(), clock: CachePadded::default(), log_room_bytes: usize::MAX }
     }
 
     /// Stamps a record and sends it. The record consists of `parts`.
@@ -74,6 +76,9 @@ impl<P: StreamPort> StreamSet<P> {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         if !(1..=RECORD_BYTES_MAX).contains(&len_bytes) {
             return Err(SubmitRefusal::Size { len_bytes, max: RECORD_BYTES_MAX });
+        }
+        if len_bytes > self.log_room_bytes {
+            return Err(SubmitRefusal::ExceedsLog { len_bytes, max: self.log_room_bytes });
         }
         let mut buffer = shared.lock();
         buffer.poll();

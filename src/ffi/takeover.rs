@@ -87,7 +87,9 @@ impl From<SubmitRefusal> for CallError {
         match error {
             SubmitRefusal::NotLeading => NOT_LEADING,
             SubmitRefusal::Busy => CallError::with_static(Status::Busy, "the stream's buffer is full; retry"),
-            SubmitRefusal::Size { .. } => CallError::with_message(Status::Size, &error),
+            SubmitRefusal::Size { .. } | SubmitRefusal::ExceedsLog { .. } => {
+                CallError::with_message(Status::Size, &error)
+            }
             SubmitRefusal::NoStream { .. } => CallError::with_message(Status::BadArgument, &error),
         }
     }

@@ -108,6 +108,7 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let engines = report.engines;
     let is_leading = engines.leading.contains(leader);
     verdict.note(Problem::NoEngine, !is_leading && !engines.unknown.contains(leader));
+    verdict.note(Problem::EngineSaving, is_leading && engines.saving.contains(leader));
     // A follower does not see the engines of the nodes that it has no link to.
     let spare = engines.eligible.union(engines.unknown).intersection(report.voters).without(leader);
     verdict.note(Problem::NoSpareEngine, is_leading && witness.leads() && report.voters.len() > 1 && spare.is_empty());

@@ -93,6 +93,7 @@ problems! {
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
     NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"
+    EngineSaving Warning "engine_saving" "answers no transaction while its leading engine runs `save`. If that does not end, kill that engine; `prepare_save` avoids the pause"
     Changing Warning "changing" "did not yet finish a change of the members. See `plimsoll members list`"
     FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     LogFilling Warning "log_filling" "uses half of its log or more"
@@ -102,7 +103,7 @@ problems! {
 impl Problem {
     /// Returns one sentence for each node with this problem, or one for the shards.
     pub(crate) fn describe(self, occurrence: Occurrence) -> Vec<String> {
-        if matches!(self, Problem::NoEngine | Problem::NoSpareEngine) {
+        if matches!(self, Problem::NoEngine | Problem::NoSpareEngine | Problem::EngineSaving) {
             return Vec::from([format!("the cluster {}", self.text())]);
         }
         if occurrence.nodes.is_empty() {

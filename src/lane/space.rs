@@ -8,7 +8,12 @@ use core::time::Duration;
 use super::context::Context;
 use super::shard::Shard;
 use super::{Observer, Platform};
+use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
+use crate::log::NoRoom;
 use crate::types::{NodeSet, ShardId, Time};
+
+/// Time for which a rejected record counts as waiting for room. Its client retries sooner.
+const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct SpaceWatch {
@@ -18,6 +23,8 @@ pub(super) struct SpaceWatch {
     has_reviewed: bool,
     /// The peers that are known to read version 3, and those that are known not to. `None` after a new connection.
     pub(super) formats: Option<(NodeSet, NodeSet)>,
+    /// The length of the last record that the log had no room for, and the time of its rejection.
+    pub(super) shortage: Option<(usize, Time)>,
 }
 
 impl SpaceWatch {
@@ -66,8 +73,20 @@ pub(super) fn all_members_read_rewrites<P: Platform>(shards: &[Shard], cx: &mut 
 }
 
 impl<P: Platform> Context<P> {
-    /// Returns the shard's part of the log in thousandths, for its status.
+    /// Returns the shard's part of the log in thousandths, for its status. While a record waits for room, a
+    /// stream reports that a checkpoint is overdue.
     pub(super) fn log_used_permille(&self, shard: ShardId) -> u16 {
-        if self.is_stream(shard) { self.log.age_permille(Some(shard)) } else { self.log.pinned_permille(shard) }
+        if !self.is_stream(shard) {
+            return self.log.pinned_permille(shard);
+        }
+        let used = self.log.age_permille(Some(shard));
+        if self.is_short_of_room() { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
+    }
+
+    /// Whether the log still has no room for a record that it has rejected a moment ago.
+    pub(super) fn is_short_of_room(&self) -> bool {
+        self.space.shortage.is_some_and(|(len_bytes, rejected_at)| {
+            self.now.since(rejected_at) < SHORTAGE_LIFETIME && self.log.room_for_all(len_bytes) == Err(NoRoom::Full)
+        })
     }
 }

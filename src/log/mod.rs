@@ -111,6 +111,8 @@ use self::reclaim::ReclaimProgress;
 pub use self::repair::RepairNote;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::rewrite::Rewrites;
+#[cfg(feature = "node")]
+pub(crate) use self::room::record_bytes_max;
 use self::shards::Shards;
 pub(crate) use self::unreadable::ShardDamage;
 use self::write_head::WriteHead;

@@ -8,6 +8,18 @@ use super::{Log, NoRoom, record};
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 
+/// Bytes of a segment that the parts of a long record may leave unused, because a part lies within one segment.
+const SEGMENT_WASTE_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64 / 4;
+
+/// Returns the length of the longest record that a log has room for whenever it needs only its newest segment.
+#[cfg(feature = "node")]
+pub(crate) fn record_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
+    let room_bytes =
+        log_bytes.saturating_sub(super::write_head::followers_bytes_max(log_bytes, segment_bytes) + segment_bytes);
+    let fitting_bytes = u128::from(room_bytes) * u128::from(segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES));
+    (fitting_bytes / u128::from(segment_bytes.max(1))) as u64
+}
+
 impl<D: Disk> Log<D> {
     /// Returns whether a leader can append an entry with this payload now. Room for votes stays free, and so does an
     /// eighth of the log. Followers batch the same records differently, which may take more blocks, and must not be
@@ -22,6 +34,14 @@ impl<D: Disk> Log<D> {
             return Err(NoRoom::Busy);
         }
         self.room_for_snapshot(payload_bytes)
+    }
+
+    /// Returns whether a leader has room for all parts of a record. Each part still needs [`Log::room_for`].
+    pub(crate) fn room_for_all(&self, len_bytes: usize) -> Result<(), NoRoom> {
+        let segment_bytes = self.head.segment_bytes;
+        let usable_bytes = segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES).max(segment_bytes / 2);
+        let laid_bytes = self.laid_bytes(record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes);
+        if self.head.is_full_for_leaders(laid_bytes) { Err(self.full_unless_rewriting()) } else { Ok(()) }
     }
 
     /// Returns the answer for a record that the log has no room for, unless a rewrite frees some.

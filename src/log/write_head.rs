@@ -387,3 +387,9 @@ impl WriteHead {
         if is_last || self.is_out_of_segments() { NoRoom::Full } else { NoRoom::Busy }
     }
 }
+
+/// Returns an upper bound of [`WriteHead::followers_bytes`]. It allows 1 MiB for the copies of votes and bases.
+#[cfg(feature = "node")]
+pub(super) fn followers_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
+    (log_bytes / LEADER_RESERVE).max((segment_bytes + VOTE_RESERVE_BYTES + (1 << 20)).min(log_bytes / 8 * 3))
+}

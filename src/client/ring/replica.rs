@@ -128,13 +128,15 @@ impl Replica {
     /// [`Replica::poll`] returns [`ReadError::Compacted`].
     ///
     /// # Errors
-    /// If the checkpoint is damaged or cannot be read. The replica is then unchanged.
+    /// If the checkpoint is damaged or cannot be read. The replica is then unchanged. The node replaces a damaged
+    /// checkpoint by a peer's.
     pub fn resume(&mut self) -> io::Result<Option<Checkpoint>> {
-        let newest = self.checkpoints()?.newest()?;
+        let store = self.checkpoints()?;
+        let newest = store.newest().map_err(|error| store.report_damage(error))?;
         let is_too_old =
             |checkpoint: &Checkpoint| self.is_resumed_too_old && self.resumed.as_ref() == Some(checkpoint.manifest());
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
-        checkpoint.verify()?;
+        checkpoint.verify().map_err(|error| store.report_damage(error))?;
         self.replay = checkpoint.read_replica(self.bytes_max)?;
         for (ring, reader) in self.rings.iter().zip(&mut self.readers) {
             *reader = ShardReader::new(ring, checkpoint.covered(ring.options.shard).next());

@@ -83,7 +83,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
     }
 
-    pub(super) fn run(mut self) -> Result<(), String> {
+    pub(super) fn run(&mut self) -> Result<(), String> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
         self.note_history();
@@ -233,6 +233,13 @@ impl<E: Engine> ApplyThread<'_, E> {
                 self.retries.report(format_args!(
                     "waits until its node has fetched a checkpoint, because shard {shard} has dropped records that the \
                      engine lacks"
+                ));
+            }
+            Ok(None) if self.applier.is_ahead() => {
+                return Err(format!(
+                    "the engine cannot continue after its bookmark, because the log of shard {shard} begins with entry \
+                     {first}, and no checkpoint has the state of the streams before it; durable tables need checkpoints \
+                     with `log.reclaim = \"saved\"`"
                 ));
             }
             Ok(None) => {

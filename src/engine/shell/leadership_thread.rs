@@ -9,7 +9,6 @@ use super::{SharedTakeover, spawn};
 use crate::client::ring::RingError;
 use crate::client::ring::group::RingGroup;
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::engine::SubmitFate;
 use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
 use crate::logging::{Level, log, log_info};
@@ -109,9 +108,7 @@ impl LeadershipThread<'_> {
             leadership.on_detached(&mut ledger);
         }
         leadership.step(now, &mut ledger, &shared.state, requests);
-        let is_done = ledger.is_stopping
-            && leadership.has_resigned()
-            && ledger.last_submitted().is_none_or(|last| ledger.log_fate(last) != SubmitFate::Pending);
+        let is_done = ledger.may_end() && leadership.has_resigned();
         let has_tenure_changed = granted != ledger.granted;
         let has_news = replies > 0 && ledger.last_tenure().is_some();
         let has_confirmed = confirmed != ledger.reads.confirmed();
@@ -136,7 +133,7 @@ impl LeadershipThread<'_> {
         }
         self.requests.clear();
         self.leadership.on_detached(&mut lock(&shared.state.ledger));
-        while !shared.is_overdue() {
+        while !shared.is_overdue() && !lock(&shared.state.ledger).may_end() {
             let history = lock(&shared.state.ledger).history;
             let Err(error) = self.rings.reattach(history) else {
                 log_info(format_args!("the takeover has attached to its node again"));

@@ -134,7 +134,8 @@ impl Takeover {
             let access = replica.checkpoints().and_then(|store| store.check_access());
             access.map_err(|error| TakeoverError(error.to_string()))?;
         }
-        let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
+        let mut streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
+        streams.log_room_bytes = options.log_room_bytes;
         let has_leases = rings.ring(ShardId(0)).has_leases();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
@@ -336,7 +337,13 @@ impl SharedTakeover {
         });
         match leadership {
             Ok(leadership) => {
-                self.guard(|| ApplyThread::new(&self, replica, engine).run());
+                let mut applying = ApplyThread::new(&self, replica, engine);
+                self.guard(|| applying.run());
+                // Waits for the writer of a pinned view, so a failure must be reported before.
+                self.guard(|| {
+                    drop(applying);
+                    Ok(())
+                });
                 let _ = leadership.join();
             }
             Err(why) => self.fail(why),

@@ -89,6 +89,8 @@ pub struct TakeoverOptions {
     pub(crate) has_streams: bool,
     /// Whether the node's log keeps its records until a checkpoint covers them.
     pub(crate) keeps_records: bool,
+    /// The length of the longest record that the node's log is sure to have room for.
+    pub(crate) log_room_bytes: usize,
     pub(crate) client: ClientOptions,
 }
 
@@ -110,6 +112,7 @@ impl TakeoverOptions {
             shards,
             has_streams: true,
             keeps_records: true,
+            log_room_bytes: usize::MAX,
             client,
         }
     }

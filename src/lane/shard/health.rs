@@ -16,6 +16,7 @@ use super::reserved::report_due_releases;
 use crate::io::Disk;
 use crate::lane::context::Context;
 use crate::lane::{LaneOptions, Observer, Platform};
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::{Log, NoRoom};
 use crate::raft::{Fitness, Input, Role};
 use crate::types::Time;
@@ -342,7 +343,12 @@ impl Shard {
 
     /// Returns the answer to a submit for which the log has no room. [`Outcome::NotLeader`] if another node has room:
     /// it leads soon, and the client retries until then. [`Outcome::LogFull`] if no node has room.
-    pub(crate) fn reject_log_full<P: Platform>(&mut self, cx: &mut Context<P>) -> Outcome {
+    pub(crate) fn reject_log_full<P: Platform>(&mut self, cx: &mut Context<P>, len_bytes: usize) -> Outcome {
+        cx.space.shortage = Some((len_bytes, cx.now));
+        // The successors have room for one entry, and no more room than this log for a longer record.
+        if len_bytes > ENTRY_PAYLOAD_BYTES_MAX && !cx.log.is_filled() {
+            return Outcome::LogFull;
+        }
         // An immediate transfer saves the client an error.
         self.transfer_leadership(cx, Impairment::LogFull);
         let leader = self.raft.transfer_target();

@@ -178,7 +178,11 @@ fn make_room<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, len_bytes: 
 pub(crate) fn append_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) -> usize {
     let (mut appended, mut from) = (0, 0);
     while let Some(at) = cx.large_records.next(from) {
-        appended += shards[at].append_parts(cx);
+        let is_begun = |at: usize| shards[at].large_record.as_ref().is_some_and(|record| record.appended_parts > 0);
+        // Records that begin together could fill the log with their first parts.
+        if !cx.is_stream(shards[at].id) || is_begun(at) || !cx.large_records.iter().any(is_begun) {
+            appended += shards[at].append_parts(cx);
+        }
         from = at + 1;
     }
     appended
@@ -190,7 +194,10 @@ impl Shard {
         let Some(mut record) = self.large_record.take() else { return 0 };
         let (mut appended, mut appended_bytes) = (0, 0);
         while let Some((entry, payload)) = record.next_part() {
-            match cx.log.room_for(payload.len()) {
+            // No checkpoint covers an unfinished record, so its parts would keep a stream's log full for good.
+            let needs_all = record.appended_parts == 0 && cx.is_stream(self.id);
+            let room = if needs_all { cx.log.room_for_all(record.parts.len_bytes()) } else { Ok(()) };
+            match room.and_then(|()| cx.log.room_for(payload.len())) {
                 Ok(()) if appended_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => {
                     self.large_record = Some(record);
@@ -198,7 +205,7 @@ impl Shard {
                     return appended;
                 }
                 Err(NoRoom::Full) => {
-                    let outcome = self.reject_log_full(cx);
+                    let outcome = self.reject_log_full(cx, record.parts.len_bytes());
                     self.reject_large_record(cx, &record, outcome);
                     return appended;
                 }

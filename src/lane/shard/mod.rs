@@ -162,7 +162,7 @@ impl Shard {
             None if submit.session == STATE_SESSION && cx.is_stream(self.id) => Err(Outcome::Invalid),
             None => match cx.room_for_record(submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
-                Err(NoRoom::Full) => Err(self.reject_log_full(cx)),
+                Err(NoRoom::Full) => Err(self.reject_log_full(cx, submit.payload.len())),
                 Err(NoRoom::Busy) => {
                     cx.admission.is_log_busy = true;
                     return Admission::Deferred;

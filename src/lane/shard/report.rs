@@ -85,7 +85,7 @@ impl Shard {
             }
         }
         // A log that has room for less than a block accepts at most one more write.
-        report.note(Symptom::LogFull, cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full));
+        report.note(Symptom::LogFull, cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room());
         report.note(Symptom::NoSpace, cx.log.lacks_space());
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::LogDamaged, cx.log.is_damaged());

@@ -1,11 +1,11 @@
 //! Checkpoints that commits do not wait for, and engines that continue with their own tables.
 
 use plimsoll::CheckpointStore;
-use plimsoll::engine::{Bookmark, EngineState, TakeoverOptions};
+use plimsoll::engine::{Bookmark, EngineState, SubmitRefusal, TakeoverOptions};
 use plimsoll::node::Node;
 use plimsoll::types::Stamp;
 
-use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, start_with_sockets};
+use super::fixture::{Member, Observed, POISON, assert_equal_tables, commit, leader, start_with_sockets};
 use super::{LONG_BYTES, small};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
@@ -80,6 +80,10 @@ fn engine_that_saves_for_longer_than_its_timeout_keeps_the_lead() {
         (engines.get(&NodeId(hung as u32 + 1)) == Some(&EngineState::Behind)).then_some(engines)
     });
     assert_eq!(engines[&NodeId(at as u32 + 1)], EngineState::Leading);
+    wait_for("a warning about the save", || {
+        let findings = client::overview::Overview::collect(&mut client, 0..2, options.deadline).findings();
+        findings.iter().any(|finding| finding.name == "engine_saving")
+    });
 }
 
 #[test]
@@ -100,6 +104,21 @@ fn records_commit_while_a_pinned_view_is_written() {
     let members = [Member::beside(node.takeover_options())];
     assert_equal_tables(&members, 12);
     assert_eq!((members[0].digest(), members[0].observed().applied.len()), (digest, 7));
+}
+
+#[test]
+fn failure_is_reported_while_a_pinned_view_is_written() {
+    let cluster = with_streams("takeover-pinned-failure", small(1, 2));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let tables = Observed { pins_views: true, blocks: Some("write"), ..Observed::default() };
+    let members = [Member::with_tables(node.takeover_options(), tables)];
+    commit(&members, 1, 1, 10);
+    let takeover = &members[0].takeover;
+    takeover.request_checkpoint();
+    wait_for("the writer of the view", || members[0].observed().is_blocked);
+    takeover.submit(SHARD, leader(&members).1, POISON).unwrap();
+    let failure = wait_for_some("the failure", || takeover.failure()).to_string();
+    assert!(failure.contains("poisoned") && members[0].observed().is_blocked, "{failure}");
 }
 
 #[test]
@@ -146,4 +165,66 @@ fn durable_tables_continue_without_a_copy_unless_they_are_too_old() {
     let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
     assert!(failure.starts_with("the engine's tables have history"), "{failure}");
     assert_eq!(members[0].observed().loads, 0);
+}
+
+#[test]
+fn longest_records_of_all_streams_wait_for_checkpoints_and_commit() {
+    let cluster = with_streams("takeover-longest", small(1, 3));
+    let members = [Member::start(&cluster, 1, |_| {})];
+    let refusal = members[0].takeover.submit(SHARD, leader(&members).1, &vec![1; 40 << 20]);
+    let Err(SubmitRefusal::ExceedsLog { max, .. }) = refusal else { panic!("{refusal:?}") };
+    assert!(max > 16 << 20, "{max}");
+    std::thread::scope(|scope| {
+        for stream in 0..3 {
+            let members = &members;
+            scope.spawn(move || commit(members, stream, 1, max));
+        }
+    });
+    // The log is used so little that only the waiting record makes a checkpoint due.
+    for len_bytes in [5 << 20, max, 9 << 20, max] {
+        commit(&members, 0, 1, len_bytes);
+    }
+    assert_equal_tables(&members, 7);
+}
+
+#[test]
+fn status_reports_a_log_without_room_for_the_next_record() {
+    let cluster = with_streams("takeover-no-room", small(1, 1));
+    let members = [Member::start(&cluster, 1, |_| {})];
+    members[0].observed().postpones_saves = true;
+    let (takeover, epoch) = (&members[0].takeover, leader(&members).1);
+    let options = cluster.client_options();
+    let mut client = Client::connect(options.clone()).unwrap();
+    wait_for("the outage", || {
+        let _ = takeover.try_submit(SHARD, epoch, &[&vec![1; 1_000_000]]);
+        let findings = client::overview::Overview::collect(&mut client, 0..1, options.deadline).findings();
+        findings.iter().any(|finding| finding.name == "no_room")
+    });
+    members[0].observed().postpones_saves = false;
+    commit(&members, 0, 1, 10);
+}
+
+#[test]
+fn node_replaces_a_checkpoint_that_its_engine_finds_damaged() {
+    let mut cluster = with_streams("takeover-damaged", small(3, 1));
+    start_with_sockets(&mut cluster);
+    let mut members = vec![Member::attach(&cluster, 1, |_| {}), Member::attach(&cluster, 2, |it| it.may_lead = false)];
+    // The logs wrap around.
+    commit(&members, 0, 150, LONG_BYTES);
+    assert_equal_tables(&members, 150);
+    members.pop();
+    let store = CheckpointStore::new(cluster.config(NodeId(2)).checkpoints());
+    // The node must not fetch a newer checkpoint for another reason.
+    members[0].takeover.request_checkpoint();
+    let last = Client::connect(cluster.client_options()).unwrap().read_index(SHARD, PATIENCE).unwrap().1;
+    let follower = Member::attach(&cluster, 2, |it| it.may_lead = false);
+    follower.takeover.confirm_read(PATIENCE).unwrap();
+    follower.takeover.request_checkpoint();
+    let damaged = wait_for_some("a checkpoint", || store.newest().unwrap().filter(|it| it.covered(SHARD) >= last));
+    drop(follower);
+    std::fs::write(damaged.path().join("digest"), "0 0").unwrap();
+    drop(damaged);
+
+    members.push(Member::attach(&cluster, 2, |it| it.may_lead = false));
+    assert_equal_tables(&members, 150);
 }

@@ -231,3 +231,16 @@ fn engine_of_a_promoted_learner_leads() {
     assert!(output.status.success(), "{output:?}");
     commit(&members, 1, 1, 10);
 }
+
+#[test]
+fn engine_without_pending_records_stops_while_its_node_is_down() {
+    let mut cluster = running("takeover-stop-alone", 1);
+    let members = [Member::attach(&cluster, 1, |_| {})];
+    commit(&members, 1, 3, 10);
+    cluster.kill(NODE).unwrap();
+    wait_for("the end of the lead", || members[0].takeover.leading().is_none());
+    let takeover = members[0].takeover.clone();
+    let stopping = std::thread::spawn(move || takeover.stop(LONG_TIMEOUT));
+    wait_for("the stop", || stopping.is_finished());
+    assert_eq!(stopping.join().unwrap(), Ok(()));
+}
