@@ -15,6 +15,7 @@ use super::open::fill;
 use super::plot::exceeded_us;
 use super::ring_load::{self, RingLoad};
 use super::submitter::{Load, LoadResult, LoadShape};
+use super::takeover_load::{self, TakeoverLoad};
 use plimsoll::local::program::{
     CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line, quantiles_header, quantiles_json,
     quantiles_row,
@@ -47,6 +48,10 @@ pub(crate) struct Arguments {
     /// Clients submit through rings in shared memory, not over TCP
     #[arg(long, conflicts_with = "rate")]
     rings: bool,
+    /// Clients are threads of an engine, which submit through a takeover and wait until their records are safe. Each
+    /// process has an embedded node and an engine, and each shard is a stream
+    #[arg(long, conflicts_with_all = ["rate", "rings"])]
+    takeover: bool,
     /// Output as JSON
     #[arg(long)]
     json: bool,
@@ -63,14 +68,31 @@ fn tune_for_rings(config: &mut Config) {
     relax_timeouts(config);
 }
 
-fn run_load(
-    shape: LoadShape,
-    uses_rings: bool,
-    duration: Duration,
-    cluster: &mut Cluster,
-    interrupt: &Interrupt,
-) -> Result<LoadResult, CommandError> {
-    if uses_rings {
+fn tune_for_takeover(config: &mut Config) {
+    tune_for_tcp(config);
+    config.engine.streams = true;
+    relax_timeouts(config);
+}
+
+fn start_cluster(arguments: &Arguments) -> Result<Cluster, CommandError> {
+    // Enough for an hour's run on a fast disk; only the used part takes space.
+    let capacity_mib = arguments.capacity_mib.unwrap_or(64 << 14);
+    let options = |tune| ClusterOptions { segment_mib: 64, capacity_mib, tune, ..ClusterOptions::default() };
+    if arguments.takeover {
+        takeover_load::start_followers(&arguments.cluster, options(tune_for_takeover))
+    } else {
+        arguments.cluster.start("bench", options(if arguments.rings { tune_for_rings } else { tune_for_tcp }))
+    }
+}
+
+fn run_load(arguments: &Arguments, cluster: &mut Cluster, interrupt: &Interrupt) -> Result<LoadResult, CommandError> {
+    let &Arguments { bytes, clients, outstanding, rate, .. } = arguments;
+    let shape = LoadShape { bytes, clients, outstanding, rate, shards: 0..arguments.cluster.shards };
+    let duration = Duration::from_secs(arguments.seconds);
+    if arguments.takeover {
+        let load = TakeoverLoad::open(shape, cluster, &mut || interrupt.check())?;
+        load.run(duration, &mut || check(cluster, interrupt))
+    } else if arguments.rings {
         RingLoad::open(&shape, cluster)?.run(duration, &mut || check(cluster, interrupt))
     } else {
         Load::open(shape, &cluster.client_options())?.run(duration, &mut || check(cluster, interrupt))
@@ -88,19 +110,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let nodes = arguments.cluster.nodes as usize;
     let disk = floor::majority(&within, nodes, Duration::from_secs(2), &interrupt)?;
     let udp = floor::udp(Duration::from_secs(1), &interrupt)?;
-    // Enough for an hour's run on a fast disk; only the used part takes space.
-    let capacity_mib = arguments.capacity_mib.unwrap_or(64 << 14);
-    let tune = if arguments.rings { tune_for_rings } else { tune_for_tcp };
-    let options = ClusterOptions { segment_mib: 64, capacity_mib, tune, ..ClusterOptions::default() };
-    let mut cluster = arguments.cluster.start("bench", options)?;
+    let mut cluster = start_cluster(arguments)?;
     if let Some(capacity_mib) = arguments.capacity_mib {
         cluster.await_leaders().map_err(CommandError::new)?;
         fill(&mut Client::connect(cluster.client_options())?, &interrupt, capacity_mib << 20)?;
     }
-    let &Arguments { bytes, clients, outstanding, rate, .. } = arguments;
-    let shape = LoadShape { bytes, clients, outstanding, rate, shards: 0..arguments.cluster.shards };
-    let duration = Duration::from_secs(arguments.seconds);
-    let measured = run_load(shape, arguments.rings, duration, &mut cluster, &interrupt);
+    let measured = run_load(arguments, &mut cluster, &interrupt);
     let LoadResult { latencies, pauses, seconds } = measured.map_err(|CommandError(what)| {
         if interrupt.is_set() { CommandError(what) } else { CommandError(format!("{what}{}", cluster.all_log_tails())) }
     })?;

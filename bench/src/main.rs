@@ -26,6 +26,7 @@ mod ring;
 mod ring_load;
 mod submitter;
 mod takeover;
+mod takeover_load;
 mod tasks;
 mod watermark;
 
@@ -81,6 +82,9 @@ enum Command {
     Peers(peers::Arguments),
     /// Plimsoll and Apache Kafka in turn: latency and throughput of Kafka's own producer
     Kafka(peers::kafka::Arguments),
+    /// A follower of `commit --takeover`
+    #[command(hide = true)]
+    Node(takeover_load::NodeArguments),
 }
 
 fn main() -> ExitCode {
@@ -112,6 +116,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
     }
     match command {
         Command::Commit(arguments) => commit::run(&arguments),
+        Command::Node(arguments) => takeover_load::run_node(&arguments),
         Command::Tasks(arguments) => tasks::run(&arguments),
         Command::Load(arguments) => load::run(&arguments),
         Command::Report(arguments) => report::run(&arguments),

@@ -77,6 +77,13 @@ pub struct LocalClusterArgs {
 impl LocalClusterArgs {
     /// Starts a cluster in a new directory. Its processes run the `plimsoll` command beside this program.
     pub fn start(&self, name: &str, options: ClusterOptions) -> Result<Cluster, CommandError> {
+        let mut cluster = self.create(name, options)?;
+        cluster.start_all().map_err(CommandError::context("starting a cluster"))?;
+        Ok(cluster)
+    }
+
+    /// Creates the cluster of [`LocalClusterArgs::start`], and starts no node.
+    pub fn create(&self, name: &str, options: ClusterOptions) -> Result<Cluster, CommandError> {
         let links = if self.link.is_empty() { options.links } else { self.link.clone() };
         let sealed = self.sealed || options.sealed;
         let (nodes, shards, lanes) = (self.nodes, self.shards, self.lanes);
@@ -96,7 +103,6 @@ impl LocalClusterArgs {
             };
             cluster.reconfigure(id, choose_spin).map_err(failed())?;
         }
-        cluster.start_all().map_err(failed())?;
         Ok(cluster)
     }
 }

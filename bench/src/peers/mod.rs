@@ -1,8 +1,8 @@
 //! `plimsoll-bench peers`: compares Plimsoll with etcd and Dragonboat. Each workload runs in alternating rounds, with
 //! one cluster at a time. The results are medians over the rounds.
 //!
-//! Dragonboat's clients run inside its leader, so it is compared with Plimsoll's clients over rings. etcd is compared
-//! with clients over TCP.
+//! Dragonboat's clients run inside its leader, so it is compared with Plimsoll's clients over rings, and with the
+//! takeover, which also applies a record before it answers. etcd is compared with clients over TCP.
 
 mod dragonboat;
 mod etcd;
@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "BYTESxCLIENTSxOUTSTANDING", value_delimiter = ',')]
     workloads: Vec<Workload>,
     /// Systems to measure, separated by commas
-    #[arg(long, value_enum, value_delimiter = ',', default_values = ["plimsoll", "plimsoll-rings", "etcd", "dragonboat"])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values = DEFAULT_SYSTEMS)]
     systems: Vec<SystemName>,
     /// Parts to run, separated by commas [default: all; only the workloads with --workloads or --later-pass]
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -75,6 +75,10 @@ enum SystemName {
     Plimsoll,
     /// Plimsoll with clients over rings in shared memory
     PlimsollRings,
+    /// Plimsoll's takeover, with a thread and a stream for each client
+    Takeover,
+    /// Plimsoll's takeover, with a thread for each client and one stream
+    TakeoverShared,
     Etcd,
     Dragonboat,
 }
@@ -98,8 +102,12 @@ const DISK_WORKLOADS: [Workload; 2] =
 
 const TAIL_WORKLOAD: Workload = Workload { bytes: 64, clients: 1, outstanding: 1 };
 
-/// The name of Plimsoll with clients over rings.
+const TCP: &str = "plimsoll";
 const RINGS: &str = "plimsoll-rings";
+const TAKEOVER: &str = "takeover";
+const TAKEOVER_SHARED: &str = "takeover-shared";
+
+const DEFAULT_SYSTEMS: [&str; 6] = [TCP, RINGS, TAKEOVER, TAKEOVER_SHARED, "etcd", "dragonboat"];
 
 type FailoverFn = dyn Fn(&Path) -> Result<Duration, String>;
 type MeasureFn = dyn Fn(&Workload, u64, &Path) -> Result<(RunStats, Value), String>;
@@ -229,7 +237,7 @@ fn systems(arguments: &Arguments) -> Result<Vec<System>, String> {
                 systems.push(system);
             }
             // Without the program that this benchmark is for, there is nothing to compare.
-            Err(error) if matches!(name, SystemName::Plimsoll | SystemName::PlimsollRings) => return Err(error),
+            Err(error) if !matches!(name, SystemName::Etcd | SystemName::Dragonboat) => return Err(error),
             Err(error) => eprintln!("skipped: {error}"),
         }
     }
@@ -238,18 +246,10 @@ fn systems(arguments: &Arguments) -> Result<Vec<System>, String> {
 
 fn find(name: SystemName, is_later_pass: bool) -> Result<System, String> {
     Ok(match name {
-        SystemName::Plimsoll | SystemName::PlimsollRings => {
-            node_program::build()?;
-            let uses_rings = name == SystemName::PlimsollRings;
-            System {
-                name: if uses_rings { RINGS } else { "plimsoll" },
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                measure: Box::new(move |workload, seconds, directory| {
-                    plimsoll::measure(workload, seconds, directory, is_later_pass, uses_rings)
-                }),
-                fail_over: if uses_rings { None } else { Some(Box::new(plimsoll::fail_over)) },
-            }
-        }
+        SystemName::Plimsoll => System { fail_over: Some(Box::new(plimsoll::fail_over)), ..own(TCP, is_later_pass)? },
+        SystemName::PlimsollRings => own(RINGS, is_later_pass)?,
+        SystemName::Takeover => own(TAKEOVER, is_later_pass)?,
+        SystemName::TakeoverShared => own(TAKEOVER_SHARED, is_later_pass)?,
         SystemName::Etcd => {
             let etcd = Rc::new(etcd::find()?);
             let for_failover = Rc::clone(&etcd);
@@ -275,6 +275,15 @@ fn find(name: SystemName, is_later_pass: bool) -> Result<System, String> {
             }
         }
     })
+}
+
+/// Returns Plimsoll with the clients of this name.
+fn own(name: &'static str, is_later_pass: bool) -> Result<System, String> {
+    node_program::build()?;
+    let measure = move |workload: &Workload, seconds: u64, directory: &Path| {
+        plimsoll::measure(name, workload, seconds, directory, is_later_pass)
+    };
+    Ok(System { name, version: env!("CARGO_PKG_VERSION").to_owned(), measure: Box::new(measure), fail_over: None })
 }
 
 /// Returns the directory for the data. Rejects filesystems in memory, where a flush costs nothing.

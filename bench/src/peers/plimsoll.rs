@@ -9,15 +9,16 @@ use serde_json::Value;
 
 use super::process::Process;
 use super::stats::{RunStats, Workload};
+use super::{RINGS, TAKEOVER, TAKEOVER_SHARED};
 use crate::failover::outage::{self, Loss};
 
 /// Runs the workload on a fresh cluster below `directory`. Returns its figures, and the floor measured beside them.
 pub(crate) fn measure(
+    system: &str,
     workload: &Workload,
     seconds: u64,
     directory: &Path,
     is_later_pass: bool,
-    uses_rings: bool,
 ) -> Result<(RunStats, Value), String> {
     let own = std::env::current_exe().map_err(|error| format!("finding this program: {error}"))?;
     let mut command = Command::new(own);
@@ -27,9 +28,12 @@ pub(crate) fn measure(
     if is_later_pass {
         command.args(["--capacity-mib", "512"]);
     }
-    if uses_rings {
-        command.arg("--rings");
-    }
+    match system {
+        RINGS => command.arg("--rings"),
+        TAKEOVER => command.args(["--takeover", "--shards", &workload.clients.to_string()]),
+        TAKEOVER_SHARED => command.arg("--takeover"),
+        _ => &mut command,
+    };
     // The nodes use the same disk as the peers. The `plimsoll` command is already built.
     command.env("TMPDIR", directory).env_remove("CARGO");
     let process = Process::start(&mut command, "plimsoll-bench-commit", directory)?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::stats::{RunStats, Workload, median, middle};
-use super::{Arguments, RINGS, Results, System, SystemRuns, WorkloadRuns};
+use super::{Arguments, RINGS, Results, System, SystemRuns, TAKEOVER, TAKEOVER_SHARED, TCP, WorkloadRuns};
 use crate::plot;
 
 /// The workloads with a picture, and the names of the files.
@@ -15,6 +15,10 @@ const PICTURES: [(&str, Workload); 2] = [
     ("one-client.svg", Workload { bytes: 64, clients: 1, outstanding: 1 }),
     ("full-load.svg", Workload { bytes: 1024, clients: 64, outstanding: 16 }),
 ];
+
+/// The systems that the table compares. The clients of both are equally close to their leader.
+const PAIRS: [(&str, &str); 5] =
+    [(TCP, "etcd"), (RINGS, "dragonboat"), (TAKEOVER, "dragonboat"), (TAKEOVER, RINGS), (TAKEOVER_SHARED, RINGS)];
 
 pub(super) fn progress(workload: &Workload, round: u64, rounds: u64, system: &str) {
     if std::io::stderr().is_terminal() {
@@ -76,33 +80,23 @@ fn tables(results: &Results) -> String {
     parts.join("\n")
 }
 
-/// Returns the system whose clients are as close to their leader as this peer's. `None` for Plimsoll itself.
-fn counterpart(peer: &str) -> Option<&'static str> {
-    match peer {
-        "etcd" => Some("plimsoll"),
-        "dragonboat" => Some(RINGS),
-        _ => None,
-    }
-}
-
 fn table(all: &[WorkloadRuns]) -> String {
     let mut text = format!(
-        "{:>6} {:>7} {:>11}  {:<27} {:>10} {:>10} {:>10} {:>10}\n",
+        "{:>6} {:>7} {:>11}  {:<32} {:>10} {:>10} {:>10} {:>10}\n",
         "bytes", "clients", "outstanding", "", "ops/s", "p50 us", "p99 us", "p99.9 us"
     );
     for WorkloadRuns { workload, systems } in all {
         let head = format!("{:>6} {:>7} {:>11}", workload.bytes, workload.clients, workload.outstanding);
         let medians: Vec<_> = systems.iter().filter_map(|runs| Some((runs.name, median(&runs.rounds)?))).collect();
         for (name, RunStats { ops_per_s, p50_us, p99_us, p999_us, .. }) in &medians {
-            text += &format!("{head}  {name:<27} {ops_per_s:>10.0} {p50_us:>10.0} {p99_us:>10.0} {p999_us:>10.0}\n");
+            text += &format!("{head}  {name:<32} {ops_per_s:>10.0} {p50_us:>10.0} {p99_us:>10.0} {p999_us:>10.0}\n");
         }
-        for (peer, theirs) in &medians {
-            let Some((name, ours)) = medians.iter().find(|(name, _)| Some(*name) == counterpart(peer)) else {
-                continue;
-            };
+        let median_of = |system: &str| medians.iter().find(|(name, _)| *name == system).map(|(_, stats)| stats);
+        for (name, peer) in PAIRS {
+            let (Some(ours), Some(theirs)) = (median_of(name), median_of(peer)) else { continue };
             let [ops, p50, p99, p999] = ratios(ours, theirs).map(|ratio| format!("{ratio:.2}x"));
             let pair = format!("{name} / {peer}");
-            text += &format!("{head}  {pair:<27} {ops:>10} {p50:>10} {p99:>10} {p999:>10}\n");
+            text += &format!("{head}  {pair:<32} {ops:>10} {p50:>10} {p99:>10} {p999:>10}\n");
         }
     }
     text
