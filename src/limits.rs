@@ -86,6 +86,10 @@ pub const RING_BYTES_MAX: usize = 64 << 20;
 /// Attached engine threads that a lane serves at once.
 pub const ATTACHMENTS_MAX: usize = 1024;
 
+/// The session of a takeover's submits. Its rings get their memory when they are used, because most streams are idle.
+#[cfg(feature = "client")]
+pub(crate) const TAKEOVER_SUBMITS_SESSION: u64 = 0x7a6b_0001;
+
 /// Memory of all rings of a node. A node with little memory uses less.
 pub const RING_MEMORY_BYTES_MAX: usize = 1 << 30;
 

@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
     rings: bool,
     /// Clients are threads of an engine, which submit through a takeover and wait until their records are safe. Each
     /// process has an embedded node and an engine, and each shard is a stream
-    #[arg(long, conflicts_with_all = ["rate", "rings"])]
+    #[arg(long, conflicts_with_all = ["rate", "rings", "capacity_mib"])]
     takeover: bool,
     /// Output as JSON
     #[arg(long)]

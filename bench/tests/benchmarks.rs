@@ -61,6 +61,17 @@ fn bench_commit_reports_latency_throughput_and_the_floor() {
 }
 
 #[test]
+fn bench_commit_measures_a_takeover() {
+    let _turn = turn();
+    let within = TempDir::new("bench-takeover");
+    let directory = within.0.display().to_string();
+    let shape = ["commit", "--takeover", "--shards", "3", "--clients", "4", "--outstanding", "2"];
+    let result = run(&[&shape[..], &["--json", "--seconds", "1", "--dir", &directory]].concat());
+    assert_figures(&result["commit_us"]);
+    assert!(result["ops_per_s"].as_f64().unwrap() > 10.0, "{result}");
+}
+
+#[test]
 fn failover_reports_each_loss_of_both_builds() {
     let _turn = turn();
     let within = TempDir::new("failover");

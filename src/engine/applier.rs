@@ -183,6 +183,7 @@ impl<E: Engine> Applier<E> {
         let epochs = replay.epochs();
         let registered = self.count_streams(epochs)?;
         let through = replayable(epochs);
+        state.streams.on_watermark(through);
         // The queue may forget these ends when it is drained.
         let mut ends: Vec<Stamp> = Vec::new();
         if self.epoch < through.epoch || self.has_loaded {
@@ -287,6 +288,9 @@ impl<E: Engine> Applier<E> {
     /// Returns the number of streams, from 0, that are registered. Fails if the log has streams that hold the watermark
     /// back or accept nothing.
     fn count_streams(&self, epochs: &EpochState) -> Result<u32, String> {
+        if let Some(registered) = epochs.count_plain_streams().filter(|registered| *registered <= self.streams) {
+            return Ok(registered);
+        }
         let mut registered = 0;
         for stream in epochs.registry().streams() {
             if stream.0 >= self.streams {

@@ -1,21 +1,24 @@
-//! The uncommitted records of one stream, and their resubmission.
+//! The uncommitted entries of the streams that share a port, and their resubmission.
 //!
-//! After a rejection, the leader rejects all later records until it gets the missing record again. The buffer therefore
-//! waits for all outcomes, and then sends everything that is left, in order.
+//! After a rejection, the leader rejects all later records of that stream until it gets the missing record again. The
+//! buffer therefore waits for all outcomes, and then sends everything that is left, in order.
 
 use std::collections::VecDeque;
 
-use crate::types::{Epoch, Stamp, Timestamp};
+use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 
-/// The maximum number of uncommitted entries of a stream.
+/// The maximum number of uncommitted entries of a buffer.
 pub(crate) const ENTRIES_MAX: usize = 8192;
 
-/// The way from a stream's buffer to the node. The node gets the requests in order.
+/// The request of an entry that waits to be sent.
+const UNSENT: u64 = u64::MAX;
+
+/// The way from a buffer to the node. The node gets the requests in order.
 pub(crate) trait StreamPort {
     /// Sends a record. An empty record means that the stream is idle up to `stamp`. Returns the number of the request,
     /// which ascends. `None`: there is no room or no node, and nothing was sent.
-    fn send(&mut self, stamp: Stamp, record: &[u8]) -> Option<u64>;
+    fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64>;
 
     /// Passes the outcomes that have arrived to `each`. Every request gets one.
     fn poll(&mut self, each: impl FnMut(u64, Outcome));
@@ -24,18 +27,21 @@ pub(crate) trait StreamPort {
     fn has_ended(&self) -> bool;
 }
 
-/// A record, or a notice that the stream is idle.
+/// A record, or a notice that a stream is idle.
 #[derive(Clone, Copy, Debug)]
 struct BufferedEntry {
+    stream: ShardId,
     timestamp: Timestamp,
     /// The position of the bytes in the buffer, before it is wrapped around.
     start: usize,
     len_bytes: usize,
-    /// The last request that has carried the entry.
-    request: Option<u64>,
+    /// The last request that has carried the entry. An entry that is done may have the request of the entry before it.
+    request: u64,
+    /// Whether the entry needs no resubmission. It stays until the entries of other streams before it are done.
+    is_done: bool,
 }
 
-/// Entries in the order of their stamps, and how far they were sent.
+/// Entries in the order of their requests, and how far they were sent.
 #[derive(Debug, Default)]
 struct SendWindow {
     entries: VecDeque<BufferedEntry>,
@@ -43,6 +49,7 @@ struct SendWindow {
     sent: usize,
     /// The first request of the tenure. Earlier outcomes are ignored.
     first_request: Option<u64>,
+    last_request: u64,
     /// The number of requests of the tenure without an outcome.
     outstanding: usize,
     /// Whether an entry was rejected and must be sent again.
@@ -51,7 +58,7 @@ struct SendWindow {
     is_broken: bool,
 }
 
-/// The buffer of one stream.
+/// The buffer of one port.
 #[derive(Debug)]
 pub(crate) struct StreamBuffer<P> {
     pub(crate) port: P,
@@ -68,22 +75,22 @@ impl SendWindow {
             return;
         }
         self.outstanding -= 1;
+        let is_oldest = self.entries.front().is_some_and(|entry| entry.request == request);
+        let at = if is_oldest { 0 } else { self.entries.partition_point(|entry| entry.request < request) };
+        let Some(entry) = self.entries.get_mut(at).filter(|entry| entry.request == request) else {
+            self.is_broken = true;
+            return;
+        };
         match outcome {
-            Outcome::Committed { .. } => self.on_committed(request),
+            Outcome::Committed { .. } => entry.is_done = true,
+            // A rejected notice leaves no gap, so later entries commit without it.
+            Outcome::Behind { .. } if entry.len_bytes == 0 => entry.is_done = true,
             Outcome::Busy(_) | Outcome::LogFull | Outcome::NotLeader { .. } => self.is_rejected = true,
             _ => self.is_broken = true,
         }
-    }
-
-    fn on_committed(&mut self, request: u64) {
-        // A rejected notice leaves no gap, so later entries commit without it.
-        while let Some(entry) = self.entries.pop_front_if(|it| it.len_bytes == 0 || it.request == Some(request)) {
+        while self.entries.pop_front_if(|entry| entry.is_done).is_some() {
             self.sent = self.sent.saturating_sub(1);
-            if entry.request == Some(request) {
-                return;
-            }
         }
-        self.is_broken = true;
     }
 
     fn is_held(&self) -> bool {
@@ -147,6 +154,7 @@ impl<P: StreamPort> StreamBuffer<P> {
         if self.window.is_rejected && self.window.outstanding == 0 {
             self.window.is_rejected = false;
             self.window.sent = 0;
+            self.window.entries.iter_mut().for_each(|entry| entry.request = UNSENT);
             self.send_unsent();
         }
     }
@@ -173,14 +181,15 @@ impl<P: StreamPort> StreamBuffer<P> {
 
     /// Copies an entry to the position that [`StreamBuffer::find_room`] has returned, and sends it.
     #[inline]
-    pub(crate) fn push(&mut self, start: usize, timestamp: Timestamp, parts: &[&[u8]]) {
+    pub(crate) fn push(&mut self, start: usize, stream: ShardId, timestamp: Timestamp, parts: &[&[u8]]) {
         let offset = start % self.bytes.len();
         let mut len_bytes = 0;
         for part in parts {
             self.bytes[offset + len_bytes..][..part.len()].copy_from_slice(part);
             len_bytes += part.len();
         }
-        self.window.entries.push_back(BufferedEntry { timestamp, start, len_bytes, request: None });
+        let entry = BufferedEntry { stream, timestamp, start, len_bytes, request: UNSENT, is_done: false };
+        self.window.entries.push_back(entry);
         self.send_unsent();
     }
 
@@ -189,12 +198,17 @@ impl<P: StreamPort> StreamBuffer<P> {
         let window = &mut self.window;
         let Some(epoch) = self.epoch.filter(|_| !window.is_held()) else { return };
         while let Some(entry) = window.entries.get_mut(window.sent) {
-            let record = &self.bytes[entry.start % self.bytes.len()..][..entry.len_bytes];
-            let Some(request) = self.port.send(Stamp::new(epoch, entry.timestamp), record) else { return };
-            entry.request = Some(request);
-            window.first_request.get_or_insert(request);
+            if !entry.is_done {
+                let record = &self.bytes[entry.start % self.bytes.len()..][..entry.len_bytes];
+                let Some(request) = self.port.send(entry.stream, Stamp::new(epoch, entry.timestamp), record) else {
+                    return;
+                };
+                window.first_request.get_or_insert(request);
+                window.last_request = request;
+                window.outstanding += 1;
+            }
+            entry.request = window.last_request;
             window.sent += 1;
-            window.outstanding += 1;
         }
     }
 }

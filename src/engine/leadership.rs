@@ -34,6 +34,8 @@ const DOUBLINGS_MAX: u32 = 4;
 pub(crate) struct LeadershipOptions {
     pub(crate) node: NodeId,
     pub(crate) streams: u32,
+    /// The number of lanes that have streams. Each of the first streams is in another lane.
+    pub(crate) lanes: u32,
     pub(crate) may_lead: bool,
     pub(crate) first_leader: Option<NodeId>,
     pub(crate) first_leader_wait: Duration,
@@ -74,6 +76,12 @@ pub(crate) enum LeadershipRequest {
     Transfer(ShardId, NodeId),
     /// The status of a shard on the own node.
     Status(ShardId),
+    /// The status of a shard on the own node, with the use of its lane's whole log.
+    LaneStatus(ShardId),
+    /// A subscription to a stream on the own node, which reports each move of the watermark at once.
+    Follow(ShardId),
+    /// A subscription that reports mere progress late, so that a commit does not wake the thread.
+    FollowQuietly(ShardId),
     /// A renewal of the lease, for shard 0 on the own node.
     Lease(LeaseRequest),
     /// A read index with this token, for shard 0 on the own node.
@@ -136,6 +144,12 @@ pub(crate) struct Leadership {
     fetches: u32,
     next_tick: Time,
     next_status: Time,
+    /// Whether the node reports each move of the watermark. `None` before the subscriptions.
+    follows_watermark: Option<bool>,
+    /// Whether the node owes the answer to a subscription.
+    awaits_watermark: bool,
+    /// The ledger's watermark at the last step.
+    watermark: Stamp,
 }
 
 impl StreamView {
@@ -176,6 +190,9 @@ impl Leadership {
             fetches: 0,
             next_tick: now,
             next_status: now,
+            follows_watermark: None,
+            awaits_watermark: false,
+            watermark: Stamp::ZERO,
         }
     }
 
@@ -197,6 +214,7 @@ impl Leadership {
             }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);
+                self.awaits_watermark &= stream.0 > 0;
                 self.on_status(now, status);
             }
             Reply::EpochClosed { last, .. } => ledger.note_epoch_end(last),
@@ -217,15 +235,19 @@ impl Leadership {
     /// Handles the end of the own node. No reply to an earlier request may follow.
     pub(crate) fn on_detached(&mut self, ledger: &mut Ledger) {
         self.views.fill(StreamView::default());
+        self.follows_watermark = None;
+        self.awaits_watermark = false;
         self.lease.on_detached();
         ledger.reads.on_detached();
         ledger.engines = EngineSurvey::default();
         ledger.caught_up_until = Time(0);
     }
 
-    /// Whether the engine has no tenure, and owes no stream a cut.
+    /// Whether the engine has no tenure, owes no stream a cut, and knows the watermark unless the node is silent.
     pub(crate) fn has_resigned(&self) -> bool {
-        self.stage == TenureStage::Following && self.views.iter().all(|it| it.pending.is_none() && !it.needs_cut())
+        (!self.awaits_watermark || self.lease.silence() >= self.options.patience)
+            && self.stage == TenureStage::Following
+            && self.views.iter().all(|it| it.pending.is_none() && !it.needs_cut())
     }
 
     fn on_status(&mut self, now: Time, status: StreamStatus) {
@@ -283,6 +305,8 @@ impl Leadership {
         ledger.leader = self.leader();
         ledger.log_used_permille = self.views.iter().map(|view| view.log_used_permille).max().unwrap_or(0);
         self.update_stage(now, ledger, &state.streams);
+        self.subscribe(ledger, requests);
+        self.watermark = ledger.watermark;
         if ledger.has_leases {
             self.confirm_reads(now, ledger, requests);
             let note = self.note(now, ledger);
@@ -301,12 +325,40 @@ impl Leadership {
         self.fetch_if_wanted(now, ledger, requests);
         if now >= self.next_status {
             self.next_status = now.plus(self.options.long_pause());
-            for (stream, view) in (0..).zip(&mut self.views) {
-                if !core::mem::replace(&mut view.awaits_status, true) {
-                    requests.push(LeadershipRequest::Status(ShardId(stream)));
-                }
+            self.ask_statuses(ledger, requests);
+        }
+    }
+
+    /// Asks for the use of the logs. A node of an earlier release reports it only for each stream.
+    fn ask_statuses(&mut self, ledger: &Ledger, requests: &mut Vec<LeadershipRequest>) {
+        let asked = if ledger.has_leases { self.options.lanes } else { self.options.streams };
+        let request = if ledger.has_leases { LeadershipRequest::LaneStatus } else { LeadershipRequest::Status };
+        for (stream, view) in (0..asked).zip(&mut self.views) {
+            if !core::mem::replace(&mut view.awaits_status, true) {
+                requests.push(request(ShardId(stream)));
             }
         }
+    }
+
+    /// Subscribes to all streams. One stream of each lane reports the watermark at once, while a thread may wait for it.
+    fn subscribe(&mut self, ledger: &Ledger, requests: &mut Vec<LeadershipRequest>) {
+        let LeadershipOptions { streams, lanes, .. } = self.options;
+        let is_ending = matches!(self.stage, TenureStage::Ending(..));
+        let is_wanted = ledger.wants_log_fates || ledger.is_stopping || is_ending || !ledger.has_leases;
+        let changed = match self.follows_watermark.replace(is_wanted) {
+            None => streams,
+            Some(follows) if follows != is_wanted => lanes,
+            Some(_) => return,
+        };
+        self.awaits_watermark = self.views[0].status.is_some();
+        requests.extend((0..changed).map(|stream| {
+            let is_quiet = ledger.has_leases && (stream >= lanes || !is_wanted);
+            if is_quiet {
+                LeadershipRequest::FollowQuietly(ShardId(stream))
+            } else {
+                LeadershipRequest::Follow(ShardId(stream))
+            }
+        }));
     }
 
     /// Watches the applier and the node, and reports what has changed.
@@ -365,7 +417,8 @@ impl Leadership {
     /// Resubmits rejected records and advances idle streams. Needs no lock of the ledger.
     pub(crate) fn serve(&mut self, now: Time, streams: &StreamSet<impl StreamPort>) {
         let (TenureStage::Leading(epoch) | TenureStage::Ending(epoch, _)) = self.stage else { return };
-        if now >= self.next_tick {
+        let is_tick = now >= self.next_tick;
+        if is_tick {
             self.next_tick = now.plus(self.options.tick);
             for (stream, view) in self.views.iter_mut().enumerate() {
                 // A rejection wakes nobody. The next submit notices it, or it shows as a stream without progress.
@@ -377,11 +430,10 @@ impl Leadership {
                 }
             }
         }
-        let target = match self.stage {
-            TenureStage::Ending(..) => streams.clock(),
-            _ => self.views.iter().map(|view| view.stands_at(epoch)).max().unwrap_or_default(),
-        };
-        streams.advance_unused(Stamp::new(epoch, target));
+        streams.on_watermark(self.watermark);
+        if is_tick || matches!(self.stage, TenureStage::Ending(..)) {
+            streams.advance();
+        }
     }
 
     fn update_stage(&mut self, now: Time, ledger: &mut Ledger, streams: &StreamSet<impl StreamPort>) {
@@ -401,7 +453,9 @@ impl Leadership {
         }
         if let TenureStage::Ending(epoch, deadline) = self.stage {
             let last = streams.clock();
-            let is_waiting = last > CLAIM && self.views.iter().any(|it| it.serves(epoch) && it.stands_at(epoch) < last);
+            let is_waiting = last > CLAIM
+                && ledger.watermark < Stamp::new(epoch, last)
+                && self.views.iter().any(|it| it.serves(epoch) && it.stands_at(epoch) < last);
             // The caller of an orderly stop has its own time limit.
             if !is_waiting || (now >= deadline && !ledger.is_stopping) {
                 streams.for_each(|buffer| buffer.clear());

@@ -85,6 +85,11 @@ pub(crate) struct Ledger {
     pub(crate) wants_checkpoint: bool,
     /// Whether the engine must not lead any more, because the takeover stops or has failed.
     pub(crate) is_stopping: bool,
+    /// Whether the takeover's threads have ended, so that no further fate is decided.
+    #[cfg(feature = "client")]
+    pub(crate) has_ended: bool,
+    /// Whether the program asks for fates in the log, which must not wait for the applier.
+    pub(crate) wants_log_fates: bool,
     tenures: VecDeque<TenureFates>,
 }
 

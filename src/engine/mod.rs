@@ -17,8 +17,8 @@
 //! - **Confirmed reads are linearizable.** After [`Takeover::confirm_read`], the tables hold every record that any
 //!   engine had applied or reported as safe before the call.
 
-// buffer.rs      the uncommitted records of a stream, and their resubmission
-// streams.rs     the clock, and the buffers of all streams
+// buffer.rs      uncommitted records, and their resubmission
+// streams/       the clock, the buffers of all streams, and the notices of idle streams
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // fetch.rs       fetching the leaderships from nodes of an earlier release

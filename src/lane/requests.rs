@@ -179,6 +179,8 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Relay { request, shard, .. }
         | Request::Inbox { request, shard }
         | Request::Subscribe { request, shard }
+        | Request::SubscribeQuietly { request, shard }
+        | Request::LaneStatus { request, shard }
         | Request::Release { request, shard, .. }
         | Request::Base { request, shard }
         | Request::Members { request, shard }
@@ -243,7 +245,9 @@ fn on_request<P: Platform>(
             cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
         }
         Request::Inbox { request, .. } => super::relay::await_messages(cx, client, request),
-        Request::Subscribe { request, .. } => shard.subscribe(cx, client, request),
+        Request::Subscribe { request, .. } => shard.subscribe(cx, client, request, false),
+        Request::SubscribeQuietly { request, .. } => shard.subscribe(cx, client, request, true),
+        Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Members { request, .. } => match shard.members() {
             Ok(members) => cx.clients.reply(client, &Reply::Members { request, members }),

@@ -5,12 +5,14 @@
 
 use core::time::Duration;
 
+use super::clients::ClientRef;
 use super::context::Context;
 use super::shard::Shard;
 use super::{Observer, Platform};
 use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::log::NoRoom;
 use crate::types::{NodeSet, ShardId, Time};
+use crate::wire::client::{Reply, ShardStatus};
 
 /// Time for which a rejected record counts as waiting for room. Its client retries sooner.
 const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
@@ -79,7 +81,12 @@ impl<P: Platform> Context<P> {
         if !self.is_stream(shard) {
             return self.log.pinned_permille(shard);
         }
-        let used = self.log.age_permille(Some(shard));
+        self.streams_used_permille(Some(shard))
+    }
+
+    /// Returns [`Context::log_used_permille`] of a stream, or the largest of all streams.
+    fn streams_used_permille(&self, shard: Option<ShardId>) -> u16 {
+        let used = self.log.age_permille(shard);
         if self.is_short_of_room() { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
     }
 
@@ -88,5 +95,13 @@ impl<P: Platform> Context<P> {
         self.space.shortage.is_some_and(|(len_bytes, rejected_at)| {
             self.now.since(rejected_at) < SHORTAGE_LIFETIME && self.log.room_for_all(len_bytes) == Err(NoRoom::Full)
         })
+    }
+}
+
+impl Shard {
+    /// Answers with the shard's status, and with the use of the log by all shards.
+    pub(super) fn report_lane_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+        let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..self.status(cx) };
+        cx.clients.reply(client, &Reply::Status { request, status });
     }
 }

@@ -305,7 +305,7 @@ fn attach_engine(
         log(Level::Warning, format_args!("cannot attach an engine: {what}: {error}"));
         AttachRejection::System
     };
-    let (region, memory) = shared::create(sizes).map_err(|error| failed("memory", error))?;
+    let (region, memory) = shared::create_for(hello.session, sizes).map_err(|error| failed("memory", error))?;
     let queue = attach_point.queue(hello.shard);
     let event = queue.waker().descriptor().map_err(|error| failed("the lane's eventfd", error))?;
     // A process of another container has the id 0 here.

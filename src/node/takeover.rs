@@ -29,6 +29,7 @@ fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
     let room_bytes = capacity_mib.map(|mib| record_bytes_max(mib << 20, config.log.segment_mib << 20));
     TakeoverOptions {
         has_streams: config.engine.streams,
+        lanes: config.lanes.into(),
         keeps_records,
         log_room_bytes: room_bytes.map_or(usize::MAX, |bytes| bytes as usize),
         ..TakeoverOptions::new(target, config.node_id(), config.first_reserved_shard().0, config.client_options())

@@ -9,15 +9,21 @@ use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::{RingRegion, RingSizes};
+use crate::limits::TAKEOVER_SUBMITS_SESSION;
 use crate::os::fork;
 
 /// Creates and maps a region. The descriptor is for the other process.
 pub fn create(sizes: RingSizes) -> io::Result<(RingRegion, OwnedFd)> {
+    create_for(0, sizes)
+}
+
+/// Like [`create`], for the attachment of this session.
+pub(crate) fn create_for(session: u64, sizes: RingSizes) -> io::Result<(RingRegion, OwnedFd)> {
     let memory =
         fork::own(|| rustix::fs::memfd_create("plimsoll-ring", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING))?;
     rustix::fs::ftruncate(&memory, RingRegion::bytes_for(sizes) as u64)?;
     rustix::fs::fcntl_add_seals(&memory, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
-    Ok((map(&memory, sizes)?, memory))
+    Ok((map(&memory, session, sizes)?, memory))
 }
 
 /// Maps a region that another process has created.
@@ -25,18 +31,33 @@ pub fn create(sizes: RingSizes) -> io::Result<(RingRegion, OwnedFd)> {
 /// # Errors
 /// If its length is not the agreed one, or if it could still shrink.
 pub fn open(memory: &OwnedFd, sizes: RingSizes) -> io::Result<RingRegion> {
+    open_for(0, memory, sizes)
+}
+
+/// Like [`open`], for the attachment of this session.
+pub(crate) fn open_for(session: u64, memory: &OwnedFd, sizes: RingSizes) -> io::Result<RingRegion> {
     let seals = rustix::fs::fcntl_get_seals(memory)?;
     let len_bytes = rustix::fs::fstat(memory)?.st_size;
     if !seals.contains(SealFlags::SHRINK) || len_bytes != RingRegion::bytes_for(sizes) as i64 {
         return Err(io::Error::other(format!("invalid shared memory of {len_bytes} bytes from the node")));
     }
-    map(memory, sizes)
+    map(memory, session, sizes)
 }
 
-fn map(memory: impl AsFd, sizes: RingSizes) -> io::Result<RingRegion> {
+/// Creates the region of an attachment within this process.
+pub(crate) fn allocate_for(session: u64, sizes: RingSizes) -> io::Result<RingRegion> {
+    if session == TAKEOVER_SUBMITS_SESSION {
+        Ok(create_for(session, sizes)?.0)
+    } else {
+        Ok(RingRegion::allocate(sizes))
+    }
+}
+
+fn map(memory: impl AsFd, session: u64, sizes: RingSizes) -> io::Result<RingRegion> {
     let (len_bytes, access) = (RingRegion::bytes_for(sizes), ProtFlags::READ | ProtFlags::WRITE);
     // Populated, so that submits cause no page faults.
-    let flags = MapFlags::SHARED | MapFlags::POPULATE;
+    let flags =
+        MapFlags::SHARED | if session == TAKEOVER_SUBMITS_SESSION { MapFlags::empty() } else { MapFlags::POPULATE };
     let map = || {
         // SAFETY: a new mapping at an address that the kernel chooses affects no memory in use.
         let base = unsafe { rustix::mm::mmap(core::ptr::null_mut(), len_bytes, access, flags, memory, 0) }?;

@@ -1,6 +1,6 @@
 //! Positions of streams, registrations and epochs, computed from committed control records.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::encoding::{Decoder, put_u32};
@@ -236,6 +236,10 @@ pub struct EpochState {
     positions: BTreeMap<ShardId, StreamPosition>,
     watermark: Stamp,
     dead_after: Option<Stamp>,
+    /// The registered streams, ordered by their positions in the open epoch.
+    order: BTreeSet<(Stamp, ShardId)>,
+    /// The number of streams that have ended for good.
+    ended_streams: usize,
 }
 
 impl EpochState {
@@ -255,8 +259,7 @@ impl EpochState {
         for _ in 0..from.u32()? {
             state.positions.insert(ShardId(from.u32()?), StreamPosition::decode(from)?);
         }
-        state.watermark = watermark(state.progress());
-        state.dead_after = dead_after(state.progress());
+        state.recompute();
         Some(state)
     }
 
@@ -266,8 +269,9 @@ impl EpochState {
     /// # Panics
     /// If the watermark would go back, which no correct log causes.
     pub fn apply(&mut self, stream: ShardId, control: &ControlRecord) -> bool {
+        let moved = if let ControlRecord::Register { stream: registered } = *control { registered } else { stream };
+        let (before, watermark_before) = (self.progress_of(moved), self.watermark);
         let position = self.positions.entry(stream).or_default();
-        let was_at = position.stamp_in(self.registry.open_epoch());
         if stream == REGISTRY_SHARD {
             self.registry.apply(control, position);
         }
@@ -276,19 +280,47 @@ impl EpochState {
             let open = self.registry.open_epoch();
             self.positions.values_mut().for_each(|position| position.discard_ends_before(open));
         }
-        if matches!(control, ControlRecord::Data(_)) && was_at > self.watermark {
-            // Another stream holds the watermark back.
-            return counts;
+        let after = self.progress_of(moved);
+        let has_end_moved = before != after && before.is_some_and(|progress| progress.epoch_ended);
+        if has_end_moved || matches!(control, ControlRecord::EpochClosed { .. } | ControlRecord::EndOfStream) {
+            self.recompute();
+        } else if let Some(after) = after.filter(|_| after != before) {
+            if let Some(before) = before {
+                self.order.remove(&(before.stamp, moved));
+            }
+            self.order.insert((after.stamp, moved));
+            self.watermark = self.order.first().map_or(Stamp::ZERO, |(stamp, _)| *stamp);
+            if after.epoch_ended {
+                self.dead_after = Some(self.dead_after.map_or(after.stamp, |known| known.min(after.stamp)));
+            }
         }
-        let watermark = watermark(self.progress());
+        let watermark = self.watermark;
         assert!(
-            watermark >= self.watermark,
-            "the watermark would go back from {} to {watermark}: {control:?} in stream {stream}",
-            self.watermark
+            watermark >= watermark_before,
+            "the watermark would go back from {watermark_before} to {watermark}: {control:?} in stream {stream}"
         );
-        self.watermark = watermark;
-        self.dead_after = dead_after(self.progress());
         counts
+    }
+
+    /// The progress of a stream, or `None` if it is not registered.
+    fn progress_of(&self, stream: ShardId) -> Option<StreamProgress> {
+        Some(StreamProgress::new(self.position(stream), self.registry.floor(stream)?, self.registry.open_epoch()))
+    }
+
+    /// Computes the fields that follow from the registry and the positions.
+    fn recompute(&mut self) {
+        self.order = self.progress().map(|progress| progress.stamp).zip(self.registry.streams()).collect();
+        self.watermark = watermark(self.progress());
+        self.dead_after = dead_after(self.progress());
+        self.ended_streams = self.positions.values().filter(|position| position.has_ended()).count();
+    }
+
+    /// Returns the number of registered streams if they are the first shards, and no stream has ended for good.
+    #[cfg(any(feature = "client", feature = "sim"))]
+    pub(crate) fn count_plain_streams(&self) -> Option<u32> {
+        let floors = &self.registry.floors;
+        let end = floors.last_key_value().map_or(0, |(stream, _)| stream.0 + 1);
+        (end as usize == floors.len() && self.ended_streams == 0).then_some(end)
     }
 
     /// Adopts another replica's state of the streams that it has read further.
@@ -299,8 +331,7 @@ impl EpochState {
             core::mem::swap(&mut self.registry, &mut registry);
         }
         self.registry.last_live.append(&mut registry.last_live);
-        self.watermark = watermark(self.progress());
-        self.dead_after = dead_after(self.progress());
+        self.recompute();
     }
 
     /// The stamp up to which entries may be replayed: all live ones up to it were read, in every stream. It is the

@@ -75,6 +75,7 @@ pub mod replay;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracker;
 
 use crate::types::ShardId;
 

@@ -42,6 +42,9 @@ pub struct ReplayCounters {
 /// Memory of a deferred entry besides its payload, in bytes: a place in the queue and an allocation.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<(Stamp, Box<[u8]>)>() + 32;
 
+/// Up to this number of queues, an empty queue keeps its memory.
+const QUEUES_KEPT: usize = 64;
+
 /// Deferred entries of all streams.
 #[derive(Debug)]
 pub struct ReplayQueue {
@@ -162,6 +165,9 @@ impl ReplayQueue {
     pub fn take(&mut self, max: usize, mut replay: impl FnMut(ShardId, Stamp, Box<[u8]>)) -> usize {
         let ReplayQueue { epochs, queues, counters, .. } = self;
         let limit = epochs.replay_limit();
+        if queues.len() > QUEUES_KEPT {
+            queues.retain(|_, queue| !queue.entries.is_empty());
+        }
         let mut count = 0;
         for (&stream, queue) in queues {
             let is_decided =

@@ -36,6 +36,8 @@ pub struct WatermarkTable {
     registered_end: CachePadded<AtomicU32>,
     /// Grows after every write.
     version: CachePadded<AtomicU64>,
+    /// Grows after a stream was registered or has ended an epoch.
+    shape: CachePadded<AtomicU64>,
     open_epoch: CachePadded<AtomicU32>,
     /// The last live stamps of closed epochs, by number modulo the length. Written before the next epoch opens.
     epoch_ends: Box<[SeqLock]>,
@@ -117,6 +119,7 @@ impl WatermarkTable {
             streams: (0..shards).map(|_| CachePadded::default()).collect(),
             registered_end: CachePadded::default(),
             version: CachePadded::default(),
+            shape: CachePadded::default(),
             open_epoch: CachePadded::new(AtomicU32::new(0)),
             epoch_ends: (0..EPOCHS_KEPT).map(|_| SeqLock::default()).collect(),
             checkpoints: CachePadded::default(),
@@ -135,7 +138,12 @@ impl WatermarkTable {
     /// Publishes a stream's position. Called by the stream's lane. Panics if the table has no such stream.
     pub fn publish(&self, stream: ShardId, position: &StreamPosition) {
         let closed = position.ended_through().map_or(0, |epoch| epoch.next().0);
-        self.cells(stream).position.store(position.stamp_in(self.open_epoch()), closed);
+        let (was_at, was_closed) = self.cells(stream).position.load();
+        let at = position.stamp_in(self.open_epoch());
+        self.cells(stream).position.store(at, closed);
+        if (at.epoch, closed) != (was_at.epoch, was_closed) || at < was_at {
+            self.shape.fetch_add(1, Ordering::Release);
+        }
         self.version.fetch_add(1, Ordering::Release);
     }
 
@@ -144,6 +152,7 @@ impl WatermarkTable {
     pub fn register(&self, stream: ShardId, floor: Stamp) {
         self.cells(stream).floor.store(floor, 1);
         self.registered_end.fetch_max(stream.0 + 1, Ordering::Release);
+        self.shape.fetch_add(1, Ordering::Release);
         self.version.fetch_add(1, Ordering::Release);
     }
 
@@ -303,6 +312,17 @@ impl WatermarkTable {
         self.read_streams(|open, streams| Some((open, epochs::last_live(open, streams.map(|(_, progress)| progress))?)))
     }
 
+    /// A number that has grown if a summary may have changed in more than its watermark, unless an epoch has opened.
+    pub(super) fn shape(&self) -> u64 {
+        self.shape.load(Ordering::Acquire)
+    }
+
+    /// The position of a registered stream. It holds if `open` is the open epoch afterwards.
+    pub(super) fn position_in(&self, stream: ShardId, open: Epoch) -> Stamp {
+        let cells = self.cells(stream);
+        within_epoch(cells.position.load().0.max(cells.floor.load().0), open)
+    }
+
     /// Computes a result from a consistent view of the registered streams. The order of the reads matters.
     fn read_streams<T>(&self, make: impl Fn(Epoch, &mut dyn Iterator<Item = (ShardId, StreamProgress)>) -> T) -> T {
         loop {
@@ -314,9 +334,7 @@ impl WatermarkTable {
                 let (at, closed) = if stream == REGISTRY_SHARD { registry } else { cells.position.load() };
                 // A position in an earlier epoch does not show where the open one ends.
                 let closed = closed > open.0 && at.epoch >= open;
-                let at = at.max(floor).max(Stamp::epoch_start(open));
-                let at = if at == Stamp::MAX { at } else { at.min(Stamp::epoch_end(open)) };
-                Some((stream, StreamProgress { stamp: at, epoch_ended: closed }))
+                Some((stream, StreamProgress { stamp: within_epoch(at.max(floor), open), epoch_ended: closed }))
             });
             let made = make(open, &mut streams);
             // The writer of a cell had seen the open epoch, and so a reader of that cell sees it too.
@@ -330,4 +348,9 @@ impl WatermarkTable {
     fn cells(&self, stream: ShardId) -> &StreamCells {
         &self.streams[stream.0 as usize]
     }
+}
+
+/// Limits the position of a stream to the open epoch, unless the stream has ended.
+fn within_epoch(at: Stamp, open: Epoch) -> Stamp {
+    if at == Stamp::MAX { at } else { at.clamp(Stamp::epoch_start(open), Stamp::epoch_end(open)) }
 }

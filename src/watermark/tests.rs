@@ -403,17 +403,18 @@ fn watermark_table_agrees_with_epoch_state() {
     for _ in 0..rounds {
         let streams = 3;
         let table = WatermarkTable::new(streams);
+        let mut tracker = tracker::WatermarkTracker::new(&table);
         let (mut state, mut registry) = (EpochState::default(), epochs::Registry::default());
         let mut positions = vec![StreamPosition::default(); streams as usize];
         let mut clock = 0;
         for step in 0..60 {
             let stream = if step < streams { 0 } else { random.below(u64::from(streams)) as u32 };
-            clock += 1;
+            clock += random.skewed(1, 1_000);
             let open = registry.open_epoch();
             let record = match random.below(12) {
                 _ if step < streams => register(step),
                 0 => end(open.0, random.below(2) == 0),
-                1 => ControlRecord::Advance(at(open.0, clock)),
+                1 => ControlRecord::Advance(at(open.0, clock + random.below(5_000))),
                 2 if stream == 0 => match table.epoch_to_close() {
                     Some((epoch, last)) => ControlRecord::EpochClosed { epoch, last },
                     None => data(open.0, clock),
@@ -439,6 +440,7 @@ fn watermark_table_agrees_with_epoch_state() {
                 table.publish(stream, position);
             }
             assert_eq!(table.watermark(), state.watermark(), "after {record:?} in stream {stream}");
+            assert_eq!(tracker.summary(&table), table.summary());
             let least = table.vector().into_iter().map(|(_, stamp)| stamp).min().unwrap_or_default();
             assert_eq!(least, state.watermark());
         }

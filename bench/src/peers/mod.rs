@@ -231,6 +231,10 @@ fn kill_leaders(
 fn systems(arguments: &Arguments) -> Result<Vec<System>, String> {
     let mut systems = Vec::new();
     for name in &arguments.systems {
+        if arguments.later_pass && matches!(name, SystemName::Takeover | SystemName::TakeoverShared) {
+            eprintln!("skipped: the takeover needs the whole log, so it has no later pass");
+            continue;
+        }
         match find(*name, arguments.later_pass) {
             Ok(system) => {
                 eprintln!("{} {}: three processes, every commit flushed", system.name, system.version);

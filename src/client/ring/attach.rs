@@ -113,7 +113,7 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
         return Err(io::Error::other("the node's welcome lacks its descriptors"));
     };
     let event = fork::own(|| io::Result::Ok(event))?;
-    let mut end = EngineEnd::from_memory(shared::open(&memory, options.sizes)?);
+    let mut end = EngineEnd::from_memory(shared::open_for(options.session, &memory, options.sizes)?);
     // An earlier release has no doorbell.
     if let Some(doorbell) = descriptors.next() {
         end.use_doorbell(Doorbell::new(shared::open(&doorbell, Doorbell::SIZES)?));

@@ -1,26 +1,47 @@
 //! Attachments for a takeover: a wait for several rings, notices of idle streams, and the lease.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
 
 use super::attach::AttachTarget;
 use super::wait::{self, ThreadWaker, WakeSignal};
-use super::{Attachment, RingError};
+use super::{Attachment, RingError, request_of};
 use crate::client::RequestId;
 use crate::ring::attach::AttachError;
 use crate::types::{ShardId, Stamp};
 use crate::wire::attach::NodeGreeting;
-use crate::wire::client::{LeaseRequest, Request};
+use crate::wire::client::{LeaseRequest, Reply, Request};
 use crate::wire::engine::LEASES_SINCE;
 
-/// Attachments that one thread uses. The first ones are to the first shards.
+/// Attachments that one thread uses: one for each lane, and then the lifelines.
 #[derive(Debug)]
 pub(crate) struct RingGroup {
     rings: Vec<Attachment>,
+    lanes: usize,
+    /// The shard of each request without a reply, by its ring and its id.
+    asked: BTreeMap<(usize, u64), ShardId>,
     signal: WakeSignal,
 }
 
 impl Attachment {
+    /// Directs the next requests to a shard of the attachment's lane.
+    #[inline]
+    pub(crate) fn for_shard(&mut self, shard: ShardId) -> &mut Attachment {
+        self.shard = shard;
+        self
+    }
+
+    /// Subscribes to the stream's status, without a reply for each commit.
+    pub(crate) fn subscribe_quietly(&mut self) -> Result<RequestId, RingError> {
+        self.send_request(|request, shard| Request::SubscribeQuietly { request, shard })
+    }
+
+    /// Requests the shard's status, with the use of the whole log of its lane.
+    pub(crate) fn lane_status(&mut self) -> Result<RequestId, RingError> {
+        self.send_request(|request, shard| Request::LaneStatus { request, shard })
+    }
+
     /// Promises that no record up to `stamp` follows. The node rejects that behind a rejected record.
     pub(crate) fn report_idle(&mut self, stamp: Stamp) -> Result<RequestId, RingError> {
         self.send_request(|request, shard| Request::Idle { request, shard, stamp })
@@ -86,16 +107,42 @@ impl Attachment {
 }
 
 impl RingGroup {
-    pub(crate) fn new(rings: Vec<Attachment>) -> RingGroup {
-        RingGroup { signal: WakeSignal::new(rings.first()), rings }
+    pub(crate) fn new(mut rings: Vec<Attachment>, lifelines: Vec<Attachment>) -> RingGroup {
+        let lanes = rings.len();
+        rings.extend(lifelines);
+        RingGroup { signal: WakeSignal::new(rings.first()), rings, lanes, asked: BTreeMap::new() }
     }
 
-    pub(crate) fn ring(&mut self, shard: ShardId) -> &mut Attachment {
-        &mut self.rings[shard.0 as usize]
+    /// Whether the node knows leases and confirmed reads.
+    pub(crate) fn has_leases(&self) -> bool {
+        self.rings[0].has_leases()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Attachment> {
-        self.rings.iter_mut()
+    /// Makes a request to a shard.
+    pub(crate) fn send(
+        &mut self,
+        shard: ShardId,
+        request: impl FnOnce(&mut Attachment) -> Result<RequestId, RingError>,
+    ) -> Result<(), RingError> {
+        let lane = shard.0 as usize % self.lanes;
+        let RequestId(id) = request(self.rings[lane].for_shard(shard))?;
+        self.asked.insert((lane, id), shard);
+        Ok(())
+    }
+
+    /// Passes each reply to `each`, with its shard. Drops the replies of the lifelines.
+    pub(crate) fn poll(&mut self, mut each: impl FnMut(ShardId, Reply<'_>)) {
+        for (at, ring) in self.rings.iter_mut().enumerate() {
+            ring.poll(|reply| match (reply, request_of(&reply).and_then(|id| self.asked.remove(&(at, id)))) {
+                (Reply::Stream { status, .. }, _) => each(status.shard, reply),
+                (Reply::EpochClosed { shard, .. }, _) | (_, Some(shard)) => each(shard, reply),
+                (_, None) => {}
+            });
+        }
+    }
+
+    pub(crate) fn lifelines(&mut self) -> &mut [Attachment] {
+        &mut self.rings[self.lanes..]
     }
 
     /// Waits until a ring has something to poll, or a waker wakes the thread, at most for `timeout`.
@@ -121,6 +168,7 @@ impl RingGroup {
             ring.require_history(history)?;
             ring.poll(|_| {});
         }
+        self.asked.clear();
         self.signal.set_ring(self.rings.first());
         Ok(())
     }

@@ -123,6 +123,8 @@ pub struct Attachment {
     connection: Option<LaneConnection>,
     target: AttachTarget,
     options: AttachOptions,
+    /// The shard of the next requests. A takeover uses one attachment for several shards of a lane.
+    shard: ShardId,
     next_serial: u64,
     outstanding: OutstandingRequests,
     /// Copy of the replies being passed on, because the node may still write to the ring. Never reallocated.
@@ -171,6 +173,7 @@ impl Attachment {
             target,
             next_serial: options.first_serial,
             options,
+            shard: options.shard,
             outstanding: OutstandingRequests::default(),
             frame: Vec::with_capacity(options.sizes.completion_bytes / 2),
             end_reason: None,
@@ -317,7 +320,7 @@ impl Attachment {
         };
         let submit = wire::SubmitRequest {
             request,
-            shard: self.options.shard,
+            shard: self.shard,
             acks,
             timestamp,
             epoch,
@@ -395,7 +398,7 @@ impl Attachment {
     fn send_request(&mut self, make: impl FnOnce(u64, ShardId) -> Request<'static>) -> Result<RequestId, RingError> {
         self.make_room(REQUEST_ROW_BYTES)?;
         let mut reserved = self.end.submits.reserve(REQUEST_ROW_BYTES).expect("the room was reserved before");
-        let request = make(self.outstanding.next_id(), self.options.shard);
+        let request = make(self.outstanding.next_id(), self.shard);
         reserved.write(0, &request.encode()[..REQUEST_ROW_BYTES]);
         reserved.publish();
         self.wake_lane();

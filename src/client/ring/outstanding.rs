@@ -1,8 +1,11 @@
 //! Tracks requests without an outcome. Ids ascend, and requests end nearly in that order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::wire::client::{Outcome, Reply};
+
+/// The number of ended requests after which an open request before them is a straggler.
+const ENDED_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct OutstandingRequests {
@@ -10,6 +13,8 @@ pub(super) struct OutstandingRequests {
     oldest: u64,
     /// Whether each request from `oldest` on has ended.
     ended: VecDeque<bool>,
+    /// Open requests before `oldest`, such as reads of idle shards.
+    stragglers: BTreeSet<u64>,
     open: usize,
     /// Requests that ended here because the node is gone, and were not reported yet.
     failed: VecDeque<(u64, Outcome)>,
@@ -36,13 +41,18 @@ impl OutstandingRequests {
     /// Marks a request as ended. Returns false if it was not outstanding.
     pub(super) fn complete(&mut self, request: u64) -> bool {
         let at = request.checked_sub(self.oldest).and_then(|at| usize::try_from(at).ok());
-        let Some(ended) = at.and_then(|at| self.ended.get_mut(at)) else { return false };
-        if std::mem::replace(ended, true) {
+        let was_open = match at.and_then(|at| self.ended.get_mut(at)) {
+            Some(ended) => !std::mem::replace(ended, true),
+            None => self.stragglers.remove(&request),
+        };
+        if !was_open {
             return false;
         }
         self.open -= 1;
-        while self.ended.front() == Some(&true) {
-            self.ended.pop_front();
+        while self.ended.front() == Some(&true) || self.ended.len() > self.open + ENDED_MAX {
+            if self.ended.pop_front() == Some(false) {
+                self.stragglers.insert(self.oldest);
+            }
             self.oldest += 1;
         }
         true
@@ -59,13 +69,14 @@ impl OutstandingRequests {
         let first = self.oldest;
         self.oldest = self.next_id();
         self.open = 0;
+        self.failed.extend(std::mem::take(&mut self.stragglers).into_iter().map(|request| (request, outcome)));
         let open = (first..).zip(self.ended.drain(..)).filter(|&(_, ended)| !ended);
         self.failed.extend(open.map(|(request, _)| (request, outcome)));
     }
 
     pub(super) fn is_open(&self, request: u64) -> bool {
         let at = request.checked_sub(self.oldest).and_then(|at| usize::try_from(at).ok());
-        at.and_then(|at| self.ended.get(at)) == Some(&false)
+        at.and_then(|at| self.ended.get(at)) == Some(&false) || self.stragglers.contains(&request)
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -87,6 +98,20 @@ impl OutstandingRequests {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_that_stay_open_hold_no_memory_of_later_requests() {
+        let mut outstanding = OutstandingRequests::default();
+        let [first, second] = [outstanding.push(), outstanding.push()];
+        for _ in 0..3 * ENDED_MAX {
+            let request = outstanding.push();
+            assert!(outstanding.complete(request));
+        }
+        assert!(outstanding.ended.is_empty() && outstanding.is_open(first));
+        assert!(outstanding.complete(first) && !outstanding.complete(first));
+        outstanding.fail_all(Outcome::Unknown);
+        assert_eq!(outstanding.failed, [(second, Outcome::Unknown)]);
+    }
 
     #[test]
     fn requests_end_once_in_any_order() {

@@ -1,6 +1,7 @@
 //! A replica of an engine's tables.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::io;
 
 use super::Attachment;
@@ -51,9 +52,17 @@ use crate::wire::client::{Reply, Request, decode_founding};
 /// ```
 #[derive(Debug)]
 pub struct Replica {
-    /// One attachment per shard.
+    /// Reader `n` uses ring `n` modulo the number of rings.
     rings: Vec<Attachment>,
     readers: Vec<ShardReader>,
+    /// For each reader, the last entry that the replay queue knows.
+    read: Vec<Index>,
+    /// The readers that do not wait for a reply.
+    due: Vec<usize>,
+    /// The reader of each read without a reply, by its ring and its id.
+    asked: BTreeMap<(usize, u64), usize>,
+    /// For each ring, whether a poll has noticed that it has ended.
+    are_ends_reported: Vec<bool>,
     replay: ReplayQueue,
     bytes_max: usize,
     signal: WakeSignal,
@@ -76,8 +85,6 @@ struct ShardReader {
     resumes_at: Index,
     /// A record that did not fit into the stream's queue.
     deferred: Option<(ControlRecord, Box<[u8]>)>,
-    /// Whether a poll has noticed that the attachment has ended.
-    is_end_reported: bool,
 }
 
 impl Replica {
@@ -86,13 +93,28 @@ impl Replica {
     /// [`Replica::resume`].
     pub fn new(rings: impl IntoIterator<Item = Attachment>, bytes_max: usize) -> Replica {
         let rings: Vec<_> = rings.into_iter().collect();
-        let readers = rings.iter().map(|ring| ShardReader::new(ring, Index(1))).collect();
+        let shards: Vec<_> = rings.iter().map(|ring| ring.options.shard).collect();
+        Replica::with_shards(rings, &shards, bytes_max)
+    }
+
+    /// Creates a replica of the first shards from an attachment to each lane.
+    pub(crate) fn of_lanes(rings: Vec<Attachment>, shards: u32, bytes_max: usize) -> Replica {
+        Replica::with_shards(rings, &(0..shards).map(ShardId).collect::<Vec<_>>(), bytes_max)
+    }
+
+    fn with_shards(rings: Vec<Attachment>, shards: &[ShardId], bytes_max: usize) -> Replica {
+        let readers = shards.iter().zip(rings.iter().cycle());
+        let readers = readers.map(|(shard, ring)| ShardReader::new(ring, *shard, Index(1))).collect();
         let signal = WakeSignal::new(rings.first());
         let replay = ReplayQueue::new(bytes_max);
         let history = rings.first().map_or(0, |ring| ring.greeting().history);
         Replica {
+            are_ends_reported: vec![false; rings.len()],
             rings,
             readers,
+            read: vec![Index::ZERO; shards.len()],
+            due: (0..shards.len()).collect(),
+            asked: BTreeMap::new(),
             replay,
             bytes_max,
             signal,
@@ -112,8 +134,8 @@ impl Replica {
     /// wins.
     pub fn checkpoint(&self) -> io::Result<CheckpointWriter> {
         let mut covered = Vec::new();
-        for (ring, reader) in self.rings.iter().zip(&self.readers) {
-            let shard = ring.options.shard.0 as usize;
+        for reader in &self.readers {
+            let shard = reader.shard().0 as usize;
             covered.resize(covered.len().max(shard + 1), Index::ZERO);
             covered[shard] = reader.resumes_at.previous();
         }
@@ -138,12 +160,19 @@ impl Replica {
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
         checkpoint.verify().map_err(|error| store.report_damage(error))?;
         self.replay = checkpoint.read_replica(self.bytes_max)?;
-        for (ring, reader) in self.rings.iter().zip(&mut self.readers) {
-            *reader = ShardReader::new(ring, checkpoint.covered(ring.options.shard).next());
+        for at in 0..self.readers.len() {
+            self.restart_reader(at, checkpoint.covered(self.readers[at].shard()).next());
         }
+        self.asked.clear();
+        self.due = (0..self.readers.len()).collect();
         (self.resumed, self.is_resumed_too_old) = (Some(checkpoint.manifest().clone()), false);
         self.watermark = Stamp::ZERO;
         Ok(Some(checkpoint))
+    }
+
+    fn restart_reader(&mut self, at: usize, from: Index) {
+        self.readers[at] = ShardReader::new(&self.rings[at % self.rings.len()], self.readers[at].shard(), from);
+        self.read[at] = from.previous();
     }
 
     /// Returns whether a replay without a checkpoint is possible, once the log of the first shard shows it: it has its
@@ -151,16 +180,19 @@ impl Replica {
     /// for at most `timeout`. Call it before the first poll. It consumes no record.
     pub(crate) fn has_first_entry(&mut self, timeout: Duration) -> Option<bool> {
         self.receive();
-        let (ring, reader) = (&mut self.rings[0], &mut self.readers[0]);
-        match reader.poll(ring, &mut ReplayQueue::new(self.bytes_max)) {
+        let reader = &mut self.readers[0];
+        match reader.poll(&mut ReplayQueue::new(self.bytes_max)) {
             Err(ReadError::Compacted { .. }) => Some(false),
             Ok(()) if reader.tail.cursor.position() == Index(1) => {
+                if !reader.tail.is_reading() && self.send_read(0) {
+                    self.due.retain(|at| *at != 0);
+                }
                 wait::wait(&mut self.rings[..1], Some(&self.signal), timeout);
                 None
             }
             // The next poll reports any other error again.
             _ => {
-                *reader = ShardReader::new(ring, Index(1));
+                self.restart_reader(0, Index(1));
                 Some(true)
             }
         }
@@ -185,13 +217,11 @@ impl Replica {
         Ok(self.replay.take(max, replay))
     }
 
-    /// Reads committed records into the replay queue, which the caller drains. Sets `read` to the last entry of each
+    /// Reads committed records into the replay queue, which the caller drains. Also returns the last entry of each
     /// shard that the queue knows.
-    pub(crate) fn read(&mut self, read: &mut Vec<Index>) -> Result<&mut ReplayQueue, ReadError> {
+    pub(crate) fn read(&mut self) -> Result<(&mut ReplayQueue, &[Index]), ReadError> {
         self.poll_rings()?;
-        read.clear();
-        read.extend(self.readers.iter().map(|reader| reader.resumes_at.previous()));
-        Ok(&mut self.replay)
+        Ok((&mut self.replay, &self.read))
     }
 
     /// Whether any attachment is known to have ended. Makes no system call.
@@ -211,33 +241,56 @@ impl Replica {
 
     /// Passes the replies of all rings to their readers, and asks for the history until it is known.
     pub(crate) fn receive(&mut self) {
-        for (at, (ring, reader)) in self.rings.iter_mut().zip(&mut self.readers).enumerate() {
+        for (at, ring) in self.rings.iter_mut().enumerate() {
             ring.poll(|reply| {
                 let (Reply::Records { request, .. } | Reply::Outcome { request, .. }) = reply else { return };
-                if at > 0 || self.history_request.take_if(|asked| asked.0 == request).is_none() {
-                    reader.tail.handle_reply(&reply);
-                } else if let Reply::Records { records, .. } = reply {
+                if let Some(reader) = self.asked.remove(&(at, request)) {
+                    self.readers[reader].tail.handle_reply(&reply);
+                    self.due.push(reader);
+                } else if self.history_request.take_if(|asked| (at, asked.0) == (0, request)).is_some()
+                    && let Reply::Records { records, .. } = reply
+                {
                     self.history = decode_founding(records).map_or(0, history_of);
                 }
             });
-            reader.is_end_reported = ring.end_reason.is_some();
+            self.are_ends_reported[at] = ring.end_reason.is_some();
         }
         if self.history == 0 && self.history_request.is_none() && self.learns_history() {
             // If the ring is full or has ended, the next call retries.
-            self.history_request =
-                self.rings[0].send_request(|request, shard| Request::Founding { request, shard }).ok();
+            let ring = self.rings[0].for_shard(self.readers[0].shard());
+            self.history_request = ring.send_request(|request, shard| Request::Founding { request, shard }).ok();
         }
     }
 
     fn poll_rings(&mut self) -> Result<(), ReadError> {
         self.receive();
-        for (ring, reader) in self.rings.iter_mut().zip(&mut self.readers) {
-            reader.poll(ring, &mut self.replay).inspect_err(|error| {
-                self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. });
-            })?;
+        for &at in &self.due {
+            let polled = self.readers[at].poll(&mut self.replay);
+            self.read[at] = self.readers[at].resumes_at.previous();
+            polled.inspect_err(|error| self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. }))?;
         }
+        self.send_reads();
         self.watermark = self.replay.epochs().replayable_watermark();
         Ok(())
+    }
+
+    /// Requests the next records for the readers that have processed all received ones.
+    fn send_reads(&mut self) {
+        let mut due = core::mem::take(&mut self.due);
+        due.retain(|&at| !self.send_read(at));
+        self.due = due;
+    }
+
+    /// Returns whether the reader now waits for a reply. If its ring is full, a later call retries.
+    fn send_read(&mut self, at: usize) -> bool {
+        let lane = at % self.rings.len();
+        let (ring, reader) = (&mut self.rings[lane], &mut self.readers[at]);
+        if ring.end_reason.is_none() && reader.deferred.is_none() && !reader.tail.has_items() {
+            let _ = reader.tail.send_read(ring);
+        }
+        let Some(RequestId(request)) = reader.tail.pending_read() else { return false };
+        self.asked.insert((lane, request), at);
+        true
     }
 
     /// Waits until a poll has something to read, the node has ended, or a [`Replica::waker`] wakes the thread, at most
@@ -247,9 +300,7 @@ impl Replica {
     /// Spins as long as the first attachment would, then sleeps on all rings at once. Before Linux 5.16, or with more
     /// than 128 rings, it checks them every millisecond instead.
     pub fn wait(&mut self, timeout: Duration) -> WaitResult {
-        for (ring, reader) in self.rings.iter_mut().zip(&mut self.readers) {
-            reader.send_read(ring);
-        }
+        self.send_reads();
         // `wait` reports a wake-up even if there is more to read.
         let timeout = if self.is_ready() { Duration::ZERO } else { timeout };
         let waited = wait::wait(&mut self.rings, Some(&self.signal), timeout);
@@ -258,14 +309,13 @@ impl Replica {
 
     /// Whether a poll would make progress without new replies.
     fn is_ready(&self) -> bool {
-        let mut all = self.rings.iter().zip(&self.readers);
-        all.any(|(ring, reader)| {
-            let has_more = match &reader.deferred {
-                Some((_, payload)) => self.replay.has_room(ring.options.shard, payload.len()),
-                None => reader.tail.has_items(),
-            };
-            has_more || (ring.end_reason.is_some() && !reader.is_end_reported)
-        })
+        let has_more = |reader: &ShardReader| match &reader.deferred {
+            Some((_, payload)) => self.replay.has_room(reader.shard(), payload.len()),
+            None => reader.tail.has_items(),
+        };
+        let mut ends = self.rings.iter().zip(&self.are_ends_reported);
+        self.due.iter().any(|at| has_more(&self.readers[*at]))
+            || ends.any(|(ring, is_reported)| ring.end_reason.is_some() && !is_reported)
     }
 
     /// Returns a handle that wakes the thread in [`Replica::wait`].
@@ -285,8 +335,8 @@ impl Replica {
             .try_for_each(|ring| if ring.reattach_if_ended()? { ring.require_history(self.history) } else { Ok(()) });
         // Even after an error, since the first ring may be new.
         self.signal.set_ring(self.rings.first());
-        for (ring, reader) in self.rings.iter().zip(&mut self.readers) {
-            reader.is_end_reported &= ring.end_reason.is_some();
+        for (ring, is_reported) in self.rings.iter().zip(&mut self.are_ends_reported) {
+            *is_reported &= ring.end_reason.is_some();
         }
         attached
     }
@@ -310,14 +360,18 @@ impl Replica {
 }
 
 impl ShardReader {
-    fn new(ring: &Attachment, from: Index) -> ShardReader {
-        let tail = TailReader::new(ring.options.shard, from, ring.options.sizes);
-        ShardReader { tail, resumes_at: from, deferred: None, is_end_reported: false }
+    fn new(ring: &Attachment, shard: ShardId, from: Index) -> ShardReader {
+        ShardReader { tail: TailReader::new(shard, from, ring.options.sizes), resumes_at: from, deferred: None }
     }
 
-    fn poll(&mut self, ring: &mut Attachment, replay: &mut ReplayQueue) -> Result<(), ReadError> {
-        let ShardReader { tail, resumes_at, deferred, .. } = self;
-        let shard = ring.options.shard;
+    fn shard(&self) -> ShardId {
+        self.tail.cursor.shard()
+    }
+
+    /// Pushes the received entries into the queue, as far as it has room.
+    fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), ReadError> {
+        let shard = self.shard();
+        let ShardReader { tail, resumes_at, deferred } = self;
         if let Some((control, payload)) = deferred.take() {
             if replay.push(shard, &control, &payload).is_err() {
                 *deferred = Some((control, payload));
@@ -347,15 +401,6 @@ impl ShardReader {
             }
             *resumes_at = tail.cursor.position();
         }
-        self.send_read(ring);
         Ok(())
-    }
-
-    /// Requests the next records, once all received ones were processed.
-    fn send_read(&mut self, ring: &mut Attachment) {
-        if ring.end_reason.is_none() && self.deferred.is_none() {
-            // If the ring is full, the next call retries.
-            let _ = self.tail.send_read(ring);
-        }
     }
 }

@@ -34,7 +34,8 @@ impl TailReader {
     /// Requests the next entries, once all received ones were read.
     pub(super) fn send_read(&mut self, ring: &mut Attachment) -> Result<(), RingError> {
         if self.pending_read.is_none() && self.compacted.is_none() && self.cursor.is_empty() {
-            self.pending_read = Some(ring.read(self.cursor.position(), self.bytes_max, true)?);
+            self.pending_read =
+                Some(ring.for_shard(self.cursor.shard()).read(self.cursor.position(), self.bytes_max, true)?);
         }
         Ok(())
     }
@@ -86,5 +87,10 @@ impl TailReader {
 
     pub(super) fn is_reading(&self) -> bool {
         self.pending_read.is_some()
+    }
+
+    /// The read that has no reply yet.
+    pub(super) fn pending_read(&self) -> Option<RequestId> {
+        self.pending_read
     }
 }

@@ -6,11 +6,12 @@ use std::thread::JoinHandle;
 use super::leadership_thread::NODE_ENDED;
 use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
+use super::waiters::DueWakes;
 use super::{SharedTakeover, spawn};
 use crate::checkpoint::{Checkpoint, CheckpointWriter};
 use crate::client::ring::{ReadError, Replica};
 use crate::engine::applier::{Applier, DueSave};
-use crate::engine::ledger::{ApplierTask, lock};
+use crate::engine::ledger::{ApplierTask, Ledger, lock};
 use crate::engine::{Engine, PinnedView};
 use crate::logging::log_info;
 use crate::types::{Index, ShardId, Stamp, Time};
@@ -33,7 +34,7 @@ pub(super) struct ApplyThread<'a, E> {
     saving: SavingThread,
     replica: Replica,
     applier: Applier<E>,
-    read: Vec<Index>,
+    due: DueWakes<'a>,
     /// The history that the ledger knows.
     history: u64,
     /// Since when the needed checkpoint cannot be read.
@@ -76,7 +77,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             saving: SavingThread::default(),
             replica,
             applier: Applier::new(engine, &shared.options.for_leadership()),
-            read: Vec::new(),
+            due: DueWakes::default(),
             history: 0,
             unreadable_since: None,
             retries: RetryLog::default(),
@@ -165,11 +166,16 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     fn follow(&mut self) -> Result<(), String> {
         let shared = self.shared;
+        let mut announced = None;
         while shared.failure.get().is_none() && !shared.is_overdue() {
             shared.state.count_step();
             self.applier.announce(&shared.state)?;
-            shared.changed.notify_all();
-            let applied = lock(&shared.state.ledger).applied;
+            let ledger = lock(&shared.state.ledger);
+            let applied = ledger.applied;
+            if core::mem::replace(&mut announced, ledger.announced) != announced {
+                shared.changed.notify_all();
+            }
+            drop(ledger);
             if shared.final_watermark.get().is_some_and(|last| applied.unwrap_or_default() >= *last) {
                 break;
             }
@@ -183,27 +189,26 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(())
     }
 
-    /// Applies the safe records that have arrived, and wakes the threads that wait for a new epoch or for a read.
+    /// Applies the safe records that have arrived, and wakes the threads that wait for them, for a new epoch or for a
+    /// read.
     fn apply(&mut self) -> Result<(), String> {
         let shared = self.shared;
-        let observe = || {
-            let ledger = lock(&shared.state.ledger);
-            (ledger.applied.map(|applied| applied.epoch), ledger.reads.confirmed())
-        };
+        let observe = |ledger: &Ledger| (ledger.applied.map(|applied| applied.epoch), ledger.reads.confirmed());
         self.note_history();
-        let (epoch, confirmed) = observe();
-        match self.replica.read(&mut self.read) {
-            Ok(replay) => self.applier.apply(replay, &self.read, &shared.state)?,
+        let (epoch, confirmed) = observe(&lock(&shared.state.ledger));
+        match self.replica.read() {
+            Ok((replay, read)) => self.applier.apply(replay, read, &shared.state)?,
             Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
             Err(error) => return Err(error.to_string()),
         }
-        let (next_epoch, next_confirmed) = observe();
+        let ledger = lock(&shared.state.ledger);
+        let (next_epoch, next_confirmed) = observe(&ledger);
+        shared.wake_decided(ledger, &mut self.due);
         if next_confirmed != confirmed {
             shared.read_confirmed.notify_all();
         }
         if next_epoch != epoch {
             shared.leadership_waker.wake();
-            shared.log_changed.notify_all();
         }
         Ok(())
     }

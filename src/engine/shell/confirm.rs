@@ -1,6 +1,5 @@
 //! The call that confirms a read.
 
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 
 use super::Takeover;
@@ -38,9 +37,7 @@ impl Takeover {
         let round = lock(&shared.state.ledger).reads.request();
         shared.leadership_waker.wake();
         let decide = |ledger: &Ledger| match ledger.applied {
-            _ if shared.has_ended.load(Ordering::Relaxed) || shared.failure.get().is_some() => {
-                Some(Err(ConfirmError::Ended))
-            }
+            _ if ledger.has_ended || shared.failure.get().is_some() => Some(Err(ConfirmError::Ended)),
             _ if !ledger.has_leases => Some(Err(ConfirmError::EarlierNode)),
             Some(applied) if ledger.reads.confirmed() >= round => Some(Ok(applied)),
             _ => None,

@@ -24,7 +24,7 @@ impl ForkGuard {
     #[cold]
     fn create_stand_in(&self) -> Arc<SharedTakeover> {
         let SharedTakeover { options, leadership_waker, apply_waker, .. } = &*self.shared;
-        let streams = StreamSet::new((0..options.streams).map(|_| RingPort(None)), options.buffer_bytes);
+        let streams = StreamSet::new([RingPort(None)], options.for_streams());
         let wakers = (leadership_waker.clone(), apply_waker.clone());
         let stand_in = SharedTakeover::new(options.clone(), streams, wakers, None);
         let _ = stand_in.failure.set(TakeoverError(INHERITED.to_owned()));

@@ -5,22 +5,22 @@ use std::thread::JoinHandle;
 
 use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
 use super::retries::RetryLog;
+use super::waiters::DueWakes;
 use super::{SharedTakeover, spawn};
-use crate::client::ring::RingError;
 use crate::client::ring::group::RingGroup;
+use crate::client::ring::{Attachment, RingError};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
 use crate::logging::{Level, log, log_info};
 use crate::types::{Index, NodeId, ShardId};
-use crate::wire::client::LeaseRequest;
+use crate::wire::client::{LeaseRequest, StreamRequest};
 
 /// The failure of a takeover whose embedded node has ended.
 pub(super) const NODE_ENDED: &str = "the node has stopped or failed before the takeover; see the node's log";
 
 pub(super) struct LeadershipThread<'a> {
     shared: &'a SharedTakeover,
-    /// One ring for each stream, and then the lifelines.
     rings: RingGroup,
     leadership: Leadership,
     requests: Vec<LeadershipRequest>,
@@ -29,6 +29,7 @@ pub(super) struct LeadershipThread<'a> {
     /// The thread that asks the leaders for transfers.
     fetching: Option<JoinHandle<Result<(), ClientError>>>,
     retries: RetryLog,
+    due: DueWakes<'a>,
 }
 
 impl LeadershipThread<'_> {
@@ -41,6 +42,7 @@ impl LeadershipThread<'_> {
             asking: None,
             fetching: None,
             retries: RetryLog::default(),
+            due: DueWakes::default(),
         }
     }
 
@@ -64,9 +66,9 @@ impl LeadershipThread<'_> {
         Ok(())
     }
 
-    /// Subscribes to the streams on new rings, and ties the lease to the lifelines.
+    /// Finds out what the node of new rings supports, and ties the lease to the lifelines.
     fn introduce(&mut self) -> Result<(), String> {
-        let has_leases = self.rings.ring(ShardId(0)).has_leases();
+        let has_leases = self.rings.has_leases();
         lock(&self.shared.state.ledger).has_leases = has_leases;
         if !has_leases {
             self.retries.report(format_args!(
@@ -74,16 +76,12 @@ impl LeadershipThread<'_> {
                  upgrade the node"
             ));
         }
-        for (at, ring) in (0..).zip(self.rings.iter_mut()) {
-            if at < self.shared.options.streams {
-                check_sent(ring.subscribe())?;
-            } else if has_leases {
-                check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }))?;
-                if let Err(error) = ring.close_first() {
-                    self.retries.report(format_args!(
-                        "has no lifeline, so its node notices a kill only after the memory is freed: {error}"
-                    ));
-                }
+        for ring in self.rings.lifelines().iter_mut().filter(|_| has_leases) {
+            check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }))?;
+            if let Err(error) = ring.close_first() {
+                self.retries.report(format_args!(
+                    "has no lifeline, so its node notices a kill only after the memory is freed: {error}"
+                ));
             }
         }
         Ok(())
@@ -91,36 +89,29 @@ impl LeadershipThread<'_> {
 
     /// Passes all replies to the state machine. Returns whether the thread has nothing left to do.
     fn step(&mut self) -> bool {
-        let LeadershipThread { shared, rings, leadership, requests, .. } = self;
+        let shared = self.shared;
+        let LeadershipThread { rings, leadership, requests, due, .. } = self;
         let now = shared.now();
         let mut ledger = lock(&shared.state.ledger);
-        let (granted, confirmed) = (ledger.granted, ledger.reads.confirmed());
-        let mut replies = 0;
-        for (stream, ring) in (0..).zip(rings.iter_mut()) {
-            ring.poll(|reply| {
-                if stream < shared.options.streams {
-                    replies += 1;
-                    leadership.on_reply(now, ShardId(stream), &reply, &mut ledger);
-                }
-            });
-        }
+        let (granted, confirmed, leading) = (ledger.granted, ledger.reads.confirmed(), ledger.leading());
+        rings.poll(|stream, reply| leadership.on_reply(now, stream, &reply, &mut ledger));
         if rings.has_ended() {
             leadership.on_detached(&mut ledger);
         }
         leadership.step(now, &mut ledger, &shared.state, requests);
         let is_done = ledger.may_end() && leadership.has_resigned();
         let has_tenure_changed = granted != ledger.granted;
-        let has_news = replies > 0 && ledger.last_tenure().is_some();
+        let has_lead_changed = leading != ledger.leading();
         let has_confirmed = confirmed != ledger.reads.confirmed();
-        drop(ledger);
+        shared.wake_decided(ledger, due);
         if has_confirmed {
             shared.read_confirmed.notify_all();
         }
         if has_tenure_changed {
             shared.apply_waker.wake();
         }
-        if has_news {
-            shared.log_changed.notify_all();
+        if has_lead_changed {
+            shared.changed.notify_all();
         }
         is_done
     }
@@ -151,13 +142,20 @@ impl LeadershipThread<'_> {
         let (streams, node, timeout) = (options.streams, options.node, options.patience);
         match request {
             LeadershipRequest::Control(stream, command) => {
-                self.reattach_submits()?;
-                check_sent(self.rings.ring(stream).stream_request(command))
+                if matches!(command, StreamRequest::Advance(_)) {
+                    self.reattach_submits()?;
+                }
+                check_sent(self.rings.send(stream, |ring| ring.stream_request(command)))
             }
-            LeadershipRequest::Transfer(stream, to) => check_sent(self.rings.ring(stream).transfer(to)),
-            LeadershipRequest::Status(stream) => check_sent(self.rings.ring(stream).status()),
-            LeadershipRequest::Lease(lease) => check_sent(self.rings.ring(ShardId(0)).lease(lease)),
-            LeadershipRequest::Confirm(token) => check_sent(self.rings.ring(ShardId(0)).confirm(token)),
+            LeadershipRequest::Transfer(stream, to) => check_sent(self.rings.send(stream, |ring| ring.transfer(to))),
+            LeadershipRequest::Status(stream) => check_sent(self.rings.send(stream, Attachment::status)),
+            LeadershipRequest::LaneStatus(stream) => check_sent(self.rings.send(stream, Attachment::lane_status)),
+            LeadershipRequest::Follow(stream) => check_sent(self.rings.send(stream, Attachment::subscribe)),
+            LeadershipRequest::FollowQuietly(stream) => {
+                check_sent(self.rings.send(stream, Attachment::subscribe_quietly))
+            }
+            LeadershipRequest::Lease(lease) => check_sent(self.rings.send(ShardId(0), |ring| ring.lease(lease))),
+            LeadershipRequest::Confirm(token) => check_sent(self.rings.send(ShardId(0), |ring| ring.confirm(token))),
             LeadershipRequest::Report(notice) => {
                 self.report(notice);
                 Ok(())

@@ -9,12 +9,13 @@ mod fork_guard;
 mod leadership_thread;
 mod options;
 mod retries;
+mod waiters;
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -24,8 +25,8 @@ use self::fork_guard::ForkGuard;
 use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
 pub(crate) use self::options::NodeTarget;
-use self::options::RingPurpose;
 pub use self::options::TakeoverOptions;
+use self::waiters::{DueWakes, FateWaiters};
 use super::applier::TakeoverState;
 use super::buffer::{ENTRIES_MAX, StreamPort};
 use super::ledger::{Ledger, lock};
@@ -36,9 +37,6 @@ use crate::client::ring::{Attachment, Replica, ThreadWaker};
 use crate::logging::{Level, log};
 use crate::types::{Acks, Epoch, NodeId, ShardId, Stamp, Time};
 use crate::wire::client::{Outcome, Reply};
-
-/// Bytes of each stream that may wait for the watermark in the replica.
-const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The pause of a submit that waits for room.
 const ROOM_PAUSE: Duration = Duration::from_micros(50);
@@ -56,15 +54,17 @@ pub struct Takeover(ForkGuard);
 #[error("{0}")]
 pub struct TakeoverError(String);
 
-/// The attachment for a stream's submits. `None` after the takeover has ended.
+/// An attachment for submits. `None` after the takeover has ended.
 struct RingPort(Option<Attachment>);
 
 struct SharedTakeover {
     state: TakeoverState<RingPort>,
-    /// Signals that the engine has applied records or leads, or that the takeover has ended.
+    /// Signals that the engine leads, or that the takeover has ended.
     changed: Condvar,
-    /// Signals that the watermark has moved, or that the takeover has ended.
-    log_changed: Condvar,
+    fates: FateWaiters,
+    log_fates: FateWaiters,
+    /// Whether the ledger knows that the program asks for fates in the log.
+    wants_log_fates: AtomicBool,
     /// Signals that a round of reads is confirmed, or that the takeover has ended.
     read_confirmed: Condvar,
     options: TakeoverOptions,
@@ -81,7 +81,6 @@ struct SharedTakeover {
     failure: OnceLock<TakeoverError>,
     /// The result of the first [`Takeover::stop`].
     stopped: OnceLock<Result<(), TakeoverError>>,
-    has_ended: AtomicBool,
 }
 
 impl RingPort {
@@ -93,8 +92,8 @@ impl RingPort {
 
 impl StreamPort for RingPort {
     #[inline]
-    fn send(&mut self, stamp: Stamp, record: &[u8]) -> Option<u64> {
-        let ring = self.0.as_mut()?;
+    fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
+        let ring = self.0.as_mut()?.for_shard(stream);
         let request = match record {
             [] => ring.report_idle(stamp),
             _ => ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum),
@@ -125,18 +124,15 @@ impl Takeover {
     /// a takeover.
     pub fn new(options: TakeoverOptions) -> Result<Takeover, TakeoverError> {
         options.check()?;
-        let submits = options.attach_all(options.streams, RingPurpose::Submits)?;
-        let mut rings = options.attach_leadership()?;
-        // The log drops entries only if a checkpoint covers all its shards.
-        let replayed = if options.checkpoints { options.shards } else { options.streams };
-        let replica = Replica::new(options.attach_all(replayed, RingPurpose::Replay)?, DEFERRED_BYTES_MAX);
+        let submits = options.attach_submits()?;
+        let rings = options.attach_leadership()?;
+        let replica = options.attach_replica()?;
         if options.checkpoints {
             let access = replica.checkpoints().and_then(|store| store.check_access());
             access.map_err(|error| TakeoverError(error.to_string()))?;
         }
-        let mut streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.buffer_bytes);
-        streams.log_room_bytes = options.log_room_bytes;
-        let has_leases = rings.ring(ShardId(0)).has_leases();
+        let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.for_streams());
+        let has_leases = rings.has_leases();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
         lock(&shared.state.ledger).has_leases = has_leases;
@@ -192,25 +188,30 @@ impl Takeover {
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.
+    /// While the engine leads, the call waits for no lock, so a thread with a core of its own may repeat it.
     pub fn fate(&self, stamp: Stamp) -> SubmitFate {
-        self.0.wait_for_fate(&self.0.changed, stamp, Duration::ZERO, Ledger::fate)
+        self.wait(stamp, Duration::ZERO)
     }
 
     /// Waits until [`Takeover::fate`] is not pending, at most for `timeout`. In a callback that waits in vain.
     pub fn wait(&self, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        self.0.state.streams.advance_idle(stamp);
-        self.0.wait_for_fate(&self.0.changed, stamp, timeout, Ledger::fate)
+        self.0.wait_for_fate(&self.0.fates, stamp, timeout)
     }
 
     /// Returns the fate of a submitted record, whether or not this engine has applied it.
     pub fn log_fate(&self, stamp: Stamp) -> SubmitFate {
-        self.0.wait_for_fate(&self.0.log_changed, stamp, Duration::ZERO, Ledger::log_fate)
+        self.wait_for_log(stamp, Duration::ZERO)
     }
 
     /// Waits until [`Takeover::log_fate`] is not pending, at most for `timeout`. A callback may call it.
     pub fn wait_for_log(&self, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        self.0.state.streams.advance_idle(stamp);
-        self.0.wait_for_fate(&self.0.log_changed, stamp, timeout, Ledger::log_fate)
+        let shared = &self.0;
+        if !shared.wants_log_fates.load(Ordering::Relaxed) {
+            lock(&shared.state.ledger).wants_log_fates = true;
+            shared.wants_log_fates.store(true, Ordering::Relaxed);
+            shared.leadership_waker.wake();
+        }
+        shared.wait_for_fate(&shared.log_fates, stamp, timeout)
     }
 
     /// The epoch in which the engine leads, once [`Engine::start_leading`] has returned. `None` while the node has
@@ -303,7 +304,9 @@ impl SharedTakeover {
         SharedTakeover {
             state: TakeoverState::new(streams),
             changed: Condvar::new(),
-            log_changed: Condvar::new(),
+            fates: FateWaiters::new(Ledger::fate),
+            log_fates: FateWaiters::new(Ledger::log_fate),
+            wants_log_fates: AtomicBool::new(false),
             read_confirmed: Condvar::new(),
             options,
             created: Instant::now(),
@@ -315,7 +318,6 @@ impl SharedTakeover {
             final_watermark: OnceLock::new(),
             failure: OnceLock::new(),
             stopped: OnceLock::new(),
-            has_ended: AtomicBool::new(false),
         }
     }
 
@@ -387,10 +389,10 @@ impl SharedTakeover {
             buffer.clear();
             buffer.port.0 = None;
         });
-        let _ledger = lock(&self.state.ledger);
-        self.has_ended.store(true, Ordering::Relaxed);
+        let mut ledger = lock(&self.state.ledger);
+        ledger.has_ended = true;
+        self.wake_decided(ledger, &mut DueWakes::default());
         self.changed.notify_all();
-        self.log_changed.notify_all();
         self.read_confirmed.notify_all();
     }
 
@@ -431,24 +433,22 @@ impl SharedTakeover {
         if timeout.is_zero() {
             return find(&ledger);
         }
-        let waited = signal.wait_timeout_while(ledger, timeout, |ledger| {
-            find(ledger).is_none() && !self.has_ended.load(Ordering::Relaxed)
-        });
+        let waited = signal.wait_timeout_while(ledger, timeout, |ledger| find(ledger).is_none() && !ledger.has_ended);
         find(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    fn wait_for_fate(
-        &self,
-        signal: &Condvar,
-        stamp: Stamp,
-        timeout: Duration,
-        fate_of: fn(&Ledger, Stamp) -> SubmitFate,
-    ) -> SubmitFate {
-        let decided = self.wait_for(signal, timeout, |ledger| match fate_of(ledger, stamp) {
-            SubmitFate::Pending => self.has_ended.load(Ordering::Relaxed).then_some(SubmitFate::Unknown),
-            fate => Some(fate),
-        });
-        decided.unwrap_or(SubmitFate::Pending)
+    #[inline]
+    fn wait_for_fate(&self, waiters: &FateWaiters, stamp: Stamp, timeout: Duration) -> SubmitFate {
+        self.state.streams.advance_to(stamp);
+        waiters.wait(&self.state.ledger, stamp, timeout)
+    }
+
+    /// Unlocks the ledger, and wakes the threads whose records it has decided.
+    fn wake_decided<'a>(&'a self, ledger: MutexGuard<'_, Ledger>, due: &mut DueWakes<'a>) {
+        self.fates.review(&ledger, ledger.applied, due);
+        self.log_fates.review(&ledger, Some(ledger.watermark), due);
+        drop(ledger);
+        due.wake_all();
     }
 }
 

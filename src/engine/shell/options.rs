@@ -10,9 +10,10 @@ use super::TakeoverError;
 use super::retries::RetryLog;
 use crate::client::ClientOptions;
 use crate::client::ring::group::RingGroup;
-use crate::client::ring::{AttachOptions, Attachment, RingSizes};
+use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::leadership::LeadershipOptions;
-use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN};
+use crate::engine::streams::StreamOptions;
+use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, TAKEOVER_SUBMITS_SESSION};
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
 use crate::wire::attach::AttachRejection;
@@ -28,8 +29,23 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// The longest sleep of the leadership thread. A rejected record or request is repeated after this time.
 pub(super) const TICK: Duration = Duration::from_millis(5);
 
+/// The longest spin of the leadership thread. It needs no core of its own.
+const LEADERSHIP_SPIN_MAX: Duration = Duration::from_micros(20);
+
 /// The pause between two attempts to attach to a node that does not run.
 pub(super) const ATTACH_PAUSE: Duration = Duration::from_millis(50);
+
+/// From this number of rings for submits on, streams share them.
+const SUBMIT_RINGS_MAX: u32 = 64;
+
+/// The number of timestamps that a parked stream promises in advance.
+const PARKING_SPAN: u64 = 1 << 16;
+
+/// Room in a ring for the requests that each shard may have at once.
+const REQUEST_BYTES_PER_SHARD: usize = 256;
+
+/// Bytes of each stream that may wait for the watermark in the replica.
+const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The way to the own node.
 #[derive(Clone, Debug)]
@@ -40,8 +56,9 @@ pub(crate) enum NodeTarget {
 
 /// The use of an attachment. Its number is the session, so a node serves one takeover at a time.
 #[derive(Clone, Copy, Debug)]
+#[repr(u64)]
 pub(super) enum RingPurpose {
-    Submits = 0x7a6b_0001,
+    Submits = TAKEOVER_SUBMITS_SESSION,
     Leadership = 0x7a6b_0002,
     Replay = 0x7a6b_0003,
     /// The last thread of a killed process frees its memory before it closes its sockets. So there are two lifelines,
@@ -79,12 +96,14 @@ pub struct TakeoverOptions {
     /// Bytes of uncommitted records that each stream keeps for resubmission. The default is 4 MiB. A longer record
     /// waits for an empty buffer, and enlarges it.
     pub buffer_bytes: usize,
-    /// Time for which the takeover's threads spin before they sleep. The default is 20 us.
+    /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
+    /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
     pub spin: Duration,
     pub(crate) target: NodeTarget,
     pub(crate) node: NodeId,
     /// The number of shards that Kafka does not use.
     pub(crate) shards: u32,
+    pub(crate) lanes: u32,
     /// Whether the node has `engine.streams`.
     pub(crate) has_streams: bool,
     /// Whether the node's log keeps its records until a checkpoint covers them.
@@ -110,6 +129,7 @@ impl TakeoverOptions {
             target,
             node,
             shards,
+            lanes: 1,
             has_streams: true,
             keeps_records: true,
             log_room_bytes: usize::MAX,
@@ -143,6 +163,7 @@ impl TakeoverOptions {
         LeadershipOptions {
             node: self.node,
             streams: self.streams,
+            lanes: self.lanes.min(self.streams),
             may_lead: self.may_lead,
             first_leader: self.first_leader,
             first_leader_wait: self.first_leader_wait,
@@ -153,33 +174,53 @@ impl TakeoverOptions {
         }
     }
 
-    /// Attaches the rings of the leadership thread: one for each stream, and then the lifelines.
+    pub(super) fn for_streams(&self) -> StreamOptions {
+        let TakeoverOptions { streams, buffer_bytes, log_room_bytes, .. } = *self;
+        StreamOptions { streams, buffer_bytes, log_room_bytes, parking_span: PARKING_SPAN }
+    }
+
+    /// Attaches the rings for submits. The streams that share a ring are in one lane.
+    pub(super) fn attach_submits(&self) -> Result<Vec<Attachment>, TakeoverError> {
+        self.attach_all(self.streams.min(SUBMIT_RINGS_MAX.next_multiple_of(self.lanes)), RingPurpose::Submits)
+    }
+
+    /// Attaches the rings of the leadership thread.
     pub(super) fn attach_leadership(&self) -> Result<RingGroup, TakeoverError> {
-        let mut rings = self.attach_all(self.streams, RingPurpose::Leadership)?;
+        let rings = self.attach_all(self.lanes.min(self.streams), RingPurpose::Leadership)?;
+        let mut lifelines = Vec::new();
         if matches!(self.target, NodeTarget::Socket(_)) {
-            rings.push(self.attach(ShardId(0), RingPurpose::FirstLifeline)?);
-            rings.push(self.attach(ShardId(0), RingPurpose::SecondLifeline)?);
+            lifelines.push(self.attach(ShardId(0), RingPurpose::FirstLifeline)?);
+            lifelines.push(self.attach(ShardId(0), RingPurpose::SecondLifeline)?);
         }
-        Ok(RingGroup::new(rings))
+        Ok(RingGroup::new(rings, lifelines))
+    }
+
+    /// Attaches the rings of the apply thread.
+    pub(super) fn attach_replica(&self) -> Result<Replica, TakeoverError> {
+        // The log drops entries only if a checkpoint covers all its shards.
+        let shards = if self.checkpoints { self.shards } else { self.streams };
+        let rings = self.attach_all(self.lanes.min(shards), RingPurpose::Replay)?;
+        Ok(Replica::of_lanes(rings, shards, DEFERRED_BYTES_MAX))
     }
 
     /// Attaches to each of the first shards.
-    pub(super) fn attach_all(&self, shards: u32, purpose: RingPurpose) -> Result<Vec<Attachment>, TakeoverError> {
+    fn attach_all(&self, shards: u32, purpose: RingPurpose) -> Result<Vec<Attachment>, TakeoverError> {
         (0..shards).map(|shard| self.attach(ShardId(shard), purpose)).collect()
     }
 
     fn attach(&self, shard: ShardId, purpose: RingPurpose) -> Result<Attachment, TakeoverError> {
         let default = RingSizes::default();
+        let request_bytes = (REQUEST_BYTES_PER_SHARD * self.shards as usize).next_power_of_two().max(RING_BYTES_MIN);
         let (submit_bytes, completion_bytes) = match purpose {
             RingPurpose::Submits => (default.submit_bytes, 1 << 20),
-            RingPurpose::Leadership | RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => {
-                (RING_BYTES_MIN, RING_BYTES_MIN)
-            }
-            RingPurpose::Replay => (RING_BYTES_MIN, default.completion_bytes),
+            RingPurpose::Leadership => (request_bytes, request_bytes),
+            RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => (RING_BYTES_MIN, RING_BYTES_MIN),
+            RingPurpose::Replay => (request_bytes, default.completion_bytes),
         };
+        let is_on_path = matches!(purpose, RingPurpose::Replay);
         let options = AttachOptions {
             sizes: RingSizes { submit_bytes, completion_bytes },
-            spin: self.spin,
+            spin: if is_on_path { self.spin } else { self.spin.min(LEADERSHIP_SPIN_MAX) },
             ..AttachOptions::new(self.client.cluster, shard, purpose as u64)
         };
         let begun = Instant::now();

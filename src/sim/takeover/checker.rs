@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::engine::streams::CLAIM;
 use crate::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate};
 use crate::log::record::payload_crc;
 use crate::types::{Epoch, ShardId, Stamp};
@@ -174,8 +173,8 @@ impl TakeoverChecker {
             return if known == stamp { Ok(()) } else { Err(format!("{stamp} is applied, but {known} elsewhere")) };
         }
         let before = self.history.last().copied().unwrap_or_default();
-        let previous = if before.epoch == stamp.epoch { before.timestamp.max(CLAIM) } else { CLAIM };
-        if stamp < before || stamp.timestamp.0 != previous.0 + 1 {
+        let previous = self.issued.range(Stamp::epoch_start(stamp.epoch)..stamp).next_back();
+        if stamp <= before || previous.is_some_and(|(previous, _)| *previous != before) {
             return Err(format!("{stamp} is applied after {before}: there is a gap"));
         }
         self.history.push(stamp);

@@ -29,10 +29,10 @@ pub(super) struct EngineConnection {
     has_ended: bool,
 }
 
-/// The port of a stream. The process moves its requests to a connection, and the outcomes back.
+/// The port of some streams. The process moves its requests to a connection, and the outcomes back.
 #[derive(Debug, Default)]
 pub(super) struct SimPort {
-    pub(super) unsent: Vec<(u64, Stamp, Vec<u8>)>,
+    pub(super) unsent: Vec<(u64, ShardId, Stamp, Vec<u8>)>,
     outstanding: BTreeSet<u64>,
     outcomes: Vec<(u64, Outcome)>,
     next_request: u64,
@@ -40,13 +40,13 @@ pub(super) struct SimPort {
 }
 
 impl StreamPort for SimPort {
-    fn send(&mut self, stamp: Stamp, record: &[u8]) -> Option<u64> {
+    fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
         if self.has_ended || self.unsent.len() == PORT_REQUESTS_MAX {
             return None;
         }
         self.next_request += 1;
         self.outstanding.insert(self.next_request);
-        self.unsent.push((self.next_request, stamp, record.to_vec()));
+        self.unsent.push((self.next_request, stream, stamp, record.to_vec()));
         Some(self.next_request)
     }
 
@@ -145,10 +145,10 @@ impl EngineConnection {
         env.send_to_node(self.client, self.node, NodeInput::Frame(id, bytes));
     }
 
-    /// Sends the requests of a port. The leader rejects `rejected_ppm` of the records.
-    pub(super) fn send_all(&self, env: &mut Environment, shard: ShardId, port: &mut SimPort, rejected_ppm: u32) {
-        for (request, stamp, bytes) in port.unsent.drain(..) {
-            let request = request_number(shard, request);
+    /// Sends the requests of a port, whose first stream is `first`. The leader rejects `rejected_ppm` of the records.
+    pub(super) fn send_all(&self, env: &mut Environment, first: ShardId, port: &mut SimPort, rejected_ppm: u32) {
+        for (request, shard, stamp, bytes) in port.unsent.drain(..) {
+            let request = request_number(first, request);
             if bytes.is_empty() {
                 self.send(env, &Request::Idle { request, shard, stamp }, &[]);
                 continue;

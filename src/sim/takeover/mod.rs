@@ -119,6 +119,7 @@ impl SimTakeovers {
         let options = LeadershipOptions {
             node: node_id(0),
             streams: random.between(plan.shards.div_ceil(2).into(), plan.shards.into()) as u32,
+            lanes: 1,
             may_lead: true,
             first_leader: random.chance(300_000).then(|| node_id(random.below(plan.nodes as u64) as usize)),
             first_leader_wait: Duration::from_nanos(15 * plan.election_ns),

@@ -9,7 +9,7 @@ use super::replica::{SavedTables, SimReplica};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
 use crate::engine::ledger::{ApplierTask, lock};
-use crate::engine::streams::StreamSet;
+use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::{Bookmark, SubmitFate};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
@@ -68,8 +68,15 @@ impl EngineProcess {
     pub(super) fn start(env: &mut Environment, world: &mut TakeoverWorld, node: usize) -> Result<Self, String> {
         let options = LeadershipOptions { first_token: env.random.draw() >> 8, ..world.options(node) };
         let first_client = world.first_client + node * CONNECTIONS;
-        let ports = (0..options.streams).map(|_| SimPort::default());
-        let streams = StreamSet::new(ports, env.random.skewed(50, 5_000) as usize);
+        let ports = (0..env.random.between(1, 2 * u64::from(options.streams)).min(options.streams.into()))
+            .map(|_| SimPort::default());
+        let stream_options = StreamOptions {
+            streams: options.streams,
+            buffer_bytes: env.random.skewed(50, 5_000) as usize,
+            log_room_bytes: usize::MAX,
+            parking_span: env.random.skewed(1, 1 << 16),
+        };
+        let streams = StreamSet::new(ports, stream_options);
         let deferred_bytes_max = env.random.skewed(300, 100_000) as usize;
         let covered = &env.oracle.checkpoints[node];
         let (bookmark, applied) = world.stored[node];
@@ -97,6 +104,7 @@ impl EngineProcess {
         ledger.has_leases = !env.plan.is_older_release(node);
         ledger.saves = env.plan.needs_checkpoints();
         ledger.history = HISTORY;
+        ledger.wants_log_fates = env.random.chance(300_000);
         drop(ledger);
         if let Some(bookmark) = process.applier.ask_bookmark()? {
             process.applier.continue_from(bookmark, HISTORY)?;
@@ -131,13 +139,6 @@ impl EngineProcess {
     pub(super) fn attach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.open(env));
         self.state.streams.for_each(|buffer| buffer.port.has_ended = false);
-        for shard in (0..self.streams).map(ShardId) {
-            self.connections[LEADERSHIP].send(
-                env,
-                &Request::Subscribe { request: request_number(shard, 0), shard },
-                &[],
-            );
-        }
     }
 
     /// Runs the threads of the takeover once, each with this probability.
@@ -191,7 +192,7 @@ impl EngineProcess {
         self.pending.push(stamp);
         if env.random.chance(300_000) {
             // The thread waits for the record.
-            self.state.streams.advance_idle(stamp);
+            self.state.streams.advance_to(stamp);
         }
         Ok(Some(stamp))
     }
@@ -223,6 +224,11 @@ impl EngineProcess {
                 Request::Transfer { request: request_number(shard, 1), shard, to }
             }
             LeadershipRequest::Status(shard) => Request::Status { request: request_number(shard, 2), shard },
+            LeadershipRequest::LaneStatus(shard) => Request::LaneStatus { request: request_number(shard, 2), shard },
+            LeadershipRequest::Follow(shard) => Request::Subscribe { request: request_number(shard, 0), shard },
+            LeadershipRequest::FollowQuietly(shard) => {
+                Request::SubscribeQuietly { request: request_number(shard, 0), shard }
+            }
             LeadershipRequest::Lease(lease) => Request::Lease { request: 0, shard: ShardId(0), lease },
             LeadershipRequest::Confirm(token) => Request::Confirm { request: 0, shard: ShardId(0), token },
             LeadershipRequest::Report(_) => return,

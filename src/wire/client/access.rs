@@ -22,6 +22,8 @@ impl Request<'_> {
             | Request::Status { .. }
             | Request::ReadIndex { .. }
             | Request::Subscribe { .. }
+            | Request::SubscribeQuietly { .. }
+            | Request::LaneStatus { .. }
             | Request::Base { .. }
             | Request::Members { .. }
             | Request::Addresses { .. }

@@ -167,6 +167,10 @@ pub enum Request<'a> {
     Lease { request: u64, shard: ShardId, lease: LeaseRequest },
     /// Requests a read index, also on a follower. `token` must differ from the tokens of earlier processes.
     Confirm { request: u64, shard: ShardId, token: u64 },
+    /// Like [`Request::Subscribe`], but the node collects the moves of the stream and of the watermark for a while.
+    SubscribeQuietly { request: u64, shard: ShardId },
+    /// Like [`Request::Status`], but with the use of the log by all shards of the lane.
+    LaneStatus { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -294,6 +298,8 @@ const RELAY: u8 = 22;
 const INBOX: u8 = 23;
 const LEASE: u8 = 25;
 const CONFIRM: u8 = 26;
+const SUBSCRIBE_QUIETLY: u8 = 27;
+const LANE_STATUS: u8 = 28;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -357,6 +363,8 @@ impl Request<'_> {
                 RequestRow { term: after.0, ..plain(LEADERSHIP, request, shard) }
             }
             Request::Health { request, shard } => plain(HEALTH, request, shard),
+            Request::SubscribeQuietly { request, shard } => plain(SUBSCRIBE_QUIETLY, request, shard),
+            Request::LaneStatus { request, shard } => plain(LANE_STATUS, request, shard),
             Request::Lease { request, shard, ref lease } => RequestRow { shard: shard.0, request, ..lease.row() },
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
@@ -434,6 +442,8 @@ fn decode_request_row<'a>(
         ADDRESSES => Request::Addresses { request, shard },
         LATENCIES => Request::Latencies { request, shard },
         HEALTH => Request::Health { request, shard },
+        SUBSCRIBE_QUIETLY => Request::SubscribeQuietly { request, shard },
+        LANE_STATUS => Request::LaneStatus { request, shard },
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },
         FOUNDING => Request::Founding { request, shard },
         LEADERSHIP => Request::Leadership { request, shard, after: Term(check_position("term", row.term)?) },

@@ -5,6 +5,7 @@ mod documented;
 mod failures;
 mod fixture;
 mod import;
+mod many_streams;
 mod process;
 mod reads;
 mod users;

@@ -27,6 +27,7 @@ use crate::raft::{Role, Span};
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::epochs::Registry;
 use crate::watermark::table::{StreamsSummary, WatermarkTable};
+use crate::watermark::tracker::WatermarkTracker;
 use crate::watermark::{ControlRecord, REGISTRY_SHARD, StreamBase, StreamPosition, encoding};
 
 /// Headers of one stream that are scanned in one turn.
@@ -34,8 +35,12 @@ const HEADERS_PER_TURN: u64 = 4096;
 
 const TABLE_POLL_PERIOD: Duration = Duration::from_millis(5);
 
+/// The time between two reports of progress to quiet subscribers.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(20);
+
 pub(crate) struct LaneStreams {
     pub(crate) table: Arc<WatermarkTable>,
+    tracker: WatermarkTracker,
     /// The table's version when it was last read.
     table_version: u64,
     /// Registrations and closed epochs. Maintained by the lane of the registry shard.
@@ -51,8 +56,11 @@ pub(crate) struct LaneStreams {
     published_epoch: Epoch,
     /// Whether a stream had ended the open epoch when the table was last read.
     closing: bool,
-    /// Shards with subscribers.
+    /// Shards whose subscribers get the moves of the watermark.
     subscribed: ShardSet,
+    /// Shards whose quiet subscribers lack progress, and the time from which they get it.
+    unreported: ShardSet,
+    next_progress: Time,
     /// Reused by every turn.
     visited: ShardSet,
 }
@@ -88,6 +96,7 @@ struct IdleState {
 impl LaneStreams {
     pub(crate) fn new(table: Arc<WatermarkTable>, shards: usize) -> LaneStreams {
         LaneStreams {
+            tracker: WatermarkTracker::new(&table),
             table,
             table_version: 0,
             registry: Registry::default(),
@@ -98,6 +107,8 @@ impl LaneStreams {
             published_epoch: Epoch(0),
             closing: false,
             subscribed: ShardSet::new(shards),
+            unreported: ShardSet::new(shards),
+            next_progress: Time(0),
             visited: ShardSet::new(shards),
         }
     }
@@ -218,13 +229,20 @@ pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         streams.scan(&mut shards[at], cx);
     }
     streams.read_table(shards, &mut cx.log, &mut visited);
+    let reports_progress = cx.now >= streams.next_progress;
+    if reports_progress {
+        streams.next_progress = cx.now.plus(PROGRESS_PERIOD.min(cx.options.heartbeat));
+        visited.take_members(&mut streams.unreported);
+    }
     for at in visited.iter() {
         let shard = &mut shards[at];
         shard.append_due_controls(cx, &streams);
-        if shard.stream.subscribers.is_empty() || cx.is_reserved(shard.id) {
+        let is_followed = !shard.stream.subscribers.is_empty() && !cx.is_reserved(shard.id);
+        if is_followed && shard.notify_subscribers(cx, &streams, reports_progress) {
+            streams.unreported.insert(at);
+        }
+        if !is_followed || (shard.id != REGISTRY_SHARD && !shard.stream.has_prompt_subscriber()) {
             streams.subscribed.remove(at);
-        } else {
-            shard.notify_subscribers(cx, &streams);
         }
     }
     visited.clear();
@@ -355,7 +373,7 @@ impl LaneStreams {
             }
             visited.insert_all();
         }
-        let StreamsSummary { epoch, registered, is_closing, watermark } = self.table.summary();
+        let StreamsSummary { epoch, registered, is_closing, watermark } = self.tracker.summary(&self.table);
         self.closing = is_closing && epoch == open;
         if self.closing != was_closing || self.registered != registered {
             self.registered = registered;

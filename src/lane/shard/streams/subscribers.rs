@@ -15,12 +15,20 @@ pub(super) struct Subscriber {
     last_sent: Option<StreamStatus>,
     /// The first epoch whose end was not reported.
     next_epoch: Epoch,
+    /// Whether moves of the stream and of the watermark wait for the lane's next report of progress.
+    is_quiet: bool,
 }
 
 impl Shard {
     /// Sends the client every change of the stream from now on. A new subscription replaces the client's last one.
     /// Without an engine, only changes of leadership are sent.
-    pub(in crate::lane) fn subscribe<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    pub(in crate::lane) fn subscribe<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        is_quiet: bool,
+    ) {
         if cx.is_stream(self.id)
             && let Some(streams) = &mut cx.streams
         {
@@ -31,7 +39,7 @@ impl Shard {
         let subscribers = &mut self.stream.subscribers;
         let is_first = subscribers.iter().all(|subscriber| subscriber.client != client);
         subscribers.retain(|subscriber| subscriber.client != client && clients.id(subscriber.client).is_some());
-        subscribers.push(Subscriber { client, request, last_sent: None, next_epoch: Epoch(0) });
+        subscribers.push(Subscriber { client, request, last_sent: None, next_epoch: Epoch(0), is_quiet });
         if is_first {
             cx.clients.add_request(client);
         }
@@ -60,8 +68,14 @@ impl Shard {
         self.stream.subscribers.retain_mut(|subscriber| subscriber.send(&mut cx.clients, status));
     }
 
-    /// Sends every subscriber what has changed, the end of an epoch before the status of the next one.
-    pub(super) fn notify_subscribers<P: Platform>(&mut self, cx: &mut Context<P>, streams: &LaneStreams) {
+    /// Sends every subscriber what has changed, the end of an epoch before the status of the next one. Without
+    /// `reports_progress`, quiet subscribers get no mere progress. Returns whether one of them lacks it.
+    pub(super) fn notify_subscribers<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        streams: &LaneStreams,
+        reports_progress: bool,
+    ) -> bool {
         let takes_records = self.accepts_records(cx, streams);
         let clients = &mut cx.clients;
         let open = streams.published_epoch;
@@ -80,18 +94,27 @@ impl Shard {
             watermark: streams.watermark,
             stands_at: stands_at.timestamp,
         };
+        let mut lacks_progress = false;
         self.stream.subscribers.retain_mut(|subscriber| {
             for last in streams.table.epoch_ends(subscriber.next_epoch, open) {
                 let reply = Reply::EpochClosed { request: subscriber.request, shard: self.id, last };
                 clients.reply(subscriber.client, &reply);
             }
             subscriber.next_epoch = open;
-            subscriber.send(clients, status)
+            let waits = !reports_progress && subscriber.waits_with(status);
+            lacks_progress |= waits;
+            waits || subscriber.send(clients, status)
         });
+        lacks_progress
     }
 }
 
 impl ShardStream {
+    /// Whether a subscriber gets each move of the watermark at once.
+    pub(super) fn has_prompt_subscriber(&self) -> bool {
+        self.subscribers.iter().any(|subscriber| !subscriber.is_quiet)
+    }
+
     /// Whether a client for which `counts` holds subscribes to the stream.
     pub(in crate::lane) fn has_subscriber(&self, counts: impl Fn(ClientRef) -> bool) -> bool {
         self.subscribers.iter().any(|subscriber| counts(subscriber.client))
@@ -99,6 +122,17 @@ impl ShardStream {
 }
 
 impl Subscriber {
+    /// Whether the subscriber is quiet, and the status has only progressed. The first use of an epoch is more than that.
+    fn waits_with(&self, status: StreamStatus) -> bool {
+        self.last_sent.is_some_and(|sent| {
+            let progressed = StreamStatus { watermark: status.watermark, stands_at: status.stands_at, ..sent };
+            self.is_quiet
+                && sent != status
+                && progressed == status
+                && (sent.stands_at.0 > 0) == (status.stands_at.0 > 0)
+        })
+    }
+
     /// Sends the status if it has changed. Returns whether the client is still connected.
     fn send(&mut self, clients: &mut Clients, status: StreamStatus) -> bool {
         if self.last_sent != Some(status) {

@@ -1,0 +1,192 @@
+//! Advances idle streams, so that the watermark reaches the records of the other streams.
+//!
+//! A *notice* is an entry that promises that its stream has no further record up to a timestamp. Two rules keep the
+//! number of notices for each record small:
+//! - **Rounds.** A round advances the streams to the clock, and so serves all records before it. The next round waits
+//!   until that round has committed, or until enough records share its cost.
+//! - **Parking.** A stream without records is *parked*: it promises up to a *horizon* far after the clock, and rounds
+//!   skip it. Its next record moves the clock past the horizon, so all parked streams need a notice for a new horizon.
+//!   A stream is therefore parked only after it has cost as many notices as there are streams.
+//!
+//! Stream 0 is never parked. It keeps the watermark at or before the clock, and confirmed reads rely on its position.
+
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+use super::{CLAIM, StreamSet, try_lock};
+use crate::engine::buffer::StreamPort;
+use crate::engine::ledger::lock;
+use crate::types::{Epoch, ShardId, Stamp, Timestamp};
+
+/// The notices that each record pays for while an earlier round has not committed.
+const NOTICES_PER_RECORD: u64 = 2;
+
+/// The state that decides whether a round is due, and which streams it visits.
+#[derive(Debug)]
+pub(super) struct NoticeRounds {
+    /// Held during a round.
+    parking: Mutex<Parking>,
+    epoch: AtomicU32,
+    /// Every stream has an entry at or after this timestamp.
+    reached: AtomicU64,
+    /// The last known watermark of the tenure.
+    safe: AtomicU64,
+    /// A bit for each stream that is not parked, and the number of these streams.
+    active: Box<[AtomicU64]>,
+    active_count: AtomicU32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Parking {
+    horizon: Timestamp,
+    /// Whether all parked streams have promised up to the horizon.
+    is_promised: bool,
+}
+
+impl NoticeRounds {
+    pub(super) fn new(streams: u32) -> NoticeRounds {
+        NoticeRounds {
+            parking: Mutex::default(),
+            epoch: AtomicU32::new(0),
+            reached: AtomicU64::new(0),
+            safe: AtomicU64::new(0),
+            active: (0..streams.div_ceil(u64::BITS)).map(|_| AtomicU64::new(0)).collect(),
+            active_count: AtomicU32::new(0),
+        }
+    }
+
+    fn is_due(&self, clock: Timestamp) -> bool {
+        let reached = self.reached.load(Ordering::Relaxed);
+        let others = u64::from(self.active_count.load(Ordering::Relaxed).saturating_sub(1));
+        clock.0 > reached
+            && (self.safe.load(Ordering::Relaxed) >= reached || (clock.0 - reached) * NOTICES_PER_RECORD >= others)
+    }
+
+    fn set_active(&self, stream: usize, is_active: bool) {
+        let (word, bit) = (&self.active[stream / 64], 1 << (stream % 64));
+        if is_active {
+            word.fetch_or(bit, Ordering::Relaxed);
+            self.active_count.fetch_add(1, Ordering::Relaxed);
+        } else {
+            word.fetch_and(!bit, Ordering::Relaxed);
+            self.active_count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn active_streams(&self) -> impl Iterator<Item = usize> + '_ {
+        self.active.iter().enumerate().flat_map(|(at, word)| {
+            let mut bits = word.load(Ordering::Relaxed);
+            core::iter::from_fn(move || {
+                let stream = (bits != 0).then(|| at * 64 + bits.trailing_zeros() as usize)?;
+                bits &= bits - 1;
+                Some(stream)
+            })
+        })
+    }
+}
+
+impl<P: StreamPort> StreamSet<P> {
+    /// Parks all streams but stream 0, without a promise. No round begins while the caller holds the result.
+    pub(super) fn begin_rounds(&self, epoch: Epoch) -> MutexGuard<'_, Parking> {
+        let rounds = &self.rounds;
+        let mut parking = lock(&rounds.parking);
+        *parking = Parking::default();
+        rounds.epoch.store(epoch.0, Ordering::Relaxed);
+        rounds.reached.store(CLAIM.0, Ordering::Relaxed);
+        rounds.safe.store(CLAIM.0, Ordering::Relaxed);
+        rounds.active.iter().for_each(|word| word.store(0, Ordering::Relaxed));
+        rounds.active_count.store(0, Ordering::Relaxed);
+        rounds.set_active(0, true);
+        for (stream, used) in self.uses.iter().enumerate() {
+            used.last.store(CLAIM.0, Ordering::Relaxed);
+            used.notices.store(if stream == 0 { 0 } else { self.options.streams }, Ordering::Relaxed);
+        }
+        parking
+    }
+
+    #[inline]
+    pub(super) fn is_parked(&self, stream: usize) -> bool {
+        self.uses[stream].notices.load(Ordering::Relaxed) == self.options.streams
+    }
+
+    /// Moves the clock to the promise of a parked stream. The caller holds the lock of its port, and submits a record.
+    #[cold]
+    pub(super) fn unpark(&self, stream: usize) {
+        self.rounds.set_active(stream, true);
+        self.clock.fetch_max(self.last(stream).0, Ordering::AcqRel);
+    }
+
+    /// Notes the watermark, and begins the round that has waited for it.
+    pub(crate) fn on_watermark(&self, watermark: Stamp) {
+        if watermark.epoch.0 == self.rounds.epoch.load(Ordering::Relaxed) {
+            self.rounds.safe.fetch_max(watermark.timestamp.0, Ordering::Relaxed);
+            self.advance_if_due();
+        }
+    }
+
+    /// Begins the round that a record needs, if it is due. Otherwise [`StreamSet::on_watermark`] begins it.
+    #[inline]
+    pub(crate) fn advance_to(&self, record: Stamp) {
+        if record.timestamp.0 > self.rounds.reached.load(Ordering::Relaxed) {
+            self.advance_if_due();
+        }
+    }
+
+    fn advance_if_due(&self) {
+        if self.uses.len() > 1 && self.rounds.is_due(self.clock()) {
+            self.advance();
+        }
+    }
+
+    /// Advances all streams to the clock, unless another thread does that. A stream whose port is in use or has no room
+    /// is left to the next round.
+    pub(crate) fn advance(&self) {
+        let rounds = &self.rounds;
+        let Some(mut parking) = try_lock(&rounds.parking) else { return };
+        let now = self.clock();
+        if now.0 <= rounds.reached.load(Ordering::Relaxed) {
+            return;
+        }
+        if now > parking.horizon {
+            *parking = Parking { horizon: Timestamp(now.0 + self.options.parking_span), is_promised: false };
+        }
+        let horizon = parking.horizon;
+        let mut is_complete = true;
+        let mut advance = |stream: usize| is_complete &= self.advance_stream(stream, now, horizon);
+        if parking.is_promised {
+            rounds.active_streams().for_each(&mut advance);
+        } else {
+            (0..self.uses.len()).for_each(&mut advance);
+        }
+        if is_complete {
+            parking.is_promised = true;
+            rounds.reached.store(now.0, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends the notice that a stream needs. Returns false if that is not possible now.
+    fn advance_stream(&self, stream: usize, now: Timestamp, horizon: Timestamp) -> bool {
+        let is_behind = || self.last(stream) < if self.is_parked(stream) { horizon } else { now };
+        if !is_behind() {
+            return true;
+        }
+        let port = self.port(stream);
+        let Some(mut buffer) = try_lock(&port.buffer) else { return false };
+        buffer.poll();
+        let epoch = Epoch(self.rounds.epoch.load(Ordering::Relaxed));
+        if let Some(start) = buffer.find_room(0).filter(|_| buffer.is_sending_in(epoch) && is_behind()) {
+            let used = &self.uses[stream];
+            if stream > 0 && !self.is_parked(stream) {
+                used.notices.fetch_add(1, Ordering::Relaxed);
+                if self.is_parked(stream) {
+                    self.rounds.set_active(stream, false);
+                }
+            }
+            let promise = if self.is_parked(stream) { horizon } else { now };
+            used.last.store(promise.0, Ordering::Relaxed);
+            buffer.push(start, ShardId(stream as u32), promise, &[]);
+        }
+        port.note_backlog(&buffer);
+        !is_behind()
+    }
+}
