@@ -28,8 +28,9 @@ const CLAIM_TIMEOUTS: u32 = 6;
 /// Election timeouts between two transfers of a stream to the leader of shard 0.
 const FOLLOW_TIMEOUTS: u32 = 2;
 
-/// Election timeouts for which a leader with a full log waits for the copy of a checkpoint.
-const COPY_TIMEOUTS: u32 = 40;
+/// Election timeouts for which a leader with a full log waits for the copy of a checkpoint. No record commits
+/// meanwhile, whereas the node that has saved the checkpoint has room.
+const COPY_TIMEOUTS: u32 = 5;
 
 /// The moves of shard 0 that this node has begun.
 #[derive(Clone, Copy, Debug, Default)]
@@ -150,7 +151,7 @@ impl Shard {
             return false;
         }
         let timeout = cx.options.election_timeout;
-        let full = self.stream.full_during.filter(|(_, last)| cx.now.since(*last) < COPY_TIMEOUTS / 4 * timeout);
+        let full = self.stream.full_during.filter(|(_, last)| cx.now.since(*last) < 2 * timeout);
         let since = full.map_or(cx.now, |(since, _)| since);
         self.stream.full_during = Some((since, cx.now));
         cx.now.since(since) < COPY_TIMEOUTS * timeout
