@@ -224,6 +224,7 @@ impl TakeoverOptions {
             ..AttachOptions::new(self.client.cluster, shard, purpose as u64)
         };
         let begun = Instant::now();
+        let mut held_since = None;
         let mut retries = RetryLog::default();
         loop {
             let attached = match &self.target {
@@ -232,7 +233,9 @@ impl TakeoverOptions {
             };
             match attached {
                 Ok(attachment) => return Ok(attachment),
-                Err(AttachError::Rejected(AttachRejection::Held)) if begun.elapsed() < RELEASE_TIMEOUT => {
+                Err(AttachError::Rejected(AttachRejection::Held))
+                    if held_since.get_or_insert_with(Instant::now).elapsed() < RELEASE_TIMEOUT =>
+                {
                     std::thread::sleep(Duration::from_millis(1));
                 }
                 Err(AttachError::Rejected(AttachRejection::Held)) => {
@@ -255,7 +258,14 @@ impl TakeoverOptions {
         let is_away = match error {
             AttachError::Rejected(rejection) => *rejection == AttachRejection::Stopping,
             AttachError::System { error, .. } => {
-                matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset)
+                // A node that starts may listen long before it answers.
+                matches!(
+                    error.kind(),
+                    ErrorKind::NotFound
+                        | ErrorKind::ConnectionRefused
+                        | ErrorKind::ConnectionReset
+                        | ErrorKind::TimedOut
+                )
             }
         };
         is_away && matches!(self.target, NodeTarget::Socket(_))

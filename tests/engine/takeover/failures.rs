@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use plimsoll::client::overview::Overview;
 use plimsoll::engine::{EngineState, Takeover, TakeoverOptions};
+use rustix::net;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
@@ -243,4 +244,23 @@ fn engine_without_pending_records_stops_while_its_node_is_down() {
     let stopping = std::thread::spawn(move || takeover.stop(LONG_TIMEOUT));
     wait_for("the stop", || stopping.is_finished());
     assert_eq!(stopping.join().unwrap(), Ok(()));
+}
+
+#[test]
+fn takeover_waits_for_a_node_that_listens_before_it_answers() {
+    let mut cluster = with_streams("takeover-mute-node", small(1, 1));
+    let path = cluster.directory().join("engines");
+    cluster.reconfigure(NODE, |it| it.engine.socket = Some(path.clone())).unwrap();
+    let listener = net::socket(net::AddressFamily::UNIX, net::SocketType::SEQPACKET, None).unwrap();
+    net::bind(&listener, &net::SocketAddrUnix::new(&path).unwrap()).unwrap();
+    net::listen(&listener, 1).unwrap();
+    let mut options = cluster.config(NODE).takeover_options().unwrap();
+    options.node_wait = PATIENCE;
+    let attaching = std::thread::spawn(|| Member::beside(options));
+    // Returns when the takeover has given up this connection.
+    let connection = net::accept(&listener).unwrap();
+    while net::recv(&connection, &mut [0; 256], net::RecvFlags::empty()).unwrap().0 > 0 {}
+    std::fs::remove_file(&path).unwrap();
+    cluster.start(NODE).unwrap();
+    commit(&[attaching.join().unwrap()], 0, 1, 10);
 }
