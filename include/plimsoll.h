@@ -383,7 +383,7 @@ typedef struct plimsoll_takeover_options {
     // An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
     // plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
     uint32_t patience_ms;
-    // Time that the library's thread polls before it sleeps. Default: 20 us.
+    // Time that the thread of the callbacks polls before it sleeps. Default: 20 us.
     uint32_t spin_us;
     // The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
     // record that the engine lacks.

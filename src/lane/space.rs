@@ -62,12 +62,17 @@ fn has_recovered<P: Platform>(cx: &mut Context<P>) -> bool {
     cx.space.recovered_at.is_some_and(|at| cx.now >= at)
 }
 
-/// A log that this process has created has no earlier release to go back to. It waits for no member that is away,
-/// because a new member may have to replace that one.
+/// A log that this release has created has no earlier release to go back to. It waits for no member that is away,
+/// because a new member may have to replace that one. Such members are saved as readers, for the time after a restart.
 pub(super) fn all_members_read_rewrites<P: Platform>(shards: &[Shard], cx: &mut Context<P>) -> bool {
     let observer = &mut cx.observer;
     let (readers, older) = *cx.space.formats.get_or_insert_with(|| {
-        observer.with_founding(|state| (state.saved.rewrite_readers, state.older_formats)).unwrap_or_default()
+        let trusted: NodeSet = cx.options.peers.iter().copied().filter(|_| cx.log.is_new()).collect();
+        let formats = observer.with_founding(|state| {
+            state.saved.rewrite_readers = state.saved.rewrite_readers.union(trusted.difference(state.older_formats));
+            (state.saved.rewrite_readers, state.older_formats)
+        });
+        formats.unwrap_or_default()
     });
     let members = shards.first().map(|shard| shard.raft.members().all()).unwrap_or_default();
     let mut others = cx.options.peers.iter().copied().filter(|peer| members.is_empty() || members.contains(*peer));

@@ -71,7 +71,7 @@ pub(crate) struct SavedFounding {
     pub(crate) founding: Option<FoundingId>,
     /// Whether a peer has shown that the cluster exists, or this node has seen a commit.
     pub(crate) exists: bool,
-    /// Peers that have read log format 3 when they connected last.
+    /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
     pub(crate) rewrite_readers: NodeSet,
     /// Whether an engine of the cluster has ever held a lease.
     pub(crate) has_takeover: bool,

@@ -43,7 +43,7 @@ struct HistoryFile {
     /// Hexadecimal; 0 if it is not known.
     founding: String,
     cluster_exists: bool,
-    /// Peers that have read log format 3 when they connected last.
+    /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
     #[serde(default)]
     rewrite_readers: Vec<u32>,
     #[serde(default)]
