@@ -340,7 +340,7 @@ impl Leadership {
         }
     }
 
-    /// Subscribes to all streams. One stream of each lane reports the watermark at once, while a thread may wait for it.
+    /// Subscribes to all streams. While a thread may wait for the watermark, each lane reports it at once.
     fn subscribe(&mut self, ledger: &Ledger, requests: &mut Vec<LeadershipRequest>) {
         let LeadershipOptions { streams, lanes, .. } = self.options;
         let is_ending = matches!(self.stage, TenureStage::Ending(..));

@@ -100,8 +100,6 @@ fn sample_requests() -> Vec<Request<'static>> {
         stream(StreamRequest::EndOfEpoch(Epoch(4))),
         stream(StreamRequest::CutEpoch(Epoch(u32::MAX))),
         Request::Subscribe { request: 6, shard: ShardId(2) },
-        Request::SubscribeQuietly { request: 6, shard: ShardId(2) },
-        Request::LaneStatus { request: 6, shard: ShardId(2) },
         Request::Release { request: 7, shard: ShardId(2), through: Index(41) },
         Request::Base { request: 8, shard: ShardId(2) },
         Request::Members { request: 9, shard: ShardId(2) },

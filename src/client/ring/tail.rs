@@ -18,6 +18,8 @@ pub(super) struct TailReader {
     compacted: Option<Index>,
     /// Whether the node has answered that the next entry is damaged.
     is_damaged: bool,
+    /// Whether the node has answered that the shard is not in the attachment's lane.
+    is_elsewhere: bool,
     bytes_max: u32,
     /// The node's commit index, as of its last reply.
     pub(super) commit: Index,
@@ -28,7 +30,15 @@ impl TailReader {
     pub(super) fn new(shard: ShardId, from: Index, sizes: RingSizes) -> TailReader {
         let bytes_max = APPEND_BYTES_MAX.min(sizes.completion_bytes / 2 - 4 * ROW_BYTES) as u32;
         let cursor = Cursor::new(shard, from);
-        TailReader { cursor, pending_read: None, compacted: None, is_damaged: false, bytes_max, commit: Index::ZERO }
+        TailReader {
+            cursor,
+            pending_read: None,
+            compacted: None,
+            is_damaged: false,
+            is_elsewhere: false,
+            bytes_max,
+            commit: Index::ZERO,
+        }
     }
 
     /// Requests the next entries, once all received ones were read.
@@ -56,6 +66,9 @@ impl TailReader {
             Reply::Outcome { request, outcome: Outcome::Busy(BusyReason::Damaged) } if Some(request) == expected => {
                 self.is_damaged = true;
             }
+            Reply::Outcome { request, outcome: Outcome::Invalid } if Some(request) == expected => {
+                self.is_elsewhere = true
+            }
             // The node is busy or has restarted. The next call retries.
             Reply::Outcome { request, outcome } if Some(request) == expected => {
                 debug_assert!(!matches!(outcome, Outcome::Committed { .. }), "a read is not committed");
@@ -74,6 +87,12 @@ impl TailReader {
                 "entry {index} of shard {shard} is damaged, and no peer has sent a copy"
             )));
         }
+        if core::mem::take(&mut self.is_elsewhere) {
+            return Err(ReadError::Invalid(format!(
+                "the node does not have shard {} in the expected lane; use the node's values of `shards` and `lanes`",
+                self.cursor.shard()
+            )));
+        }
         match self.compacted.filter(|_| self.cursor.is_empty()) {
             Some(first) => Err(ReadError::Compacted { shard: self.cursor.shard(), first }),
             None => self.cursor.advance().map_err(ReadError::Invalid),
@@ -82,7 +101,7 @@ impl TailReader {
 
     /// Whether [`TailReader::advance`] has something to return.
     pub(super) fn has_items(&self) -> bool {
-        !self.cursor.is_empty() || self.compacted.is_some() || self.is_damaged
+        !self.cursor.is_empty() || self.compacted.is_some() || self.is_damaged || self.is_elsewhere
     }
 
     pub(super) fn is_reading(&self) -> bool {

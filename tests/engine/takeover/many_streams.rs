@@ -46,3 +46,15 @@ fn streams_that_share_rings_wake_in_any_order_and_survive_a_change_of_leader() {
     }
     assert_equal_tables(&members, 2 * 8 * 5);
 }
+
+#[test]
+fn engine_with_other_lanes_than_its_node_fails_with_the_reason() {
+    let mut cluster = with_streams("takeover-other-lanes", ClusterOptions { lanes: 2, ..small(1, 2) });
+    start_with_sockets(&mut cluster);
+    let mut config = cluster.config(NODE).clone();
+    config.lanes = 1;
+    let mut options = config.takeover_options().unwrap();
+    options.node_wait = PATIENCE;
+    let member = Member::beside(options);
+    wait_for("the failure", || member.takeover.failure().is_some_and(|why| why.to_string().contains("`lanes`")));
+}

@@ -122,7 +122,7 @@ impl ShardStream {
 }
 
 impl Subscriber {
-    /// Whether the subscriber is quiet, and the status has only progressed. The first use of an epoch is more than that.
+    /// Whether the subscriber is quiet, and the status has only progressed within an epoch that was in use.
     fn waits_with(&self, status: StreamStatus) -> bool {
         self.last_sent.is_some_and(|sent| {
             let progressed = StreamStatus { watermark: status.watermark, stands_at: status.stands_at, ..sent };
