@@ -49,7 +49,7 @@ impl FateWaiters {
     pub(super) fn new(fate_of: fn(&Ledger, Stamp) -> SubmitFate) -> FateWaiters {
         FateWaiters {
             fate_of,
-            stamps: Mutex::default(),
+            stamps: Mutex::new(VecDeque::with_capacity(WORDS)),
             words: (0..WORDS).map(|_| AtomicU32::new(0)).collect(),
             tenure: AtomicU64::new(0),
             safe: AtomicU64::new(0),
