@@ -143,8 +143,7 @@ impl AttachPoint {
     ) -> Result<AttachedRings, AttachError> {
         self.generation.check().map_err(AttachError::inherited)?;
         let lock = self.lock_session(shard, session, sizes).map_err(AttachError::Rejected)?;
-        let failed = |error| AttachError::System { action: "cannot create the rings".to_owned(), error };
-        let (end, lane_end) = super::pair(super::shared::allocate_for(session, sizes).map_err(failed)?);
+        let (end, lane_end) = super::pair(super::shared::allocate_for(session, sizes));
         let name = format!("session {session:#x} at shard {shard}, in this process");
         let guard = self.enqueue(shard, lane_end, user, name, lock).map_err(AttachError::Rejected)?;
         Ok(AttachedRings { end, waker: self.queue(shard).waker().clone(), guard })

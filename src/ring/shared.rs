@@ -44,13 +44,10 @@ pub(crate) fn open_for(session: u64, memory: &OwnedFd, sizes: RingSizes) -> io::
     map(memory, session, sizes)
 }
 
-/// Creates the region of an attachment within this process.
-pub(crate) fn allocate_for(session: u64, sizes: RingSizes) -> io::Result<RingRegion> {
-    if session == TAKEOVER_SUBMITS_SESSION {
-        Ok(create_for(session, sizes)?.0)
-    } else {
-        Ok(RingRegion::allocate(sizes))
-    }
+/// Creates the region of an attachment within this process. Without a descriptor it takes all its memory at once.
+pub(crate) fn allocate_for(session: u64, sizes: RingSizes) -> RingRegion {
+    let mapped = (session == TAKEOVER_SUBMITS_SESSION).then(|| create_for(session, sizes).ok()).flatten();
+    mapped.map_or_else(|| RingRegion::allocate(sizes), |(region, _)| region)
 }
 
 fn map(memory: impl AsFd, session: u64, sizes: RingSizes) -> io::Result<RingRegion> {

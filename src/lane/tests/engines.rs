@@ -3,7 +3,9 @@
 use super::trio::{HEARTBEAT, TIMEOUT, Trio};
 use super::*;
 use crate::lane::shard::engines;
-use crate::wire::client::LeaseRequest;
+use crate::limits::CLAIM_TIMESTAMP;
+use crate::types::{Epoch, Stamp, Timestamp};
+use crate::wire::client::{LeaseRequest, StreamRequest};
 use crate::wire::engine::{EngineMessage, EngineNote, EngineState};
 
 const FIRST: ShardId = ShardId(0);
@@ -55,4 +57,22 @@ fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
     };
     assert_eq!(answer_to(status.term), Some(EngineMessage::Answer { token: 7, index: Some(status.commit) }));
     assert_eq!(answer_to(Term(status.term.0 + 1)), None);
+}
+
+#[test]
+fn engine_that_claims_after_its_patience_keeps_the_lead() {
+    let mut trio = trio();
+    let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
+    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline: false };
+    trio.request(&Request::Lease { request: 1, shard: FIRST, lease }, &[]);
+    trio.request(&Request::Stream { request: 2, shard: FIRST, command: StreamRequest::Register(FIRST) }, &[]);
+    trio.run_for(2 * TIMEOUT);
+    let command = StreamRequest::Advance(Stamp::new(Epoch(0), Timestamp(CLAIM_TIMESTAMP)));
+    trio.request(&Request::Stream { request: 3, shard: FIRST, command }, &[]);
+    trio.run_for(HEARTBEAT);
+
+    let lane = &mut trio.lanes[0];
+    engines::on_message(&mut lane.shards, &mut lane.context, NodeId(2), EngineMessage::Note { note, checkpoint: 0 });
+    lane.turn().unwrap();
+    assert_eq!(lane.shards[0].raft.transfer_target(), None);
 }

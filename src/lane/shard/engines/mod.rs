@@ -342,6 +342,10 @@ impl Shard {
     /// Notes that a client has claimed an epoch. Without a lease it is an engine of an earlier release.
     #[cold]
     pub(super) fn note_claim<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef) {
+        if self.id == REGISTRY_SHARD {
+            // The engine may have waited long for its streams, and says only after the commit that it leads.
+            cx.engines.moves.restart_patience(cx.now);
+        }
         if self.id == REGISTRY_SHARD && cx.engines.lease.is_none() && cx.engines.ended != Some(client) {
             let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
             let terms = LeaseRequest { note, ..LeaseRequest::default() };
@@ -355,7 +359,7 @@ impl Shard {
         if self.id == REGISTRY_SHARD {
             cx.engines.lease.take_if(|lease| lease.renewed_at.is_none());
             if self.raft.role() == Role::Leader {
-                cx.engines.moves.on_elected(cx.now);
+                cx.engines.moves.restart_patience(cx.now);
             }
         }
         cx.engines.wake();

@@ -38,12 +38,12 @@ pub(super) struct LeadMoves {
     /// The number of moves since this node has seen a leading engine.
     made: u32,
     next_at: Time,
-    /// The last time at which this node was elected, or its engine was leading.
+    /// The last time at which this node was elected, or its engine has claimed an epoch or was leading.
     led_at: Time,
 }
 
 impl LeadMoves {
-    pub(super) fn on_elected(&mut self, now: Time) {
+    pub(super) fn restart_patience(&mut self, now: Time) {
         self.led_at = now;
     }
 
