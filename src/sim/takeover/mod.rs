@@ -233,7 +233,8 @@ impl SimTakeovers {
             process.attach(env);
         }
         if self.quiet {
-            if !has_committed && process.pending.is_empty() {
+            // An engine that hangs may still submit, but answers nobody.
+            if !has_committed && process.pending.is_empty() && self.away != Some(node) {
                 self.last_record = process.submit(env, &mut self.world)?.or(self.last_record);
             } else if has_committed && process.tables.leading().is_some() {
                 self.cause_last_mishap(env, node);
