@@ -34,6 +34,7 @@ fn wrong_options_are_rejected_with_the_usage() {
     for arguments in [
         &["commit", "--bytes", "0"][..],
         &["path", "--idle-rings", "1024"],
+        &["path", "--takeover", "--idle-shards", "1"],
         &["engine", "--bytes", "39"],
         &["engine", "--only", "4k-241"],
         &["engine", "--rate", "5"],
@@ -126,6 +127,31 @@ fn path_reports_every_leg_beside_its_floor() {
         assert!(median(&report["floor"]["round_trip_us"]) > 0.0, "{report}");
         assert!(report["frames_per_commit"].as_f64().unwrap() >= 4.0, "{report}");
         assert_eq!(report["idle_ratio"].is_object(), options.contains(&"--idle-rings"), "{report}");
+        assert!(report["legs_us"]["apply"].is_null() && report["polling"].is_null(), "{report}");
+    }
+    assert_eq!(std::fs::read_dir(&within.0).unwrap().count(), 0, "the logs are removed");
+}
+
+#[test]
+fn path_follows_a_takeover_to_the_submitting_thread() {
+    let _turn = turn();
+    if core_affinity::get_core_ids().unwrap().len() < 2 {
+        let refusal = output(&["path", "--takeover"]);
+        assert!(!refusal.status.success() && String::from_utf8_lossy(&refusal.stderr).contains("needs two cores"));
+        return;
+    }
+    let within = TempDir::new("path-takeover");
+    let directory = within.0.display().to_string();
+    for options in [&["--link", "tcp", "--dir", &directory][..], &["--link", "memory"]] {
+        let report = run(&[&["path", "--takeover", "--seconds", "1", "--json"], options].concat());
+        assert!(report["takeover"] == true && report["streams"] == true, "{report}");
+        for rack in [&report, &report["polling"]] {
+            let path = rack["path_us"]["p50"].as_f64().unwrap();
+            for name in ["engine", "append", "write", "ack", "reply", "apply", "flush", "safe"] {
+                let leg = rack["legs_us"][name]["p50"].as_f64();
+                assert!(leg.is_some_and(|leg| 0.0 < leg && leg <= path), "{name}: {report}");
+            }
+        }
     }
     assert_eq!(std::fs::read_dir(&within.0).unwrap().count(), 0, "the logs are removed");
 }

@@ -62,7 +62,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "io", "kafka", "lane", "link", "log",
                           "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
-    ("node::takeover",  &["config", "engine", "log"]),
+    ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
     ("node::observe::overview", &["client", "config", "os::affinity"]),
     ("doctor",          &["config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
     ("local",           &["client", "config", "node", "raft::Role", "security"]),

@@ -16,6 +16,9 @@
 //!
 //! With streams over sockets, one thread needs more than 50 us for the work of all three nodes. The leader then sees no
 //! flow of records, and follows each reply with commit notices. They double the frames, and are beside the path too.
+//!
+//! With `--takeover`, the path goes on from the watermark to the thread that has submitted, on a second core. See
+//! [`takeover`] for these legs and their method.
 
 #[cfg(feature = "dpdk")]
 mod dpdk;
@@ -26,6 +29,7 @@ mod rack;
 mod report;
 mod stamps;
 mod stepper;
+mod takeover;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -44,6 +48,7 @@ use self::rack::RackOptions;
 use self::report::{PathTimes, hundredths, quantiles_us, ratios};
 use self::stamps::Stamps;
 use self::stepper::Stepper;
+use self::takeover::WaitMode;
 
 /// Time for which one rack runs before the other rack and the floor have their turn.
 const BLOCK: Duration = Duration::from_millis(10);
@@ -67,6 +72,10 @@ pub(crate) struct Arguments {
     /// Submit to a stream of an engine, and wait for the watermark too
     #[arg(long)]
     streams: bool,
+    /// Submit through a takeover until the record is safe: first with sleeping threads, then with polling ones. Needs
+    /// two cores
+    #[arg(long, conflicts_with_all = ["idle_rings", "idle_shards"])]
+    takeover: bool,
     /// Length of each record in bytes, up to 1024
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1024))]
     bytes: u32,
@@ -95,30 +104,77 @@ impl Drop for ScratchDirectory {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    let &Arguments { link, streams, idle_rings, idle_shards, .. } = arguments;
+    let &Arguments { link, streams, takeover, idle_rings, idle_shards, .. } = arguments;
     let has_idle = idle_rings > 0 || idle_shards > 0;
     if has_idle && link == LinkKind::Dpdk {
         return Err(CommandError("--link dpdk runs without idle rings and shards; use --link memory".to_owned()));
     }
     let scratch = arguments.dir.as_deref().map(scratch_directory).transpose()?;
     let directory = scratch.as_ref().map(|scratch| scratch.0.clone());
-    let options = RackOptions { link, directory, streams, idle_shards, idle_rings };
-    let mut racks = vec![(Stepper::start(&options, &interrupt)?, PathTimes::new())];
-    if has_idle {
-        let directory = options.directory.as_ref().map(|directory| directory.join("plain"));
-        let plain = RackOptions { directory, idle_shards: 0, idle_rings: 0, ..options.clone() };
-        racks.push((Stepper::start(&plain, &interrupt)?, PathTimes::new()));
-    }
-    super::pin(0);
-    let round_trips = measure(arguments, &mut racks, &interrupt)?;
-    let times: Vec<PathTimes> = racks.into_iter().map(|(_, times)| times).collect();
-    let report = report(arguments, &times, &round_trips)?;
+    let options =
+        RackOptions { link, directory, streams: streams || takeover, takeover: None, idle_shards, idle_rings };
+    let report = if takeover {
+        run_takeovers(arguments, &options, &interrupt)?
+    } else {
+        run_rings(arguments, &options, &interrupt)?
+    };
     if arguments.json {
         print_line(&report.to_string());
     } else {
         report::print_table(&report);
     }
     Ok(CommandResult::Passed)
+}
+
+/// Measures a rack whose engines use bare rings. Returns the report.
+fn run_rings(arguments: &Arguments, options: &RackOptions, interrupt: &Interrupt) -> Result<Value, CommandError> {
+    let mut racks = vec![(Stepper::start(options, interrupt)?, PathTimes::new())];
+    if options.idle_rings > 0 || options.idle_shards > 0 {
+        let directory = options.directory.as_ref().map(|directory| directory.join("plain"));
+        let plain = RackOptions { directory, idle_shards: 0, idle_rings: 0, ..options.clone() };
+        racks.push((Stepper::start(&plain, interrupt)?, PathTimes::new()));
+    }
+    super::pin(0);
+    let round_trips = measure(arguments, Duration::from_secs(arguments.seconds), &mut racks, interrupt)?;
+    let times: Vec<PathTimes> = racks.into_iter().map(|(_, times)| times).collect();
+    report(arguments, &times, &round_trips)
+}
+
+/// Measures a rack with a takeover whose threads sleep, and then one whose threads poll. Returns the report.
+fn run_takeovers(arguments: &Arguments, options: &RackOptions, interrupt: &Interrupt) -> Result<Value, CommandError> {
+    if options.link == LinkKind::Dpdk {
+        return Err(CommandError("--link dpdk runs without --takeover; use --link memory".to_owned()));
+    }
+    if core_affinity::get_core_ids().is_none_or(|cores| cores.len() < 2) {
+        return Err(CommandError("--takeover needs two cores, but this process has one; use --streams".to_owned()));
+    }
+    let (sleeping, round_trips) = on_own_thread(|| run_takeover(arguments, options, WaitMode::Sleeping, interrupt))?;
+    let (polling, _) = on_own_thread(|| run_takeover(arguments, options, WaitMode::Polling, interrupt))?;
+    let mut report = report(arguments, &[sleeping], &round_trips)?;
+    report["takeover"] = json!(true);
+    report["polling"] = polling.to_json();
+    Ok(report)
+}
+
+/// Measures a rack with a takeover for half of the run, and pins the thread. Also returns the bare round trips.
+fn run_takeover(
+    arguments: &Arguments,
+    options: &RackOptions,
+    mode: WaitMode,
+    interrupt: &Interrupt,
+) -> Result<(PathTimes, Histogram<u64>), CommandError> {
+    let directory = options.directory.as_ref().map(|directory| directory.join(format!("{mode:?}")));
+    let options = RackOptions { directory, takeover: Some(mode), ..options.clone() };
+    let mut racks = [(Stepper::start(&options, interrupt)?, PathTimes::new())];
+    super::pin(0);
+    let round_trips = measure(arguments, Duration::from_secs(arguments.seconds) / 2, &mut racks, interrupt)?;
+    let [(_, times)] = racks;
+    Ok((times, round_trips))
+}
+
+/// Runs `work` on a new thread, so that it can pin itself and the caller keeps its cores.
+fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn scratch_directory(parent: &Path) -> Result<ScratchDirectory, CommandError> {
@@ -128,6 +184,7 @@ fn scratch_directory(parent: &Path) -> Result<ScratchDirectory, CommandError> {
 /// Runs the racks and the bare sockets in turn. Returns the bare round trips.
 fn measure(
     arguments: &Arguments,
+    duration: Duration,
     racks: &mut [(Stepper, PathTimes)],
     interrupt: &Interrupt,
 ) -> Result<Histogram<u64>, CommandError> {
@@ -135,7 +192,7 @@ fn measure(
     let mut sockets = BareSockets::new(arguments.link, payload.len()).map_err(CommandError::context("bare sockets"))?;
     let mut round_trips = histogram();
     let stamps = Stamps::new();
-    let until = Instant::now() + Duration::from_secs(arguments.seconds);
+    let until = Instant::now() + duration;
     loop {
         interrupt.check()?;
         for (rack, times) in &mut *racks {
@@ -172,7 +229,7 @@ fn run_block(rack: &mut Stepper, payload: &[u8], times: &mut PathTimes) -> Resul
 fn report(arguments: &Arguments, times: &[PathTimes], round_trips: &Histogram<u64>) -> Result<Value, CommandError> {
     let mut report = times[0].to_json();
     report["link"] = json!(arguments.link.name());
-    report["streams"] = json!(arguments.streams);
+    report["streams"] = json!(arguments.streams || arguments.takeover);
     report["bytes"] = json!(arguments.bytes);
     report["idle_rings"] = json!(arguments.idle_rings);
     report["idle_shards"] = json!(arguments.idle_shards);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use plimsoll::client::ring::{AttachOptions, Attachment, RingSizes};
 use plimsoll::disk::null::NullDisk;
 use plimsoll::disk::{BACKEND_VARIABLE, DiskBackend, DiskLocation, DiskOptions, FileDisk};
+use plimsoll::engine::TakeoverOptions;
 use plimsoll::io::Clock;
 use plimsoll::io::pool::BufferPool;
 use plimsoll::lane::{Lane, LaneOptions, Observer, Platform};
@@ -33,6 +34,7 @@ use plimsoll::wire::settings::ClusterSettings;
 
 use super::links::{LinkKind, Network};
 use super::stamps::{AnyDisk, StampedClients, StampedDisk, StampedLink, Stamps};
+use super::takeover::WaitMode;
 
 /// The first node leads all shards.
 pub(super) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -56,6 +58,8 @@ pub(super) struct RackOptions {
     /// The directory of the logs. `None`: the disks store nothing and confirm each write at once.
     pub(super) directory: Option<PathBuf>,
     pub(super) streams: bool,
+    /// How the threads of the leader's takeover wait. `None`: each node has a bare ring instead.
+    pub(super) takeover: Option<WaitMode>,
     pub(super) idle_shards: u32,
     pub(super) idle_rings: u32,
 }
@@ -97,6 +101,10 @@ impl Observer for FoundingKeeper {
     }
 
     fn speaks_version_4(&mut self, _: NodeId) -> bool {
+        true
+    }
+
+    fn reads_engine_notes(&mut self, _: NodeId) -> bool {
         true
     }
 }
@@ -166,6 +174,10 @@ impl RackNode {
     pub(super) fn is_durable(&self) -> bool {
         let status = self.status(SHARD);
         status.durable == status.last.index
+    }
+
+    pub(super) fn takeover_options(&self, node: NodeId) -> TakeoverOptions {
+        TakeoverOptions::for_bare_lane(self.attach_point.clone(), node)
     }
 
     /// Attaches a ring to [`SHARD`].

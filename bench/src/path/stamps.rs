@@ -1,5 +1,6 @@
 //! Wrappers around the link, the disk and the clients of a lane. They note when a result leaves the lane.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,8 +13,9 @@ use plimsoll::io::{
 };
 use plimsoll::link::failover::FailoverLink;
 use plimsoll::node::client_mux::ClientMux;
-use plimsoll::os::clock::LaneClock;
-use plimsoll::types::{FlushProof, NodeId, Time, WriteSequence};
+use plimsoll::os::clock::{LaneClock, Monotonic};
+use plimsoll::types::{FlushProof, Index, NodeId, Stamp, Time, WriteSequence};
+use plimsoll::wire::client::{Reply, decode_replies};
 
 use super::links::AnyLink;
 
@@ -23,6 +25,9 @@ pub(super) enum Output {
     Frame,
     Write,
     Reply,
+    /// A reply that shows a takeover that the record of [`Stamps::follow`] is safe. The stamp precedes the write to the
+    /// ring, because another thread may act on the reply before the write returns.
+    SafeReply,
 }
 
 /// A stopwatch that the next output of one kind stops. All lanes of a rack share it, because they run in turn.
@@ -31,12 +36,27 @@ pub(super) struct Stamps {
     awaited: Cell<Option<Output>>,
     stamped_at: Cell<Option<Time>>,
     frames: Cell<u64>,
+    followed: Cell<(Stamp, Index)>,
 }
 
 impl Stamps {
     pub(super) fn new() -> Stamps {
-        let (clock, _) = LaneClock::choose();
-        Stamps { clock, awaited: Cell::new(None), stamped_at: Cell::new(None), frames: Cell::new(0) }
+        Stamps::with_clock(LaneClock::choose().0)
+    }
+
+    /// Creates a stopwatch whose times can be compared with other threads' times from [`Monotonic`].
+    pub(super) fn monotonic() -> Stamps {
+        Stamps::with_clock(LaneClock::Monotonic(Monotonic))
+    }
+
+    fn with_clock(clock: LaneClock) -> Stamps {
+        let followed = Cell::new((Stamp::ZERO, Index::ZERO));
+        Stamps { clock, awaited: Cell::new(None), stamped_at: Cell::new(None), frames: Cell::new(0), followed }
+    }
+
+    /// Names the record for [`Output::SafeReply`].
+    pub(super) fn follow(&self, stamp: Stamp, index: Index) {
+        self.followed.set((stamp, index));
     }
 
     pub(super) fn now(&self) -> Time {
@@ -185,12 +205,38 @@ pub(super) struct StampedClients {
     pub(super) stamps: Rc<Stamps>,
 }
 
+impl StampedClients {
+    /// Sends a frame, and stamps it if it has a watermark that covers the followed record, or that record itself.
+    #[inline(never)]
+    fn send_and_inspect(&mut self, to: ClientId, parts: &[&[u8]]) {
+        let begun = self.stamps.now();
+        self.clients.send(to, parts);
+        let frame = match parts {
+            [whole] => Cow::Borrowed(*whole),
+            _ => Cow::Owned(parts.concat()),
+        };
+        let (stamp, index) = self.stamps.followed.get();
+        let is_safe = decode_replies(&frame).expect("a lane sends valid frames").any(|reply| match reply {
+            Reply::Stream { status, .. } => status.watermark >= stamp,
+            Reply::Records { next, records, .. } => next > index && !records.is_empty(),
+            _ => false,
+        });
+        if is_safe {
+            self.stamps.awaited.set(None);
+            self.stamps.stamped_at.set(Some(begun));
+        }
+    }
+}
+
 impl ClientTransport for StampedClients {
     fn poll(&mut self, now: Time, sink: &mut impl FnMut(ClientEvent<'_>) -> Flow) -> usize {
         self.clients.poll(now, sink)
     }
 
     fn send(&mut self, to: ClientId, parts: &[&[u8]]) {
+        if self.stamps.awaited.get() == Some(Output::SafeReply) {
+            return self.send_and_inspect(to, parts);
+        }
         self.clients.send(to, parts);
         self.stamps.stamp(Output::Reply);
     }

@@ -11,6 +11,7 @@ use plimsoll::wire::client::{Outcome, StreamRequest};
 
 use super::rack::{self, NODES, RackNode, RackOptions, SHARD};
 use super::stamps::{Output, Stamps};
+use super::takeover::{DOZE, RackTakeover, TAKEOVER_LEGS, WaitMode};
 
 const LEADER: usize = 0;
 
@@ -29,6 +30,8 @@ pub(super) const LEGS: [&str; 7] = ["engine", "append", "write", "disk", "ack", 
 /// The times of one commit.
 pub(super) struct Commit {
     pub(super) legs: [Duration; LEGS.len()],
+    /// The further legs of a rack with a takeover.
+    pub(super) takeover_legs: Option<[Duration; TAKEOVER_LEGS.len()]>,
     /// A turn of the leader without work.
     pub(super) idle_turn: Duration,
     /// Frames between all nodes.
@@ -36,8 +39,10 @@ pub(super) struct Commit {
 }
 
 pub(super) struct Stepper {
+    /// Declared before the nodes, so that it ends before them.
+    takeover: Option<RackTakeover>,
     nodes: Vec<RackNode>,
-    /// A thread of an engine at each node.
+    /// A thread of an engine at each node, unless there is a takeover.
     engines: Vec<EngineStream>,
     _idle_rings: Vec<Attachment>,
     stamps: Rc<Stamps>,
@@ -51,12 +56,14 @@ pub(super) struct Stepper {
 impl Stepper {
     /// Builds a rack, and runs it until the leader accepts records.
     pub(super) fn start(options: &RackOptions, interrupt: &Interrupt) -> Result<Stepper, CommandError> {
-        let stamps = Rc::new(Stamps::new());
+        let stamps = Rc::new(if options.takeover.is_some() { Stamps::monotonic() } else { Stamps::new() });
         let nodes = rack::build(options, &stamps)?;
-        let engines = nodes.iter().map(|node| node.attach(1, RingSizes::default()).map(EngineStream::new));
+        let with_rings = if options.takeover.is_some() { &[] } else { &nodes[..] };
+        let engines = with_rings.iter().map(|node| node.attach(1, RingSizes::default()).map(EngineStream::new));
         let smallest = RingSizes { submit_bytes: RING_BYTES_MIN, completion_bytes: RING_BYTES_MIN };
         let idle_rings = (0..u64::from(options.idle_rings)).map(|ring| nodes[LEADER].attach(2 + ring, smallest));
         let mut stepper = Stepper {
+            takeover: None,
             engines: engines.collect::<Result<_, _>>()?,
             _idle_rings: idle_rings.collect::<Result<_, _>>()?,
             nodes,
@@ -67,17 +74,36 @@ impl Stepper {
             longest_aside: Duration::ZERO,
         };
         stepper.run_until("an election", Stepper::has_replicated)?;
-        if options.streams {
-            let registry = stepper.engines[LEADER].attachment();
+        match options.takeover {
+            Some(mode) => stepper.start_takeover(mode)?,
+            None => stepper.open_stream()?,
+        }
+        Ok(stepper)
+    }
+
+    fn open_stream(&mut self) -> Result<(), CommandError> {
+        if self.options.streams {
+            let registry = self.engines[LEADER].attachment();
             registry.stream_request(StreamRequest::Register(SHARD)).map_err(CommandError::new)?;
         }
-        stepper.run_until("an open stream", |it| it.engines[LEADER].may_submit() && it.has_replicated())?;
-        if options.idle_shards > 0 {
-            let rested_at = stepper.stamps.now().plus(options.election_timeout() * 3 / 2);
-            stepper.run_until("idle shards", |it| it.stamps.now() >= rested_at)?;
+        self.run_until("an open stream", |it| it.engines[LEADER].may_submit() && it.has_replicated())?;
+        if self.options.idle_shards > 0 {
+            self.run_for("idle shards", self.options.election_timeout() * 3 / 2)?;
         }
-        stepper.last_stamp = stepper.engines[LEADER].watermark();
-        Ok(stepper)
+        self.last_stamp = self.engines[LEADER].watermark();
+        Ok(())
+    }
+
+    fn start_takeover(&mut self, mode: WaitMode) -> Result<(), CommandError> {
+        self.takeover = Some(RackTakeover::start(self.nodes[LEADER].takeover_options(NODES[LEADER]), mode)?);
+        self.run_until("a leading engine", |it| it.takeover().leading().is_some() && it.has_replicated())?;
+        let epoch = self.takeover().leading().ok_or_else(|| CommandError("the engine has lost the lead".to_owned()))?;
+        self.last_stamp = Stamp::epoch_start(epoch);
+        Ok(())
+    }
+
+    fn takeover(&self) -> &RackTakeover {
+        self.takeover.as_ref().expect("the rack has a takeover")
     }
 
     /// Whether every node has all entries of every shard on its disk, and knows that they are committed.
@@ -98,9 +124,15 @@ impl Stepper {
         Ok(())
     }
 
+    fn run_for(&mut self, what: &str, time: Duration) -> Result<(), CommandError> {
+        let until = self.stamps.now().plus(time);
+        self.run_until(what, |it| it.stamps.now() >= until)
+    }
+
     /// Offers the core to the threads that complete writes. Fails if the wait has been too long.
     fn pause(&self, begun: Time, what: &str) -> Result<(), CommandError> {
         self.interrupt.check()?;
+        self.takeover.iter().try_for_each(RackTakeover::check)?;
         if self.stamps.now().since(begun) > PATIENCE {
             return Err(CommandError(format!("waited {PATIENCE:?} for {what} in vain; see the messages above")));
         }
@@ -110,6 +142,9 @@ impl Stepper {
 
     /// Commits one record, and then lets the rack come to rest.
     pub(super) fn commit(&mut self, record: &[u8]) -> Result<Commit, CommandError> {
+        if self.takeover.is_some() {
+            self.run_for("the apply thread's sleep", DOZE)?;
+        }
         let frames_before = self.stamps.frames();
         self.longest_aside = Duration::ZERO;
         let idle_turn = self.turn_aside(LEADER)?.1;
@@ -121,7 +156,13 @@ impl Stepper {
         let (write, written_at) = self.leg(FOLLOWER, Output::Write)?;
         let (ack, confirmed_at) = self.acknowledge()?;
         let disk = if self.options.directory.is_some() { confirmed_at.since(written_at) } else { Duration::ZERO };
-        let (reply, poll) = self.reply()?;
+        let (reply, poll, takeover_legs) = if self.takeover.is_some() {
+            let (reply, legs) = self.reply_to_takeover()?;
+            (reply, Duration::ZERO, Some(legs))
+        } else {
+            let (reply, poll) = self.reply()?;
+            (reply, poll, None)
+        };
 
         self.settle()?;
         for node in 0..NODES.len() {
@@ -129,12 +170,18 @@ impl Stepper {
         }
         self.settle()?;
         let engine = submit + poll;
-        let wait = self.longest_aside.saturating_sub(engine + append + write + disk + ack + reply);
+        let in_takeover: Duration = takeover_legs.iter().flatten().sum();
+        let wait = self.longest_aside.saturating_sub(engine + append + write + disk + ack + reply + in_takeover);
         let frames = self.stamps.frames() - frames_before;
-        Ok(Commit { legs: [engine, append, write, disk, ack, reply, wait], idle_turn, frames })
+        Ok(Commit { legs: [engine, append, write, disk, ack, reply, wait], takeover_legs, idle_turn, frames })
     }
 
     fn submit(&mut self, record: &[u8]) -> Result<Duration, CommandError> {
+        if let Some(takeover) = &self.takeover {
+            let begun = self.stamps.now();
+            self.last_stamp = takeover.submit(self.last_stamp.epoch, record)?;
+            return Ok(self.stamps.now().since(begun));
+        }
         self.last_stamp.timestamp = Timestamp(self.last_stamp.timestamp.0 + 1);
         let Stamp { epoch, timestamp } = self.last_stamp;
         let ring = self.engines[LEADER].attachment();
@@ -201,6 +248,19 @@ impl Stepper {
         }
     }
 
+    /// Runs the leader until the engine flushes the record, and then waits for its fate. Returns the time of the leader
+    /// and the takeover's legs.
+    fn reply_to_takeover(&mut self) -> Result<(Duration, [Duration; TAKEOVER_LEGS.len()]), CommandError> {
+        self.stamps.follow(self.last_stamp, self.nodes[LEADER].status(SHARD).last.index);
+        let (reply, replied_at) = self.leg(LEADER, Output::SafeReply)?;
+        while !self.takeover().is_flushing() {
+            if !self.turn_aside(LEADER)?.0 {
+                self.pause(replied_at, "the engine's flush")?;
+            }
+        }
+        Ok((reply, self.takeover().await_safe(self.last_stamp, replied_at, PATIENCE)?))
+    }
+
     fn await_disk(&mut self, node: usize) -> Result<(), CommandError> {
         let begun = self.stamps.now();
         while !self.nodes[node].is_durable() {
@@ -217,7 +277,9 @@ impl Stepper {
         while idle_rounds < IDLE_ROUNDS {
             idle_rounds += 1;
             for node in (0..NODES.len()).rev() {
-                self.engines[node].poll(|_| {});
+                if let Some(engine) = self.engines.get_mut(node) {
+                    engine.poll(|_| {});
+                }
                 if self.turn_aside(node)?.0 {
                     idle_rounds = 0;
                 }
