@@ -293,6 +293,10 @@ pub(super) fn next_delivery_error(socket: &UdpSocket) -> io::Result<Option<Deliv
 /// Messages that one system call moves, at most.
 pub(super) const BATCH_MAX: usize = 16;
 
+/// Alignment of received messages: a page. The allocator returns large blocks 16 bytes after the start of a page. On
+/// some AMD processors, the kernel's copy from its own pages to such an address takes several times as long.
+const RECEIVE_ALIGN_BYTES: usize = 4096;
+
 /// Memory for received messages and the headers that describe it to the kernel, allocated once.
 pub(super) struct ReceiveBatch {
     headers: Box<[libc::mmsghdr; BATCH_MAX]>,
@@ -301,6 +305,8 @@ pub(super) struct ReceiveBatch {
     names: Box<[SocketAddress; BATCH_MAX]>,
     controls: Box<[ControlMessage; BATCH_MAX]>,
     memory: Box<[u8]>,
+    /// Offset of the first message in `memory`.
+    first: usize,
     each_bytes: usize,
 }
 
@@ -313,12 +319,13 @@ pub(super) struct ReceivedMessage<'a> {
 
 impl ReceiveBatch {
     pub(super) fn new(each_bytes: usize) -> ReceiveBatch {
-        let mut memory = vec![1_u8; BATCH_MAX * each_bytes].into_boxed_slice();
+        let mut memory = vec![1_u8; BATCH_MAX * each_bytes + RECEIVE_ALIGN_BYTES].into_boxed_slice();
+        let first = memory.as_ptr().addr().wrapping_neg() % RECEIVE_ALIGN_BYTES;
         let mut names = Box::new([SocketAddress::default(); BATCH_MAX]);
         let mut controls = Box::new([ControlMessage::EMPTY; BATCH_MAX]);
         let base = memory.as_mut_ptr();
         let mut parts = Box::new(std::array::from_fn(|at| libc::iovec {
-            iov_base: base.wrapping_add(at * each_bytes).cast(),
+            iov_base: base.wrapping_add(first + at * each_bytes).cast(),
             iov_len: each_bytes,
         }));
         let (names_at, controls_at, parts_at) = (names.as_mut_ptr(), controls.as_mut_ptr(), parts.as_mut_ptr());
@@ -333,7 +340,7 @@ impl ReceiveBatch {
             header.msg_hdr.msg_controllen = CONTROL_BYTES;
             header
         }));
-        ReceiveBatch { headers, _parts: parts, names, controls, memory, each_bytes }
+        ReceiveBatch { headers, _parts: parts, names, controls, memory, first, each_bytes }
     }
 
     /// Receives up to `batch` messages without blocking. Returns their number.
@@ -370,7 +377,7 @@ impl ReceiveBatch {
         let is_cut = header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
         header.msg_hdr.msg_namelen = NAME_BYTES as libc::socklen_t;
         header.msg_hdr.msg_controllen = CONTROL_BYTES;
-        let begin = at * self.each_bytes;
+        let begin = self.first + at * self.each_bytes;
         ReceivedMessage {
             from: self.names[at],
             control: &self.controls[at].bytes[..control_bytes],
