@@ -10,6 +10,8 @@
 //!
 //! Bytes in the spare room can be held, too ([`BufferPool::slice_ref`]), and read while the chunk is filled behind
 //! them. So no `&mut` ever covers more than the bytes that are about to be written.
+//!
+//! A link that keeps bytes for a long time holds them as a loan. It releases them once only loans hold their chunk.
 #![allow(unsafe_code, reason = "one writer and many readers of disjoint parts of one allocation")]
 
 use alloc::alloc::handle_alloc_error;
@@ -62,6 +64,10 @@ pub struct Slice {
     len_bytes: u32,
 }
 
+/// A slice that its holder must drop when it is due, so that it does not keep a chunk from being reused.
+#[derive(Debug)]
+pub(crate) struct Loan(Slice);
+
 impl BufferPool {
     /// Creates a pool of zeroed chunks of [`crate::limits::CHUNK_BYTES`], aligned to
     /// [`crate::limits::BLOCK_BYTES_MAX`].
@@ -111,6 +117,15 @@ impl BufferPool {
         let before = holders.fetch_add(1, Ordering::Relaxed);
         assert!(before & !OWNED > 0, "the lender of the bytes holds their chunk");
         Some(Slice { memory: ChunkRef(region), offset: offset as u32, len_bytes: bytes.len() as u32 })
+    }
+
+    /// Like [`BufferPool::slice_ref`], for a holder that can do without the bytes.
+    ///
+    /// # Safety
+    /// As for [`BufferPool::slice_ref`].
+    pub(crate) unsafe fn lend(&self, bytes: &[u8]) -> Option<Loan> {
+        // SAFETY: by this function's own contract.
+        unsafe { self.slice_ref(bytes) }.map(Loan::new)
     }
 
     /// Returns address and length in bytes of every chunk, in the order of [`Slice::chunk_index`], to register them
@@ -166,6 +181,7 @@ impl Chunk {
 
 impl Deref for Slice {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: nobody writes to these bytes while the slice exists. A frozen slice lies before its chunk's `filled`,
         // where nobody writes until the last holder is gone. For a slice from `slice_ref`, the caller guarantees it.
@@ -199,6 +215,38 @@ impl Slice {
     }
 }
 
+impl Loan {
+    fn new(slice: Slice) -> Loan {
+        slice.memory.chunk().loans.fetch_add(1, Ordering::Relaxed);
+        Loan(slice)
+    }
+
+    /// Whether only loans hold the chunk. Exact if one thread has all loans of the pool.
+    pub(crate) fn is_due(&self) -> bool {
+        let chunk = self.0.memory.chunk();
+        chunk.holders.load(Ordering::Relaxed) & !OWNED == chunk.loans.load(Ordering::Relaxed)
+    }
+}
+
+impl Deref for Loan {
+    type Target = Slice;
+    fn deref(&self) -> &Slice {
+        &self.0
+    }
+}
+
+impl Clone for Loan {
+    fn clone(&self) -> Loan {
+        Loan::new(self.0.clone())
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.0.memory.chunk().loans.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl fmt::Debug for BufferPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BufferPool({} of {} chunks free)", self.available(), self.chunk_count())
@@ -222,6 +270,8 @@ struct ChunkMemory {
     index: usize,
     /// Number of chunks and slices in this memory, and [`OWNED`].
     holders: AtomicU32,
+    /// Number of holders that are loans.
+    loans: AtomicU32,
 }
 
 impl ChunkMemory {
@@ -230,7 +280,7 @@ impl ChunkMemory {
         // SAFETY: the allocation is CHUNK_BYTES long, and nobody else has its address. Writing the zeros also makes the
         // system provide the pages now, and not in the middle of a turn.
         unsafe { base.as_ptr().write_bytes(0, CHUNK_BYTES) };
-        let region = Box::new(ChunkMemory { base, index, holders: AtomicU32::new(OWNED) });
+        let region = Box::new(ChunkMemory { base, index, holders: AtomicU32::new(OWNED), loans: AtomicU32::new(0) });
         NonNull::from(Box::leak(region))
     }
 

@@ -21,6 +21,7 @@ use crate::link::failover::{FailoverLink, FailoverMember};
 use crate::link::rdma::{self, RdmaCarrier};
 use crate::link::tcp::{self, ConnectionSource, DatagramPort, TcpLink};
 use crate::link::udp::{self, UdpCarrier};
+use crate::log::POOL_CHUNKS_MIN;
 use crate::logging::{Level, log, log_info};
 use crate::os::reactor::Reactor;
 use crate::types::{LaneId, NodeId, Time};
@@ -148,7 +149,7 @@ impl LinkBuilder<'_> {
 
     #[cfg(not(feature = "rdma"))]
     fn rdma(&self, _setup_link: Rc<RefCell<TcpLink>>) -> io::Result<AnyLink> {
-        let _ = (self.pool, self.spin);
+        let _ = self.spin;
         Err(io::Error::other("this build lacks the feature rdma"))
     }
 
@@ -210,7 +211,7 @@ impl LinkBuilder<'_> {
         let peers = self.peers().map(|(id, address)| (id, udp_address(&address)));
         let peers: Vec<_> = peers.collect();
         let carrier = self.seal(carrier, keys, &peers);
-        Ok(AnyLink::Udp(Box::new(DatagramLink::new(self.datagram_options(peers), carrier))))
+        Ok(AnyLink::Udp(self.lossy_link(peers, carrier)))
     }
 
     #[cfg(feature = "dpdk")]
@@ -228,12 +229,22 @@ impl LinkBuilder<'_> {
         let others = self.peers();
         let peers: Vec<_> = others.filter_map(|(id, _)| Some((id, config.address_of(id, self.lane)?))).collect();
         let carrier = self.seal(carrier, keys, &peers);
-        Ok(AnyLink::Dpdk(Box::new(DatagramLink::new(self.datagram_options(peers), carrier))))
+        Ok(AnyLink::Dpdk(self.lossy_link(peers, carrier)))
     }
 
     #[cfg(not(feature = "dpdk"))]
     fn dpdk(&self, _keys: Option<DatagramPort>) -> io::Result<AnyLink> {
         Err(io::Error::other("this build lacks the feature dpdk"))
+    }
+
+    /// Creates a link that sends lost fragments again from the log's memory.
+    fn lossy_link<C: Carrier>(&self, peers: Vec<(NodeId, C::Address)>, carrier: C) -> Box<DatagramLink<C>> {
+        let mut link = Box::new(DatagramLink::new(self.datagram_options(peers), carrier));
+        // With the smallest pool, the log needs each chunk at the moment at which it releases it.
+        if self.pool.chunk_count() > POOL_CHUNKS_MIN {
+            link.send_from(self.pool);
+        }
+        link
     }
 
     fn datagram_options<A>(&self, peers: Vec<(NodeId, A)>) -> datagram::DatagramOptions<A> {

@@ -9,6 +9,7 @@ use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::net::{NetEvent, node_id, node_index};
 use super::plan::DatagramPlan;
 use super::trace::TraceEvent;
+use crate::io::pool::BufferPool;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::link::datagram::{
@@ -168,7 +169,7 @@ pub(super) struct CheckedLink<const RELIABLE: bool> {
 }
 
 impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
-    pub(super) fn new(env: SharedEnvironment, node: usize, plan: DatagramPlan) -> Self {
+    pub(super) fn new(env: SharedEnvironment, node: usize, plan: DatagramPlan, pool: &BufferPool) -> Self {
         let (seed, shards, generation, incarnation, store, registry) = {
             let env = env.borrow();
             let (plan, state) = (&env.plan, &env.nodes[node]);
@@ -200,7 +201,12 @@ impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
             ..DatagramOptions::new(identity, peers, drawn.into())
         };
         let carrier = SealedCarrier::new(SimCarrier { env: env.clone(), node, plan }, sealing);
-        CheckedLink { link: DatagramLink::new(options, carrier), env, node, last_counters: DatagramCounters::default() }
+        let mut link = DatagramLink::new(options, carrier);
+        // As in a node, where the reliable carrier holds records itself.
+        if !RELIABLE {
+            link.send_from(pool);
+        }
+        CheckedLink { link, env, node, last_counters: DatagramCounters::default() }
     }
 
     pub(super) fn poll(&mut self, now: Time, sink: &mut impl FnMut(PeerEvent<'_>)) -> usize {
@@ -221,6 +227,8 @@ impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
         let env = &mut *self.env.borrow_mut();
         let counts = &mut env.oracle.counts;
         counts.repaired += now.retransmitted - self.last_counters.retransmitted;
+        counts.held_bytes += now.held_bytes - self.last_counters.held_bytes;
+        counts.spilled_bytes += now.spilled_bytes - self.last_counters.spilled_bytes;
         counts.sessions += now.reconnects - self.last_counters.reconnects;
         let clean = env.plan.net.corrupt_ppm == 0;
         while let Some(notice) = self.link.next_notice() {

@@ -6,6 +6,7 @@ use super::datagrams::CheckedLink;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::plan::Plan;
 use super::trace::TraceEvent;
+use crate::io::pool::BufferPool;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::raft::Message;
 use crate::types::random::Random;
@@ -245,11 +246,11 @@ pub(super) enum SimLink {
 }
 
 impl SimLink {
-    pub(super) fn new(env: SharedEnvironment, node: usize) -> SimLink {
+    pub(super) fn new(env: SharedEnvironment, node: usize, pool: &BufferPool) -> SimLink {
         let plan = env.borrow().plan.net.datagrams;
         match plan {
-            Some(plan) if plan.reliable => SimLink::Reliable(Box::new(CheckedLink::new(env, node, plan))),
-            Some(plan) => SimLink::Datagrams(Box::new(CheckedLink::new(env, node, plan))),
+            Some(plan) if plan.reliable => SimLink::Reliable(Box::new(CheckedLink::new(env, node, plan, pool))),
+            Some(plan) => SimLink::Datagrams(Box::new(CheckedLink::new(env, node, plan, pool))),
             None => {
                 let peers = vec![(0, false); env.borrow().nodes.len()];
                 SimLink::Frames(FrameLink { env, node, spare: Vec::new(), peers })

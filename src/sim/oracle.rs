@@ -142,6 +142,10 @@ pub struct RunCounts {
     pub datagrams: u64,
     /// Fragments that were retransmitted.
     pub repaired: u64,
+    /// Bytes of frames that links kept in the log's memory.
+    pub held_bytes: u64,
+    /// Held bytes that links copied when the log released their memory.
+    pub spilled_bytes: u64,
     /// Sessions that were established again.
     pub sessions: u64,
     /// Entries of engines that were replayed.

@@ -441,7 +441,7 @@ impl Simulator {
         let mut lane = Lane::new(
             options,
             opened,
-            SimLink::new(env(), node),
+            SimLink::new(env(), node, &self.pools[node]),
             SimClientTransport { env: env(), node },
             SimClock { env: env(), node },
             SimParker,

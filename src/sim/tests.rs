@@ -53,6 +53,8 @@ fn some_seeds_pass_with_enough_activity() {
     assert!(sum(|run| run.counts.lane_heartbeats) > 5_000);
     assert!(sum(|run| run.counts.datagrams) > 50_000);
     assert!(sum(|run| run.counts.repaired) > 20);
+    assert!(sum(|run| run.counts.held_bytes) > 100_000);
+    assert!(sum(|run| run.counts.spilled_bytes) > 0);
     assert!(sum(|run| run.counts.sessions) > 100);
     assert!(sum(|run| run.counts.replayed) > 1_000);
     assert!(sum(|run| run.counts.dead) > 20);

@@ -108,6 +108,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/os/clock/tsc.rs",
     "src/disk/device/discard.rs",
     "src/disk/uring.rs",
+    "src/link/datagram/loans.rs",
     "src/link/dpdk/diagnostics.rs",
     "src/link/dpdk/eal.rs",
     "src/link/dpdk/host/lookup.rs",

@@ -115,6 +115,8 @@ impl Totals {
         all.reads_back += one.reads_back;
         all.datagrams += one.datagrams;
         all.repaired += one.repaired;
+        all.held_bytes += one.held_bytes;
+        all.spilled_bytes += one.spilled_bytes;
         all.sessions += one.sessions;
         all.replayed += one.replayed;
         all.dead += one.dead;
@@ -138,6 +140,7 @@ impl Totals {
         let rates = [
             ("datagrams", counts.datagrams, 20 * seconds),
             ("retransmitted fragments", counts.repaired, seconds / 200),
+            ("bytes that links held in the log's memory", counts.held_bytes, 100 * seconds),
             ("reconnected sessions", counts.sessions, seconds / 50),
             ("commits", counts.commits, seconds),
             ("elections", counts.elections, seconds / 50),
@@ -211,6 +214,7 @@ impl Totals {
                 "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
                 "passes": passes, "confirmed": confirmed,
+                "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
             });
             println!("{all}");
         } else {

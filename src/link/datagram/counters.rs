@@ -48,6 +48,10 @@ pub struct DatagramCounters {
     pub retransmitted: u64,
     /// Nacks received for frames that were no longer kept.
     pub nacks_missed: u64,
+    /// Bytes of long frames that were kept in the log's memory, without a copy.
+    pub held_bytes: u64,
+    /// Held bytes that were copied later, because the log released their memory while a peer might still need them.
+    pub spilled_bytes: u64,
     /// Requests for credits, sent because none had arrived.
     pub credit_requests: u64,
 }

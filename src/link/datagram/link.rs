@@ -12,6 +12,7 @@ use super::reassembly::Reassembly;
 use super::retransmit::RetransmitBuffer;
 use super::{Carrier, DATAGRAM_BYTES_MIN, DatagramCounters, LinkNotice, WINDOW_MIN};
 use crate::compat::wire::{Dialect, to_legacy_peer};
+use crate::io::pool::BufferPool;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::limits::{FRAME_BYTES_MAX, PEER_OUTGOING_BYTES_MAX};
 use crate::types::rate_limiter::RateLimiter;
@@ -36,6 +37,9 @@ const FULL_PAUSE: Duration = Duration::from_micros(50);
 
 /// Longest time for which polls without arrivals skip the sessions. Memory is released and penalties decay that late.
 const QUIET_MAX: Duration = Duration::from_micros(100);
+
+/// Response timeouts without a nack after which a frame counts as arrived. The peer requests it three times meanwhile.
+const SETTLED_WAITS: u32 = 8;
 
 /// Options of a [`DatagramLink`].
 #[derive(Clone, Debug)]
@@ -82,6 +86,10 @@ pub struct DatagramLink<C: Carrier> {
     pub(super) state: DatagramState<C::Address>,
     /// Memory for the parts of a datagram, reused for the next one.
     pub(super) list: Vec<&'static [u8]>,
+    /// The pool in which parts of long frames are held instead of being copied.
+    pub(super) pool: Option<BufferPool>,
+    /// False if no frame holds a part in the pool.
+    pub(super) has_loans: bool,
     /// Control datagrams wait for the next poll.
     defers_control: bool,
     /// The sessions need no work before this time, unless something arrives or is sent.
@@ -142,9 +150,10 @@ pub(super) enum ReplyKind {
 
 impl<C: Carrier> PeerTransport for DatagramLink<C> {
     fn poll(&mut self, now: Time, sink: &mut impl FnMut(PeerEvent<'_>)) -> usize {
+        // A released chunk counts as an event, because the log may wait for it.
+        let mut events = usize::from(self.has_loans && self.release_due_loans());
         let DatagramLink { carrier, state, quiet_until, .. } = self;
         (state.now, state.full_at) = (now, None);
-        let mut events = 0;
         let taken = carrier.poll(now, &mut |arrival| {
             *quiet_until = Time(0);
             events += state.on_event(arrival, sink);
@@ -202,7 +211,8 @@ impl<C: Carrier> PeerTransport for DatagramLink<C> {
     }
 
     fn next_wake(&self) -> Time {
-        if self.defers_control {
+        let has_due_loans = self.has_loans && self.state.peers.iter().any(|peer| peer.retransmit.loans().is_due());
+        if self.defers_control || has_due_loans {
             return Time(0);
         }
         let state = &self.state;
@@ -274,6 +284,8 @@ impl<C: Carrier> DatagramLink<C> {
             carrier,
             state,
             list: Vec::with_capacity(1024),
+            pool: None,
+            has_loans: false,
             defers_control: false,
             quiet_until: Time(0),
             sessions_wake: Time(0),
@@ -284,6 +296,26 @@ impl<C: Carrier> DatagramLink<C> {
             link.set_peer(id, address);
         }
         link
+    }
+
+    /// Keeps the parts of long frames that lie in `pool` without a copy. Such parts must be appended records or frozen.
+    #[cfg(any(test, feature = "node", feature = "sim"))]
+    pub(crate) fn send_from(&mut self, pool: &BufferPool) {
+        self.pool = Some(pool.clone());
+    }
+
+    /// Releases the chunks that only links still hold. Returns whether there were any.
+    fn release_due_loans(&mut self) -> bool {
+        let DatagramState { peers, counters, .. } = &mut self.state;
+        let mut has_released = false;
+        for peer in peers.iter_mut().filter(|peer| peer.retransmit.loans().is_due()) {
+            let session = peer.session.as_ref().expect("the end of a session releases its frames");
+            let patience = SETTLED_WAITS * session.response_timeout();
+            counters.spilled_bytes += peer.retransmit.release_due(session.received_at, patience) as u64;
+            has_released = true;
+        }
+        self.has_loans = peers.iter().any(|peer| !peer.retransmit.loans().is_empty());
+        has_released
     }
 
     /// Adds a peer, or changes the address at which a peer is dialled next.
@@ -399,6 +431,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         let pause = self.next_backoff(place);
         let now = self.now;
         let peer = &mut self.peers[place];
+        peer.retransmit.reset();
         (peer.dial.own, peer.dial.tries, peer.dial.retry_at) = (own, 0, now.plus(pause));
         self.notices.push(LinkNotice::Ended { peer: peer.id, address: session.address, why });
         sink(PeerEvent::Down { peer: peer.id, by_peer: why.by_peer() });

@@ -20,7 +20,8 @@
 //!
 //! **Retransmission.** Raft resends lost frames as a whole. With one datagram in a hundred lost, a frame of 700
 //! fragments would never arrive. The receiver therefore requests missing fragments (nack) for as long as the sender
-//! keeps the frame. It never waits for them: an incomplete frame is a lost frame.
+//! keeps the frame. It never waits for them: an incomplete frame is a lost frame. In a node, the sender keeps a
+//! frame's records in the log's memory. It releases a chunk in the first poll after the log has, whatever peers do.
 //!
 //! **Flow control.** Each datagram grants credits: the limit below which the other end may number its own datagrams.
 //! The limit is a window beyond the datagrams received, so a burst never overruns a buffer. A sender without credits
@@ -38,6 +39,7 @@ mod flow_control;
 mod handshake;
 mod keyed_random;
 mod link;
+mod loans;
 mod mtu_search;
 mod notice;
 mod peer;

@@ -1,12 +1,17 @@
-//! Outgoing frames that exceed one datagram. Each stays in a ring of bytes until it is sent completely. After that it
-//! is kept for retransmission, until it expires or its room is needed.
+//! Outgoing frames that exceed one datagram. Each is kept until it is sent completely. After that it is kept for
+//! retransmission, until it expires or its room is needed.
+//!
+//! Each frame has room in a ring of bytes. Parts that lie in the lane's pool are held there, and their room stays
+//! unwritten. When the log releases their chunk, they are copied to that room, unless their frame is settled.
 
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::loans::Loans;
 use crate::io::Full;
+use crate::io::pool::BufferPool;
 use crate::types::Time;
 use crate::wire::datagram::{Fragmentation, NACK_BYTES_MAX};
 
@@ -29,6 +34,9 @@ const RING_BYTES_MIN: usize = 64 << 10;
 pub(super) struct RetransmitBuffer {
     ring: Vec<u8>,
     ring_bytes_max: usize,
+    loans: Loans,
+    /// Position of the next frame: see [`Loans`].
+    next_position: u64,
     /// Ordered by number and by position in the ring.
     frames: VecDeque<BufferedFrame>,
     /// Offset for the next frame.
@@ -51,12 +59,24 @@ struct BufferedFrame {
     cut: Fragmentation,
     count: usize,
     at: usize,
+    position: u64,
     given_at: Time,
     /// Fragments before this one were sent.
     sent: usize,
     sent_at: Time,
     /// When any fragment was last sent, including retransmissions.
     busy_at: Time,
+    was_requested: bool,
+    /// Held parts were released without a copy, so nothing of the frame may be sent any more.
+    is_released: bool,
+}
+
+impl BufferedFrame {
+    /// Whether the frame has most likely arrived: the peer was heard at `heard_at`, `patience` after the frame's last
+    /// fragment, and has requested nothing. The protocol acknowledges no frames.
+    fn is_settled(&self, heard_at: Time, patience: Duration) -> bool {
+        self.sent == self.count && !self.was_requested && heard_at.since(self.busy_at) >= patience
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +104,8 @@ impl RetransmitBuffer {
         RetransmitBuffer {
             ring: Vec::new(),
             ring_bytes_max,
+            loans: Loans::default(),
+            next_position: 0,
             frames: VecDeque::with_capacity(FRAMES_MAX),
             head: 0,
             next_frame: 0,
@@ -100,6 +122,7 @@ impl RetransmitBuffer {
             self.ring = vec![0; RING_BYTES_MIN];
         }
         self.frames.clear();
+        self.loans.release_before(self.next_position);
         self.nacks.clear();
         (self.head, self.next_frame, self.unsent_from, self.must_drain) = (0, 0, 0, false);
     }
@@ -138,8 +161,15 @@ impl RetransmitBuffer {
         self.has_unsent() || !self.nacks.is_empty()
     }
 
-    /// Keeps a frame, of which the first `sent` fragments were sent already.
-    pub(super) fn push(&mut self, now: Time, cut: Fragmentation, parts: &[&[u8]], sent: usize) -> Result<(), Full<()>> {
+    /// Keeps a frame, of which the first `sent` fragments were sent already. Returns the bytes held in `pool`.
+    pub(super) fn push(
+        &mut self,
+        now: Time,
+        cut: Fragmentation,
+        parts: &[&[u8]],
+        sent: usize,
+        pool: Option<&BufferPool>,
+    ) -> Result<usize, Full<()>> {
         assert_eq!(cut.frame, self.next_frame, "frames are kept in the order of their numbers");
         if cut.fragments() > SHORT_FRAGMENTS && sent == 0 {
             // Long frames are mostly for a lagging follower. They leave room for those of commits.
@@ -152,24 +182,56 @@ impl RetransmitBuffer {
             }
         }
         let at = self.room(cut.frame_bytes as usize).ok_or(Full(()))?;
+        let position = self.next_position;
         let mut end = at;
+        let mut held_bytes = 0;
         for part in parts {
-            self.ring[end..end + part.len()].copy_from_slice(part);
+            if pool.is_some_and(|pool| self.loans.hold(pool, position + (end - at) as u64, part)) {
+                held_bytes += part.len();
+            } else {
+                self.ring[end..end + part.len()].copy_from_slice(part);
+            }
             end += part.len();
         }
         assert_eq!(end - at, cut.frame_bytes as usize, "a frame is as long as its parts");
         self.head = end;
+        self.next_position += u64::from(cut.frame_bytes);
         self.skip();
         self.frames.push_back(BufferedFrame {
             cut,
             count: cut.fragments(),
             at,
+            position,
             given_at: now,
             sent,
             sent_at: now,
             busy_at: now,
+            was_requested: false,
+            is_released: false,
         });
-        Ok(())
+        Ok(held_bytes)
+    }
+
+    pub(super) fn loans(&self) -> &Loans {
+        &self.loans
+    }
+
+    /// Releases the chunks that the log has released. Copies their parts of frames that are not settled: see
+    /// [`BufferedFrame::is_settled`]. Returns the bytes copied.
+    pub(super) fn release_due(&mut self, heard_at: Time, patience: Duration) -> usize {
+        let RetransmitBuffer { ring, frames, loans, .. } = self;
+        let mut copied_bytes = 0;
+        loans.release_due(|position, part| {
+            let place = frames.partition_point(|frame| frame.position <= position) - 1;
+            let frame = &mut frames[place];
+            frame.is_released |= frame.is_settled(heard_at, patience);
+            if !frame.is_released {
+                let at = frame.at + (position - frame.position) as usize;
+                ring[at..at + part.len()].copy_from_slice(part);
+                copied_bytes += part.len();
+            }
+        });
+        copied_bytes
     }
 
     /// Returns an offset with room for `bytes`. The ring grows if necessary. At its maximum, the oldest frames that
@@ -222,6 +284,7 @@ impl RetransmitBuffer {
     fn drop_oldest(&mut self) {
         self.frames.pop_front();
         self.unsent_from -= 1;
+        self.loans.release_before(self.frames.front().map_or(self.next_position, |oldest| oldest.position));
     }
 
     /// Whether a frame accepted at `given_at` may still be on its way. The peer requests missing fragments within
@@ -242,9 +305,11 @@ impl RetransmitBuffer {
     /// Records a nack, which replaces an earlier one for its frame. Returns false if the frame is not kept any more.
     /// Without room the nack is dropped, and the peer repeats it.
     pub(super) fn on_nack(&mut self, cut: &Fragmentation, first: usize, missing: &[u8]) -> bool {
-        if self.find(cut.frame).is_none_or(|place| self.frames[place].cut != *cut) {
+        let Some(frame) = self.find(cut.frame).map(|place| &mut self.frames[place]) else { return false };
+        if frame.cut != *cut || frame.is_released {
             return false;
         }
+        frame.was_requested = true;
         self.nacks.retain(|ask| ask.frame != cut.frame);
         if self.nacks.len() < NACKS_MAX {
             let mut ask = ReceivedNack {
@@ -295,10 +360,25 @@ impl RetransmitBuffer {
         Some(OutgoingFragment { cut: frame.cut, fragment: frame.sent, is_repair: false, place })
     }
 
-    pub(super) fn bytes(&self, piece: &OutgoingFragment) -> &[u8] {
+    /// Adds the bytes of a fragment to `list`, from the pool and from the ring.
+    #[inline]
+    pub(super) fn gather<'a>(&'a self, piece: &OutgoingFragment, list: &mut Vec<&'a [u8]>) {
+        let frame = &self.frames[piece.place];
+        assert!(!frame.is_released, "a released frame is not sent");
         let range = piece.cut.range(piece.fragment);
-        let at = self.frames[piece.place].at;
-        &self.ring[at + range.start..at + range.end]
+        let room = &self.ring[frame.at..];
+        let mut next = range.start;
+        for (position, held) in self.loans.within(frame.position + next as u64..frame.position + range.end as u64) {
+            let begin = (position - frame.position) as usize;
+            if next < begin {
+                list.push(&room[next..begin]);
+            }
+            list.push(held);
+            next = begin + held.len();
+        }
+        if next < range.end {
+            list.push(&room[next..range.end]);
+        }
     }
 
     /// Records that the fragment of [`RetransmitBuffer::next_fragment`] was sent. With `keep`, its frame stays.
@@ -325,9 +405,9 @@ impl RetransmitBuffer {
 mod tests {
     use super::*;
 
-    fn push(buffer: &mut RetransmitBuffer, len_bytes: usize) -> Result<(), Full<()>> {
+    fn push(buffer: &mut RetransmitBuffer, len_bytes: usize) -> Result<usize, Full<()>> {
         let cut = buffer.cut(len_bytes, 8000);
-        buffer.push(Time(0), cut, &[&vec![0; len_bytes]], 0)
+        buffer.push(Time(0), cut, &[&vec![0; len_bytes]], 0, None)
     }
 
     /// A regression test: shorter frames kept a longer one out for ever, and a follower that needed it never caught up.

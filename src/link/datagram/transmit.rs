@@ -7,7 +7,7 @@ use super::flow_control::{CreditClass, ReceiveWindow};
 use super::link::{DatagramLink, DatagramState, QueuedReply, ReplyKind};
 use super::peer::{DatagramPeer, Session, fallback_bytes};
 use super::reassembly::Reassembly;
-use super::retransmit::RetransmitBuffer;
+use super::retransmit::{OutgoingFragment, RetransmitBuffer};
 use super::{Carrier, DatagramCounters, LinkNotice};
 use crate::compat::wire::Dialect;
 use crate::io::Full;
@@ -95,7 +95,10 @@ impl<C: Carrier> DatagramLink<C> {
             }
         }
         // If fragments were sent already, the buffer is empty and the frame fits.
-        retransmit.push(peer.out.now, cut, parts, sent)?;
+        let DatagramState { peers, counters, now, .. } = &mut self.state;
+        let held_bytes = peers[place].retransmit.push(*now, cut, parts, sent, self.pool.as_ref())?;
+        counters.held_bytes += held_bytes as u64;
+        self.has_loans |= held_bytes > 0;
         self.send_fragments(place);
         Ok(())
     }
@@ -109,8 +112,7 @@ impl<C: Carrier> DatagramLink<C> {
             && peer.session.credits.allows(CreditClass::Fragment)
             && let Some(piece) = retransmit.next_fragment()
         {
-            let head = fragment_head(peer.next_header(), piece.cut, piece.fragment);
-            if peer.send_sealed(&head, &[retransmit.bytes(&piece)]).is_err() {
+            if peer.send_kept(retransmit, &piece).is_err() {
                 return;
             }
             peer.out.counters.retransmitted += u64::from(piece.is_repair);
@@ -274,6 +276,16 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
         let sent = self.out.send_list(self.session.address, |list| {
             list.push(head);
             list.extend_from_slice(parts);
+        });
+        self.on_sent(sent)
+    }
+
+    /// Sends a fragment of a kept frame.
+    fn send_kept(&mut self, retransmit: &RetransmitBuffer, piece: &OutgoingFragment) -> Result<(), Full<()>> {
+        let head = fragment_head(self.next_header(), piece.cut, piece.fragment);
+        let sent = self.out.send_list(self.session.address, |list| {
+            list.push(&head);
+            retransmit.gather(piece, list);
         });
         self.on_sent(sent)
     }

@@ -3,5 +3,6 @@
 mod flow;
 mod hostile;
 mod legacy;
+mod loans;
 pub(in crate::link) mod net;
 mod sessions;
