@@ -60,7 +60,10 @@ pub use self::{
     client::{Client, ClientError, ClientOptions, CommittedItem, CommittedRecord, Reader},
     client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome},
     engine::{Bookmark, ConfirmError, EngineState, PinnedView},
-    engine::{Engine, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError, TakeoverOptions},
+    engine::{
+        Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,
+        TakeoverOptions,
+    },
     machine::{MachineError, Replicated, StateMachine},
     security::{Credentials, SecurityError},
 };

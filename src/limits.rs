@@ -90,6 +90,10 @@ pub const ATTACHMENTS_MAX: usize = 1024;
 #[cfg(feature = "client")]
 pub(crate) const TAKEOVER_SUBMITS_SESSION: u64 = 0x7a6b_0001;
 
+/// The session of a takeover's owned streams. Its rings get their memory when they are used, too.
+#[cfg(feature = "client")]
+pub(crate) const TAKEOVER_OWNED_SESSION: u64 = 0x7a6b_0006;
+
 /// Memory of all rings of a node. A node with little memory uses less.
 pub const RING_MEMORY_BYTES_MAX: usize = 1 << 30;
 

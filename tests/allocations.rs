@@ -311,5 +311,10 @@ fn submits_through_a_takeover_allocate_nothing() {
     let stamps = (0..5000).map(|at| takeover.submit(ShardId(at % 2), epoch, &[7; 500]).unwrap());
     let fate = takeover.wait(stamps.max().unwrap(), PATIENCE);
     assert_eq!((COUNTED.get() - before, fate), (0, SubmitFate::Safe));
+    let mut owned = takeover.own_stream(ShardId(1)).unwrap();
+    let before = COUNTED.get();
+    let stamps = (0..5000).map(|_| owned.submit(epoch, &[7; 500]).unwrap());
+    let fate = takeover.wait(stamps.max().unwrap(), PATIENCE);
+    assert_eq!((COUNTED.get() - before, fate), (0, SubmitFate::Safe));
     takeover.stop(PATIENCE).unwrap();
 }

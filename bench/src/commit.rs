@@ -52,6 +52,9 @@ pub(crate) struct Arguments {
     /// process has an embedded node and an engine, and each shard is a stream
     #[arg(long, conflicts_with_all = ["rate", "rings", "capacity_mib"])]
     takeover: bool,
+    /// Each thread of the engine owns its stream. Needs a shard for each client
+    #[arg(long, requires = "takeover")]
+    owned: bool,
     /// Output as JSON
     #[arg(long)]
     json: bool,
@@ -90,7 +93,8 @@ fn run_load(arguments: &Arguments, cluster: &mut Cluster, interrupt: &Interrupt)
     let shape = LoadShape { bytes, clients, outstanding, rate, shards: 0..arguments.cluster.shards };
     let duration = Duration::from_secs(arguments.seconds);
     if arguments.takeover {
-        let load = TakeoverLoad::open(shape, cluster, &mut || interrupt.check())?;
+        let mut load = TakeoverLoad::open(shape, cluster, &mut || interrupt.check())?;
+        load.owns_streams = arguments.owned;
         load.run(duration, &mut || check(cluster, interrupt))
     } else if arguments.rings {
         RingLoad::open(&shape, cluster)?.run(duration, &mut || check(cluster, interrupt))
@@ -105,6 +109,10 @@ fn check(cluster: &mut Cluster, interrupt: &Interrupt) -> Result<(), CommandErro
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
+    let (clients, shards) = (arguments.clients, arguments.cluster.shards);
+    if arguments.owned && clients > shards {
+        return Err(CommandError(format!("{clients} clients cannot own {shards} streams; give --shards {clients}")));
+    }
     let interrupt = Interrupt::listen()?;
     let within = arguments.cluster.dir.clone().unwrap_or_else(std::env::temp_dir);
     let nodes = arguments.cluster.nodes as usize;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use plimsoll::client::Client;
 use plimsoll::client::ring::{AttachOptions, Attachment, EngineStream};
-use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
+use plimsoll::engine::{Engine, SafeRecord, SubmitFate, SubmitRefusal, Takeover};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::{Config, Node};
 use plimsoll::raft::Role;
-use plimsoll::types::{Acks, Epoch, NodeId, ShardId, Timestamp};
+use plimsoll::types::{Acks, Epoch, NodeId, ShardId, Stamp, Timestamp};
 use serde_json::json;
 
 /// The streams of the three engines.
@@ -84,11 +84,19 @@ impl EngineNode {
 
     /// Submits records and waits until they are safe. Returns the time of the submits alone.
     fn submit(&self, count: u32, record: &[u8]) -> Result<Duration, CommandError> {
+        self.time_submits(count, |epoch| self.takeover.submit(ShardId(0), epoch, record))
+    }
+
+    fn time_submits(
+        &self,
+        count: u32,
+        mut submit: impl FnMut(Epoch) -> Result<Stamp, SubmitRefusal>,
+    ) -> Result<Duration, CommandError> {
         let epoch = self.takeover.wait_until_leading(PATIENCE).ok_or_else(|| too_slow("an engine to lead"))?;
         let began = Instant::now();
         let mut last = Default::default();
         for _ in 0..count {
-            last = self.takeover.submit(ShardId(0), epoch, record).map_err(CommandError::new)?;
+            last = submit(epoch).map_err(CommandError::new)?;
         }
         let took = began.elapsed();
         if self.takeover.wait(last, PATIENCE) == SubmitFate::Safe { Ok(took) } else { Err(too_slow("a safe record")) }
@@ -103,19 +111,20 @@ impl Drop for EngineNode {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    let [ring_ns, takeover_ns] = measure_submits(arguments, &interrupt)?.map(|time| time.as_secs_f64() * 1e9);
+    let [ring_ns, takeover_ns, owned_ns] = measure_submits(arguments, &interrupt)?.map(|time| time.as_secs_f64() * 1e9);
     let [commit_ms, lead_ms, lead_max_ms] =
         measure_elections(arguments, &interrupt)?.map(|time| time.as_secs_f64() * 1e3);
     if arguments.json {
         let report = json!({
             "bytes": arguments.bytes,
-            "submit_ns": { "ring": ring_ns, "takeover": takeover_ns },
+            "submit_ns": { "ring": ring_ns, "takeover": takeover_ns, "owned": owned_ns },
             "election_to_lead_ms": { "p50": lead_ms, "max": lead_max_ms },
             "commit_ms": commit_ms,
         });
         print_line(&report.to_string());
     } else {
         print_line(&format!("submit and its outcome, median: ring {ring_ns:.0} ns, takeover {takeover_ns:.0} ns"));
+        print_line(&format!("submit to an owned stream, median: {owned_ns:.0} ns"));
         print_line(&format!("election to lead: median {lead_ms:.1} ms, at most {lead_max_ms:.1} ms"));
         print_line(&format!("one safe record, median: {commit_ms:.2} ms"));
     }
@@ -135,19 +144,22 @@ fn tune(config: &mut Config) {
     relax_timeouts(config);
 }
 
-/// Returns the median time of a submit and the processing of its outcome: with a ring, and with a takeover.
-fn measure_submits(arguments: &Arguments, interrupt: &Interrupt) -> Result<[Duration; 2], CommandError> {
-    let cluster = cluster(1, 2)?;
-    let engine = EngineNode::start(cluster.config(NodeId(1)), 1)?;
-    let mut ring = engine.attach(ShardId(1))?;
+/// Returns the median time that a submit and its outcome take from the submitting thread: with a ring, with a takeover,
+/// and with an owned stream.
+fn measure_submits(arguments: &Arguments, interrupt: &Interrupt) -> Result<[Duration; 3], CommandError> {
+    let cluster = cluster(1, 3)?;
+    let engine = EngineNode::start(cluster.config(NodeId(1)), 2)?;
+    let mut owned = engine.takeover.own_stream(ShardId(1)).map_err(CommandError::new)?;
+    let mut ring = engine.attach(ShardId(2))?;
+    let mut with_owned = Vec::new();
     let record = vec![7; arguments.bytes as usize];
     let mut with_ring = Vec::new();
     let mut with_takeover = Vec::new();
     for _ in 0..arguments.batches {
         interrupt.check()?;
         with_takeover.push(engine.submit(BATCH, &record)? / BATCH);
+        with_owned.push(engine.time_submits(BATCH, |epoch| owned.submit(epoch, &record))? / BATCH);
         let began = Instant::now();
-        // The takeover also processes the last batch's outcomes in its first submit.
         ring.poll(|_| {});
         for _ in 0..BATCH {
             ring.submit(&record, Timestamp(0), Epoch(0), Acks::Quorum).map_err(CommandError::new)?;
@@ -157,7 +169,7 @@ fn measure_submits(arguments: &Arguments, interrupt: &Interrupt) -> Result<[Dura
             return Err(too_slow("a commit"));
         }
     }
-    Ok([median(&mut with_ring), median(&mut with_takeover)])
+    Ok([median(&mut with_ring), median(&mut with_takeover), median(&mut with_owned)])
 }
 
 /// Returns the median time until a record is safe, and the median and the longest time from an election to the lead.

@@ -55,6 +55,8 @@ pub(crate) struct TakeoverLoad {
     engine: EmbeddedEngine,
     epoch: Epoch,
     shape: LoadShape,
+    /// Whether each thread owns its stream.
+    pub(crate) owns_streams: bool,
 }
 
 /// The time in which the threads count their latencies, and the signal to end.
@@ -116,7 +118,7 @@ impl TakeoverLoad {
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
             if let Some(epoch) = engine.takeover.wait_until_leading(CHECK_PERIOD) {
-                return Ok(TakeoverLoad { engine, epoch, shape });
+                return Ok(TakeoverLoad { engine, epoch, shape, owns_streams: false });
             }
             engine.check()?;
             check()?;
@@ -146,13 +148,18 @@ impl TakeoverLoad {
     fn submit(&self, stream: ShardId, phases: &LoadPhases) -> Result<Histogram<u64>, CommandError> {
         let takeover = &self.engine.takeover;
         let payload = payload(self.shape.bytes as usize);
+        let owned = self.owns_streams.then(|| takeover.own_stream(stream));
+        let mut owned = owned.transpose().map_err(CommandError::new)?;
         let mut latencies = histogram();
         let mut in_flight = VecDeque::new();
         while !phases.has_ended.load(Ordering::Relaxed) {
             while in_flight.len() < self.shape.outstanding as usize {
                 let submitted_at = Instant::now();
-                let stamp = takeover.submit(stream, self.epoch, &payload).map_err(CommandError::new)?;
-                in_flight.push_back((stamp, submitted_at));
+                let submitted = match &mut owned {
+                    Some(owned) => owned.submit(self.epoch, &payload),
+                    None => takeover.submit(stream, self.epoch, &payload),
+                };
+                in_flight.push_back((submitted.map_err(CommandError::new)?, submitted_at));
             }
             let Some((stamp, submitted_at)) = in_flight.pop_front() else { break };
             let fate = takeover.wait(stamp, PATIENCE);

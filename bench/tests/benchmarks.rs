@@ -66,10 +66,12 @@ fn bench_commit_measures_a_takeover() {
     let _turn = turn();
     let within = TempDir::new("bench-takeover");
     let directory = within.0.display().to_string();
-    let shape = ["commit", "--takeover", "--shards", "3", "--clients", "4", "--outstanding", "2"];
-    let result = run(&[&shape[..], &["--json", "--seconds", "1", "--dir", &directory]].concat());
-    assert_figures(&result["commit_us"]);
-    assert!(result["ops_per_s"].as_f64().unwrap() > 10.0, "{result}");
+    let shape = ["commit", "--takeover", "--shards", "3", "--outstanding", "2", "--json", "--seconds", "1"];
+    for clients in [&["--clients", "4"][..], &["--clients", "3", "--owned"]] {
+        let result = run(&[&shape[..], clients, &["--dir", &directory]].concat());
+        assert_figures(&result["commit_us"]);
+        assert!(result["ops_per_s"].as_f64().unwrap() > 10.0, "{result}");
+    }
 }
 
 #[test]
@@ -334,7 +336,12 @@ fn report_has_hardware_floors_and_quantiles_but_no_address() {
 fn takeover_reports_submits_and_elections() {
     let _turn = turn();
     let report = run(&["takeover", "--batches", "10", "--elections", "2", "--json"]);
-    for figure in [&report["submit_ns"]["ring"], &report["submit_ns"]["takeover"], &report["commit_ms"]] {
+    for figure in [
+        &report["submit_ns"]["ring"],
+        &report["submit_ns"]["takeover"],
+        &report["submit_ns"]["owned"],
+        &report["commit_ms"],
+    ] {
         assert!(figure.as_f64().unwrap() > 0.0, "{report}");
     }
     assert!(report["election_to_lead_ms"]["max"].as_f64().unwrap() > 0.0, "{report}");

@@ -76,13 +76,21 @@ class Bank : public plimsoll::Engine {
     Tables tables_;
 };
 
+// Submits the digits, padded to `bytes`. Writes them into the stream's ring, unless the record is too long for that.
+std::optional<plimsoll_stamp> submit(plimsoll::OwnedStream &stream, uint32_t epoch, const std::string &digits, size_t bytes) {
+    const size_t len = std::max(digits.size(), bytes);
+    if (len > stream.len_max()) return stream.submit(epoch, digits + std::string(len - digits.size(), ' '));
+    char *room = stream.reserve(epoch, len);
+    if (room == nullptr) return std::nullopt;
+    std::fill(std::copy(digits.begin(), digits.end(), room), room + len, ' ');
+    return stream.publish(len);
+}
+
 // Runs the next transactions, and waits until they are applied or dead.
-void run_batch(plimsoll::Takeover &takeover, uint32_t epoch, uint64_t first, uint64_t last, size_t bytes) {
+void run_batch(plimsoll::Takeover &takeover, plimsoll::OwnedStream &stream, uint32_t epoch, uint64_t first, uint64_t last, size_t bytes) {
     std::optional<plimsoll_stamp> submitted;
     for (uint64_t number = first; number <= last; number++) {
-        std::string record = std::to_string(number);
-        record.resize(std::max(record.size(), bytes), ' ');
-        const auto stamp = takeover.submit(0, epoch, record);
+        const auto stamp = submit(stream, epoch, std::to_string(number), bytes);
         if (!stamp) break;
         submitted = stamp;
     }
@@ -99,11 +107,12 @@ bool continues(const plimsoll::Takeover &takeover) {
 
 // Runs transactions while this engine leads, until the tables have all of them.
 void run_transactions(plimsoll::Takeover &takeover, Bank &bank, uint64_t total, size_t bytes) {
+    plimsoll::OwnedStream stream = takeover.own_stream(0);
     while (bank.tables().transactions < total) {
         if (!continues(takeover)) return;
         if (const auto epoch = takeover.wait_until_leading(10ms)) {
             const uint64_t applied = bank.tables().transactions;
-            run_batch(takeover, *epoch, applied + 1, std::min(total, applied + 100), bytes);
+            run_batch(takeover, stream, *epoch, applied + 1, std::min(total, applied + 100), bytes);
         }
     }
     std::string balances;

@@ -48,7 +48,8 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
     let mut workers = Vec::new();
     for index in 0..settings.workers {
         let load = worker_load(settings, id.0, incarnation, index)?;
-        let worker = Worker::new(ShardId(index), load, Arc::clone(&shared));
+        let stream = shared.takeover.own_stream(ShardId(index)).map_err(EngineError::new)?;
+        let worker = Worker::new(stream, load, Arc::clone(&shared));
         workers.push(spawn(&format!("worker-{index}"), move || worker.run())?);
     }
     serve_coordinator(&shared, &workers)?;

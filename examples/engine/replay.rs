@@ -23,15 +23,20 @@ pub(crate) struct ReplicaTables {
     history: BTreeMap<u64, (Stamp, HistoryRow)>,
 }
 
-/// Returns the record of a transaction.
-pub(crate) fn encode(id: u64, row: &HistoryRow, writes: &[(BalanceKey, i64)]) -> Vec<u8> {
-    let mut record = [&id.to_le_bytes()[..], row].concat();
+/// Returns the length of the record of a transaction with this number of writes.
+pub(crate) fn len_bytes(writes: usize) -> usize {
+    size_of::<u64>() + ROW_BYTES + writes * WRITE_BYTES
+}
+
+/// Passes the record of a transaction to `put`, field by field.
+pub(crate) fn encode(id: u64, row: &HistoryRow, writes: &[(BalanceKey, i64)], mut put: impl FnMut(&[u8])) {
+    put(&id.to_le_bytes());
+    put(row);
     for (BalanceKey { table, account }, balance) in writes {
-        record.extend(table.to_le_bytes());
-        record.extend(account.to_le_bytes());
-        record.extend(balance.to_le_bytes());
+        put(&table.to_le_bytes());
+        put(&account.to_le_bytes());
+        put(&balance.to_le_bytes());
     }
-    record
 }
 
 impl ReplicaTables {

@@ -27,10 +27,17 @@ impl Balances for ConstantBalances {
     fn put(&mut self, _: BalanceKey, _: i64) {}
 }
 
+fn record_with(balance: i64) -> Vec<u8> {
+    let mut record = Vec::new();
+    replay::encode(7, &[3; ROW_BYTES], &[(ACCOUNT, balance)], |field| record.extend(field));
+    assert_eq!(record.len(), replay::len_bytes(1));
+    record
+}
+
 #[test]
 fn tables_survive_a_dump() {
     let mut tables = ReplicaTables::new(2);
-    tables.apply(STAMP, &replay::encode(7, &[3; ROW_BYTES], &[(ACCOUNT, -90)])).unwrap();
+    tables.apply(STAMP, &record_with(-90)).unwrap();
     assert_eq!(tables.savings, [INITIAL_BALANCE, -90]);
     assert_eq!(ReplicaTables::load(&tables.dump(), 2).unwrap().dump(), tables.dump());
     assert!(ReplicaTables::load(&tables.dump(), 1).is_none() && ReplicaTables::load("", 2).is_none());
@@ -38,7 +45,7 @@ fn tables_survive_a_dump() {
 
 #[test]
 fn invalid_and_repeated_records_are_rejected() {
-    let record = replay::encode(7, &[3; ROW_BYTES], &[(ACCOUNT, 5)]);
+    let record = record_with(5);
     for len_bytes in (0..record.len()).filter(|len_bytes| *len_bytes != 8 + ROW_BYTES) {
         assert!(ReplicaTables::new(2).apply(STAMP, &record[..len_bytes]).is_err(), "{len_bytes} bytes");
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use plimsoll::{ShardId, Stamp, SubmitFate, SubmitRefusal};
+use plimsoll::{OwnedStream, Stamp, SubmitFate, SubmitRefusal};
 
 use crate::bank::{Operation, Random, encode_row};
 use crate::common::{EngineError, lock};
@@ -43,7 +43,7 @@ struct PendingReply {
 }
 
 pub(crate) struct Worker {
-    stream: ShardId,
+    stream: OwnedStream,
     load: WorkerLoad,
     shared: Arc<SharedState>,
     /// The worker's tenure, until the takeover refuses one of its transactions.
@@ -53,7 +53,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(stream: ShardId, load: WorkerLoad, shared: Arc<SharedState>) -> Worker {
+    pub(crate) fn new(stream: OwnedStream, load: WorkerLoad, shared: Arc<SharedState>) -> Worker {
         Worker { stream, load, shared, tenure: None, next_due: Instant::now(), waiting: VecDeque::new() }
     }
 
@@ -105,12 +105,18 @@ impl Worker {
         Ok(())
     }
 
-    fn execute(&self, id: u64, operation: &Operation, tenure: &Tenure) -> Result<Stamp, SubmitRefusal> {
+    fn execute(&mut self, id: u64, operation: &Operation, tenure: &Tenure) -> Result<Stamp, SubmitRefusal> {
         loop {
             let mut attempt = OccTransaction::new(&tenure.tables);
             let row = encode_row(operation, &operation.execute(&mut attempt));
             let committed = attempt.commit(|writes| {
-                self.shared.takeover.submit(self.stream, tenure.epoch, &replay::encode(id, &row, writes))
+                let mut room = self.stream.reserve(tenure.epoch, replay::len_bytes(writes.len()))?;
+                let mut at = 0;
+                replay::encode(id, &row, writes, |field| {
+                    room.write(at, field);
+                    at += field.len();
+                });
+                room.publish()
             });
             if let Some(submitted) = committed {
                 return submitted;

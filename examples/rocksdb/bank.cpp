@@ -80,6 +80,10 @@ class SyncedDb {
 plimsoll_stamp applied(ReplicatedDb &db) { return db.takeover().applied(); }
 plimsoll_stamp applied(SyncedDb & /*db*/) { return {}; }
 
+/// Returns the stream for a thread that has it alone.
+plimsoll::OwnedStream own(ReplicatedDb &db, uint32_t stream) { return db.takeover().own_stream(stream); }
+uint32_t own(SyncedDb & /*db*/, uint32_t stream) { return stream; }
+
 void stop(ReplicatedDb &db) { db.takeover().stop(); }
 void stop(SyncedDb & /*db*/) {}
 
@@ -178,7 +182,13 @@ class Bank {
         commits_ = 0;
         began_ = Clock::now();
         for (uint64_t thread = 0; thread < settings_.threads; thread++) {
-            workers_.emplace_back(&Bank::work, this, static_cast<uint32_t>(thread % settings_.streams));
+            // If there are more threads than streams, they share the last stream.
+            const auto stream = static_cast<uint32_t>(std::min(thread, settings_.streams - 1));
+            if (settings_.threads > settings_.streams && stream == settings_.streams - 1) {
+                workers_.emplace_back([this, stream] { work(stream); });
+            } else {
+                workers_.emplace_back([this, owned = own(db_, stream)]() mutable { work(owned); });
+            }
         }
         reader_ = std::thread(&Bank::check_answers, this);
     }
@@ -212,7 +222,8 @@ class Bank {
         std::cout << std::endl;
     }
 
-    void work(uint32_t stream) try {
+    template <typename Stream>
+    void work(Stream &stream) try {
         std::mt19937_64 random(std::random_device{}());
         while (is_open_) {
             const std::optional<uint32_t> epoch = db_.begin(std::chrono::milliseconds(100));
@@ -246,7 +257,8 @@ class Bank {
     }
 
     /// Moves at most `wanted` between two accounts, and writes a receipt.
-    plimsoll_fate transfer(uint32_t stream, uint32_t epoch, const std::string &id, uint64_t from, uint64_t to, int64_t wanted) {
+    template <typename Stream>
+    plimsoll_fate transfer(Stream &stream, uint32_t epoch, const std::string &id, uint64_t from, uint64_t to, int64_t wanted) {
         const std::scoped_lock lock(locks_[from], locks_[to]);
         const int64_t available = balance_of(from);
         const int64_t amount = std::min(wanted, available);

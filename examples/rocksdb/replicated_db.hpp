@@ -71,6 +71,12 @@ class ReplicatedDb : private plimsoll::Engine {
         return stamp ? takeover_.wait(*stamp) : PLIMSOLL_FATE_DEAD;
     }
 
+    /// Commits through a stream that the calling thread owns.
+    plimsoll_fate commit(plimsoll::OwnedStream &stream, uint32_t epoch, const rocksdb::WriteBatch &batch) {
+        const std::optional<plimsoll_stamp> stamp = stream.submit(epoch, batch.Data());
+        return stamp ? takeover_.wait(*stamp) : PLIMSOLL_FATE_DEAD;
+    }
+
     plimsoll::Takeover &takeover() { return takeover_; }
 
   private:

@@ -192,6 +192,65 @@ inline plimsoll_takeover_timeouts takeover_timeouts() {
     return timeouts;
 }
 
+/// The only way to submit to a stream, for one thread at a time. `Takeover::own_stream` creates it. The destructor gives the
+/// stream back; its published records still commit.
+class OwnedStream {
+  public:
+    /// Reserves room for a record of at most `len` bytes. Write the record there, then call `publish`. Returns null if the
+    /// engine does not lead in `epoch`. Waits while the ring is full. Gives up an earlier room that was not published.
+    char *reserve(uint32_t epoch, size_t len) {
+        uint8_t *room = nullptr;
+        const plimsoll_status status = plimsoll_owned_reserve(get(), epoch, len, true, &room);
+        if (status != PLIMSOLL_NOT_LEADER) check(status);
+        return reinterpret_cast<char *>(room);
+    }
+
+    /// Reserves room without waiting. Returns PLIMSOLL_OK, PLIMSOLL_BUSY or PLIMSOLL_NOT_LEADER.
+    plimsoll_status try_reserve(uint32_t epoch, size_t len, char *&room) {
+        uint8_t *reserved = nullptr;
+        const plimsoll_status status = plimsoll_owned_reserve(get(), epoch, len, false, &reserved);
+        if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
+        room = reinterpret_cast<char *>(reserved);
+        return status;
+    }
+
+    /// Submits the first `len` bytes of the room, and returns their stamp. Returns nothing if the engine does not lead in the
+    /// room's epoch any more.
+    std::optional<plimsoll_stamp> publish(size_t len) {
+        plimsoll_stamp stamp{};
+        const plimsoll_status status = plimsoll_owned_publish(get(), len, &stamp);
+        if (status == PLIMSOLL_NOT_LEADER) return std::nullopt;
+        check(status);
+        return stamp;
+    }
+
+    /// Copies and submits a record, also one beyond `len_max`, as `Takeover::submit` does.
+    std::optional<plimsoll_stamp> submit(uint32_t epoch, std::string_view record) {
+        const auto *bytes = reinterpret_cast<const uint8_t *>(record.data());
+        plimsoll_stamp stamp{};
+        const plimsoll_status status = plimsoll_owned_submit(get(), epoch, bytes, record.size(), true, &stamp);
+        if (status == PLIMSOLL_NOT_LEADER) return std::nullopt;
+        check(status);
+        return stamp;
+    }
+
+    /// Returns the length of the longest record that `reserve` accepts.
+    size_t len_max() const {
+        size_t len = 0;
+        check(plimsoll_owned_len_max(get(), &len));
+        return len;
+    }
+
+    plimsoll_owned_stream *get() const { return stream_.get(); }
+
+  private:
+    friend class Takeover;
+
+    explicit OwnedStream(plimsoll_owned_stream *stream) : stream_(stream, plimsoll_owned_close) {}
+
+    std::unique_ptr<plimsoll_owned_stream, plimsoll_status (*)(plimsoll_owned_stream *)> stream_;
+};
+
 /// Replicates an engine, and decides when it leads. Any number of threads may use it at once. The destructor stops it:
 /// destroy it before its engine and its node.
 class Takeover {
@@ -248,6 +307,13 @@ class Takeover {
         const plimsoll_status status = plimsoll_takeover_try_submit(get(), stream, epoch, converted, parts.size(), &stamp);
         if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
         return status;
+    }
+
+    /// Gives the caller a stream for itself. Other submits to the stream throw while the result lives.
+    OwnedStream own_stream(uint32_t stream) {
+        plimsoll_owned_stream *owned = nullptr;
+        check(plimsoll_takeover_own_stream(get(), stream, &owned));
+        return OwnedStream(owned);
     }
 
     /// Returns whether a submitted record is safe, dead or still pending.

@@ -23,7 +23,7 @@ use crate::watermark::replay::ReplayQueue;
 const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The state that an applier shares with the rest of its takeover.
-pub(crate) struct TakeoverState<P> {
+pub(crate) struct TakeoverState<P: StreamPort> {
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) streams: StreamSet<P>,
     /// Counts the applier's steps: each record, and each turn of its loop. Only the applier writes it.
@@ -38,7 +38,7 @@ pub(crate) enum DueSave {
     Blocking,
 }
 
-impl<P> TakeoverState<P> {
+impl<P: StreamPort> TakeoverState<P> {
     pub(crate) fn new(streams: StreamSet<P>) -> TakeoverState<P> {
         TakeoverState { ledger: Mutex::default(), streams, steps: CachePadded::default() }
     }

@@ -1,11 +1,13 @@
-//! The uncommitted entries of the streams that share a port, and their resubmission.
+//! The entries of the streams that share a port, and their resubmission. A committed entry stays until the applier
+//! takes it, or until its room is needed.
 //!
 //! After a rejection, the leader rejects all later records of that stream until it gets the missing record again. The
 //! buffer therefore waits for all outcomes, and then sends everything that is left, in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::types::{Epoch, ShardId, Stamp, Timestamp};
+use super::owned::OwnedRing;
+use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 
 /// The maximum number of uncommitted entries of a buffer.
@@ -16,6 +18,9 @@ const UNSENT: u64 = u64::MAX;
 
 /// The way from a buffer to the node. The node gets the requests in order.
 pub(crate) trait StreamPort {
+    /// The ring of a stream that a thread owns.
+    type Ring: OwnedRing;
+
     /// Sends a record. An empty record means that the stream is idle up to `stamp`. Returns the number of the request,
     /// which ascends. `None`: there is no room or no node, and nothing was sent.
     fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64>;
@@ -25,6 +30,17 @@ pub(crate) trait StreamPort {
 
     /// Whether the node accepts nothing more through this port.
     fn has_ended(&self) -> bool;
+}
+
+/// An entry of this engine that the node has reported as committed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommittedEntry<'a> {
+    pub(crate) stream: ShardId,
+    pub(crate) stamp: Stamp,
+    /// The place in the log. For a record in parts, the place of the last part.
+    pub(crate) index: Index,
+    /// Empty for a notice.
+    pub(crate) record: &'a [u8],
 }
 
 /// A record, or a notice that a stream is idle.
@@ -39,6 +55,10 @@ struct BufferedEntry {
     request: u64,
     /// Whether the entry needs no resubmission. It stays until the entries of other streams before it are done.
     is_done: bool,
+    /// The place in the log. 0 unless the entry has committed.
+    index: Index,
+    /// Whether the entry is a notice that may have to wait for a record in the ring of an owned stream.
+    is_beside_ring: bool,
 }
 
 /// Entries in the order of their requests, and how far they were sent.
@@ -56,6 +76,8 @@ struct SendWindow {
     is_rejected: bool,
     /// Whether an entry may be lost. Nothing is sent any more.
     is_broken: bool,
+    /// The rejected notices of owned streams. They leave the window, because the records that they wait for must enter.
+    rejected_notices: BTreeMap<ShardId, Timestamp>,
 }
 
 /// The buffer of one port.
@@ -69,28 +91,65 @@ pub(crate) struct StreamBuffer<P> {
     bytes: Vec<u8>,
 }
 
+impl BufferedEntry {
+    #[inline]
+    fn new(stream: ShardId, timestamp: Timestamp, start: usize, len_bytes: usize) -> BufferedEntry {
+        let (request, index) = (UNSENT, Index::ZERO);
+        BufferedEntry { stream, timestamp, start, len_bytes, request, is_done: false, index, is_beside_ring: false }
+    }
+}
+
+/// Whether an outcome says that the entry is not in the log, and may be accepted later.
+pub(crate) fn may_resubmit(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Busy(_) | Outcome::LogFull | Outcome::NotLeader { .. })
+}
+
 impl SendWindow {
     fn on_outcome(&mut self, request: u64, outcome: Outcome) {
         if self.first_request.is_none_or(|first| request < first) {
             return;
         }
         self.outstanding -= 1;
-        let is_oldest = self.entries.front().is_some_and(|entry| entry.request == request);
-        let at = if is_oldest { 0 } else { self.entries.partition_point(|entry| entry.request < request) };
+        let at = self.find(request);
         let Some(entry) = self.entries.get_mut(at).filter(|entry| entry.request == request) else {
             self.is_broken = true;
             return;
         };
         match outcome {
-            Outcome::Committed { .. } => entry.is_done = true,
+            Outcome::Committed { id, .. } => (entry.is_done, entry.index) = (true, id.index),
             // A rejected notice leaves no gap, so later entries commit without it.
             Outcome::Behind { .. } if entry.len_bytes == 0 => entry.is_done = true,
-            Outcome::Busy(_) | Outcome::LogFull | Outcome::NotLeader { .. } => self.is_rejected = true,
-            _ => self.is_broken = true,
+            _ if !may_resubmit(outcome) => self.is_broken = true,
+            _ if entry.is_beside_ring => {
+                entry.is_done = true;
+                let promise = self.rejected_notices.entry(entry.stream).or_default();
+                *promise = entry.timestamp.max(*promise);
+            }
+            _ => self.is_rejected = true,
         }
-        while self.entries.pop_front_if(|entry| entry.is_done).is_some() {
+    }
+
+    /// Returns the position of the first entry with this request or a later one.
+    #[inline]
+    fn find(&self, request: u64) -> usize {
+        // Requests are consecutive, except after a resubmission.
+        let first = self.entries.front().map_or(0, |entry| entry.request);
+        let guess = request.saturating_sub(first) as usize;
+        let is_at = |at: usize| self.entries.get(at).is_some_and(|entry| entry.request == request);
+        if is_at(guess) && (guess == 0 || !is_at(guess - 1)) {
+            return guess;
+        }
+        self.entries.partition_point(|entry| entry.request < request)
+    }
+
+    /// Removes the first entries as long as they are done and `take` returns true. Returns whether it removed any.
+    #[inline]
+    fn remove_done(&mut self, mut take: impl FnMut(&BufferedEntry) -> bool) -> bool {
+        let before = self.entries.len();
+        while self.entries.pop_front_if(|entry| entry.is_done && take(entry)).is_some() {
             self.sent = self.sent.saturating_sub(1);
         }
+        self.entries.len() < before
     }
 
     fn is_held(&self) -> bool {
@@ -123,6 +182,30 @@ impl<P: StreamPort> StreamBuffer<P> {
         self.window = SendWindow { entries, ..SendWindow::default() };
         self.epoch = None;
         self.is_open = false;
+    }
+
+    /// Notes that a record of the tenure may be lost. Nothing is sent any more.
+    pub(crate) fn mark_broken(&mut self) {
+        self.window.is_broken = true;
+    }
+
+    /// The epoch of the tenure.
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
+        self.epoch
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.window.entries.is_empty()
+    }
+
+    /// Whether a record of the stream has not committed yet.
+    pub(crate) fn has_uncommitted(&self, stream: ShardId) -> bool {
+        self.window.entries.iter().any(|entry| entry.stream == stream && entry.len_bytes > 0 && !entry.is_done)
+    }
+
+    /// Whether a notice of an owned stream must be sent again.
+    pub(crate) fn has_rejected_notices(&self) -> bool {
+        !self.window.rejected_notices.is_empty()
     }
 
     /// Whether the buffer accepts records of this epoch.
@@ -163,8 +246,20 @@ impl<P: StreamPort> StreamBuffer<P> {
     /// longer than the whole buffer.
     #[inline]
     pub(crate) fn find_room(&mut self, len_bytes: usize) -> Option<usize> {
+        if self.has_backlog() {
+            return None;
+        }
+        self.find_free_room(len_bytes).or_else(|| {
+            // The applier reads these entries from the log.
+            self.window.remove_done(|_| true);
+            self.find_free_room(len_bytes)
+        })
+    }
+
+    #[inline]
+    fn find_free_room(&mut self, len_bytes: usize) -> Option<usize> {
         let entries = &self.window.entries;
-        if self.has_backlog() || entries.len() == ENTRIES_MAX {
+        if entries.len() == ENTRIES_MAX {
             return None;
         }
         let (Some(first), Some(last)) = (entries.front(), entries.back()) else {
@@ -188,9 +283,35 @@ impl<P: StreamPort> StreamBuffer<P> {
             self.bytes[offset + len_bytes..][..part.len()].copy_from_slice(part);
             len_bytes += part.len();
         }
-        let entry = BufferedEntry { stream, timestamp, start, len_bytes, request: UNSENT, is_done: false };
+        self.window.entries.push_back(BufferedEntry::new(stream, timestamp, start, len_bytes));
+        self.send_unsent();
+    }
+
+    /// Sends a notice for a stream whose records take the way of an owned ring.
+    pub(crate) fn push_beside_ring(&mut self, start: usize, stream: ShardId, promise: Timestamp) {
+        let entry = BufferedEntry { is_beside_ring: true, ..BufferedEntry::new(stream, promise, start, 0) };
         self.window.entries.push_back(entry);
         self.send_unsent();
+    }
+
+    /// Sends the rejected notice of an owned stream again, if there is such a notice and room for it.
+    pub(crate) fn resubmit_notice(&mut self, stream: ShardId) {
+        if let Some(&promise) = self.window.rejected_notices.get(&stream)
+            && let Some(start) = self.find_room(0)
+        {
+            self.window.rejected_notices.remove(&stream);
+            self.push_beside_ring(start, stream, promise);
+        }
+    }
+
+    /// Removes the first committed entries, as long as `take` returns true. Returns whether it removed any.
+    #[inline]
+    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(CommittedEntry<'_>) -> bool) -> bool {
+        let (Some(epoch), bytes) = (self.epoch, &self.bytes) else { return false };
+        self.window.remove_done(|&BufferedEntry { stream, timestamp, start, len_bytes, index, .. }| {
+            let record = &bytes[start % bytes.len()..][..len_bytes];
+            index == Index::ZERO || take(CommittedEntry { stream, stamp: Stamp::new(epoch, timestamp), index, record })
+        })
     }
 
     #[inline]

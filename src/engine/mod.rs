@@ -17,13 +17,15 @@
 //! - **Confirmed reads are linearizable.** After [`Takeover::confirm_read`], the tables hold every record that any
 //!   engine had applied or reported as safe before the call.
 
-// buffer.rs      uncommitted records, and their resubmission
-// streams/       the clock, the buffers of all streams, and the notices of idle streams
+// buffer.rs      submitted records, and their resubmission
+// owned.rs       the records in the ring of an owned stream
+// streams/       the clock, the buffers of all streams, the notices of idle streams, and the gates of owned streams
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // fetch.rs       fetching the leaderships from nodes of an earlier release
 // reads.rs       confirmed reads
 // applier.rs     the order of the callbacks, and the time for a checkpoint
+// shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
 // ledger.rs      the state that these parts share, and the fate of each record
 // shell/         rings, threads, files and the clock
@@ -37,9 +39,11 @@ pub(crate) mod fetch;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
+pub(crate) mod owned;
 pub(crate) mod reads;
 #[cfg(feature = "client")]
 mod shell;
+pub(crate) mod shortcut;
 pub(crate) mod streams;
 pub(crate) mod turns;
 
@@ -50,7 +54,7 @@ use std::path::Path;
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
-pub use self::shell::{ConfirmError, Takeover, TakeoverError, TakeoverOptions};
+pub use self::shell::{ConfirmError, OwnedStream, RecordRoom, Takeover, TakeoverError, TakeoverOptions};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
@@ -234,4 +238,10 @@ pub enum SubmitRefusal {
     /// The engine has no such stream.
     #[error("stream {stream} does not exist; the engine has {streams}, counted from 0")]
     NoStream { stream: ShardId, streams: u32 },
+    /// A thread owns the stream: see [`Takeover::own_stream`].
+    #[error("stream {stream} has an owner; submit through the owner's handle, or use another stream")]
+    Owned { stream: ShardId },
+    /// The record does not fit the ring of an owned stream.
+    #[error("the record has {len_bytes} bytes, but at most {max} can be written in place; pass it to `submit`")]
+    ExceedsRing { len_bytes: usize, max: usize },
 }

@@ -22,6 +22,7 @@ mod last_error;
 mod log;
 mod mako;
 mod node;
+mod owned_stream;
 mod poll;
 mod reader;
 mod replica;
@@ -56,6 +57,10 @@ pub use self::mako::{
 pub use self::node::{
     NodeHandle, plimsoll_node_close, plimsoll_node_import, plimsoll_node_open, plimsoll_node_open_text,
     plimsoll_node_reload, plimsoll_node_reload_text, plimsoll_node_vector, plimsoll_node_watermark,
+};
+pub use self::owned_stream::{
+    OwnedStreamHandle, plimsoll_owned_close, plimsoll_owned_len_max, plimsoll_owned_publish, plimsoll_owned_reserve,
+    plimsoll_owned_submit, plimsoll_takeover_own_stream,
 };
 pub use self::poll::{plimsoll_follow, plimsoll_poll};
 pub use self::reader::{ReaderHandle, plimsoll_reader_close, plimsoll_reader_next, plimsoll_reader_open};

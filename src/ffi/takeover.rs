@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An engine's takeover. It replicates the engine's records, applies them at every node, saves checkpoints, and brings
 /// all leaderships to one engine that has caught up. Any number of threads may use it at once, also while they end.
 pub struct TakeoverHandle {
-    takeover: Takeover,
+    pub(super) takeover: Takeover,
     has_checkpoints: bool,
     generation: ForkGeneration,
 }
@@ -87,10 +87,12 @@ impl From<SubmitRefusal> for CallError {
         match error {
             SubmitRefusal::NotLeading => NOT_LEADING,
             SubmitRefusal::Busy => CallError::with_static(Status::Busy, "the stream's buffer is full; retry"),
-            SubmitRefusal::Size { .. } | SubmitRefusal::ExceedsLog { .. } => {
+            SubmitRefusal::Size { .. } | SubmitRefusal::ExceedsLog { .. } | SubmitRefusal::ExceedsRing { .. } => {
                 CallError::with_message(Status::Size, &error)
             }
-            SubmitRefusal::NoStream { .. } => CallError::with_message(Status::BadArgument, &error),
+            SubmitRefusal::NoStream { .. } | SubmitRefusal::Owned { .. } => {
+                CallError::with_message(Status::BadArgument, &error)
+            }
         }
     }
 }

@@ -291,6 +291,19 @@ impl Clients {
         !self.dirty.is_empty()
     }
 
+    /// The number of clients with queued replies.
+    pub(super) fn count_answered(&self) -> usize {
+        self.dirty.len()
+    }
+
+    /// Moves the first `count` clients with queued replies after the other clients.
+    #[inline]
+    pub(super) fn answer_last(&mut self, count: usize) {
+        if (1..self.dirty.len()).contains(&count) {
+            self.dirty.rotate_left(count);
+        }
+    }
+
     /// Sends each client its queued replies.
     #[inline]
     pub(super) fn send(&mut self, transport: &mut impl ClientTransport) {

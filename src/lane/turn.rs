@@ -282,7 +282,10 @@ impl<P: Platform> Lane<P> {
     fn answer(&mut self) -> usize {
         let Lane { shards, context: cx, link, client_transport, clock, .. } = self;
         streams::update(shards, cx);
+        let notified = cx.clients.count_answered();
         let answered = apply(shards, cx);
+        // A thread that the watermark wakes looks for the outcomes in other rings.
+        cx.clients.answer_last(notified);
         Peers::pin(shards, cx, link);
         cx.latencies.end_apply(clock);
         cx.clients.send(client_transport);

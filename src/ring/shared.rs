@@ -9,7 +9,7 @@ use rustix::fs::{MemfdFlags, SealFlags};
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::{RingRegion, RingSizes};
-use crate::limits::TAKEOVER_SUBMITS_SESSION;
+use crate::limits::{TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
 use crate::os::fork;
 
 /// Creates and maps a region. The descriptor is for the other process.
@@ -46,15 +46,19 @@ pub(crate) fn open_for(session: u64, memory: &OwnedFd, sizes: RingSizes) -> io::
 
 /// Creates the region of an attachment within this process. Without a descriptor it takes all its memory at once.
 pub(crate) fn allocate_for(session: u64, sizes: RingSizes) -> RingRegion {
-    let mapped = (session == TAKEOVER_SUBMITS_SESSION).then(|| create_for(session, sizes).ok()).flatten();
+    let mapped = is_sparse(session).then(|| create_for(session, sizes).ok()).flatten();
     mapped.map_or_else(|| RingRegion::allocate(sizes), |(region, _)| region)
+}
+
+/// Whether the rings of a session get their memory only when they are used.
+fn is_sparse(session: u64) -> bool {
+    matches!(session, TAKEOVER_SUBMITS_SESSION | TAKEOVER_OWNED_SESSION)
 }
 
 fn map(memory: impl AsFd, session: u64, sizes: RingSizes) -> io::Result<RingRegion> {
     let (len_bytes, access) = (RingRegion::bytes_for(sizes), ProtFlags::READ | ProtFlags::WRITE);
     // Populated, so that submits cause no page faults.
-    let flags =
-        MapFlags::SHARED | if session == TAKEOVER_SUBMITS_SESSION { MapFlags::empty() } else { MapFlags::POPULATE };
+    let flags = MapFlags::SHARED | if is_sparse(session) { MapFlags::empty() } else { MapFlags::POPULATE };
     let map = || {
         // SAFETY: a new mapping at an address that the kernel chooses affects no memory in use.
         let base = unsafe { rustix::mm::mmap(core::ptr::null_mut(), len_bytes, access, flags, memory, 0) }?;

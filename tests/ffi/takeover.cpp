@@ -314,6 +314,30 @@ void next_engine_loads_the_checkpoint_and_fails_with_its_reason(const char *conf
     CHECK(fails_with(PLIMSOLL_ENDED, "the table is full", [&] { journal.takeover.stop(); }));
 }
 
+void owner_writes_records_in_place(const plimsoll::Node &node) {
+    std::optional<plimsoll::OwnedStream> stream;
+    uint32_t epoch = 0;
+    {
+        Journal journal(node);
+        stream = journal.takeover.own_stream(1);
+        epoch = journal.lead();
+        CHECK(fails_with(PLIMSOLL_CONFIG, "has an owner", [&] { journal.takeover.own_stream(1); }));
+        CHECK(fails_with(PLIMSOLL_BAD_ARGUMENT, "has an owner", [&] { journal.takeover.submit(1, epoch, "x"); }));
+        CHECK(fails_with(PLIMSOLL_BAD_ARGUMENT, "no room", [&] { stream->publish(1); }));
+        CHECK(fails_with(PLIMSOLL_SIZE, "in place", [&] { stream->reserve(epoch, stream->len_max() + 1); }));
+        CHECK(stream->reserve(epoch, 4) != nullptr && fails_with(PLIMSOLL_SIZE, "1 to 4", [&] { stream->publish(5); }));
+        char *room = nullptr;
+        CHECK(stream->try_reserve(epoch + 1, 1, room) == PLIMSOLL_NOT_LEADER);
+        CHECK(stream->try_reserve(epoch, 100, room) == PLIMSOLL_OK && reinterpret_cast<uintptr_t>(room) % 64 == 0);
+        CHECK(stream->publish(std::string_view("placed").copy(room, 100)));
+        CHECK(journal.takeover.wait(stream->submit(epoch, "copied").value()) == PLIMSOLL_FATE_SAFE);
+        const std::string_view expected = "1:placed,1:copied,";
+        CHECK(journal.text().rfind(expected) == journal.text().size() - expected.size());
+        CHECK(stream->reserve(epoch, 1) != nullptr);
+    }
+    CHECK(!stream->publish(1) && stream->reserve(epoch, 1) == nullptr);
+}
+
 // Commits a record at this engine, and returns its epoch. Repeats, because a busy machine may cause elections.
 uint32_t commit_as_leader(Journal &journal, std::string_view record) {
     for (;;) {
@@ -361,6 +385,7 @@ int main(int argc, char **argv) try {
         CHECK(text == "1:joined,0:waits,1:first,0:last,1:pending,");
         next_engine_loads_the_checkpoint_and_fails_with_its_reason(argv[2], text);
         durable_engine_continues_and_pins_views(node);
+        owner_writes_records_in_place(node);
     }
     leadership_moves_on_request(argv + 3);
     return 0;

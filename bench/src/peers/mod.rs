@@ -75,7 +75,7 @@ enum SystemName {
     Plimsoll,
     /// Plimsoll with clients over rings in shared memory
     PlimsollRings,
-    /// Plimsoll's takeover, with a thread and a stream for each client
+    /// Plimsoll's takeover, with a thread for each client, which owns a stream
     Takeover,
     /// Plimsoll's takeover, with a thread for each client and one stream
     TakeoverShared,

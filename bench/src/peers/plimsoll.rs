@@ -30,7 +30,7 @@ pub(crate) fn measure(
     }
     match system {
         RINGS => command.arg("--rings"),
-        TAKEOVER => command.args(["--takeover", "--shards", &workload.clients.to_string()]),
+        TAKEOVER => command.args(["--takeover", "--owned", "--shards", &workload.clients.to_string()]),
         TAKEOVER_SHARED => command.arg("--takeover"),
         _ => &mut command,
     };

@@ -30,6 +30,7 @@ mod attach;
 pub(crate) mod group;
 mod outstanding;
 mod replica;
+pub(crate) mod retaining;
 mod stream;
 mod tail;
 #[cfg(test)]

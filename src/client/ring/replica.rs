@@ -76,6 +76,10 @@ pub struct Replica {
     history: u64,
     /// The request for the founding on the first ring.
     history_request: Option<RequestId>,
+    /// Whether the lanes report each move of their watermark.
+    follows_watermark: bool,
+    /// The last watermark that a lane has reported.
+    node_watermark: Stamp,
 }
 
 #[derive(Debug)]
@@ -85,6 +89,8 @@ struct ShardReader {
     resumes_at: Index,
     /// A record that did not fit into the stream's queue.
     deferred: Option<(ControlRecord, Box<[u8]>)>,
+    /// Whether no further read is sent, because the caller has the stream's entries.
+    is_paused: bool,
 }
 
 impl Replica {
@@ -123,6 +129,8 @@ impl Replica {
             watermark: Stamp::ZERO,
             history,
             history_request: None,
+            follows_watermark: false,
+            node_watermark: Stamp::ZERO,
         }
     }
 
@@ -213,15 +221,16 @@ impl Replica {
 
     /// Like [`Replica::poll`], for at most `max` records, which `replay` may keep.
     pub fn take(&mut self, max: usize, replay: impl FnMut(ShardId, Stamp, Box<[u8]>)) -> Result<usize, ReadError> {
-        self.poll_rings()?;
-        Ok(self.replay.take(max, replay))
+        self.push_received()?;
+        Ok(self.read_on().0.take(max, replay))
     }
 
-    /// Reads committed records into the replay queue, which the caller drains. Also returns the last entry of each
-    /// shard that the queue knows.
-    pub(crate) fn read(&mut self) -> Result<(&mut ReplayQueue, &[Index]), ReadError> {
-        self.poll_rings()?;
-        Ok((&mut self.replay, &self.read))
+    /// Requests the next records. Returns the replay queue, which the caller drains, and the last entry of each shard
+    /// that the queue knows.
+    pub(crate) fn read_on(&mut self) -> (&mut ReplayQueue, &[Index]) {
+        self.send_reads();
+        self.watermark = self.replay.epochs().replayable_watermark();
+        (&mut self.replay, &self.read)
     }
 
     /// Whether any attachment is known to have ended. Makes no system call.
@@ -243,6 +252,9 @@ impl Replica {
     pub(crate) fn receive(&mut self) {
         for (at, ring) in self.rings.iter_mut().enumerate() {
             ring.poll(|reply| {
+                if let Reply::Stream { status, .. } = reply {
+                    self.node_watermark = self.node_watermark.max(status.watermark);
+                }
                 let (Reply::Records { request, .. } | Reply::Outcome { request, .. }) = reply else { return };
                 if let Some(reader) = self.asked.remove(&(at, request)) {
                     self.readers[reader].tail.handle_reply(&reply);
@@ -262,15 +274,14 @@ impl Replica {
         }
     }
 
-    fn poll_rings(&mut self) -> Result<(), ReadError> {
+    /// Pushes the received entries into the replay queue.
+    pub(crate) fn push_received(&mut self) -> Result<(), ReadError> {
         self.receive();
         for &at in &self.due {
             let polled = self.readers[at].poll(&mut self.replay);
             self.read[at] = self.readers[at].resumes_at.previous();
             polled.inspect_err(|error| self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. }))?;
         }
-        self.send_reads();
-        self.watermark = self.replay.epochs().replayable_watermark();
         Ok(())
     }
 
@@ -285,7 +296,7 @@ impl Replica {
     fn send_read(&mut self, at: usize) -> bool {
         let lane = at % self.rings.len();
         let (ring, reader) = (&mut self.rings[lane], &mut self.readers[at]);
-        if ring.end_reason.is_none() && reader.deferred.is_none() && !reader.tail.has_items() {
+        if ring.end_reason.is_none() && !reader.is_paused && reader.deferred.is_none() && !reader.tail.has_items() {
             let _ = reader.tail.send_read(ring);
         }
         let Some(RequestId(request)) = reader.tail.pending_read() else { return false };
@@ -333,6 +344,7 @@ impl Replica {
             .rings
             .iter_mut()
             .try_for_each(|ring| if ring.reattach_if_ended()? { ring.require_history(self.history) } else { Ok(()) });
+        self.follows_watermark = false;
         // Even after an error, since the first ring may be new.
         self.signal.set_ring(self.rings.first());
         for (ring, is_reported) in self.rings.iter().zip(&mut self.are_ends_reported) {
@@ -359,9 +371,55 @@ impl Replica {
     }
 }
 
+/// Calls for a takeover that has the entries of its streams. Reader `n` reads shard `n`.
+impl Replica {
+    /// Lets each move of the watermark end a wait, or not. Returns the node's watermark while it does.
+    pub(crate) fn follow_watermark(&mut self, is_wanted: bool) -> Option<Stamp> {
+        let subscribe = if is_wanted { Attachment::subscribe } else { Attachment::subscribe_quietly };
+        let mut lanes = self.rings.iter_mut().zip(&self.readers);
+        // If a ring is full, the next call retries.
+        if is_wanted != self.follows_watermark
+            && lanes.all(|(ring, reader)| subscribe(ring.for_shard(reader.shard())).is_ok())
+        {
+            self.follows_watermark = is_wanted;
+        }
+        (is_wanted && self.follows_watermark).then_some(self.node_watermark)
+    }
+
+    pub(crate) fn replay_mut(&mut self) -> &mut ReplayQueue {
+        &mut self.replay
+    }
+
+    /// Returns the first entry of a shard that the replay queue does not know, and whether none of it was received.
+    #[inline]
+    pub(crate) fn next_entry(&self, shard: ShardId) -> (Index, bool) {
+        let ShardReader { tail, resumes_at, deferred, .. } = &self.readers[shard.0 as usize];
+        (*resumes_at, deferred.is_none() && !tail.has_items() && tail.cursor.position() == *resumes_at)
+    }
+
+    /// Skips the next entry of a shard. Ignores the reply to a read that was sent before.
+    #[inline]
+    pub(crate) fn skip_entry(&mut self, shard: ShardId) {
+        let at = shard.0 as usize;
+        let reader = &mut self.readers[at];
+        self.read[at] = reader.resumes_at;
+        reader.resumes_at = reader.resumes_at.next();
+        if let Some(RequestId(request)) = reader.tail.skip_to(reader.resumes_at) {
+            self.asked.remove(&(at % self.rings.len(), request));
+            self.due.push(at);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn set_paused(&mut self, shard: ShardId, is_paused: bool) {
+        self.readers[shard.0 as usize].is_paused = is_paused;
+    }
+}
+
 impl ShardReader {
     fn new(ring: &Attachment, shard: ShardId, from: Index) -> ShardReader {
-        ShardReader { tail: TailReader::new(shard, from, ring.options.sizes), resumes_at: from, deferred: None }
+        let tail = TailReader::new(shard, from, ring.options.sizes);
+        ShardReader { tail, resumes_at: from, deferred: None, is_paused: false }
     }
 
     fn shard(&self) -> ShardId {
@@ -371,7 +429,7 @@ impl ShardReader {
     /// Pushes the received entries into the queue, as far as it has room.
     fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), ReadError> {
         let shard = self.shard();
-        let ShardReader { tail, resumes_at, deferred } = self;
+        let ShardReader { tail, resumes_at, deferred, .. } = self;
         if let Some((control, payload)) = deferred.take() {
             if replay.push(shard, &control, &payload).is_err() {
                 *deferred = Some((control, payload));

@@ -50,6 +50,13 @@ impl TailReader {
         Ok(())
     }
 
+    /// Continues at `next`, with all received entries read. Returns the read whose reply is now ignored.
+    #[inline]
+    pub(super) fn skip_to(&mut self, next: Index) -> Option<RequestId> {
+        self.cursor.refill(&[], next);
+        self.pending_read.take()
+    }
+
     /// Handles a reply to one of its reads. Returns false for other replies.
     pub(super) fn handle_reply(&mut self, reply: &Reply<'_>) -> bool {
         let expected = self.pending_read.map(|RequestId(request)| request);

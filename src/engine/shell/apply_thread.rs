@@ -12,6 +12,7 @@ use crate::checkpoint::{Checkpoint, CheckpointWriter};
 use crate::client::ring::{ReadError, Replica};
 use crate::engine::applier::{Applier, DueSave};
 use crate::engine::ledger::{ApplierTask, Ledger, lock};
+use crate::engine::shortcut::Shortcut;
 use crate::engine::{Engine, PinnedView};
 use crate::logging::log_info;
 use crate::types::{Index, ShardId, Stamp, Time};
@@ -34,6 +35,7 @@ pub(super) struct ApplyThread<'a, E> {
     saving: SavingThread,
     replica: Replica,
     applier: Applier<E>,
+    shortcut: Shortcut,
     due: DueWakes<'a>,
     /// The history that the ledger knows.
     history: u64,
@@ -77,6 +79,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             saving: SavingThread::default(),
             replica,
             applier: Applier::new(engine, &shared.options.for_leadership()),
+            shortcut: Shortcut::new(IDLE_TIMEOUT),
             due: DueWakes::default(),
             history: 0,
             unreadable_since: None,
@@ -196,8 +199,12 @@ impl<E: Engine> ApplyThread<'_, E> {
         let observe = |ledger: &Ledger| (ledger.applied.map(|applied| applied.epoch), ledger.reads.confirmed());
         self.note_history();
         let (epoch, confirmed) = observe(&lock(&shared.state.ledger));
-        match self.replica.read() {
-            Ok((replay, read)) => self.applier.apply(replay, read, &shared.state)?,
+        match self.replica.push_received() {
+            Ok(()) => {
+                self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
+                let (replay, read) = self.replica.read_on();
+                self.applier.apply(replay, read, &shared.state)?;
+            }
             Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
             Err(error) => return Err(error.to_string()),
         }

@@ -3,7 +3,8 @@
 use core::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use super::{RingPort, SharedTakeover, TakeoverError};
+use super::rings::RingPort;
+use super::{SharedTakeover, TakeoverError};
 use crate::engine::streams::StreamSet;
 use crate::os::fork::{ForkGeneration, INHERITED};
 

@@ -8,7 +8,9 @@ mod confirm;
 mod fork_guard;
 mod leadership_thread;
 mod options;
+mod owned_stream;
 mod retries;
+mod rings;
 mod waiters;
 
 use core::fmt;
@@ -26,17 +28,18 @@ use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
 pub(crate) use self::options::NodeTarget;
 pub use self::options::TakeoverOptions;
+use self::owned_stream::SpareWriters;
+pub use self::owned_stream::{OwnedStream, RecordRoom};
+use self::rings::RingPort;
 use self::waiters::{DueWakes, FateWaiters};
 use super::applier::TakeoverState;
-use super::buffer::{ENTRIES_MAX, StreamPort};
 use super::ledger::{Ledger, lock};
 use super::streams::{CLAIM, StreamSet};
 use super::{Engine, SubmitFate, SubmitRefusal};
 use crate::client::ring::group::RingGroup;
-use crate::client::ring::{Attachment, Replica, ThreadWaker};
+use crate::client::ring::{Replica, ThreadWaker};
 use crate::logging::{Level, log};
-use crate::types::{Acks, Epoch, NodeId, ShardId, Stamp, Time};
-use crate::wire::client::{Outcome, Reply};
+use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
 
 /// The pause of a submit that waits for room.
 const ROOM_PAUSE: Duration = Duration::from_micros(50);
@@ -53,9 +56,6 @@ pub struct Takeover(ForkGuard);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TakeoverError(String);
-
-/// An attachment for submits. `None` after the takeover has ended.
-struct RingPort(Option<Attachment>);
 
 struct SharedTakeover {
     state: TakeoverState<RingPort>,
@@ -74,6 +74,7 @@ struct SharedTakeover {
     /// The attachments of the threads, until they start.
     unstarted: Mutex<Option<(RingGroup, Replica)>>,
     apply_thread: Mutex<Option<JoinHandle<()>>>,
+    spare_writers: Mutex<SpareWriters>,
     /// The time at which the threads end, whatever is left to do.
     deadline: OnceLock<Time>,
     /// The node's watermark when the leadership thread ended. The apply thread ends there.
@@ -81,39 +82,6 @@ struct SharedTakeover {
     failure: OnceLock<TakeoverError>,
     /// The result of the first [`Takeover::stop`].
     stopped: OnceLock<Result<(), TakeoverError>>,
-}
-
-impl RingPort {
-    fn new(mut ring: Attachment) -> RingPort {
-        ring.reserve_requests(2 * ENTRIES_MAX);
-        RingPort(Some(ring))
-    }
-}
-
-impl StreamPort for RingPort {
-    #[inline]
-    fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
-        let ring = self.0.as_mut()?.for_shard(stream);
-        let request = match record {
-            [] => ring.report_idle(stamp),
-            _ => ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum),
-        };
-        request.ok().map(|request| request.0)
-    }
-
-    #[inline]
-    fn poll(&mut self, mut each: impl FnMut(u64, Outcome)) {
-        let Some(ring) = &mut self.0 else { return };
-        ring.poll(|reply| {
-            if let Reply::Outcome { request, outcome } = reply {
-                each(request, outcome);
-            }
-        });
-    }
-
-    fn has_ended(&self) -> bool {
-        self.0.as_ref().is_none_or(Attachment::has_ended)
-    }
 }
 
 impl Takeover {
@@ -166,18 +134,13 @@ impl Takeover {
     ///
     /// A submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait for room or for
     /// another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
-    /// [`Takeover::try_submit`].
+    /// [`Takeover::try_submit`]. [`Takeover::own_stream`] spares a thread the lock and a copy.
     ///
     /// # Errors
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
     #[inline]
     pub fn submit(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        loop {
-            match self.try_submit(stream, epoch, &[record]) {
-                Err(SubmitRefusal::Busy) => std::thread::sleep(ROOM_PAUSE),
-                result => return result,
-            }
-        }
+        while_busy(|| self.try_submit(stream, epoch, &[record]))
     }
 
     /// Submits one record that consists of `parts`, as [`Takeover::submit`] does. Returns [`SubmitRefusal::Busy`]
@@ -314,6 +277,7 @@ impl SharedTakeover {
             apply_waker,
             unstarted: Mutex::new(unstarted),
             apply_thread: Mutex::new(None),
+            spare_writers: Mutex::default(),
             deadline: OnceLock::new(),
             final_watermark: OnceLock::new(),
             failure: OnceLock::new(),
@@ -389,6 +353,7 @@ impl SharedTakeover {
             buffer.clear();
             buffer.port.0 = None;
         });
+        self.end_owned_streams();
         let mut ledger = lock(&self.state.ledger);
         ledger.has_ended = true;
         self.wake_decided(ledger, &mut DueWakes::default());
@@ -449,6 +414,17 @@ impl SharedTakeover {
         self.log_fates.review(&ledger, Some(ledger.watermark), due);
         drop(ledger);
         due.wake_all();
+    }
+}
+
+/// Repeats a call until it has room.
+#[inline]
+fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T, SubmitRefusal> {
+    loop {
+        match call() {
+            Err(SubmitRefusal::Busy) => std::thread::sleep(ROOM_PAUSE),
+            result => return result,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::leadership::LeadershipOptions;
 use crate::engine::streams::StreamOptions;
-use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, TAKEOVER_SUBMITS_SESSION};
+use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
 use crate::wire::attach::AttachRejection;
@@ -65,6 +65,7 @@ pub(super) enum RingPurpose {
     /// each with a thread of its own.
     FirstLifeline = 0x7a6b_0004,
     SecondLifeline = 0x7a6b_0005,
+    Owned = TAKEOVER_OWNED_SESSION,
 }
 
 /// The options of a [`Takeover`](super::Takeover). `Node::takeover_options` and `Config::takeover_options` create them.
@@ -94,7 +95,8 @@ pub struct TakeoverOptions {
     /// is 10 s.
     pub node_wait: Duration,
     /// Bytes of uncommitted records that each stream keeps for resubmission. The default is 4 MiB. A longer record
-    /// waits for an empty buffer, and enlarges it.
+    /// waits for an empty buffer, and enlarges it. The ring of an owned stream has this size, too, rounded up to a power
+    /// of two from 256 KiB on.
     pub buffer_bytes: usize,
     /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
     /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
@@ -203,16 +205,27 @@ impl TakeoverOptions {
         Ok(Replica::of_lanes(rings, shards, DEFERRED_BYTES_MAX))
     }
 
+    /// The size of the ring of an owned stream.
+    pub(super) fn owned_ring_bytes(&self) -> usize {
+        self.buffer_bytes.next_power_of_two().max(RING_BYTES_MIN)
+    }
+
+    /// Attaches the ring of an owned stream. Does not wait for a node that is away.
+    pub(super) fn attach_owned(&self, stream: ShardId) -> Result<Attachment, AttachError> {
+        self.attach_once(stream, RingPurpose::Owned)
+    }
+
     /// Attaches to each of the first shards.
     fn attach_all(&self, shards: u32, purpose: RingPurpose) -> Result<Vec<Attachment>, TakeoverError> {
         (0..shards).map(|shard| self.attach(ShardId(shard), purpose)).collect()
     }
 
-    fn attach(&self, shard: ShardId, purpose: RingPurpose) -> Result<Attachment, TakeoverError> {
+    fn attach_once(&self, shard: ShardId, purpose: RingPurpose) -> Result<Attachment, AttachError> {
         let default = RingSizes::default();
         let request_bytes = (REQUEST_BYTES_PER_SHARD * self.shards as usize).next_power_of_two().max(RING_BYTES_MIN);
         let (submit_bytes, completion_bytes) = match purpose {
             RingPurpose::Submits => (default.submit_bytes, 1 << 20),
+            RingPurpose::Owned => (self.owned_ring_bytes(), RING_BYTES_MIN),
             RingPurpose::Leadership => (request_bytes, request_bytes),
             RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => (RING_BYTES_MIN, RING_BYTES_MIN),
             RingPurpose::Replay => (request_bytes, default.completion_bytes),
@@ -223,15 +236,18 @@ impl TakeoverOptions {
             spin: if is_on_path { self.spin } else { self.spin.min(LEADERSHIP_SPIN_MAX) },
             ..AttachOptions::new(self.client.cluster, shard, purpose as u64)
         };
+        match &self.target {
+            NodeTarget::Embedded(attach_point) => Attachment::embedded(attach_point, options),
+            NodeTarget::Socket(path) => Attachment::connect(path, options),
+        }
+    }
+
+    fn attach(&self, shard: ShardId, purpose: RingPurpose) -> Result<Attachment, TakeoverError> {
         let begun = Instant::now();
         let mut held_since = None;
         let mut retries = RetryLog::default();
         loop {
-            let attached = match &self.target {
-                NodeTarget::Embedded(attach_point) => Attachment::embedded(attach_point, options),
-                NodeTarget::Socket(path) => Attachment::connect(path, options),
-            };
-            match attached {
+            match self.attach_once(shard, purpose) {
                 Ok(attachment) => return Ok(attachment),
                 Err(AttachError::Rejected(AttachRejection::Held))
                     if held_since.get_or_insert_with(Instant::now).elapsed() < RELEASE_TIMEOUT =>

@@ -2,24 +2,32 @@
 //!
 //! Stream `s` uses port `s` modulo the number of ports. A record draws its timestamp while its port is locked, and is
 //! sent before the lock is released. So a thread that holds the lock may promise that the stream is idle up to the
-//! clock: every later record gets a later timestamp. `notices` makes these promises.
+//! clock: every later record gets a later timestamp. `notices` makes these promises. The owner of a stream takes no
+//! lock: see `gates`.
 
+mod gates;
 mod notices;
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use crossbeam_utils::CachePadded;
 
+use self::gates::Gate;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
-use super::buffer::{StreamBuffer, StreamPort};
+use super::buffer::{CommittedEntry, StreamBuffer, StreamPort};
 use super::ledger::lock;
+use super::owned::OwnedRecords;
 use crate::limits::{CLAIM_TIMESTAMP, RECORD_BYTES_MAX};
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// The timestamp with which an engine claims an epoch. Its records follow.
 pub(crate) const CLAIM: Timestamp = Timestamp(CLAIM_TIMESTAMP);
+
+/// The attempts of the applier to lock a port. They outlast a short submit.
+const LOCK_ATTEMPTS: usize = 64;
 
 /// The settings of a [`StreamSet`].
 #[derive(Clone, Copy, Debug)]
@@ -34,10 +42,20 @@ pub(crate) struct StreamOptions {
 }
 
 #[derive(Debug)]
-struct SharedPort<P> {
-    buffer: Mutex<StreamBuffer<P>>,
+struct SharedPort<P: StreamPort> {
+    entries: Mutex<PortEntries<P>>,
     /// Spares other threads the lock of a busy port.
     has_backlog: AtomicBool,
+    /// Whether the port may have an entry for the applier.
+    is_in_use: AtomicBool,
+}
+
+/// The entries of the streams that share a port.
+#[derive(Debug)]
+struct PortEntries<P: StreamPort> {
+    buffer: StreamBuffer<P>,
+    /// The rings of the streams that are owned, or were owned.
+    rings: BTreeMap<usize, OwnedRecords<P::Ring>>,
 }
 
 /// The use of one stream. Only a thread that holds the lock of its port changes it.
@@ -47,11 +65,12 @@ struct StreamUse {
     last: AtomicU64,
     /// The number of notices since the last record, up to the number at which the stream is parked.
     notices: AtomicU32,
+    gate: Gate,
 }
 
 /// All streams of an engine.
 #[derive(Debug)]
-pub(crate) struct StreamSet<P> {
+pub(crate) struct StreamSet<P: StreamPort> {
     options: StreamOptions,
     ports: Box<[CachePadded<SharedPort<P>>]>,
     uses: Box<[CachePadded<StreamUse>]>,
@@ -69,18 +88,13 @@ fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     }
 }
 
-impl<P: StreamPort> SharedPort<P> {
-    fn note_backlog(&self, buffer: &StreamBuffer<P>) {
-        self.has_backlog.store(buffer.has_backlog(), Ordering::Relaxed);
-    }
-}
-
 impl<P: StreamPort> StreamSet<P> {
     /// Creates the streams. There must be a port.
     pub(crate) fn new(ports: impl IntoIterator<Item = P>, options: StreamOptions) -> StreamSet<P> {
         let ports = ports.into_iter().map(|port| {
-            let buffer = Mutex::new(StreamBuffer::new(port, options.buffer_bytes));
-            CachePadded::new(SharedPort { buffer, has_backlog: AtomicBool::new(false) })
+            let buffer = StreamBuffer::new(port, options.buffer_bytes);
+            let entries = Mutex::new(PortEntries { buffer, rings: BTreeMap::new() });
+            CachePadded::new(SharedPort { entries, has_backlog: false.into(), is_in_use: false.into() })
         });
         StreamSet {
             options,
@@ -96,48 +110,150 @@ impl<P: StreamPort> StreamSet<P> {
         self.ports.get(stream).unwrap_or_else(|| &self.ports[stream % self.ports.len()])
     }
 
-    /// Stamps a record and sends it. The record consists of `parts`.
+    /// Publishes the state of a port for the threads that do not lock it.
     #[inline]
-    pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        let at = stream.0 as usize;
-        let Some(used) = self.uses.get(at) else {
-            return Err(SubmitRefusal::NoStream { stream, streams: self.options.streams });
-        };
-        let len_bytes = parts.iter().map(|part| part.len()).sum();
+    fn note_state(&self, port: &SharedPort<P>, entries: &PortEntries<P>) {
+        let PortEntries { buffer, rings } = entries;
+        let mut has_backlog = buffer.has_backlog() || buffer.has_rejected_notices();
+        let mut is_in_use = !buffer.is_empty();
+        for (stream, records) in rings {
+            has_backlog |= records.has_rejected();
+            is_in_use |= !records.is_empty() || self.uses[*stream].gate.is_open();
+        }
+        port.has_backlog.store(has_backlog, Ordering::Relaxed);
+        port.is_in_use.store(is_in_use, Ordering::Relaxed);
+    }
+
+    /// Locks the port of a stream, processes the stream's outcomes, and calls `action`.
+    #[inline]
+    fn with_port<T>(&self, stream: usize, action: impl FnOnce(&mut PortEntries<P>) -> T) -> T {
+        let port = self.port(stream);
+        self.with_locked(stream, lock(&port.entries), action)
+    }
+
+    /// Like [`StreamSet::with_port`]. Returns `None` if another thread uses the port.
+    fn with_free_port<T>(&self, stream: usize, action: impl FnOnce(&mut PortEntries<P>) -> T) -> Option<T> {
+        try_lock(&self.port(stream).entries).map(|entries| self.with_locked(stream, entries, action))
+    }
+
+    #[inline]
+    fn with_locked<T>(
+        &self,
+        stream: usize,
+        mut entries: MutexGuard<'_, PortEntries<P>>,
+        action: impl FnOnce(&mut PortEntries<P>) -> T,
+    ) -> T {
+        entries.buffer.poll();
+        self.poll_ring(stream, &mut entries);
+        let result = action(&mut entries);
+        self.note_state(self.port(stream), &entries);
+        result
+    }
+
+    /// Checks the stream and the length of a record.
+    #[inline]
+    pub(crate) fn check(&self, stream: ShardId, len_bytes: usize) -> Result<(), SubmitRefusal> {
+        let StreamOptions { streams, log_room_bytes, .. } = self.options;
+        if stream.0 >= streams {
+            return Err(SubmitRefusal::NoStream { stream, streams });
+        }
         if !(1..=RECORD_BYTES_MAX).contains(&len_bytes) {
             return Err(SubmitRefusal::Size { len_bytes, max: RECORD_BYTES_MAX });
         }
-        if len_bytes > self.options.log_room_bytes {
-            return Err(SubmitRefusal::ExceedsLog { len_bytes, max: self.options.log_room_bytes });
+        if len_bytes > log_room_bytes {
+            return Err(SubmitRefusal::ExceedsLog { len_bytes, max: log_room_bytes });
         }
-        let port = self.port(at);
-        let mut buffer = lock(&port.buffer);
-        buffer.poll();
-        port.note_backlog(&buffer);
-        if !buffer.is_open_in(epoch) {
-            return Err(SubmitRefusal::NotLeading);
-        }
-        let start = buffer.find_room(len_bytes).ok_or(SubmitRefusal::Busy)?;
-        if self.is_parked(at) {
-            self.unpark(at);
-        }
-        let timestamp = Timestamp(self.clock.fetch_add(1, Ordering::AcqRel) + 1);
-        used.last.store(timestamp.0, Ordering::Relaxed);
-        used.notices.store(0, Ordering::Relaxed);
-        buffer.push(start, stream, timestamp, parts);
-        port.note_backlog(&buffer);
-        Ok(Stamp::new(epoch, timestamp))
+        Ok(())
+    }
+
+    /// Stamps a record and sends it. The record consists of `parts`.
+    #[inline]
+    pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
+        self.submit_as(false, stream, epoch, parts)
+    }
+
+    /// Submits through the port. The stream's owner does that with a record that is too long for its ring.
+    #[inline]
+    pub(crate) fn submit_as(
+        &self,
+        is_owner: bool,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[&[u8]],
+    ) -> Result<Stamp, SubmitRefusal> {
+        let len_bytes = parts.iter().map(|part| part.len()).sum();
+        self.check(stream, len_bytes)?;
+        let at = stream.0 as usize;
+        self.with_port(at, |PortEntries { buffer, rings }| {
+            let used = &self.uses[at];
+            if used.gate.is_owned() && !is_owner {
+                return Err(SubmitRefusal::Owned { stream });
+            }
+            if !buffer.is_open_in(epoch) {
+                return Err(SubmitRefusal::NotLeading);
+            }
+            if let Some(records) = rings.get(&at) {
+                self.close_gate(at);
+                if records.has_uncommitted(Some(epoch)) {
+                    return Err(SubmitRefusal::Busy);
+                }
+            }
+            let start = buffer.find_room(len_bytes).ok_or(SubmitRefusal::Busy)?;
+            self.activate(at);
+            let timestamp = self.draw();
+            used.last.store(timestamp.0, Ordering::Relaxed);
+            buffer.push(start, stream, timestamp, parts);
+            Ok(Stamp::new(epoch, timestamp))
+        })
+    }
+
+    #[inline]
+    fn draw(&self) -> Timestamp {
+        Timestamp(self.clock.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
     /// Processes the outcomes of a stream's port and resubmits its rejected entries, unless it is in use. Returns false
     /// if the port is known to have lost a record of the epoch.
     pub(crate) fn resubmit(&self, stream: usize, epoch: Epoch) -> bool {
-        let port = self.port(stream);
-        let Some(mut buffer) = try_lock(&port.buffer) else { return true };
-        buffer.poll();
-        buffer.resubmit();
-        port.note_backlog(&buffer);
-        buffer.is_sending_in(epoch)
+        let resubmitted = self.with_free_port(stream, |PortEntries { buffer, rings }| {
+            buffer.resubmit();
+            if let Some(records) = rings.get_mut(&stream).filter(|records| records.has_rejected()) {
+                records.resubmit(buffer);
+            }
+            buffer.resubmit_notice(ShardId(stream as u32));
+            buffer.is_sending_in(epoch)
+        });
+        resubmitted.unwrap_or(true)
+    }
+
+    /// Offers the committed entries to `take`, each stream in its order. An entry for which `take` returns false is
+    /// offered again later. Skips a port that another thread holds for long.
+    pub(crate) fn take_committed(&self, mut take: impl FnMut(CommittedEntry<'_>) -> bool) {
+        for port in self.ports.iter().filter(|port| port.is_in_use.load(Ordering::Relaxed)) {
+            let attempt = |_| {
+                core::hint::spin_loop();
+                try_lock(&port.entries)
+            };
+            let Some(mut entries) = try_lock(&port.entries).or_else(|| (0..LOCK_ATTEMPTS).find_map(attempt)) else {
+                continue;
+            };
+            let PortEntries { buffer, rings } = &mut *entries;
+            buffer.poll();
+            for (stream, records) in rings.iter_mut() {
+                if !records.is_empty() || self.uses[*stream].gate.is_open() {
+                    self.poll_records(*stream, records, buffer);
+                }
+            }
+            // The notices of an owned stream are in the buffer, and its records are in the ring.
+            let mut has_taken = true;
+            while has_taken {
+                has_taken = buffer.take_committed(&mut take) && !rings.is_empty();
+                for records in rings.values_mut() {
+                    has_taken |= records.take_committed(&mut take);
+                }
+            }
+            self.note_state(port, &entries);
+        }
     }
 
     /// Whether entries of a stream's port wait to be sent.
@@ -162,15 +278,19 @@ impl<P: StreamPort> StreamSet<P> {
         self.for_each(|buffer| buffer.open(epoch));
     }
 
-    /// Accepts no further records. The clock stands still afterwards.
+    /// Accepts no further records. No accepted record is after the clock then.
     pub(crate) fn close(&self) {
-        self.for_each(StreamBuffer::close);
+        for port in &self.ports {
+            let mut entries = lock(&port.entries);
+            entries.buffer.close();
+            entries.rings.keys().for_each(|stream| self.close_gate(*stream));
+        }
     }
 
     /// Calls `each` with the buffer of each port.
     pub(crate) fn for_each(&self, mut each: impl FnMut(&mut StreamBuffer<P>)) {
         for port in &self.ports {
-            each(&mut lock(&port.buffer));
+            each(&mut lock(&port.entries).buffer);
         }
     }
 }

@@ -13,7 +13,7 @@
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use super::{CLAIM, StreamSet, try_lock};
+use super::{CLAIM, PortEntries, StreamSet, try_lock};
 use crate::engine::buffer::StreamPort;
 use crate::engine::ledger::lock;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
@@ -109,9 +109,18 @@ impl<P: StreamPort> StreamSet<P> {
         self.uses[stream].notices.load(Ordering::Relaxed) == self.options.streams
     }
 
-    /// Moves the clock to the promise of a parked stream. The caller holds the lock of its port, and submits a record.
+    /// Prepares a stream for a record. The caller holds the lock of its port.
+    #[inline]
+    pub(super) fn activate(&self, stream: usize) {
+        if self.is_parked(stream) {
+            self.unpark(stream);
+        }
+        self.uses[stream].notices.store(0, Ordering::Relaxed);
+    }
+
+    /// Moves the clock to the promise of a parked stream.
     #[cold]
-    pub(super) fn unpark(&self, stream: usize) {
+    fn unpark(&self, stream: usize) {
         self.rounds.set_active(stream, true);
         self.clock.fetch_max(self.last(stream).0, Ordering::AcqRel);
     }
@@ -167,26 +176,45 @@ impl<P: StreamPort> StreamSet<P> {
     /// Sends the notice that a stream needs. Returns false if that is not possible now.
     fn advance_stream(&self, stream: usize, now: Timestamp, horizon: Timestamp) -> bool {
         let is_behind = || self.last(stream) < if self.is_parked(stream) { horizon } else { now };
-        if !is_behind() {
+        if is_behind() {
+            self.with_free_port(stream, |entries| {
+                if is_behind() && self.prepare_notice(stream, entries) && is_behind() {
+                    self.send_notice(stream, entries, now, horizon);
+                }
+            });
+        }
+        !is_behind()
+    }
+
+    /// Returns whether a notice may be sent beside the stream's ring, if it has one.
+    fn prepare_notice(&self, stream: usize, entries: &mut PortEntries<P>) -> bool {
+        if !entries.rings.contains_key(&stream) {
             return true;
         }
-        let port = self.port(stream);
-        let Some(mut buffer) = try_lock(&port.buffer) else { return false };
-        buffer.poll();
+        if stream > 0 && self.uses[stream].notices.load(Ordering::Relaxed) + 1 == self.options.streams {
+            // This notice parks the stream.
+            self.close_gate(stream);
+        }
+        self.may_pass_ring(stream, entries)
+    }
+
+    fn send_notice(&self, stream: usize, entries: &mut PortEntries<P>, now: Timestamp, horizon: Timestamp) {
+        let PortEntries { buffer, rings } = entries;
         let epoch = Epoch(self.rounds.epoch.load(Ordering::Relaxed));
-        if let Some(start) = buffer.find_room(0).filter(|_| buffer.is_sending_in(epoch) && is_behind()) {
-            let used = &self.uses[stream];
-            if stream > 0 && !self.is_parked(stream) {
-                used.notices.fetch_add(1, Ordering::Relaxed);
-                if self.is_parked(stream) {
-                    self.rounds.set_active(stream, false);
-                }
+        let Some(start) = buffer.find_room(0).filter(|_| buffer.is_sending_in(epoch)) else { return };
+        let used = &self.uses[stream];
+        if stream > 0 && !self.is_parked(stream) {
+            used.notices.fetch_add(1, Ordering::Relaxed);
+            if self.is_parked(stream) {
+                self.rounds.set_active(stream, false);
             }
-            let promise = if self.is_parked(stream) { horizon } else { now };
-            used.last.store(promise.0, Ordering::Relaxed);
+        }
+        let promise = if self.is_parked(stream) { horizon } else { now };
+        used.last.store(promise.0, Ordering::Relaxed);
+        if rings.contains_key(&stream) {
+            buffer.push_beside_ring(start, ShardId(stream as u32), promise);
+        } else {
             buffer.push(start, ShardId(stream as u32), promise, &[]);
         }
-        port.note_backlog(&buffer);
-        !is_behind()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::owners::SimRing;
 use crate::engine::buffer::StreamPort;
 use crate::io::ClientId;
 use crate::log::record::payload_crc;
@@ -40,6 +41,8 @@ pub(super) struct SimPort {
 }
 
 impl StreamPort for SimPort {
+    type Ring = SimRing;
+
     fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
         if self.has_ended || self.unsent.len() == PORT_REQUESTS_MAX {
             return None;
@@ -148,35 +151,47 @@ impl EngineConnection {
     /// Sends the requests of a port, whose first stream is `first`. The leader rejects `rejected_ppm` of the records.
     pub(super) fn send_all(&self, env: &mut Environment, first: ShardId, port: &mut SimPort, rejected_ppm: u32) {
         for (request, shard, stamp, bytes) in port.unsent.drain(..) {
-            let request = request_number(first, request);
-            if bytes.is_empty() {
-                self.send(env, &Request::Idle { request, shard, stamp }, &[]);
-                continue;
-            }
-            let submits = &mut env.oracle.submits[self.client];
-            let submit = SubmitRequest {
-                request,
-                shard,
-                acks: Acks::Quorum,
-                timestamp: stamp.timestamp,
-                epoch: stamp.epoch,
-                session: self.client as u64 + 1,
-                serial: submits.len() as u64,
-                payload_crc: payload_crc(&bytes),
-                more_bytes: 0,
-                term: if env.random.chance(rejected_ppm) { WRONG_TERM } else { Term(0) },
-                payload: bytes[..].into(),
-            };
-            submits.push(SubmitRecord {
-                shard,
-                key: crate::sim::clients::KEYS,
-                last_crc: submit.payload_crc,
-                call_ns: env.now_ns,
-                return_ns: None,
-                reported: None,
-                committed: None,
-            });
-            self.send(env, &Request::Submit(submit), &bytes);
+            self.send_entry(env, (first, request), shard, stamp, &bytes, rejected_ppm);
         }
+    }
+
+    /// Sends a record, or a notice if `bytes` is empty. The reply goes to the stream `first`.
+    pub(super) fn send_entry(
+        &self,
+        env: &mut Environment,
+        (first, request): (ShardId, u64),
+        shard: ShardId,
+        stamp: Stamp,
+        bytes: &[u8],
+        rejected_ppm: u32,
+    ) {
+        let request = request_number(first, request);
+        if bytes.is_empty() {
+            return self.send(env, &Request::Idle { request, shard, stamp }, &[]);
+        }
+        let submits = &mut env.oracle.submits[self.client];
+        let submit = SubmitRequest {
+            request,
+            shard,
+            acks: Acks::Quorum,
+            timestamp: stamp.timestamp,
+            epoch: stamp.epoch,
+            session: self.client as u64 + 1,
+            serial: submits.len() as u64,
+            payload_crc: payload_crc(bytes),
+            more_bytes: 0,
+            term: if env.random.chance(rejected_ppm) { WRONG_TERM } else { Term(0) },
+            payload: bytes.into(),
+        };
+        submits.push(SubmitRecord {
+            shard,
+            key: crate::sim::clients::KEYS,
+            last_crc: submit.payload_crc,
+            call_ns: env.now_ns,
+            return_ns: None,
+            reported: None,
+            committed: None,
+        });
+        self.send(env, &Request::Submit(submit), bytes);
     }
 }

@@ -8,6 +8,7 @@
 mod checker;
 mod connection;
 mod mishaps;
+mod owners;
 mod process;
 mod replica;
 #[cfg(test)]

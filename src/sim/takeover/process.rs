@@ -5,10 +5,12 @@ use std::path::Path;
 use super::TakeoverWorld;
 use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
+use super::owners::{FIRST_RING, SimOwner};
 use super::replica::{SavedTables, SimReplica};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
 use crate::engine::ledger::{ApplierTask, lock};
+use crate::engine::shortcut::Shortcut;
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::{Bookmark, SubmitFate};
 use crate::sim::clients::SimClients;
@@ -24,6 +26,9 @@ const REPLAY: usize = 2;
 
 /// The longest record. Buffers hold a few records, so they wrap around and fill up.
 const RECORD_BYTES_MAX: u64 = 200;
+
+/// The longest record that an owner writes into its ring.
+const RING_RECORD_BYTES_MAX: usize = 150;
 
 /// The history of every simulated cluster.
 const HISTORY: u64 = 1;
@@ -49,6 +54,11 @@ pub(super) struct EngineProcess {
     leadership: Leadership,
     applier: Applier<RecordingEngine>,
     replica: SimReplica,
+    shortcut: Shortcut,
+    /// For each stream, the thread that owns it at times.
+    owners: Vec<SimOwner>,
+    /// The probability that a thread takes or gives back its stream before a submit, in parts per million.
+    toggle_ppm: u32,
     deferred_bytes_max: usize,
     pub(super) tables: SimTables,
     /// The submitted records without a final fate.
@@ -91,6 +101,9 @@ impl EngineProcess {
             leadership: Leadership::new(options, Time(env.now_ns)),
             applier: Applier::new(engine, &options),
             replica: SimReplica::resume(covered, world.checkpoints.get(covered), deferred_bytes_max),
+            shortcut: Shortcut::new(options.tick * env.random.between(1, 8) as u32),
+            owners: (0..options.streams).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
+            toggle_ppm: *env.random.pick(&[0, 0, 20_000, 200_000]),
             deferred_bytes_max,
             tables: SimTables::with_records(applied),
             pending: Vec::new(),
@@ -106,6 +119,10 @@ impl EngineProcess {
         ledger.history = HISTORY;
         ledger.wants_log_fates = env.random.chance(300_000);
         drop(ledger);
+        let owned_ppm = *env.random.pick(&[0, 500_000, 1_000_000]);
+        for owner in process.owners.iter_mut().filter(|_| env.random.chance(owned_ppm)) {
+            owner.toggle(&process.state.streams);
+        }
         if let Some(bookmark) = process.applier.ask_bookmark()? {
             process.applier.continue_from(bookmark, HISTORY)?;
         }
@@ -128,6 +145,7 @@ impl EngineProcess {
     pub(super) fn detach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.close(env));
         self.state.streams.for_each(|buffer| buffer.port.end());
+        self.owners.iter().for_each(SimOwner::end_ring);
         self.replica.on_detached();
         let mut ledger = lock(&self.state.ledger);
         self.leadership.on_detached(&mut ledger);
@@ -151,10 +169,15 @@ impl EngineProcess {
     ) -> Result<(), String> {
         let streams = &self.state.streams;
         self.connections[SUBMITS].poll(|stream, request, reply| {
-            if let Reply::Outcome { outcome, .. } = reply {
-                with_port(streams, stream, |port| port.on_outcome(request, outcome));
+            let Reply::Outcome { outcome, .. } = reply else { return };
+            match stream.0.checked_sub(FIRST_RING) {
+                Some(owned) => self.owners[owned as usize].on_outcome(request, outcome),
+                None => with_port(streams, stream, |port| port.on_outcome(request, outcome)),
             }
         });
+        for stream in (0..self.streams).map(ShardId) {
+            self.run_owner(env, world, stream)?;
+        }
         if env.now_ns >= self.stalled_until_ns && env.random.chance(runs_ppm) {
             self.run_applier(env, world)?;
         }
@@ -165,6 +188,10 @@ impl EngineProcess {
         for stream in (0..self.streams).map(ShardId) {
             let connection = &self.connections[SUBMITS];
             with_port(&self.state.streams, stream, |port| connection.send_all(env, stream, port, rejected_ppm));
+        }
+        for owner in &self.owners {
+            let ppm = prompt_ppm(env);
+            owner.send(env, &self.connections[SUBMITS], ppm, rejected_ppm);
         }
         self.check_reads(env, world)?;
         self.check_fates(world)
@@ -186,15 +213,54 @@ impl EngineProcess {
         // The last streams are often idle.
         let stream = ShardId(env.random.skewed(1, self.streams.into()) as u32 - 1);
         let bytes: Vec<u8> = (0..env.random.skewed(1, RECORD_BYTES_MAX)).map(|_| env.random.draw() as u8).collect();
+        let (streams, owner) = (&self.state.streams, &mut self.owners[stream.0 as usize]);
+        if env.random.chance(self.toggle_ppm) {
+            owner.toggle(streams);
+        }
+        if !owner.is_idle() {
+            return Ok(None);
+        }
+        if owner.is_owning && bytes.len() <= RING_RECORD_BYTES_MAX {
+            owner.write(streams, epoch, bytes);
+            return self.run_owner(env, world, stream);
+        }
         let (head, tail) = bytes.split_at(bytes.len() / 2);
-        let Ok(stamp) = self.state.streams.submit(stream, epoch, &[head, tail]) else { return Ok(None) };
-        world.checker.on_submit(self.id, stream, stamp, &bytes)?;
+        let Ok(stamp) = streams.submit_as(owner.is_owning, stream, epoch, &[head, tail]) else { return Ok(None) };
+        self.on_submit(env, world, stream, stamp, &bytes).map(|()| Some(stamp))
+    }
+
+    /// Lets the owner of a stream go on with its submit for some steps. Returns the stamp if it has drawn one.
+    fn run_owner(
+        &mut self,
+        env: &mut Environment,
+        world: &mut TakeoverWorld,
+        stream: ShardId,
+    ) -> Result<Option<Stamp>, String> {
+        let (at, ppm) = (stream.0 as usize, prompt_ppm(env));
+        let mut drawn = None;
+        while !self.owners[at].is_idle() && env.random.chance(ppm) {
+            if let Some((stamp, bytes)) = self.owners[at].proceed(&self.state.streams) {
+                self.on_submit(env, world, stream, stamp, &bytes)?;
+                drawn = Some(stamp);
+            }
+        }
+        Ok(drawn)
+    }
+
+    fn on_submit(
+        &mut self,
+        env: &mut Environment,
+        world: &mut TakeoverWorld,
+        stream: ShardId,
+        stamp: Stamp,
+        bytes: &[u8],
+    ) -> Result<(), String> {
         self.pending.push(stamp);
         if env.random.chance(300_000) {
             // The thread waits for the record.
             self.state.streams.advance_to(stamp);
         }
-        Ok(Some(stamp))
+        world.checker.on_submit(self.id, stream, stamp, bytes)
     }
 
     fn run_leadership(&mut self, env: &mut Environment, operator: &mut SimClients) {
@@ -254,7 +320,11 @@ impl EngineProcess {
             return Ok(());
         }
         self.state.count_step();
-        self.replica.poll(env, &mut self.connections[REPLAY]);
+        self.replica.push_received(&mut self.connections[REPLAY]);
+        if !self.replica.is_compacted() {
+            self.shortcut.feed(Time(env.now_ns), &self.state, &mut self.replica);
+        }
+        self.replica.read_on(env, &self.connections[REPLAY]);
         let newest = &env.oracle.checkpoints[self.node];
         if !self.replica.is_compacted() {
             self.applier.apply(&mut self.replica.replay, &self.replica.read, &self.state)?;
@@ -347,6 +417,11 @@ impl EngineProcess {
         self.pending.retain(|stamp| ledger.fate(*stamp) == SubmitFate::Pending);
         Ok(())
     }
+}
+
+/// The probability that an owner takes its next step, or that the node takes the next record of a ring, without delay.
+fn prompt_ppm(env: &Environment) -> u32 {
+    if env.calm { super::ALWAYS_PPM } else { 700_000 }
 }
 
 fn with_port(streams: &StreamSet<SimPort>, stream: ShardId, mut change: impl FnMut(&mut SimPort)) {

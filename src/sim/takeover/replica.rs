@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::connection::{EngineConnection, request_number};
+use crate::engine::shortcut::StreamReaders;
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::record;
 use crate::sim::environment::Environment;
-use crate::types::{Index, ShardId};
+use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{Outcome, Reply, Request};
@@ -30,6 +31,7 @@ struct ShardTail {
     /// The number of the read without a reply.
     pending: Option<u64>,
     is_compacted: bool,
+    is_paused: bool,
 }
 
 /// Reads all shards of the own node.
@@ -41,6 +43,10 @@ pub(super) struct SimReplica {
     tails: Vec<ShardTail>,
     /// The entries that the last loaded checkpoint covers.
     pub(super) resumed: Vec<Index>,
+    /// Whether the node is to report its watermark at once, and whether it was asked to.
+    wants_watermark: bool,
+    follows_watermark: bool,
+    watermark: Stamp,
 }
 
 impl SavedTables {
@@ -85,12 +91,21 @@ impl SimReplica {
     /// Creates a replica that continues after a checkpoint.
     pub(super) fn resume(covered: &[Index], saved: &SavedTables, bytes_max: usize) -> SimReplica {
         let tails = covered.iter().map(|_| ShardTail::default()).collect();
-        SimReplica { replay: saved.replay(bytes_max), read: covered.to_vec(), tails, resumed: covered.to_vec() }
+        SimReplica {
+            replay: saved.replay(bytes_max),
+            read: covered.to_vec(),
+            tails,
+            resumed: covered.to_vec(),
+            wants_watermark: false,
+            follows_watermark: false,
+            watermark: Stamp::ZERO,
+        }
     }
 
     /// Forgets the reads of a connection that has ended.
     pub(super) fn on_detached(&mut self) {
         self.tails.iter_mut().for_each(|tail| tail.pending = None);
+        self.follows_watermark = false;
     }
 
     /// Whether the log has dropped entries that the replica needs.
@@ -98,8 +113,8 @@ impl SimReplica {
         self.tails.iter().any(|tail| tail.is_compacted)
     }
 
-    /// Pushes the received entries into the replay queue, and requests more.
-    pub(super) fn poll(&mut self, env: &mut Environment, connection: &mut EngineConnection) {
+    /// Pushes the received entries into the replay queue.
+    pub(super) fn push_received(&mut self, connection: &mut EngineConnection) {
         connection.poll(|shard, request, reply| self.on_reply(shard.0 as usize, request, reply));
         for ((shard, tail), read) in (0..).map(ShardId).zip(&mut self.tails).zip(&mut self.read) {
             while let Some((control, payload)) = tail.received.front() {
@@ -109,7 +124,22 @@ impl SimReplica {
                 tail.received.pop_front();
                 *read = read.next();
             }
-            if tail.received.is_empty() && tail.pending.is_none() && !tail.is_compacted {
+        }
+    }
+
+    /// Requests the next entries, and the reports of the watermark.
+    pub(super) fn read_on(&mut self, env: &mut Environment, connection: &EngineConnection) {
+        if core::mem::replace(&mut self.follows_watermark, self.wants_watermark) != self.wants_watermark {
+            let (request, shard) = (0, ShardId(0));
+            let quiet = Request::SubscribeQuietly { request, shard };
+            connection.send(
+                env,
+                &if self.wants_watermark { Request::Subscribe { request, shard } } else { quiet },
+                &[],
+            );
+        }
+        for ((shard, tail), read) in (0..).map(ShardId).zip(&mut self.tails).zip(&self.read) {
+            if tail.received.is_empty() && tail.pending.is_none() && !tail.is_compacted && !tail.is_paused {
                 let number = *tail.pending.insert(env.random.below(1 << 50));
                 let bytes_max = env.random.skewed(100, APPEND_BYTES_MAX as u64) as u32;
                 let request = request_number(shard, number);
@@ -119,6 +149,9 @@ impl SimReplica {
     }
 
     fn on_reply(&mut self, shard: usize, request: u64, reply: Reply<'_>) {
+        if let Reply::Stream { status, .. } = reply {
+            self.watermark = self.watermark.max(status.watermark);
+        }
         let tail = &mut self.tails[shard];
         if tail.pending.take_if(|pending| *pending == request).is_none() {
             return;
@@ -138,5 +171,31 @@ impl SimReplica {
             Reply::Outcome { outcome: Outcome::Compacted { .. }, .. } => tail.is_compacted = true,
             _ => {}
         }
+    }
+}
+
+impl StreamReaders for SimReplica {
+    fn replay(&mut self) -> &mut ReplayQueue {
+        &mut self.replay
+    }
+
+    fn follow_watermark(&mut self, is_wanted: bool) -> Option<Stamp> {
+        self.wants_watermark = is_wanted;
+        is_wanted.then_some(self.watermark)
+    }
+
+    fn next_entry(&self, stream: ShardId) -> (Index, bool) {
+        let at = stream.0 as usize;
+        (self.read[at].next(), self.tails[at].received.is_empty())
+    }
+
+    fn skip_entry(&mut self, stream: ShardId) {
+        let at = stream.0 as usize;
+        self.read[at] = self.read[at].next();
+        self.tails[at].pending = None;
+    }
+
+    fn set_paused(&mut self, stream: ShardId, is_paused: bool) {
+        self.tails[stream.0 as usize].is_paused = is_paused;
     }
 }

@@ -6,6 +6,7 @@ mod failures;
 mod fixture;
 mod import;
 mod many_streams;
+mod owned;
 mod process;
 mod reads;
 mod users;
