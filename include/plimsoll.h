@@ -43,7 +43,7 @@
  *    PLIMSOLL_REENTERED. Any number of threads may use a plimsoll_node, a plimsoll_takeover or a plimsoll_waker
  *    until it is closed.
  *  - A function reads and writes through its pointers only until it returns, except for the room that plimsoll_reserve
- *    returns.
+ *    or plimsoll_owned_reserve returns.
  *  - A panic in the library returns PLIMSOLL_PANICKED.
  *  - Each request ends exactly once, with a plimsoll_completion, also if the node is lost.
  *

@@ -117,6 +117,17 @@ impl Cursor {
         self.at = 0;
     }
 
+    /// Frees the memory of a long reply or record that is fully read.
+    pub(super) fn shrink(&mut self) {
+        const KEPT_BYTES: usize = 64 << 10;
+        if self.is_empty() && !self.is_within_record() {
+            self.parts = Assembler::default();
+            if self.bytes.capacity() > KEPT_BYTES {
+                (self.bytes, self.at) = (Vec::new(), 0);
+            }
+        }
+    }
+
     /// Drops the rest of a damaged reply. The next read starts again with the damaged record.
     pub(super) fn discard(&mut self) {
         self.at = self.bytes.len();

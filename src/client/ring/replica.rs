@@ -18,6 +18,9 @@ use crate::watermark::replay::ReplayQueue;
 use crate::wire::attach::history_of;
 use crate::wire::client::{Reply, Request, decode_founding};
 
+/// Up to this number of readers, a reader keeps the memory of its longest reply.
+const READERS_KEPT: usize = 64;
+
 /// A replica of an engine's tables: reads all streams on one node and returns the records that may be replayed.
 ///
 /// It reads each stream through an attachment to its shard and defers records as in [`crate::watermark::replay`]. All
@@ -295,7 +298,11 @@ impl Replica {
     /// Returns whether the reader now waits for a reply. If its ring is full, a later call retries.
     fn send_read(&mut self, at: usize) -> bool {
         let lane = at % self.rings.len();
+        let keeps_memory = self.readers.len() <= READERS_KEPT;
         let (ring, reader) = (&mut self.rings[lane], &mut self.readers[at]);
+        if !keeps_memory {
+            reader.tail.cursor.shrink();
+        }
         if ring.end_reason.is_none() && !reader.is_paused && reader.deferred.is_none() && !reader.tail.has_items() {
             let _ = reader.tail.send_read(ring);
         }

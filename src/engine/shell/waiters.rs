@@ -1,5 +1,9 @@
 //! The threads that wait for the fate of a record. Only the threads whose record is decided are woken.
+//!
+//! Consecutive timestamps share a futex word, and each has a bit of its own there. So one system call wakes the threads
+//! of many records, and no woken thread displaces the waking thread before the last one is woken.
 
+use core::num::NonZeroU32;
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -7,13 +11,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use rustix::thread::futex;
-use rustix::time::Timespec;
+use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::engine::SubmitFate;
 use crate::engine::ledger::{Ledger, lock};
 use crate::types::{Stamp, Timestamp};
 
-/// The number of futex words. Records whose timestamps differ by a multiple of it wake each other's threads.
+/// The number of futex words. Records whose timestamps differ by a multiple of all their bits wake each other's threads.
 const WORDS: usize = 4096;
 
 /// The longest single sleep. A longer timeout might not fit a [`Timespec`].
@@ -32,15 +36,22 @@ pub(super) struct FateWaiters {
     safe: AtomicU64,
 }
 
-/// The words whose threads must be woken, once the ledger is unlocked.
+/// The words and bits whose threads must be woken, once the ledger is unlocked.
 #[derive(Default)]
-pub(super) struct DueWakes<'a>(Vec<&'a AtomicU32>);
+pub(super) struct DueWakes<'a>(Vec<(&'a AtomicU32, NonZeroU32)>);
 
-impl DueWakes<'_> {
+impl<'a> DueWakes<'a> {
+    fn add(&mut self, word: &'a AtomicU32, bit: NonZeroU32) {
+        match self.0.last_mut() {
+            Some((last, bits)) if core::ptr::eq(*last, word) => *bits |= bit,
+            _ => self.0.push((word, bit)),
+        }
+    }
+
     pub(super) fn wake_all(&mut self) {
-        for word in self.0.drain(..) {
+        for (word, bits) in self.0.drain(..) {
             // The call fails only for an invalid address.
-            let _ = futex::wake(word, futex::Flags::PRIVATE, i32::MAX as u32);
+            let _ = futex::wake_bitset(word, futex::Flags::PRIVATE, i32::MAX as u32, bits);
         }
     }
 }
@@ -83,8 +94,9 @@ impl FateWaiters {
             drop((stamps, ledger));
             let sleep = left.min(SLEEP_MAX);
             let sleep = Timespec { tv_sec: sleep.as_secs() as i64, tv_nsec: sleep.subsec_nanos().into() };
+            let until = clock_gettime(ClockId::Monotonic).checked_add(sleep);
             // The loop checks again, whatever has ended the sleep.
-            let _ = futex::wait(word, futex::Flags::PRIVATE, seen, Some(&sleep));
+            let _ = futex::wait_bitset(word, futex::Flags::PRIVATE, seen, until.as_ref(), bit_of(stamp));
             if self.fate_in_tenure(stamp) == Some(SubmitFate::Safe) {
                 return SubmitFate::Safe;
             }
@@ -101,7 +113,7 @@ impl FateWaiters {
             let is_pending = self.decide(ledger, *stamp) == SubmitFate::Pending;
             if !is_pending {
                 self.word(*stamp).fetch_add(1, Ordering::Relaxed);
-                due.0.push(self.word(*stamp));
+                due.add(self.word(*stamp), bit_of(*stamp));
             }
             is_pending
         };
@@ -140,6 +152,10 @@ impl FateWaiters {
     }
 
     fn word(&self, stamp: Stamp) -> &AtomicU32 {
-        &self.words[stamp.timestamp.0 as usize % WORDS]
+        &self.words[(stamp.timestamp.0 / u64::from(u32::BITS)) as usize % WORDS]
     }
+}
+
+fn bit_of(stamp: Stamp) -> NonZeroU32 {
+    NonZeroU32::new(1 << (stamp.timestamp.0 % u64::from(u32::BITS))).expect("one bit is set")
 }

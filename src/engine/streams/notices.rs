@@ -3,7 +3,8 @@
 //! A *notice* is an entry that promises that its stream has no further record up to a timestamp. Two rules keep the
 //! number of notices for each record small:
 //! - **Rounds.** A round advances the streams to the clock, and so serves all records before it. The next round waits
-//!   until that round has committed, or until enough records share its cost.
+//!   until that round has committed, or until there is a record for each of its notices. A stream that cannot get its
+//!   notice at once gets it later, without a new round.
 //! - **Parking.** A stream without records is *parked*: it promises up to a *horizon* far after the clock, and rounds
 //!   skip it. Its next record moves the clock past the horizon, so all parked streams need a notice for a new horizon.
 //!   A stream is therefore parked only after it has cost as many notices as there are streams.
@@ -18,15 +19,14 @@ use crate::engine::buffer::StreamPort;
 use crate::engine::ledger::lock;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
-/// The notices that each record pays for while an earlier round has not committed.
-const NOTICES_PER_RECORD: u64 = 2;
-
 /// The state that decides whether a round is due, and which streams it visits.
 #[derive(Debug)]
 pub(super) struct NoticeRounds {
     /// Held during a round.
     parking: Mutex<Parking>,
     epoch: AtomicU32,
+    /// The timestamp to which the last round advances the streams.
+    target: AtomicU64,
     /// Every stream has an entry at or after this timestamp.
     reached: AtomicU64,
     /// The last known watermark of the tenure.
@@ -48,6 +48,7 @@ impl NoticeRounds {
         NoticeRounds {
             parking: Mutex::default(),
             epoch: AtomicU32::new(0),
+            target: AtomicU64::new(0),
             reached: AtomicU64::new(0),
             safe: AtomicU64::new(0),
             active: (0..streams.div_ceil(u64::BITS)).map(|_| AtomicU64::new(0)).collect(),
@@ -56,10 +57,13 @@ impl NoticeRounds {
     }
 
     fn is_due(&self, clock: Timestamp) -> bool {
-        let reached = self.reached.load(Ordering::Relaxed);
+        let target = self.target.load(Ordering::Relaxed);
         let others = u64::from(self.active_count.load(Ordering::Relaxed).saturating_sub(1));
-        clock.0 > reached
-            && (self.safe.load(Ordering::Relaxed) >= reached || (clock.0 - reached) * NOTICES_PER_RECORD >= others)
+        clock.0 > target && (self.safe.load(Ordering::Relaxed) >= target || clock.0 - target >= others)
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.reached.load(Ordering::Relaxed) < self.target.load(Ordering::Relaxed)
     }
 
     fn set_active(&self, stream: usize, is_active: bool) {
@@ -92,6 +96,7 @@ impl<P: StreamPort> StreamSet<P> {
         let mut parking = lock(&rounds.parking);
         *parking = Parking::default();
         rounds.epoch.store(epoch.0, Ordering::Relaxed);
+        rounds.target.store(CLAIM.0, Ordering::Relaxed);
         rounds.reached.store(CLAIM.0, Ordering::Relaxed);
         rounds.safe.store(CLAIM.0, Ordering::Relaxed);
         rounds.active.iter().for_each(|word| word.store(0, Ordering::Relaxed));
@@ -142,26 +147,37 @@ impl<P: StreamPort> StreamSet<P> {
     }
 
     fn advance_if_due(&self) {
-        if self.uses.len() > 1 && self.rounds.is_due(self.clock()) {
-            self.advance();
+        if self.uses.len() > 1 {
+            let is_due = self.rounds.is_due(self.clock());
+            if is_due || self.rounds.is_incomplete() {
+                self.run_round(is_due);
+            }
         }
     }
 
-    /// Advances all streams to the clock, unless another thread does that. A stream whose port is in use or has no room
-    /// is left to the next round.
+    /// Advances all streams to the clock, unless another thread does that.
     pub(crate) fn advance(&self) {
+        self.run_round(true);
+    }
+
+    /// Begins a round, or continues the last one. Leaves out the streams that cannot get a notice now.
+    fn run_round(&self, is_new: bool) {
         let rounds = &self.rounds;
         let Some(mut parking) = try_lock(&rounds.parking) else { return };
         let now = self.clock();
-        if now.0 <= rounds.reached.load(Ordering::Relaxed) {
+        if is_new {
+            rounds.target.store(now.0, Ordering::Relaxed);
+        }
+        if !rounds.is_incomplete() {
             return;
         }
+        let target = Timestamp(rounds.target.load(Ordering::Relaxed));
         if now > parking.horizon {
             *parking = Parking { horizon: Timestamp(now.0 + self.options.parking_span), is_promised: false };
         }
         let horizon = parking.horizon;
         let mut is_complete = true;
-        let mut advance = |stream: usize| is_complete &= self.advance_stream(stream, now, horizon);
+        let mut advance = |stream: usize| is_complete &= self.advance_stream(stream, target, now, horizon);
         if parking.is_promised {
             rounds.active_streams().for_each(&mut advance);
         } else {
@@ -169,13 +185,13 @@ impl<P: StreamPort> StreamSet<P> {
         }
         if is_complete {
             parking.is_promised = true;
-            rounds.reached.store(now.0, Ordering::Relaxed);
+            rounds.reached.store(target.0, Ordering::Relaxed);
         }
     }
 
-    /// Sends the notice that a stream needs. Returns false if that is not possible now.
-    fn advance_stream(&self, stream: usize, now: Timestamp, horizon: Timestamp) -> bool {
-        let is_behind = || self.last(stream) < if self.is_parked(stream) { horizon } else { now };
+    /// Sends the notice that a stream needs to reach `target`. Returns false if that is not possible now.
+    fn advance_stream(&self, stream: usize, target: Timestamp, now: Timestamp, horizon: Timestamp) -> bool {
+        let is_behind = || self.last(stream) < if self.is_parked(stream) { horizon } else { target };
         if is_behind() {
             self.with_free_port(stream, |entries| {
                 if is_behind() && self.prepare_notice(stream, entries) && is_behind() {

@@ -199,3 +199,50 @@ impl StreamReaders for SimReplica {
         self.tails[stream.0 as usize].is_paused = is_paused;
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use core::time::Duration;
+
+    use super::super::connection::SimPort;
+    use super::*;
+    use crate::engine::applier::TakeoverState;
+    use crate::engine::ledger::lock;
+    use crate::engine::shortcut::Shortcut;
+    use crate::engine::streams::{StreamOptions, StreamSet};
+    use crate::types::{EntryId, Epoch, Term, Time};
+
+    #[test]
+    fn leader_reads_its_stream_only_when_the_log_has_something_else() {
+        const STREAM: ShardId = ShardId(0);
+        let options = StreamOptions { streams: 1, buffer_bytes: 100, log_room_bytes: 100, parking_span: 1 };
+        let state = TakeoverState::new(StreamSet::new([SimPort::default()], options));
+        lock(&state.ledger).has_leases = true;
+        lock(&state.ledger).grant(Epoch(0), &state.streams);
+        let mut replica = SimReplica::resume(&[Index(2)], &SavedTables::new(0, &ReplayQueue::new(0)), 1000);
+        for control in [ControlRecord::Register { stream: STREAM }, ControlRecord::Open { floor: Stamp::ZERO }] {
+            replica.replay.push(STREAM, &control, &[]).unwrap();
+        }
+        let mut shortcut = Shortcut::new(Duration::from_nanos(10));
+        let mut feed = |now: u64, index: Option<u64>| {
+            if let Some(index) = index {
+                replica.watermark = state.streams.submit(STREAM, Epoch(0), &[&[index as u8]]).unwrap();
+                let id = EntryId { term: Term(1), index: Index(index) };
+                let outcome = Outcome::Committed { id, timestamp: replica.watermark.timestamp };
+                state.streams.for_each(|buffer| {
+                    let (request, ..) = buffer.port.unsent.remove(0);
+                    buffer.port.on_outcome(request, outcome);
+                });
+            }
+            shortcut.feed(Time(now), &state, &mut replica);
+            let mut replayed = Vec::new();
+            replica.replay.drain(|_, _, record| replayed.extend_from_slice(record));
+            (replayed, replica.read[0].0, replica.tails[0].is_paused)
+        };
+        assert_eq!(feed(0, Some(3)), (vec![3], 3, true));
+        assert_eq!(feed(10, None), (vec![], 3, false), "the stream is quiet");
+        assert_eq!(feed(11, Some(4)), (vec![4], 4, true));
+        assert_eq!(feed(12, Some(6)), (vec![], 4, false), "entry 5 is of another client");
+    }
+}
