@@ -34,7 +34,7 @@ pub(crate) trait StreamPort {
 
 /// An entry of this engine that the node has reported as committed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CommittedEntry<'a> {
+pub(crate) struct OwnEntry<'a> {
     pub(crate) stream: ShardId,
     pub(crate) stamp: Stamp,
     /// The place in the log. For a record in parts, the place of the last part.
@@ -306,11 +306,11 @@ impl<P: StreamPort> StreamBuffer<P> {
 
     /// Removes the first committed entries, as long as `take` returns true. Returns whether it removed any.
     #[inline]
-    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(CommittedEntry<'_>) -> bool) -> bool {
+    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(OwnEntry<'_>) -> bool) -> bool {
         let (Some(epoch), bytes) = (self.epoch, &self.bytes) else { return false };
         self.window.remove_done(|&BufferedEntry { stream, timestamp, start, len_bytes, index, .. }| {
             let record = &bytes[start % bytes.len()..][..len_bytes];
-            index == Index::ZERO || take(CommittedEntry { stream, stamp: Stamp::new(epoch, timestamp), index, record })
+            index == Index::ZERO || take(OwnEntry { stream, stamp: Stamp::new(epoch, timestamp), index, record })
         })
     }
 

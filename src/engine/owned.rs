@@ -4,7 +4,7 @@
 use core::fmt::Debug;
 use std::collections::VecDeque;
 
-use super::buffer::{CommittedEntry, StreamBuffer, StreamPort, may_resubmit};
+use super::buffer::{OwnEntry, StreamBuffer, StreamPort, may_resubmit};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 
@@ -42,7 +42,7 @@ enum RecordState {
     Sent,
     Rejected,
     Committed(Index),
-    /// Nobody needs the record in the ring any more.
+    /// The ring need not keep the record any more.
     Done,
 }
 
@@ -137,14 +137,14 @@ impl<R: OwnedRing> OwnedRecords<R> {
 
     /// Removes the first committed records, as long as `take` returns true. Returns whether it removed any.
     #[inline]
-    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(CommittedEntry<'_>) -> bool) -> bool {
+    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(OwnEntry<'_>) -> bool) -> bool {
         let stream = self.stream;
         let mut bytes = core::mem::take(&mut self.bytes);
         let has_removed = self.remove_while(|&RingRecord { stamp, place, state }, ring| {
             let RecordState::Committed(index) = state else { return state == RecordState::Done };
             bytes.clear();
             // The applier reads a changed record from the log.
-            !ring.copy(place, &mut bytes) || take(CommittedEntry { stream, stamp, index, record: &bytes })
+            !ring.copy(place, &mut bytes) || take(OwnEntry { stream, stamp, index, record: &bytes })
         });
         self.bytes = bytes;
         has_removed

@@ -10,7 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::applier::TakeoverState;
-use super::buffer::{CommittedEntry, StreamPort};
+use super::buffer::{OwnEntry, StreamPort};
 use super::ledger::lock;
 use crate::types::{Index, ShardId, Stamp, Time};
 use crate::watermark::ControlRecord;
@@ -68,8 +68,8 @@ impl Shortcut {
 
     /// Returns whether the queue has the entry.
     #[inline]
-    fn push(&mut self, now: Time, entry: CommittedEntry<'_>, readers: &mut impl StreamReaders) -> bool {
-        let CommittedEntry { stream, stamp, index, record } = entry;
+    fn push(&mut self, now: Time, entry: OwnEntry<'_>, readers: &mut impl StreamReaders) -> bool {
+        let OwnEntry { stream, stamp, index, record } = entry;
         let (next, is_unreceived) = readers.next_entry(stream);
         if index >= next {
             let control = if record.is_empty() { ControlRecord::Advance(stamp) } else { ControlRecord::Data(stamp) };

@@ -91,6 +91,13 @@ impl RecordWriter {
         self.reserved(len_bytes).write(REQUEST_ROW_BYTES + at, bytes);
     }
 
+    /// Writes the whole next record, and returns its checksum.
+    #[inline]
+    pub(crate) fn write_whole(&mut self, record: &[u8]) -> u32 {
+        self.write(record.len(), 0, record);
+        payload_crc(record)
+    }
+
     /// Returns the first byte of the next record.
     #[inline]
     pub(crate) fn as_mut_ptr(&mut self, len_bytes: usize) -> *mut u8 {

@@ -95,8 +95,8 @@ pub struct TakeoverOptions {
     /// is 10 s.
     pub node_wait: Duration,
     /// Bytes of uncommitted records that each stream keeps for resubmission. The default is 4 MiB. A longer record
-    /// waits for an empty buffer, and enlarges it. The ring of an owned stream has this size, too, rounded up to a power
-    /// of two from 256 KiB on.
+    /// waits for an empty buffer, and enlarges it. The ring of an owned stream has this size, too, rounded up to a
+    /// power of two from 256 KiB on.
     pub buffer_bytes: usize,
     /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
     /// [`Duration::MAX`] it never sleeps, and needs a core of its own.

@@ -9,7 +9,6 @@ use super::{SharedTakeover, Takeover, TakeoverError, while_busy};
 use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
 use crate::engine::ledger::lock;
-use crate::log::record::payload_crc;
 use crate::ring::attach::AttachError;
 use crate::types::{Epoch, ShardId, Stamp, Time};
 use crate::wire::attach::AttachRejection;
@@ -172,9 +171,9 @@ impl OwnedStream {
         if record.len() > self.len_max {
             return self.takeover.0.state.streams.submit_as(true, self.stream, epoch, &[record]);
         }
-        let mut room = self.try_reserve(epoch, record.len())?;
-        room.write(0, record);
-        room.publish_with(payload_crc(record))
+        self.make_room(epoch, record.len())?;
+        let checksum = self.writer().write_whole(record);
+        self.reserved(epoch, record.len()).publish_with(checksum)
     }
 
     /// Returns the room that was reserved last. It must not have been published.

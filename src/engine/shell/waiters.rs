@@ -17,7 +17,7 @@ use crate::engine::SubmitFate;
 use crate::engine::ledger::{Ledger, lock};
 use crate::types::{Stamp, Timestamp};
 
-/// The number of futex words. Records whose timestamps differ by a multiple of all their bits wake each other's threads.
+/// The number of futex words. Records whose timestamps differ by 32 times as much wake each other's threads.
 const WORDS: usize = 4096;
 
 /// The longest single sleep. A longer timeout might not fit a [`Timespec`].

@@ -22,7 +22,7 @@ const CLOSED: u64 = 0;
 
 /// The words between the owner of a stream and the threads that lock its port.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct OwnerGate {
     is_owned: AtomicBool,
     /// The epoch in which the owner may publish without the lock, plus 1.
     epoch: AtomicU64,
@@ -30,7 +30,7 @@ pub(super) struct Gate {
     is_drawing: AtomicBool,
 }
 
-impl Gate {
+impl OwnerGate {
     #[inline]
     pub(super) fn is_owned(&self) -> bool {
         self.is_owned.load(Ordering::Relaxed)

@@ -14,10 +14,10 @@ use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use crossbeam_utils::CachePadded;
 
-use self::gates::Gate;
+use self::gates::OwnerGate;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
-use super::buffer::{CommittedEntry, StreamBuffer, StreamPort};
+use super::buffer::{OwnEntry, StreamBuffer, StreamPort};
 use super::ledger::lock;
 use super::owned::OwnedRecords;
 use crate::limits::{CLAIM_TIMESTAMP, RECORD_BYTES_MAX};
@@ -65,7 +65,7 @@ struct StreamUse {
     last: AtomicU64,
     /// The number of notices since the last record, up to the number at which the stream is parked.
     notices: AtomicU32,
-    gate: Gate,
+    gate: OwnerGate,
 }
 
 /// All streams of an engine.
@@ -228,7 +228,7 @@ impl<P: StreamPort> StreamSet<P> {
 
     /// Offers the committed entries to `take`, each stream in its order. An entry for which `take` returns false is
     /// offered again later. Skips a port that another thread holds for long.
-    pub(crate) fn take_committed(&self, mut take: impl FnMut(CommittedEntry<'_>) -> bool) {
+    pub(crate) fn take_committed(&self, mut take: impl FnMut(OwnEntry<'_>) -> bool) {
         for port in self.ports.iter().filter(|port| port.is_in_use.load(Ordering::Relaxed)) {
             let attempt = |_| {
                 core::hint::spin_loop();

@@ -147,11 +147,15 @@ impl<P: StreamPort> StreamSet<P> {
     }
 
     fn advance_if_due(&self) {
-        if self.uses.len() > 1 {
-            let is_due = self.rounds.is_due(self.clock());
-            if is_due || self.rounds.is_incomplete() {
-                self.run_round(is_due);
-            }
+        if self.uses.len() == 1 {
+            return;
+        }
+        if self.rounds.is_incomplete() && !self.rounds.is_due(self.clock()) {
+            self.run_round(false);
+        }
+        // The round may have become due meanwhile, for a thread that found this thread in the last round.
+        if self.rounds.is_due(self.clock()) {
+            self.run_round(true);
         }
     }
 
