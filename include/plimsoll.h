@@ -325,6 +325,11 @@ typedef struct plimsoll_mako plimsoll_mako;
 // A node in this process.
 typedef struct plimsoll_node plimsoll_node;
 
+// The only way to submit to a stream of a takeover. A record is written once, into the ring from which the node reads
+// it, and is published without waiting for another thread. One thread at a time may use the handle. It outlives
+// changes of the leader and restarts of the node.
+typedef struct plimsoll_owned_stream plimsoll_owned_stream;
+
 // A reader of one shard's committed records. It changes to another node when its node fails.
 typedef struct plimsoll_reader plimsoll_reader;
 
@@ -834,6 +839,50 @@ plimsoll_status plimsoll_takeover_stop(const struct plimsoll_takeover *takeover,
 // Stops the takeover like plimsoll_takeover_stop with a timeout of 5 s, and frees the handle; null is allowed. Only
 // with PLIMSOLL_REENTERED does the handle stay. No other thread of the engine may use it: this is not detected.
 plimsoll_status plimsoll_takeover_close(struct plimsoll_takeover *takeover);
+
+// Gives the caller a stream for itself. On PLIMSOLL_OK, `*owned` is a new handle: free it with plimsoll_owned_close,
+// before or after the takeover. Until then, other submits to the stream return PLIMSOLL_BAD_ARGUMENT. The engine need
+// not lead. PLIMSOLL_CONFIG: the stream does not exist or has an owner, the takeover has ended, or the node provides
+// no further ring.
+plimsoll_status plimsoll_takeover_own_stream(const struct plimsoll_takeover *takeover,
+                                             uint32_t stream,
+                                             struct plimsoll_owned_stream **owned);
+
+// Writes the length of the longest record that plimsoll_owned_reserve accepts: almost 1 MiB with the default options.
+plimsoll_status plimsoll_owned_len_max(const struct plimsoll_owned_stream *owned,
+                                       size_t *len);
+
+// Reserves room for a record of at most `len` bytes, aligned to 64 bytes. Write the record at `*bytes`, then call
+// plimsoll_owned_publish. The next reserve or submit gives up a room that was not published. Other streams do not wait
+// for the room. `epoch` is the epoch in which the transaction has begun. If the ring is full, or earlier records must
+// be resubmitted, the call waits if `waits` is true, and otherwise returns PLIMSOLL_BUSY. Callbacks do not wait.
+// PLIMSOLL_NOT_LEADER: the engine does not lead in `epoch`. PLIMSOLL_SIZE: see plimsoll_owned_len_max.
+plimsoll_status plimsoll_owned_reserve(struct plimsoll_owned_stream *owned,
+                                       uint32_t epoch,
+                                       size_t len,
+                                       bool waits,
+                                       uint8_t **bytes);
+
+// Submits the first `len` bytes of the reserved room as a record, and writes its stamp, as plimsoll_takeover_submit
+// does. Never waits for room. Do not write to the room afterwards, whatever the status. PLIMSOLL_NOT_LEADER: the
+// engine does not lead in the room's epoch any more. PLIMSOLL_BAD_ARGUMENT: no room is reserved. PLIMSOLL_SIZE: `len`
+// is 0, or exceeds the room.
+plimsoll_status plimsoll_owned_publish(struct plimsoll_owned_stream *owned,
+                                       size_t len,
+                                       struct plimsoll_stamp *stamp);
+
+// Copies a record of 1 byte to 64 MiB into the stream, and writes its stamp, as plimsoll_takeover_submit does. `waits`
+// is as for plimsoll_owned_reserve. A record beyond plimsoll_owned_len_max has no room until the earlier records have
+// committed, and the next record has none until that record has. `bytes` must not point into a room of this stream.
+plimsoll_status plimsoll_owned_submit(struct plimsoll_owned_stream *owned,
+                                      uint32_t epoch,
+                                      const uint8_t *bytes,
+                                      size_t len,
+                                      bool waits,
+                                      struct plimsoll_stamp *stamp);
+
+// Gives the stream back and frees the handle; null is allowed. The published records still commit.
+plimsoll_status plimsoll_owned_close(struct plimsoll_owned_stream *owned);
 
 // Fills in the defaults. The caller must still set the session, and for plimsoll_stream_connect the cluster.
 // `size_bytes` is the structure's size in the caller's program. Later versions may add fields at its end; programs
