@@ -416,6 +416,7 @@ impl Leadership {
 
     /// Resubmits rejected records and advances idle streams. Needs no lock of the ledger.
     pub(crate) fn serve(&mut self, now: Time, streams: &StreamSet<impl StreamPort>) {
+        streams.drop_spare_rings();
         let (TenureStage::Leading(epoch) | TenureStage::Ending(epoch, _)) = self.stage else { return };
         let is_tick = now >= self.next_tick;
         if is_tick {

@@ -78,6 +78,10 @@ impl<R: OwnedRing> OwnedRecords<R> {
         self.records.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.records.len()
+    }
+
     pub(crate) fn has_rejected(&self) -> bool {
         self.rejected > 0
     }
@@ -88,9 +92,10 @@ impl<R: OwnedRing> OwnedRecords<R> {
         records.any(|record| matches!(record.state, RecordState::Sent | RecordState::Rejected))
     }
 
-    /// Whether a request through the port cannot overtake a known record.
-    pub(crate) fn is_consumed(&self) -> bool {
-        self.ring.has_ended() || self.ring.is_consumed()
+    /// Whether a request through the port cannot overtake a known record of this epoch. A record of an earlier epoch
+    /// may stay in the ring for ever, if its node was killed.
+    pub(crate) fn is_consumed(&self, epoch: Option<Epoch>) -> bool {
+        self.records.back().is_none_or(|last| Some(last.stamp.epoch) != epoch) || self.ring.is_consumed()
     }
 
     /// Finds new records and processes outcomes. Marks the buffer as broken if a record of its tenure may be lost.

@@ -436,7 +436,7 @@ impl<D: Disk> Log<D> {
                 if self.complete_sweep(token, &bytes) {
                     return true;
                 }
-                for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &self.shards.logs) {
+                for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &self.shards) {
                     if self.repairs.add_from_read(place) {
                         sink(LogEvent::Damaged(error));
                     }

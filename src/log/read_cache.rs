@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use self::sweep::Sweeps;
 use super::disk_extent::{DiskExtent, ReadRegion};
 use super::memory_extent::{LogPosition, MemoryExtent};
-use super::shards::ShardLog;
+use super::shards::{ShardLog, Shards};
 use super::unreadable::DamagedReads;
 use super::{FETCH_BYTES, LogIdentity};
 use crate::io::pool::{BufferPool, Slice};
@@ -234,18 +234,26 @@ impl ReadCache {
     }
 
     /// Finds the entries of a finished read in `bytes`. Returns the position and a description of each damage.
+    ///
+    /// While another shard waits for a read, it finds the entries of all shards. Otherwise each of many shards would
+    /// read the whole log for itself.
     pub(super) fn complete(
         &mut self,
         token: u64,
         bytes: Slice,
         identity: &LogIdentity,
-        logs: &[ShardLog],
+        shards: &Shards,
     ) -> Vec<(LogPosition, DiskError)> {
         let position = self.in_flight.iter().position(|fetching| fetching.token == token);
         let InFlightRead { shard, index, begin, disk_extents, .. } =
             self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
-        let of = logs[shard].shard;
+        let of = shards.logs[shard].shard;
         let (extents, damage) = ReadRegion { begin, bytes: &bytes }.find(identity, (of, index), &disk_extents);
+        let is_awaited = self.waiting.is_some_and(|(waiting, asked)| waiting != shard && asked + 1 >= self.turn);
+        let mut found = BTreeMap::new();
+        if is_awaited && damage.is_empty() && !disk_extents[0].is_rewritten {
+            found = sweep::find_all(ReadRegion { begin, bytes: &bytes }, &disk_extents[0], identity, shards);
+        }
         let mut errors = Vec::new();
         for decay in damage {
             self.damaged.add(shard, &disk_extents, &decay);
@@ -258,7 +266,8 @@ impl ReadCache {
             errors.push((decay.place, error));
         }
         if !extents.is_empty() {
-            self.cached.push_back(CachedRead { begin, bytes, extents: [(shard, extents)].into(), turn: self.turn });
+            found.insert(shard, extents);
+            self.cached.push_back(CachedRead { begin, bytes, extents: found, turn: self.turn });
         }
         errors
     }

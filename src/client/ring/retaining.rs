@@ -36,6 +36,8 @@ pub(crate) struct RecordKeeper {
     /// Copy of the replies being passed on.
     frame: Vec<u8>,
     has_ended: bool,
+    /// The writer, while no thread uses it.
+    pub(crate) spare_writer: Option<RecordWriter>,
 }
 
 /// News of a [`RecordKeeper`].
@@ -62,7 +64,14 @@ impl Attachment {
         let Attachment { mut end, connection, options, frame, .. } = self;
         let connection = SharedConnection(Arc::new(Mutex::new(connection)));
         let (submits, second) = end.retain_submits();
-        let keeper = RecordKeeper { end: second, submits, connection: connection.clone(), frame, has_ended: false };
+        let keeper = RecordKeeper {
+            end: second,
+            submits,
+            connection: connection.clone(),
+            frame,
+            has_ended: false,
+            spare_writer: None,
+        };
         (RecordWriter { end, connection, shard: options.shard, session: options.session, next_request: 0 }, keeper)
     }
 }

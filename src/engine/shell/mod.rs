@@ -28,7 +28,6 @@ use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
 pub(crate) use self::options::NodeTarget;
 pub use self::options::TakeoverOptions;
-use self::owned_stream::SpareWriters;
 pub use self::owned_stream::{OwnedStream, RecordRoom};
 use self::rings::RingPort;
 use self::waiters::{DueWakes, FateWaiters};
@@ -74,7 +73,8 @@ struct SharedTakeover {
     /// The attachments of the threads, until they start.
     unstarted: Mutex<Option<(RingGroup, Replica)>>,
     apply_thread: Mutex<Option<JoinHandle<()>>>,
-    spare_writers: Mutex<SpareWriters>,
+    /// Whether owned streams get no ring any more. Locked while a stream gets its ring.
+    has_dropped_rings: Mutex<bool>,
     /// The time at which the threads end, whatever is left to do.
     deadline: OnceLock<Time>,
     /// The node's watermark when the leadership thread ended. The apply thread ends there.
@@ -277,7 +277,7 @@ impl SharedTakeover {
             apply_waker,
             unstarted: Mutex::new(unstarted),
             apply_thread: Mutex::new(None),
-            spare_writers: Mutex::default(),
+            has_dropped_rings: Mutex::default(),
             deadline: OnceLock::new(),
             final_watermark: OnceLock::new(),
             failure: OnceLock::new(),

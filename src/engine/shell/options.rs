@@ -210,9 +210,18 @@ impl TakeoverOptions {
         self.buffer_bytes.next_power_of_two().max(RING_BYTES_MIN)
     }
 
-    /// Attaches the ring of an owned stream. Does not wait for a node that is away.
+    /// Attaches the ring of an owned stream. Waits until the node has released the stream's last ring, but not for
+    /// a node that is away.
     pub(super) fn attach_owned(&self, stream: ShardId) -> Result<Attachment, AttachError> {
-        self.attach_once(stream, RingPurpose::Owned)
+        let begun = Instant::now();
+        loop {
+            match self.attach_once(stream, RingPurpose::Owned) {
+                Err(AttachError::Rejected(AttachRejection::Held)) if begun.elapsed() < RELEASE_TIMEOUT => {
+                    std::thread::sleep(Duration::from_micros(100));
+                }
+                attached => return attached,
+            }
+        }
     }
 
     /// Attaches to each of the first shards.

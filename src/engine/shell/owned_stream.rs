@@ -1,7 +1,6 @@
 //! The handle with which one thread writes the records of a stream in place.
 
 use core::fmt;
-use std::collections::BTreeMap;
 
 use super::options::ATTACH_PAUSE;
 use super::retries::RetryLog;
@@ -9,6 +8,7 @@ use super::{SharedTakeover, Takeover, TakeoverError, while_busy};
 use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
 use crate::engine::ledger::lock;
+use crate::engine::streams::RING_RECORDS_MAX;
 use crate::ring::attach::AttachError;
 use crate::types::{Epoch, ShardId, Stamp, Time};
 use crate::wire::attach::AttachRejection;
@@ -41,6 +41,8 @@ pub struct OwnedStream {
     /// `None` only while the handle is dropped.
     writer: Option<RecordWriter>,
     len_max: usize,
+    /// The number of rooms that may be made before the gate is checked under the lock.
+    unchecked_left: usize,
     /// The last epoch in which the node was found to serve the ring.
     checked_in: Option<Epoch>,
     /// No attempt to attach again is made before this time.
@@ -57,13 +59,6 @@ pub struct RecordRoom<'a> {
     len_bytes: usize,
 }
 
-/// The writers of the streams that were given back. Their rings may still hold records.
-#[derive(Default)]
-pub(super) struct SpareWriters {
-    writers: BTreeMap<ShardId, RecordWriter>,
-    has_ended: bool,
-}
-
 impl Takeover {
     /// Gives the caller a stream for itself. Other submits to the stream are refused until the handle is dropped. The
     /// engine need not lead.
@@ -76,13 +71,13 @@ impl Takeover {
         if lock(&shared.state.ledger).has_ended {
             return Err(self.failure().unwrap_or_else(|| failed(&ENDED)));
         }
-        shared.state.streams.own(stream).map_err(|refusal| match refusal {
-            SubmitRefusal::Owned { .. } => failed(&"it has an owner; drop that handle first"),
-            other => failed(&other),
-        })?;
-        let spare = lock(&shared.spare_writers).writers.remove(&stream);
-        let writer = spare.map_or_else(|| shared.attach_writer(stream), Ok).map_err(|why| {
-            shared.state.streams.disown(stream);
+        let spare =
+            shared.state.streams.own(stream, |ring| ring.spare_writer.take()).map_err(|refusal| match refusal {
+                SubmitRefusal::Owned { .. } => failed(&"it has an owner; drop that handle first"),
+                other => failed(&other),
+            })?;
+        let writer = spare.flatten().map_or_else(|| shared.attach_writer(stream), Ok).map_err(|why| {
+            shared.state.streams.disown(stream, |_| {});
             failed(&why)
         })?;
         Ok(OwnedStream {
@@ -90,6 +85,7 @@ impl Takeover {
             stream,
             len_max: writer.len_max().min(shared.options.log_room_bytes),
             writer: Some(writer),
+            unchecked_left: 0,
             checked_in: None,
             attaches_at: Time(0),
             retries: RetryLog::default(),
@@ -109,17 +105,18 @@ impl SharedTakeover {
             _ => error.to_string(),
         });
         let (writer, keeper) = attached?.split();
-        let spare = lock(&self.spare_writers);
-        if spare.has_ended {
+        let has_dropped_rings = lock(&self.has_dropped_rings);
+        if *has_dropped_rings {
             return Err(ENDED.to_owned());
         }
-        self.state.streams.set_ring(stream, keeper, self.options.owned_ring_bytes() / RECORD_SPAN_MIN);
+        let capacity = (self.options.owned_ring_bytes() / RECORD_SPAN_MIN).min(2 * RING_RECORDS_MAX);
+        self.state.streams.set_ring(stream, keeper, capacity);
         Ok(writer)
     }
 
     /// Releases the attachments of all owned streams, wherever their handles are.
     pub(super) fn end_owned_streams(&self) {
-        *lock(&self.spare_writers) = SpareWriters { writers: BTreeMap::new(), has_ended: true };
+        *lock(&self.has_dropped_rings) = true;
         self.state.streams.drop_rings();
     }
 }
@@ -189,8 +186,9 @@ impl OwnedStream {
 
     #[inline]
     fn make_room(&mut self, epoch: Epoch, len_bytes: usize) -> Result<(), SubmitRefusal> {
-        let is_open = self.takeover.0.state.streams.is_gate_open(self.stream, epoch);
+        let is_open = self.takeover.0.state.streams.is_gate_open(self.stream, epoch) && self.unchecked_left > 0;
         if is_open && (1..=self.len_max).contains(&len_bytes) && self.writer().make_room(len_bytes) {
+            self.unchecked_left -= 1;
             return Ok(());
         }
         self.make_room_locked(epoch, len_bytes)
@@ -206,6 +204,8 @@ impl OwnedStream {
             self.renew_ring(epoch)?;
         }
         self.takeover.0.state.streams.open_gate(self.stream, epoch)?;
+        let is_long = self.takeover.0.options.owned_ring_bytes() / RECORD_SPAN_MIN > RING_RECORDS_MAX;
+        self.unchecked_left = if is_long { RING_RECORDS_MAX - 1 } else { usize::MAX };
         if !self.writer().make_room(len_bytes) {
             self.takeover.0.state.streams.free_ring(self.stream);
         }
@@ -236,13 +236,8 @@ impl OwnedStream {
 
 impl Drop for OwnedStream {
     fn drop(&mut self) {
-        let shared = &self.takeover.0;
-        let mut spare = lock(&shared.spare_writers);
-        if let Some(writer) = self.writer.take().filter(|_| !spare.has_ended) {
-            spare.writers.insert(self.stream, writer);
-        }
-        drop(spare);
-        shared.state.streams.disown(self.stream);
+        let writer = &mut self.writer;
+        self.takeover.0.state.streams.disown(self.stream, |ring| ring.spare_writer = writer.take());
     }
 }
 

@@ -12,13 +12,17 @@
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::{PortEntries, StreamSet};
+use super::{PortEntries, StreamSet, try_lock};
 use crate::engine::SubmitRefusal;
 use crate::engine::buffer::{StreamBuffer, StreamPort};
 use crate::engine::owned::{OwnedRecords, OwnedRing};
 use crate::types::{Epoch, ShardId, Stamp};
 
 const CLOSED: u64 = 0;
+
+/// The number of uncommitted records beyond which [`StreamSet::open_gate`] refuses. An owner calls it again before it
+/// has published as many more. The node would reject a longer burst, and end the epoch if that goes on.
+pub(crate) const RING_RECORDS_MAX: usize = 32_768;
 
 /// The words between the owner of a stream and the threads that lock its port.
 #[derive(Debug, Default)]
@@ -48,21 +52,59 @@ impl OwnerGate {
 }
 
 impl<P: StreamPort> StreamSet<P> {
-    /// Makes the caller the owner of a stream. Returns the stream's refusal if it does not exist or has an owner.
-    pub(crate) fn own(&self, stream: ShardId) -> Result<(), SubmitRefusal> {
+    /// Makes the caller the owner of a stream. If the stream still has a ring, returns the result of `reuse` for it.
+    ///
+    /// # Errors
+    /// If the stream does not exist, or has an owner.
+    pub(crate) fn own<T>(
+        &self,
+        stream: ShardId,
+        reuse: impl FnOnce(&mut P::Ring) -> T,
+    ) -> Result<Option<T>, SubmitRefusal> {
         self.check(stream, 1)?;
         let at = stream.0 as usize;
-        let was_owned = self.with_port(at, |_| self.uses[at].gate.is_owned.swap(true, Ordering::Relaxed));
-        if was_owned { Err(SubmitRefusal::Owned { stream }) } else { Ok(()) }
+        self.with_port(at, |entries| {
+            if self.uses[at].gate.is_owned.swap(true, Ordering::Relaxed) {
+                return Err(SubmitRefusal::Owned { stream });
+            }
+            Ok(entries.rings.get_mut(&at).map(|records| reuse(&mut records.ring)))
+        })
     }
 
-    /// Lets every thread submit to the stream again. Its ring stays.
-    pub(crate) fn disown(&self, stream: ShardId) {
+    /// Lets every thread submit to the stream again. Its ring stays until its records have committed, and is passed to
+    /// `keep` if they have not.
+    pub(crate) fn disown(&self, stream: ShardId, keep: impl FnOnce(&mut P::Ring)) {
         let at = stream.0 as usize;
-        self.with_port(at, |_| {
+        let unused = self.with_port(at, |PortEntries { buffer, rings }| {
             self.close_gate(at);
             self.uses[at].gate.is_owned.store(false, Ordering::Relaxed);
+            let Some(records) = rings.get_mut(&at).filter(|records| records.has_uncommitted(buffer.epoch())) else {
+                return rings.remove(&at);
+            };
+            keep(&mut records.ring);
+            self.port(at).has_spare_rings.store(true, Ordering::Relaxed);
+            None
         });
+        // Freeing a ring takes time, so the port is unlocked first.
+        drop(unused);
+    }
+
+    /// Drops the rings without an owner whose records have committed or are given up.
+    pub(crate) fn drop_spare_rings(&self) {
+        for port in self.ports.iter().filter(|port| port.has_spare_rings.load(Ordering::Relaxed)) {
+            let Some(mut entries) = try_lock(&port.entries) else { continue };
+            let PortEntries { buffer, rings } = &mut *entries;
+            let is_spare = |stream: &usize| !self.uses[*stream].gate.is_owned();
+            let unused = rings.extract_if(.., |stream, records| {
+                self.poll_records(*stream, records, buffer);
+                is_spare(stream) && !records.has_uncommitted(buffer.epoch())
+            });
+            let unused: Vec<_> = unused.collect();
+            port.has_spare_rings.store(rings.keys().any(is_spare), Ordering::Relaxed);
+            self.note_state(port, &entries);
+            drop(entries);
+            drop(unused);
+        }
     }
 
     /// Gives an owned stream its ring, or replaces a ring that has ended. `capacity` is the number of records that fit.
@@ -96,12 +138,15 @@ impl<P: StreamPort> StreamSet<P> {
     pub(crate) fn open_gate(&self, stream: ShardId, epoch: Epoch) -> Result<(), SubmitRefusal> {
         let at = stream.0 as usize;
         self.with_port(at, |PortEntries { buffer, rings }| {
-            let records = rings.get(&at).filter(|_| buffer.is_open_in(epoch)).ok_or(SubmitRefusal::NotLeading)?;
+            let records = rings.get_mut(&at).filter(|_| buffer.is_open_in(epoch)).ok_or(SubmitRefusal::NotLeading)?;
             if records.ring.has_ended() {
                 buffer.mark_broken();
                 return Err(SubmitRefusal::NotLeading);
             }
-            if records.has_rejected() || buffer.has_uncommitted(stream) {
+            if records.len() > RING_RECORDS_MAX {
+                records.drop_committed();
+            }
+            if records.len() > RING_RECORDS_MAX || records.has_rejected() || buffer.has_uncommitted(stream) {
                 return Err(SubmitRefusal::Busy);
             }
             self.activate(at);
@@ -199,6 +244,6 @@ impl<P: StreamPort> StreamSet<P> {
     pub(super) fn may_pass_ring(&self, stream: usize, entries: &mut PortEntries<P>) -> bool {
         let is_drawing = self.uses[stream].gate.is_drawing.load(Ordering::Acquire);
         self.poll_ring(stream, entries);
-        !is_drawing && entries.rings.get(&stream).is_none_or(OwnedRecords::is_consumed)
+        !is_drawing && entries.rings.get(&stream).is_none_or(|records| records.is_consumed(entries.buffer.epoch()))
     }
 }

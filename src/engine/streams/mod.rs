@@ -15,6 +15,8 @@ use std::sync::{Mutex, MutexGuard, TryLockError};
 use crossbeam_utils::CachePadded;
 
 use self::gates::OwnerGate;
+#[cfg(feature = "client")]
+pub(crate) use self::gates::RING_RECORDS_MAX;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
 use super::buffer::{OwnEntry, StreamBuffer, StreamPort};
@@ -48,13 +50,15 @@ struct SharedPort<P: StreamPort> {
     has_backlog: AtomicBool,
     /// Whether the port may have an entry for the applier.
     is_in_use: AtomicBool,
+    /// Whether a stream of the port may have a ring and no owner.
+    has_spare_rings: AtomicBool,
 }
 
 /// The entries of the streams that share a port.
 #[derive(Debug)]
 struct PortEntries<P: StreamPort> {
     buffer: StreamBuffer<P>,
-    /// The rings of the streams that are owned, or were owned.
+    /// The rings of the streams that are owned, or were given back with uncommitted records.
     rings: BTreeMap<usize, OwnedRecords<P::Ring>>,
 }
 
@@ -94,7 +98,12 @@ impl<P: StreamPort> StreamSet<P> {
         let ports = ports.into_iter().map(|port| {
             let buffer = StreamBuffer::new(port, options.buffer_bytes);
             let entries = Mutex::new(PortEntries { buffer, rings: BTreeMap::new() });
-            CachePadded::new(SharedPort { entries, has_backlog: false.into(), is_in_use: false.into() })
+            CachePadded::new(SharedPort {
+                entries,
+                has_backlog: false.into(),
+                is_in_use: false.into(),
+                has_spare_rings: false.into(),
+            })
         });
         StreamSet {
             options,

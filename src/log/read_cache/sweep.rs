@@ -218,6 +218,19 @@ impl<D: Disk> Log<D> {
     }
 }
 
+/// Returns the entries of all shards in a region, from the beginning of a disk extent on.
+pub(super) fn find_all(
+    region: ReadRegion<'_>,
+    first: &DiskExtent,
+    identity: &LogIdentity,
+    shards: &Shards,
+) -> BTreeMap<usize, Vec<MemoryExtent>> {
+    let batch_end = first.place.plus(first.batch_bytes as usize);
+    let mut walk = Walk { region, shards, found: BTreeMap::new() };
+    walk.run(identity, SweepCursor { place: first.place, batch_end, batch: None, next_bytes: 0 });
+    walk.found
+}
+
 /// One pass over the records of a region.
 struct Walk<'a> {
     region: ReadRegion<'a>,

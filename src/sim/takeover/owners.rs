@@ -30,7 +30,11 @@ struct RingContent {
     reported: u64,
     consumed: u64,
     outcomes: Vec<(u64, Outcome)>,
+    /// Whether the node has left the ring, and whether the ring shows that. A killed node cannot close a ring.
+    is_left: bool,
     has_ended: bool,
+    /// The number of requests that the earlier rings of the stream have made.
+    first_request: u64,
 }
 
 /// The step at which an owner has stopped.
@@ -108,7 +112,7 @@ impl SimOwner {
             step: None,
             is_owning: false,
         };
-        owner.end_ring();
+        owner.end_ring(true);
         owner
     }
 
@@ -118,9 +122,9 @@ impl SimOwner {
             return;
         }
         if self.is_owning {
-            streams.disown(self.stream);
-        } else {
-            streams.own(self.stream).expect("the stream has no other owner");
+            streams.disown(self.stream, |_| {});
+        } else if streams.own(self.stream, |_| ()).expect("the stream has no other owner").is_none() {
+            self.end_ring(true);
         }
         self.is_owning = !self.is_owning;
     }
@@ -131,8 +135,9 @@ impl SimOwner {
 
     /// Reserves room and writes a record, if the stream accepts it.
     pub(super) fn write(&mut self, streams: &StreamSet<SimPort>, epoch: Epoch, bytes: Vec<u8>) {
-        if self.ring.has_ended() {
-            self.ring = SimRing::default();
+        if self.ring.0.borrow().is_left {
+            let first_request = self.ring.0.borrow().first_request + self.ring.0.borrow().consumed;
+            self.ring = SimRing(Rc::new(RefCell::new(RingContent { first_request, ..RingContent::default() })));
             streams.set_ring(self.stream, self.ring.clone(), self.capacity);
         }
         let has_room = || self.ring.0.borrow().records.len() < self.capacity;
@@ -170,20 +175,25 @@ impl SimOwner {
     /// Lets the node consume the ring's records, each with this probability.
     pub(super) fn send(&self, env: &mut Environment, connection: &EngineConnection, ppm: u32, rejected_ppm: u32) {
         let mut ring = self.ring.0.borrow_mut();
-        while !ring.has_ended && ring.consumed < ring.published() && env.random.chance(ppm) {
+        while !ring.is_left && ring.consumed < ring.published() && env.random.chance(ppm) {
             let (stamp, bytes) = ring.record(ring.consumed);
-            let request = (ShardId(FIRST_RING + self.stream.0), ring.consumed);
+            let request = (ShardId(FIRST_RING + self.stream.0), ring.first_request + ring.consumed);
             connection.send_entry(env, request, self.stream, *stamp, bytes, rejected_ppm);
             ring.consumed += 1;
         }
     }
 
     pub(super) fn on_outcome(&self, number: u64, outcome: Outcome) {
-        self.ring.0.borrow_mut().outcomes.push((number, outcome));
+        let mut ring = self.ring.0.borrow_mut();
+        if let Some(number) = number.checked_sub(ring.first_request) {
+            ring.outcomes.push((number, outcome));
+        }
     }
 
     /// Ends the ring with its node.
-    pub(super) fn end_ring(&self) {
-        self.ring.0.borrow_mut().has_ended = true;
+    pub(super) fn end_ring(&self, is_closed: bool) {
+        let mut ring = self.ring.0.borrow_mut();
+        ring.is_left = true;
+        ring.has_ended |= is_closed;
     }
 }

@@ -145,7 +145,7 @@ impl EngineProcess {
     pub(super) fn detach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.close(env));
         self.state.streams.for_each(|buffer| buffer.port.end());
-        self.owners.iter().for_each(SimOwner::end_ring);
+        self.owners.iter().for_each(|owner| owner.end_ring(env.random.chance(300_000)));
         self.replica.on_detached();
         let mut ledger = lock(&self.state.ledger);
         self.leadership.on_detached(&mut ledger);

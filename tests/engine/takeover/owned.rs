@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use plimsoll::client::Submit;
 use plimsoll::engine::{OwnedStream, SubmitFate, SubmitRefusal};
 use plimsoll::types::Stamp;
+use rustix::process::Signal;
 
 use super::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
 use super::{LONG_BYTES, small};
-use crate::support::wait_for;
+use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
 /// Submits a record until it is safe.
@@ -166,4 +167,50 @@ fn leader_passes_the_entries_of_other_clients_between_its_own() {
         takeover.confirm_read(PATIENCE).unwrap();
     }
     assert_eq!(members[0].digest().crc, crc32c::crc32c(&b"own".repeat(20)));
+}
+
+#[test]
+fn record_in_the_ring_of_a_killed_node_delays_no_later_tenure() {
+    let mut cluster = with_streams("owned-dead-ring", small(1, 2));
+    start_with_sockets(&mut cluster);
+    let members = [Member::attach(&cluster, 1, |_| {})];
+    let mut stream = members[0].takeover.own_stream(ShardId(1)).unwrap();
+    let epoch = commit_owned(&members, &mut stream, b"before").epoch;
+    let room = stream.reserve(epoch, 1).unwrap();
+    cluster.signal(NODE, Signal::STOP).unwrap();
+    room.publish().unwrap();
+    cluster.kill(NODE).unwrap();
+    wait_for("the end of the tenure", || !members[0].observed().stops.is_empty());
+    cluster.start(NODE).unwrap();
+    assert!(commit(&members, 0, 1, 1)[0].epoch > epoch);
+}
+
+#[test]
+fn streams_that_are_given_back_free_their_rings() {
+    const STREAMS: u32 = 24;
+    let cluster = with_streams("owned-given-back", small(1, STREAMS));
+    // Half of these rings exceed the memory for rings.
+    let members = [Member::start(&cluster, 1, |options| options.buffer_bytes = 64 << 20)];
+    let takeover = &members[0].takeover;
+    let (_, epoch) = leader(&members);
+    for number in (0..STREAMS).flat_map(|number| [number; 2]) {
+        let mut stream = wait_for_some("a ring", || takeover.own_stream(ShardId(number)).ok());
+        stream.submit(epoch, b"x").unwrap();
+    }
+    assert_equal_tables(&members, (2 * STREAMS).into());
+}
+
+#[test]
+fn burst_into_a_long_ring_waits_for_its_node() {
+    let mut cluster = with_streams("owned-burst", small(1, 1));
+    start_with_sockets(&mut cluster);
+    let members =
+        [Member::attach(&cluster, 1, |options| (options.buffer_bytes, options.timeout) = (64 << 20, PATIENCE))];
+    let mut stream = members[0].takeover.own_stream(SHARD).unwrap();
+    let epoch = commit_owned(&members, &mut stream, b"x").epoch;
+    cluster.signal(NODE, Signal::STOP).unwrap();
+    let stamps: Vec<Stamp> = std::iter::from_fn(|| stream.try_submit(epoch, b"x").ok()).collect();
+    cluster.signal(NODE, Signal::CONT).unwrap();
+    assert!((32_768..=65_536).contains(&stamps.len()), "{}", stamps.len());
+    assert_eq!(members[0].takeover.wait(stamps[stamps.len() - 1], PATIENCE), SubmitFate::Safe);
 }
