@@ -82,7 +82,7 @@ class Journal : public plimsoll::Engine {
         CHECK(order_of(record.stamp) > order_of(last_));
         last_ = record.stamp;
         const std::string bytes(plimsoll::text_of(record));
-        if (bytes == "poison") throw std::runtime_error("the table is full");
+        if (bytes == "poison" && record.is_own) throw std::runtime_error("the table is full");
         if (bytes == "waits") wait_in_a_callback(record.stamp);
         await([&] { return !is_blocked; });
         own += record.is_own ? 1 : 0;
