@@ -148,7 +148,13 @@ fn tune(config: &mut Config) {
 /// and with an owned stream.
 fn measure_submits(arguments: &Arguments, interrupt: &Interrupt) -> Result<[Duration; 3], CommandError> {
     let cluster = cluster(1, 3)?;
-    let engine = EngineNode::start(cluster.config(NodeId(1)), 2)?;
+    // A lane that sleeps would add a system call to some of the submits.
+    let mut config = cluster.config(NodeId(1)).clone();
+    config.cpu.shared = false;
+    config.cpu.busy_poll = true;
+    config.cpu.cores =
+        core_affinity::get_core_ids().unwrap_or_default().get(1).map(|core| core.id).into_iter().collect();
+    let engine = EngineNode::start(&config, 2)?;
     let mut owned = engine.takeover.own_stream(ShardId(1)).map_err(CommandError::new)?;
     let mut ring = engine.attach(ShardId(2))?;
     let mut with_owned = Vec::new();
