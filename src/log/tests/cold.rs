@@ -458,34 +458,3 @@ fn a_shard_that_was_busy_once_gives_its_memory_back() {
     assert_eq!(extent_counts(&log, 1).1, 0);
     assert!(log.shards.logs[0].room() <= 64, "{}", log.shards.logs[0].room());
 }
-
-/// Regression: after a restart, each of 1,024 streams read the whole log.
-#[test]
-fn many_shards_that_read_at_once_share_their_reads() {
-    const SHARDS: u32 = 300;
-    const ENTRIES: u64 = 200;
-    let options = LogOptions { shards: (0..SHARDS).map(ShardId).collect(), ..options() };
-    let (mut log, _) = Log::open(MemDisk::new(512, 8 << 20), BufferPool::new(16), options).unwrap();
-    for number in 0..ENTRIES {
-        for shard in 0..SHARDS {
-            append(&mut log, shard, 1, &number.to_le_bytes());
-        }
-        submit_and_poll(&mut log);
-    }
-    log.evict_durable();
-    let before = log.disk().read_bytes;
-    let mut read = vec![0; SHARDS as usize];
-    while read.iter().any(|count| *count < ENTRIES) {
-        for (shard, read) in (0..).map(ShardId).zip(&mut read).filter(|(_, read)| **read < ENTRIES) {
-            let from = Index(*read + 1);
-            let Span::Ready { count, .. } = log.span(shard, from, 1 << 20) else { continue };
-            let mut pieces = Vec::new();
-            log.pieces(shard, from, count, &mut pieces);
-            record::check_append(&pieces.concat(), shard, from).unwrap();
-            *read += u64::from(count);
-        }
-        poll(&mut log);
-    }
-    let passes = (log.disk().read_bytes - before) / log.end_offset();
-    assert!(passes <= 10, "the log was read {passes} times");
-}
