@@ -19,7 +19,7 @@ const RECORD_SPAN_MIN: usize = 128;
 /// The only way to submit to a stream, for one thread at a time. [`Takeover::own_stream`] creates it.
 ///
 /// A record is written once, into the ring from which the node reads it, and is published without a lock. The takeover
-/// resubmits and applies it from there. Stamps, fates and guarantees are those of [`Takeover::submit`].
+/// resubmits and applies it from there. Stamps, fates and guarantees are as for [`Takeover::submit`].
 ///
 /// ```no_run
 /// # use plimsoll::{Epoch, ShardId, Takeover};
