@@ -44,7 +44,7 @@ impl<D: Disk> Log<D> {
             && log.term_of(index) == term
         {
             if !self.read_cache.damaged.contains(log, index) {
-                self.read_cache.start(&mut self.disk, &self.pool, position, log, index);
+                self.fetch(position, index);
             } else if count == 0 {
                 self.read_cache.damaged.need(log, index);
             }

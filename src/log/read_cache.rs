@@ -1,17 +1,19 @@
 //! Entries read back from the disk, for followers and clients that lag behind the recent batches.
 
+mod crowd;
 mod sweep;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
+use self::crowd::{Crowd, ReadGrant};
 use self::sweep::Sweeps;
 use super::disk_extent::{DiskExtent, ReadRegion};
 use super::memory_extent::{LogPosition, MemoryExtent};
 use super::shards::{ShardLog, Shards};
 use super::unreadable::DamagedReads;
-use super::{FETCH_BYTES, LogIdentity};
+use super::{FETCH_BYTES, Log, LogIdentity};
 use crate::io::pool::{BufferPool, Slice};
 use crate::io::{Disk, DiskError, DiskRead, Full, SegmentId};
 use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
@@ -62,6 +64,7 @@ pub(super) struct ReadCache {
     next_token: u64,
     turn: u64,
     sweeps: Sweeps,
+    crowd: Crowd,
     /// Whether a read was rejected in this turn, so that callers must retry in the next one.
     has_rejected: bool,
     /// Shard that was rejected first, and the turn of its last attempt. It goes before the others.
@@ -79,6 +82,7 @@ impl ReadCache {
             next_token: 1,
             turn: 1,
             sweeps: Sweeps::default(),
+            crowd: Crowd::new(4 * chunks_max.min(READS_IN_FLIGHT_MAX)),
             has_rejected: false,
             waiting: None,
             damaged: DamagedReads::default(),
@@ -88,6 +92,7 @@ impl ReadCache {
     /// Begins a turn, which releases all pinned entries. Returns whether callers should retry a rejected read.
     pub(super) fn begin_turn(&mut self) -> bool {
         self.turn += 1;
+        self.crowd.begin_turn();
         core::mem::take(&mut self.has_rejected)
     }
 
@@ -139,14 +144,7 @@ impl ReadCache {
     }
 
     /// Starts to read the disk extents from the one with `index` on, unless it is being read or there is no room.
-    pub(super) fn start(
-        &mut self,
-        disk: &mut impl Disk,
-        pool: &BufferPool,
-        shard: usize,
-        log: &ShardLog,
-        index: Index,
-    ) {
+    fn start(&mut self, disk: &mut impl Disk, pool: &BufferPool, shard: usize, log: &ShardLog, index: Index) {
         let on_disk = log.on_disk_from(index);
         let id = EntryId { term: log.term_of(index), index };
         let is_reading = |fetching: &InFlightRead| {
@@ -234,9 +232,6 @@ impl ReadCache {
     }
 
     /// Finds the entries of a finished read in `bytes`. Returns the position and a description of each damage.
-    ///
-    /// While another shard waits for a read, it finds the entries of all shards. Otherwise each of many shards would
-    /// read the whole log for itself.
     pub(super) fn complete(
         &mut self,
         token: u64,
@@ -249,11 +244,6 @@ impl ReadCache {
             self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
         let of = shards.logs[shard].shard;
         let (extents, damage) = ReadRegion { begin, bytes: &bytes }.find(identity, (of, index), &disk_extents);
-        let is_awaited = self.waiting.is_some_and(|(waiting, asked)| waiting != shard && asked + 1 >= self.turn);
-        let mut found = BTreeMap::new();
-        if is_awaited && damage.is_empty() && !disk_extents[0].is_rewritten {
-            found = sweep::find_all(ReadRegion { begin, bytes: &bytes }, &disk_extents[0], identity, shards);
-        }
         let mut errors = Vec::new();
         for decay in damage {
             self.damaged.add(shard, &disk_extents, &decay);
@@ -266,8 +256,8 @@ impl ReadCache {
             errors.push((decay.place, error));
         }
         if !extents.is_empty() {
-            found.insert(shard, extents);
-            self.cached.push_back(CachedRead { begin, bytes, extents: found, turn: self.turn });
+            let extents = BTreeMap::from([(shard, extents)]);
+            self.cached.push_back(CachedRead { begin, bytes, extents, turn: self.turn });
         }
         errors
     }
@@ -275,5 +265,23 @@ impl ReadCache {
     pub(super) fn len_bytes(&self, token: u64) -> usize {
         let fetching = self.in_flight.iter().find(|fetching| fetching.token == token);
         fetching.expect("a disk finishes only reads in flight").len_bytes
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Starts to read an entry that is not in memory, unless it is being read or other shards go first.
+    pub(super) fn fetch(&mut self, shard: usize, index: Index) {
+        let log = &self.shards.logs[shard];
+        let place = log.on_disk_from(index).first().expect("entries in memory are not fetched").place;
+        let token = self.read_cache.next_token;
+        let grant = self.read_cache.crowd.ask(shard, place);
+        match grant {
+            ReadGrant::Single => self.read_cache.start(&mut self.disk, &self.pool, shard, log, index),
+            ReadGrant::Sweep => _ = self.sweep_from(log.shard, index, FETCH_BYTES as usize),
+            ReadGrant::Wait => self.read_cache.has_rejected = true,
+        }
+        if self.read_cache.next_token != token {
+            self.read_cache.crowd.started(shard, grant);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Sweeps: reads that serve all shards at once, for a follower that gets the log in its order.
+//! Sweeps: reads that serve all shards at once, for a follower that gets the log in its order, or for a crowd.
 //!
 //! A sweep finds the entries of every shard in its region. The next sweep continues at the first record that was cut
 //! off, although the disk extents of most shards begin earlier. A sweep reports no damage: it ends there, and the read
@@ -216,19 +216,6 @@ impl<D: Disk> Log<D> {
         cache.cached.push_back(read);
         true
     }
-}
-
-/// Returns the entries of all shards in a region, from the beginning of a disk extent on.
-pub(super) fn find_all(
-    region: ReadRegion<'_>,
-    first: &DiskExtent,
-    identity: &LogIdentity,
-    shards: &Shards,
-) -> BTreeMap<usize, Vec<MemoryExtent>> {
-    let batch_end = first.place.plus(first.batch_bytes as usize);
-    let mut walk = Walk { region, shards, found: BTreeMap::new() };
-    walk.run(identity, SweepCursor { place: first.place, batch_end, batch: None, next_bytes: 0 });
-    walk.found
 }
 
 /// One pass over the records of a region.

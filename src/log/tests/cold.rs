@@ -458,3 +458,62 @@ fn a_shard_that_was_busy_once_gives_its_memory_back() {
     assert_eq!(extent_counts(&log, 1).1, 0);
     assert!(log.shards.logs[0].room() <= 64, "{}", log.shards.logs[0].room());
 }
+
+/// Regression: after a restart, each of 1,024 streams read the whole log.
+#[test]
+fn many_shards_that_read_at_once_share_their_reads() {
+    const SHARDS: u32 = 300;
+    const ENTRIES: u64 = 200;
+    let options = LogOptions { shards: (0..SHARDS).map(ShardId).collect(), ..options() };
+    let (mut log, _) = Log::open(MemDisk::new(512, 8 << 20), BufferPool::new(16), options).unwrap();
+    for number in 0..ENTRIES {
+        for shard in 0..SHARDS {
+            append(&mut log, shard, 1, &number.to_le_bytes());
+        }
+        submit_and_poll(&mut log);
+    }
+    log.evict_durable();
+    let mut read_bytes = 0;
+    let mut read = vec![0; SHARDS as usize];
+    while read.iter().any(|count| *count < ENTRIES) {
+        for (shard, read) in (0..).map(ShardId).zip(&mut read).filter(|(_, read)| **read < ENTRIES) {
+            let from = Index(*read + 1);
+            let Span::Ready { count, .. } = log.span(shard, from, 1 << 20) else { continue };
+            let mut pieces = Vec::new();
+            log.pieces(shard, from, count, &mut pieces);
+            record::check_append(&pieces.concat(), shard, from).unwrap();
+            *read += u64::from(count);
+        }
+        read_bytes += log.disk().reads.iter().map(|read| read.len_bytes as u64).sum::<u64>();
+        poll(&mut log);
+    }
+    let passes = read_bytes / log.end_offset();
+    assert!((1..=3).contains(&passes), "the log was read {passes} times");
+}
+
+#[test]
+fn a_crowd_at_the_beginning_does_not_starve_a_later_shard() {
+    const SHARDS: u32 = 20;
+    let options = LogOptions { shards: (0..=SHARDS).map(ShardId).collect(), ..options() };
+    let (mut log, _) = Log::open(MemDisk::new(512, 8 << 20), BufferPool::new(4), options).unwrap();
+    for _ in 0..60 {
+        for shard in 0..SHARDS {
+            append(&mut log, shard, 1, &[7; 4000]);
+        }
+        submit_and_poll(&mut log);
+    }
+    append_and_submit(&mut log, SHARDS, 1, b"late");
+    poll(&mut log);
+    log.evict_durable();
+    let mut reads = [0; SHARDS as usize];
+    let is_served = (0..1000).any(|turn| {
+        // The crowd never finishes: it alternates between two places that do not fit the cache together.
+        for (shard, reads) in (0..).map(ShardId).zip(&mut reads) {
+            *reads += u64::from(log.span(shard, Index(1 + 30 * (*reads % 2)), 1 << 16) != Span::Fetching);
+        }
+        let is_ready = turn > 1 && log.span(ShardId(SHARDS), Index(1), 1 << 16) != Span::Fetching;
+        poll(&mut log);
+        is_ready
+    });
+    assert!(is_served);
+}
