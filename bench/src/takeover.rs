@@ -31,8 +31,8 @@ pub(crate) struct Arguments {
     /// Length of each record in bytes, up to 65536
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     bytes: u32,
-    /// Batches of submits of each kind
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    /// Batches of submits of each kind. About the first 1,000 also pay for the rings' page faults
+    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     batches: u32,
     /// Changes of the leader
     #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u32).range(1..=10_000))]
