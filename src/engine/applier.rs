@@ -20,7 +20,7 @@ use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
 
 /// The pause after a checkpoint, in looks at the use of the log.
-const CHECKPOINT_PAUSES: u32 = 4;
+pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {

@@ -4,6 +4,7 @@
 
 use super::environment::SimEvent;
 use super::simulator::Simulator;
+use crate::lane::{Impairment, Lane};
 use crate::types::random::Random;
 use crate::types::{Index, ShardId};
 
@@ -14,6 +15,23 @@ const SAVES_NONE_PPM: u32 = 300_000;
 const PAUSE_TIMEOUTS_MAX: u64 = 20;
 
 impl Simulator {
+    /// Ends the long pauses of engines and of checkpoints that began during the faults. A full log serves only after a
+    /// checkpoint.
+    pub(super) fn resume_checkpoints(&mut self) {
+        if self.plan.needs_checkpoints() {
+            self.takeovers.end_mishaps();
+            (0..self.plan.nodes).for_each(|node| self.checkpoint(node));
+        }
+    }
+
+    /// Returns the time until the next checkpoint of a takeover, if a full log waits for it. The first checkpoint after
+    /// a start may cover little, because the node has not learnt yet what is committed.
+    pub(super) fn checkpoint_wait_ns(&self) -> Option<u64> {
+        let mut impairments = self.lanes.iter().flatten().map(Lane::impairment);
+        let is_full = impairments.any(|impairment| impairment == Some(Impairment::LogFull));
+        (is_full && self.plan.has_takeover()).then(|| self.takeovers.checkpoint_pause().as_nanos() as u64)
+    }
+
     /// Saves or fetches a checkpoint on a node that runs, and schedules the next one.
     pub(super) fn checkpoint(&mut self, node: usize) {
         let env = &mut *self.env.borrow_mut();

@@ -38,6 +38,7 @@ impl Simulator {
         } else {
             let members = self.choose_members();
             self.heal(&members);
+            self.resume_checkpoints();
             self.await_all_members();
             self.check_liveness(members);
             self.check_hung_disks();
@@ -166,7 +167,8 @@ impl Simulator {
         self.env.borrow_mut().schedule(since_ns, SimEvent::Client { client: 0 });
         let until_ns = since_ns + LIVENESS_TIMEOUTS * self.plan.election_ns + self.plan.backlog_ns();
         let served = |simulator: &mut Simulator| matches!(simulator.clients.mode, ClientMode::Probe { served, .. } if served == every);
-        let done = self.run_until(until_ns, served);
+        let done = self.run_until(until_ns, served)
+            || self.checkpoint_wait_ns().is_some_and(|wait_ns| self.run_until(until_ns + wait_ns, served));
         let env = &mut *self.env.borrow_mut();
         if let (false, ClientMode::Probe { members, served, .. }) = (done, &self.clients.mode) {
             let members: Vec<usize> = members.iter().map(|node| node + 1).collect();

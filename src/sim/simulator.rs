@@ -396,6 +396,7 @@ impl Simulator {
         let lanes = self.lanes.iter().enumerate().filter_map(|(node, lane)| Some((node + 1, lane.as_ref()?)));
         lanes
             .flat_map(|(node, lane)| lane.describe().into_iter().map(move |line| format!("node {node}  {line}")))
+            .chain(self.takeovers.describe())
             .collect()
     }
 

@@ -75,6 +75,15 @@ impl SimTakeovers {
         }
     }
 
+    /// Ends the hangs and absences that faults have begun.
+    pub(in crate::sim) fn end_mishaps(&mut self) {
+        self.away_until_ns.fill(0);
+        for process in self.processes.iter_mut().flatten() {
+            process.frozen_until_ns = 0;
+            process.stalled_until_ns = 0;
+        }
+    }
+
     /// Checks that the lead does not wander while no engine runs.
     pub(super) fn check_stillness(&mut self, env: &Environment) -> Result<(), String> {
         let Some((_, passes)) = self.stillness.as_mut().filter(|(time, _)| time.contains(&env.now_ns)) else {

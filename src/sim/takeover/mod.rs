@@ -27,6 +27,7 @@ use super::net::node_id;
 use super::plan::Plan;
 use crate::engine::Bookmark;
 use crate::engine::leadership::LeadershipOptions;
+use crate::engine::ledger::lock;
 use crate::log::Reclaim;
 use crate::types::random::Random;
 use crate::types::{Index, Stamp};
@@ -286,6 +287,16 @@ impl SimTakeovers {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn checkpoint_pause(&self) -> Duration {
+        crate::engine::applier::CHECKPOINT_PAUSES * self.world.options(0).long_pause()
+    }
+
+    /// Describes each running engine, for the report of a failed run.
+    pub(super) fn describe(&self) -> Vec<String> {
+        let running = (1..).zip(&self.processes).filter_map(|(node, process)| Some((node, process.as_ref()?)));
+        running.map(|(node, process)| format!("engine {node}  {:?}", lock(&process.state.ledger))).collect()
     }
 
     pub(super) fn check(&self, env: &mut Environment) {
