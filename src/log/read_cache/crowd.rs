@@ -8,7 +8,7 @@ use crate::log::memory_extent::LogPosition;
 /// Number of sweeps between two reads for a single shard. The shards get these reads in rotation, so that none starves.
 const SWEEPS_PER_ROTATION: u32 = 7;
 
-/// What may be done for a shard that misses an entry.
+/// The read that may start for a shard that misses an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadGrant {
     /// Read for this shard alone.
