@@ -25,6 +25,12 @@ pub(crate) const LOG_USED_NOTICE: u16 = 500;
 /// Used part of a log, in thousandths, at which every leader rejects submits. Short logs are full earlier.
 const LOG_USED_FULL: u16 = 870;
 
+/// Used part of the Kafka catalog's room for offsets, in thousandths, from which on it is reported.
+const CATALOG_USED_NOTICE: u64 = 750;
+
+/// Used part of that room from which on a commit of some hundred offsets no longer fits.
+const CATALOG_USED_FULL: u64 = 980;
+
 /// The answers of one node about one shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Witness {
@@ -80,6 +86,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
         }
     }
     assess_engines(evidence, &mut verdict);
+    assess_gateways(evidence, &mut verdict);
     let has_cause = verdict.blamed_for([Problem::Rejected, Problem::OtherDirectory, Problem::NoMember]);
     verdict.blame(Problem::Empty, evidence.empty().difference(has_cause));
     assess_links(evidence, &mut verdict);
@@ -112,6 +119,25 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     // A follower does not see the engines of the nodes that it has no link to.
     let spare = engines.eligible.union(engines.unknown).intersection(report.voters).without(leader);
     verdict.note(Problem::NoSpareEngine, is_leading && witness.leads() && report.voters.len() > 1 && spare.is_empty());
+}
+
+/// Notes the problems that the witnesses' Kafka gateways observe.
+fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
+    let catalog_permille = evidence.reports().map(|report| report.gateway.catalog_permille).max().unwrap_or(0);
+    verdict.note(Problem::KafkaCatalogFull, catalog_permille >= CATALOG_USED_FULL);
+    verdict.note(Problem::KafkaCatalogFilling, (CATALOG_USED_NOTICE..CATALOG_USED_FULL).contains(&catalog_permille));
+    for witness in evidence.witnesses {
+        let Some(HealthReport { gateway, members, connected, .. }) = witness.report else { continue };
+        let is_filling = witness.status.log_used_permille >= LOG_USED_NOTICE;
+        verdict.note(Problem::KafkaRetention, gateway.retention_ms > 0 && is_filling);
+        for (problem, peers) in
+            [(Problem::KafkaShardsDiffer, gateway.other_shards), (Problem::KafkaSettingsDiffer, gateway.other_settings)]
+        {
+            // A node that differs from all of several peers is the one to change.
+            let is_own = peers.len() > 1 && peers == members.intersection(connected);
+            verdict.blame(problem, if is_own { only(witness.node) } else { peers });
+        }
+    }
 }
 
 /// Notes the witnesses whose own log says that they do not count. A leader's log would be more recent.

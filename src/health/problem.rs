@@ -97,6 +97,11 @@ problems! {
     Changing Warning "changing" "did not yet finish a change of the members. See `plimsoll members list`"
     FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     LogFilling Warning "log_filling" "uses half of its log or more"
+    KafkaShardsDiffer Warning "kafka_shards_differ" "has another kafka.shards than its peers, or no [kafka]. A partition stops while its leader does not reserve it. Give all nodes the highest value, and restart the changed nodes in turn"
+    KafkaSettingsDiffer Warning "kafka_settings_differ" "differs from its peers in kafka.topics, kafka.auto_create_topics, kafka.default_partitions or kafka.initial_rebalance_delay_ms. Make them equal, and restart the changed nodes in turn"
+    KafkaCatalogFull Warning "kafka_catalog_full" "holds Kafka's catalog, which is full: new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
+    KafkaCatalogFilling Warning "kafka_catalog_filling" "holds Kafka's catalog, which is three quarters full. Once it is full, new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
+    KafkaRetention Warning "kafka_retention" "must keep records for the retention of a Kafka topic, and half of the log is used. Shorten the topic's retention.ms, delete the topic, or raise log.capacity_mib"
     CertificateExpires Warning "certificate_expires" "has a certificate that expires within 30 days; then no new connection with it succeeds. Create a new one with `plimsoll cert`, and send the node SIGHUP"
 }
 

@@ -287,3 +287,26 @@ fn engines_are_judged_only_with_a_takeover() {
     scene.report(2).engines.eligible = set(&[2, 3]);
     scene.expect(&[]);
 }
+
+#[test]
+fn node_whose_kafka_settings_differ_is_named() {
+    let mut scene = Scene::well();
+    scene.report(1).gateway.other_shards = set(&[3]);
+    scene.report(3).gateway.other_shards = set(&[1, 2]);
+    scene.report(3).gateway.other_settings = set(&[2]);
+    scene.expect(&[(Problem::KafkaShardsDiffer, &[3]), (Problem::KafkaSettingsDiffer, &[2])]);
+    assert!(scene.verdict().commits() && !scene.verdict().is_well());
+}
+
+#[test]
+fn kafka_catalog_and_retention_are_reported_as_they_fill() {
+    let mut scene = Scene::well();
+    scene.report(1).gateway.retention_ms = 1;
+    scene.report(2).gateway.catalog_permille = 749;
+    scene.expect(&[]);
+    scene.report(2).gateway.catalog_permille = 750;
+    scene.expect(&[(Problem::KafkaCatalogFilling, &[])]);
+    scene.report(3).gateway.catalog_permille = 999;
+    scene.witness(1).status.log_used_permille = 500;
+    scene.expect(&[(Problem::LogFilling, &[1]), (Problem::KafkaCatalogFull, &[]), (Problem::KafkaRetention, &[])]);
+}

@@ -6,7 +6,7 @@ use super::problem::{Effect, Problem};
 use crate::types::{NodeId, NodeSet, ShardId};
 
 /// The problems of one shard, or of several. Has a fixed size, so a lane can compute it between two turns.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// The shard that [`Verdict::note`] and [`Verdict::blame`] refer to.
     shard: ShardId,
@@ -26,9 +26,15 @@ pub(crate) struct Occurrence {
     pub(crate) first_shard: ShardId,
 }
 
+impl Default for Verdict {
+    fn default() -> Verdict {
+        Verdict::of_shard(ShardId::default())
+    }
+}
+
 impl Verdict {
     pub(super) fn of_shard(shard: ShardId) -> Verdict {
-        Verdict { shard, ..Verdict::default() }
+        Verdict { shard, occurrences: [Occurrence::default(); Problem::ALL.len()], spare: None, members: None }
     }
 
     /// Records a problem of the whole shard, if it is present.

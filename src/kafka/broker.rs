@@ -63,8 +63,9 @@ impl Broker {
             rings,
         });
         for &shard in broker.partitions.keys() {
-            let broker = Rc::clone(&broker);
-            spawn_local(async move { broker.partitions[&shard].run().await });
+            let (serving, reporting) = (Rc::clone(&broker), Rc::clone(&broker));
+            spawn_local(async move { serving.partitions[&shard].run().await });
+            spawn_local(async move { reporting.partitions[&shard].report_retention().await });
         }
         spawn_local(Rc::clone(&broker).run_catalog());
         broker
@@ -89,7 +90,7 @@ impl Broker {
         self.coordinator.replace(Some(Rc::clone(&coordinator)));
         tokio::select! {
             () = writer.run() => {}
-            () = self.cluster.control(Controller { broker: self, writer: &writer }) => {}
+            () = self.cluster.control(Controller::new(self, &writer)) => {}
             _ = async { tokio::join!(self.create_declared_topics(), coordinator.run_timers()) } => {}
         }
         self.coordinator.take();

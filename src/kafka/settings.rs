@@ -9,6 +9,9 @@ pub(super) const RETENTION: &str = "retention.ms";
 const BATCH_LIMIT: &str = "max.message.bytes";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
+/// The retention that clients write as -1. Gateways of all releases take it for a time that never ends.
+const FOR_EVER_MS: u64 = u64::MAX;
+
 /// Longest value of a setting.
 const VALUE_BYTES_MAX: usize = 64;
 
@@ -66,7 +69,10 @@ pub(super) fn check<'a>(
         check_one(name, value, majority).map_err(|advice| {
             (ResponseError::InvalidConfig, format!("{name:.64}={:.64} {advice}", value.unwrap_or_default()))
         })?;
-        checked.push((name.to_owned(), value.map(str::to_owned)));
+        // A controller of an earlier release would take -1 for no retention.
+        let is_for_ever = (name, value) == (RETENTION, Some("-1"));
+        let value = if is_for_ever { Some(FOR_EVER_MS.to_string()) } else { value.map(str::to_owned) };
+        checked.push((name.to_owned(), value));
     }
     Ok(checked)
 }
@@ -94,7 +100,7 @@ fn check_one(name: &str, value: Option<&str>, majority: usize) -> Result<(), Str
             number.is_some_and(|nodes| (1..=majority as u64).contains(&nodes)),
             format!("is not supported, because a majority commits; give 1 to {majority}"),
         ),
-        _ => (number.is_some(), "is no time that a log of a fixed size can keep; give milliseconds".to_owned()),
+        _ => (number.is_some() || value == "-1", "is not valid; give milliseconds, or -1 for ever".to_owned()),
     };
     if is_accepted && value.len() <= VALUE_BYTES_MAX { Ok(()) } else { Err(format!("{advice}, or remove it")) }
 }
@@ -109,6 +115,11 @@ pub(super) fn batch_bytes_max(settings: &TopicSettings) -> usize {
     settings.values.get(BATCH_LIMIT).and_then(|value| value.parse().ok()).unwrap_or(BATCH_BYTES_MAX)
 }
 
+/// Returns a retention as clients write it.
+pub(super) fn retention_text(retention_ms: u64) -> String {
+    if retention_ms == FOR_EVER_MS { "-1".to_owned() } else { retention_ms.to_string() }
+}
+
 /// A setting as clients see it.
 pub(super) struct DescribedSetting {
     pub(super) name: String,
@@ -120,7 +131,7 @@ pub(super) struct DescribedSetting {
 pub(super) fn describe(settings: TopicSettings, retention_ms: u64, majority: usize) -> Vec<DescribedSetting> {
     let mut given = settings.values;
     if retention_ms > 0 {
-        given.insert(RETENTION.to_owned(), retention_ms.to_string());
+        given.insert(RETENTION.to_owned(), retention_text(retention_ms));
     }
     let listed = HARMLESS.iter().filter_map(|(name, accepted)| match accepted {
         Accepted::OneOf(values) => Some((*name, values[0].to_owned())),
@@ -130,8 +141,8 @@ pub(super) fn describe(settings: TopicSettings, retention_ms: u64, majority: usi
         ("flush.messages", "1".to_owned()),
         (BATCH_LIMIT, BATCH_BYTES_MAX.to_string()),
         (MIN_IN_SYNC, majority.to_string()),
-        // In Kafka's terms, no record is deleted because of its age.
-        (RETENTION, "-1".to_owned()),
+        // The log may overwrite a record of any age.
+        (RETENTION, "0".to_owned()),
     ]);
     let defaults = defaults.filter(|(name, _)| !given.contains_key(*name));
     let mut all = Vec::from_iter(defaults.map(|(name, value)| DescribedSetting {
@@ -160,7 +171,7 @@ mod tests {
         assert_eq!(error_of(harmless), None);
         for refused in [
             "cleanup.policy=compact,delete",
-            "retention.ms=-1",
+            "retention.ms=-2",
             "retention.bytes=1000",
             "min.insync.replicas=3",
             "max.message.bytes=1048589",
@@ -171,6 +182,18 @@ mod tests {
             assert_eq!(error_of(refused), Some(ResponseError::InvalidConfig), "{refused}");
         }
         assert_eq!(error_of("segment.ms=1 segment.ms=2"), Some(ResponseError::InvalidRequest));
+    }
+
+    #[test]
+    fn only_a_retention_for_ever_is_described_as_unlimited() {
+        let described = |retention_ms| {
+            let all = describe(TopicSettings::default(), retention_ms, 2);
+            all.into_iter().find(|it| it.name == RETENTION).map(|it| (it.value, it.is_default))
+        };
+        let for_ever = vec![(RETENTION.to_owned(), Some(FOR_EVER_MS.to_string()))];
+        assert_eq!(check([(RETENTION, Some("-1"))].into_iter(), 2), Ok(for_ever));
+        assert_eq!(described(FOR_EVER_MS), Some(("-1".to_owned(), false)));
+        assert_eq!(described(0), Some(("0".to_owned(), true)));
     }
 
     #[test]

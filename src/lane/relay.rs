@@ -1,6 +1,9 @@
 //! Messages between the gateways of the nodes. They use the lanes' links, so they need no further port or
 //! certificate, and they arrive exactly while the nodes reach each other. A message may be lost.
+//!
+//! The gateway's reports on its health take the same request, and stay in the lane.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::clients::ClientRef;
@@ -8,9 +11,9 @@ use super::context::Context;
 use super::shard::Shard;
 use super::{Observer, Platform};
 use crate::io::PeerTransport;
-use crate::types::{NodeId, NodeSet, SharedBytes};
+use crate::types::{NodeId, NodeSet, ShardId, SharedBytes};
 use crate::wire;
-use crate::wire::client::{PeerSurvey, push_relayed};
+use crate::wire::client::{GatewayReport, PeerSurvey, push_relayed};
 
 /// Bytes of received messages from which further ones are dropped, until the gateway takes them.
 const INBOX_BYTES_MAX: usize = 64 << 10;
@@ -22,9 +25,15 @@ pub(super) struct GatewayRelay {
     inbox: Vec<u8>,
     /// The gateway's request that waits for messages.
     waiting: Option<(ClientRef, u64)>,
+    reports: BTreeMap<ShardId, GatewayReport>,
 }
 
 impl GatewayRelay {
+    /// Returns the gateway's last report on a shard.
+    pub(super) fn report(&self, shard: ShardId) -> GatewayReport {
+        self.reports.get(&shard).copied().unwrap_or_default()
+    }
+
     #[inline]
     pub(super) fn send(&mut self, link: &mut impl PeerTransport) {
         while !self.outgoing.is_empty() {
@@ -38,6 +47,7 @@ impl GatewayRelay {
 }
 
 /// Queues the gateway's message for all peers, unless it is empty. Returns what the lane knows of the peers.
+/// A report is kept instead, and gets an empty survey.
 #[cold]
 pub(super) fn post<P: Platform>(
     shards: &[Shard],
@@ -45,6 +55,11 @@ pub(super) fn post<P: Platform>(
     cx: &mut Context<P>,
     message: SharedBytes<'_>,
 ) -> PeerSurvey {
+    let message = message.to_vec();
+    if let Some(report) = GatewayReport::from_message(&message) {
+        cx.relay.reports.insert(shards[position].id, report);
+        return PeerSurvey::default();
+    }
     let report = shards[position].health_report(cx);
     let survey = PeerSurvey {
         voters: report.voters,
@@ -54,9 +69,7 @@ pub(super) fn post<P: Platform>(
         behind: shards.iter().flat_map(Shard::followers_behind).collect(),
     };
     if !message.is_empty() {
-        let mut copy = Vec::new();
-        message.append_to(&mut copy);
-        cx.relay.outgoing.push((survey.connected.intersection(survey.relaying), wire::relay::encode(&copy)));
+        cx.relay.outgoing.push((survey.connected.intersection(survey.relaying), wire::relay::encode(&message)));
     }
     survey
 }

@@ -333,6 +333,7 @@ impl LaneBuilder {
             LaneObserver::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
         logger.rejected = Rc::clone(&registry.rejected);
         logger.fallback = Arc::clone(links.fallback());
+        logger.log_usage.reserved = self.config.first_reserved_shard().0..self.config.shards;
         logger
     }
 

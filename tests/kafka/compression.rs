@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 
 use crate::harness::*;
 
@@ -33,6 +34,22 @@ fn faulty_batches_are_refused() {
         Err(ResponseError::MessageTooLarge)
     );
     assert_eq!(client.offset("orders", LATEST), Ok(0));
+}
+
+#[test]
+fn lz4_is_accepted_only_with_independent_blocks() {
+    let cluster = start(&shape(1));
+    let mut client = leader(&cluster, "orders");
+    let plain = batch(0..1, 8);
+    for (mode, expected) in [(BlockMode::Linked, Err(ResponseError::InvalidRecord)), (BlockMode::Independent, Ok(0))] {
+        let to_lz4 = |bytes: &mut Vec<u8>| {
+            let mut encoder = FrameEncoder::with_frame_info(FrameInfo::new().block_mode(mode), bytes[..61].to_vec());
+            encoder.write_all(&plain[61..]).unwrap();
+            *bytes = encoder.finish().unwrap();
+            bytes[22] = 3;
+        };
+        assert_eq!(client.produce("orders", compressed(&plain, to_lz4)), expected);
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod compression;
 mod engine;
 mod groups;
 mod harness;
+mod health;
 mod hostile;
 mod metadata;
 #[path = "../cluster/proxy.rs"]

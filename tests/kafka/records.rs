@@ -125,7 +125,7 @@ fn topics_are_created_only_with_settings_that_hold() {
     let plain = ("cleanup.policy", "delete");
     for (topic, partitions, setting, expected) in [
         ("a", 1, ("cleanup.policy", "compact"), Err(ResponseError::InvalidConfig)),
-        ("a", 1, ("retention.ms", "-1"), Err(ResponseError::InvalidConfig)),
+        ("a", 1, ("retention.ms", "-2"), Err(ResponseError::InvalidConfig)),
         ("a/b", 1, plain, Err(ResponseError::InvalidTopicException)),
         ("a", 2, plain, Ok(())),
         ("a", 1, plain, Err(ResponseError::TopicAlreadyExists)),

@@ -106,6 +106,21 @@ fn one_retained_record_does_not_fill_the_log() {
     assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
 }
 
+#[test]
+fn retention_for_ever_keeps_records_beside_a_busy_topic() {
+    let mut cluster = start(&shape(1));
+    retry(&cluster, |it| it.create_topic("created", 1, ("retention.ms", "-1"))).unwrap();
+    leader(&cluster, "quiet").alter("quiet", "retention.ms", Some("-1")).unwrap();
+    produce(&cluster, "created", 0..1);
+    produce(&cluster, "quiet", 0..1);
+    produce(&cluster, "orders", 0..LAP);
+    restart(&mut cluster);
+    produce(&cluster, "orders", LAP..2 * LAP);
+    for topic in ["created", "quiet"] {
+        assert!(retry(&cluster, |it| it.fetch(topic, 0)) == Ok(batch(0..1, LONG)), "{topic}");
+    }
+}
+
 /// Regression: the follower got the retained record first. The old records behind it filled its log.
 #[test]
 fn retained_record_does_not_fill_a_follower_that_catches_up() {

@@ -29,7 +29,9 @@ fn consumer_never_sees_a_transaction_that_dies() {
     }
     assert_eq!(client.fetch("ledger", later + 2), Err(ResponseError::OffsetOutOfRange));
     assert_eq!(client.produce("ledger", batch(0..1, 4)), Err(ResponseError::InvalidTopicException));
-    assert_eq!(client.create_topic("kept", 1, ("retention.ms", "1000")), Err(ResponseError::InvalidConfig));
+    for retention in ["1000", "-1"] {
+        assert_eq!(client.create_topic("kept", 1, ("retention.ms", retention)), Err(ResponseError::InvalidConfig));
+    }
 }
 
 #[test]

@@ -69,6 +69,30 @@ fn new_topic_shows_nothing_of_a_deleted_one() {
     assert!(retry(&cluster, |it| it.fetch("a", 20)).unwrap().starts_with(&batch(20..21, 4)));
 }
 
+#[test]
+fn producer_goes_on_in_a_recreated_topic_on_an_unused_shard() {
+    let cluster = start(&shape(1));
+    create_topic(&cluster, "a", 1);
+    assert_eq!(retry(&cluster, |it| it.produce("a", batch(0..5, 8))), Ok(0));
+    delete_topic(&cluster, "a");
+    create_topic(&cluster, "b", 1);
+    create_topic(&cluster, "a", 1);
+    assert_eq!(retry(&cluster, |it| it.produce("a", batch(5..6, 8))), Ok(0));
+}
+
+#[test]
+fn new_controller_gives_out_the_shards_of_earlier_deletions() {
+    let mut cluster = start(&shape(3));
+    leader(&cluster, "quiet");
+    create_topic(&cluster, "a", 3);
+    delete_topic(&cluster, "a");
+    create_topic(&cluster, "b", 1);
+    retry(&cluster, |it| it.produce("b", batch(0..1, 8))).unwrap();
+    restart(&mut cluster);
+    create_topic(&cluster, "a", 2);
+    assert_eq!(retry(&cluster, |it| it.produce("a", batch(0..1, 8))), Ok(0));
+}
+
 fn fixture_cluster() -> Cluster {
     let mut cluster = create(&shape(1));
     cluster.reconfigure(NodeId(1), |config| config.cluster = "fixture".to_owned()).unwrap();
@@ -107,6 +131,8 @@ fn every_node_changes_topics_and_shows_the_change() {
     for node in cluster.ids() {
         let mut client = Connection::open(&cluster, node);
         assert_eq!(client.create_topic("a", 1, PLAIN), Ok(()));
+        assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "0");
+        assert_eq!(client.alter("a", "retention.ms", Some("-1")), Ok(()));
         assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "-1");
         assert_eq!(client.alter("a", "retention.ms", Some("5000")), Ok(()));
         assert_eq!(grow(&mut client, "a", 3), Ok(()));

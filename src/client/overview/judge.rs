@@ -138,11 +138,31 @@ impl Overview {
         format!("node {node} {}", Problem::FallbackLink.text().replacen("link", &format!("link {name}"), 1))
     }
 
+    /// Says how the entries of a shard go, if a node reserves it for Kafka. Only the gateway may release them.
+    fn advise_on_kafka_shard(&self, shard: ShardId) -> Option<String> {
+        let reports = self.nodes.iter().filter_map(|node| self.reports.get(&(node.node, shard)));
+        let serving = reports.filter(|report| report.has(Symptom::ServesKafka));
+        let gateway = serving.map(|report| report.gateway).max_by_key(|gateway| gateway.retention_ms)?;
+        if gateway.retention_ms == 0 {
+            return Some(format!(
+                "The Kafka gateway releases shard {shard} by itself; if it does not, read the log of the shard's leader"
+            ));
+        }
+        let name = gateway.topic.as_flattened().iter().copied().filter(u8::is_ascii_graphic);
+        let name: String = name.map(char::from).collect();
+        Some(format!(
+            "Shard {shard} keeps records of the Kafka topic {name}: shorten its retention with `kafka-configs.sh \
+             --alter --topic {name} --add-config retention.ms=...`, or delete the topic"
+        ))
+    }
+
     fn describe_log_usage(&self, node: &NodeOverview) -> Option<String> {
         let status = node.oldest_shard().filter(|status| status.log_used_permille >= LOG_USED_NOTICE)?;
         let shard = status.shard;
         let holds_state = self.reports.get(&(node.node, shard)).is_some_and(|report| report.has(Symptom::HoldsState));
-        let advice = if holds_state {
+        let advice = if let Some(advice) = self.advise_on_kafka_shard(shard) {
+            advice
+        } else if holds_state {
             format!(
                 "A state machine needs the entries of shard {shard}: let it store its state again, with `plimsoll kv store \
                  --shard {shard}` or `Replicated::store`"

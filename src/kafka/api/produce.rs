@@ -200,7 +200,10 @@ fn partition_response(index: i32, offset: KafkaResult<i64>) -> PartitionProduceR
         Err(ResponseError::InvalidTopicException) => Some("only the engine writes this topic; choose another"),
         Err(ResponseError::KafkaStorageError) => Some("the log is full or busy; retry, and see `plimsoll status`"),
         Err(ResponseError::NotEnoughReplicas) => Some("too many records wait for their commit; retry"),
-        Err(ResponseError::InvalidRecord) => Some("the batch is damaged, or its header does not match its records"),
+        Err(ResponseError::InvalidRecord) => Some(
+            "the batch is damaged, does not match its header, or is compressed in a way that Java clients cannot \
+             read, such as LZ4 with linked blocks",
+        ),
         _ => None,
     };
     PartitionProduceResponse::default()

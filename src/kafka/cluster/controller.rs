@@ -1,17 +1,19 @@
 //! Creates, changes and deletes topics. The node that leads the catalog's shard does so, one change at a time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use crate::kafka::broker::Broker;
 use crate::kafka::settings::{self, RETENTION, SettingChange};
 use crate::kafka::store::catalog::{
-    CATALOG_FULL, CatalogChange, CatalogKey, CatalogValue, CatalogWriter, ExplainedError, Topic, TopicId,
-    TopicSettings, needs_version_2,
+    CATALOG_FULL, CatalogChange, CatalogKey, CatalogValue, CatalogWriter, ExplainedError, Topic, TopicId, TopicSettings,
 };
+use crate::kafka::store::catalog_state::needs_version_2;
+use crate::kafka::store::deletions::{DELETION_PENDING, PendingDeletions, deletion};
+use crate::kafka::store::journal::RETRY_PAUSE;
 use crate::types::ShardId;
 
 /// Time for which a deletion waits until the leaders of the topic's partitions have carried it out.
@@ -27,7 +29,7 @@ pub(in crate::kafka) struct TopicRequest {
     pub(in crate::kafka) validate_only: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(in crate::kafka) enum TopicAction {
     /// Creates a topic of the controller's configuration.
     Declare,
@@ -51,8 +53,9 @@ pub(in crate::kafka) enum TopicAction {
 }
 
 pub(in crate::kafka) struct Controller<'a> {
-    pub(in crate::kafka) broker: &'a Broker,
-    pub(in crate::kafka) writer: &'a CatalogWriter,
+    broker: &'a Broker,
+    writer: &'a CatalogWriter,
+    deletions: PendingDeletions,
 }
 
 pub(in crate::kafka) fn unknown_topic(name: &str) -> ExplainedError {
@@ -63,41 +66,84 @@ fn set_topic(name: &str, topic: Topic) -> CatalogChange {
     (CatalogKey::Topic(name.to_owned()), Some(CatalogValue::Topic(topic)))
 }
 
-impl Controller<'_> {
-    pub(super) async fn execute(&self, request: TopicRequest) -> TopicResult {
+impl<'a> Controller<'a> {
+    pub(in crate::kafka) fn new(broker: &'a Broker, writer: &'a CatalogWriter) -> Controller<'a> {
+        Controller { broker, writer, deletions: PendingDeletions::recover(&broker.catalog.state()) }
+    }
+
+    pub(super) async fn execute(&mut self, request: TopicRequest) -> TopicResult {
         let TopicRequest { name, action, validate_only } = request;
-        let existing = self.broker.catalog.topic(&name).ok_or_else(|| unknown_topic(&name));
-        let changes = match action {
-            TopicAction::Declare | TopicAction::Create { .. } if existing.is_ok() => {
-                Err((ResponseError::TopicAlreadyExists, format!("topic {name} exists; choose another name")))
-            }
-            TopicAction::Declare => self.declare(&name),
-            TopicAction::Create { partitions, settings } => self.create(&name, partitions, settings),
-            TopicAction::Grow { partitions } => self.grow(&name, existing?, partitions),
-            TopicAction::Configure { settings, replaces_all } => {
-                self.configure(&name, existing?, settings, replaces_all)
-            }
-            TopicAction::Delete { id } => self.delete(&name, &existing?, id),
-        }?;
+        let changes = self.plan_after_deletions(&name, action).await?;
         if changes.iter().any(needs_version_2) {
             self.check_upgraded()?;
         }
         if validate_only {
             return Ok(());
         }
-        let freed = changes.iter().filter_map(|(key, _)| match key {
-            CatalogKey::Shard(shard) => Some(ShardId(*shard)),
-            _ => None,
-        });
-        let freed = Vec::from_iter(freed);
-        self.writer.write(changes).await.map_err(|error| match error {
+        self.writer.write(changes.clone()).await.map_err(|error| match error {
             CATALOG_FULL => (ResponseError::PolicyViolation, "the catalog is full; delete groups".to_owned()),
             _ => (
                 ResponseError::NotController,
                 "the controller cannot write now; retry, and see `plimsoll status`".to_owned(),
             ),
         })?;
-        self.await_emptied(&freed).await
+        let emptying = self.deletions.note_change(&name, &changes);
+        self.await_emptied(emptying).await
+    }
+
+    /// Plans an action. Waits a moment if it needs the name or the shards of a topic whose deletion is pending.
+    async fn plan_after_deletions(
+        &mut self,
+        name: &str,
+        action: TopicAction,
+    ) -> Result<Vec<CatalogChange>, ExplainedError> {
+        let deadline = Instant::now() + self.broker.cluster.hold;
+        let takes_shards = !matches!(action, TopicAction::Configure { .. } | TopicAction::Delete { .. });
+        loop {
+            if takes_shards {
+                self.read_journals(&self.deletions.shards()).await;
+            }
+            match self.plan(name, action.clone()) {
+                Err((DELETION_PENDING, _)) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                planned => return planned,
+            }
+        }
+    }
+
+    /// Returns the changes of the catalog that carry out an action.
+    fn plan(&self, name: &str, action: TopicAction) -> Result<Vec<CatalogChange>, ExplainedError> {
+        let existing = self.broker.catalog.topic(name).ok_or_else(|| unknown_topic(name));
+        match action {
+            TopicAction::Declare | TopicAction::Create { .. } if existing.is_ok() => {
+                Err((ResponseError::TopicAlreadyExists, format!("topic {name} exists; choose another name")))
+            }
+            TopicAction::Declare => self.declare(name),
+            TopicAction::Create { partitions, settings } => self.create(name, partitions, settings),
+            TopicAction::Grow { partitions } => self.grow(name, existing?, partitions),
+            TopicAction::Configure { settings, replaces_all } => {
+                self.configure(name, existing?, settings, replaces_all)
+            }
+            TopicAction::Delete { id } => self.delete(name, &existing?, id),
+        }
+    }
+
+    /// Ends the deletions that the journals of these shards have carried out. An unreadable journal proves nothing.
+    async fn read_journals(&mut self, shards: &[u32]) {
+        for &shard in shards {
+            let generation = match self.broker.partition(ShardId(shard)) {
+                Some(partition) => partition.committed_generation().await.ok(),
+                // `kafka.shards` was lowered. No leader serves a shard that no gateway reserves.
+                None => (!self.broker.cluster.view.borrow().is_reserved_by_peer(shard)).then_some(u64::MAX),
+            };
+            if let Some(generation) = generation {
+                self.deletions.note_journal(shard, generation);
+            }
+        }
+    }
+
+    fn free_shards(&self, partitions: u32) -> Result<Vec<u32>, ExplainedError> {
+        let catalog = &self.broker.catalog;
+        self.deletions.free_shards(&catalog.state(), catalog.shards.clone(), partitions)
     }
 
     fn check_upgraded(&self) -> TopicResult {
@@ -106,24 +152,29 @@ impl Controller<'_> {
         Err((ResponseError::PolicyViolation, what))
     }
 
-    /// Waits until no leader accepts batches for the deleted topic. A new topic of the same name would lose them.
-    async fn await_emptied(&self, shards: &[ShardId]) -> TopicResult {
-        let emptied = async {
-            for partition in shards.iter().filter_map(|shard| self.broker.partition(*shard)) {
-                partition.await_generation().await;
+    /// Waits until no leader accepts batches for the deleted topic that had these shards.
+    async fn await_emptied(&mut self, mut shards: Vec<u32>) -> TopicResult {
+        let deadline = Instant::now() + DELETION_TIMEOUT;
+        loop {
+            self.read_journals(&shards).await;
+            shards.retain(|shard| self.deletions.contains(*shard));
+            let Some(shard) = shards.first() else { return Ok(()) };
+            if Instant::now() >= deadline {
+                let what = format!(
+                    "the topic is deleted, but the leader of shard {shard} has not followed; see `plimsoll status`"
+                );
+                return Err((ResponseError::RequestTimedOut, what));
             }
-        };
-        timeout(DELETION_TIMEOUT, emptied).await.map_err(|_| {
-            let what = "the topic is deleted, but a partition has not followed yet; see `plimsoll status`";
-            (ResponseError::RequestTimedOut, what.to_owned())
-        })
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     fn declare(&self, name: &str) -> Result<Vec<CatalogChange>, ExplainedError> {
         let catalog = &self.broker.catalog;
         let declared = catalog.declared.get(name).ok_or_else(|| unknown_topic(name))?;
+        self.deletions.check_name(name)?;
         let is_stream = !declared.streams.is_empty();
-        let shards = if is_stream { declared.streams.clone() } else { catalog.free_shards(declared.partitions)? };
+        let shards = if is_stream { declared.streams.clone() } else { self.free_shards(declared.partitions)? };
         Ok(vec![set_topic(name, Topic { shards, is_stream, retention_ms: declared.retention_ms })])
     }
 
@@ -142,7 +193,8 @@ impl Controller<'_> {
         if self.check_upgraded().is_err() {
             settings.retain(settings::has_effect);
         }
-        let shards = self.broker.catalog.free_shards(partitions)?;
+        self.deletions.check_name(name)?;
+        let shards = self.free_shards(partitions)?;
         self.configure(name, Topic { shards, is_stream: false, retention_ms: 0 }, settings, false)
     }
 
@@ -160,7 +212,7 @@ impl Controller<'_> {
                 format!("topic {name} has {present} partitions; give more"),
             ));
         }
-        topic.shards.extend(self.broker.catalog.free_shards(partitions - present)?);
+        topic.shards.extend(self.free_shards(partitions - present)?);
         Ok(vec![set_topic(name, topic)])
     }
 
@@ -190,7 +242,7 @@ impl Controller<'_> {
         {
             let what = format!(
                 "{RETENTION}={} could fill the engine's log; remove it, or declare the topic in kafka.topics",
-                topic.retention_ms
+                settings::retention_text(topic.retention_ms)
             );
             return Err((ResponseError::InvalidConfig, what));
         }
@@ -212,11 +264,6 @@ impl Controller<'_> {
                 format!("kafka.topics would create {name} again; remove it there, and restart the nodes in turn");
             return Err((ResponseError::PolicyViolation, what));
         }
-        let mut changes = vec![(CatalogKey::Topic(name.to_owned()), None)];
-        for &shard in topic.shards.iter().filter(|_| !topic.is_stream) {
-            let generation = catalog.generation(ShardId(shard)) + 1;
-            changes.push((CatalogKey::Shard(shard), Some(CatalogValue::Generation(generation))));
-        }
-        Ok(changes)
+        Ok(deletion(&catalog.state(), name, topic))
     }
 }

@@ -1,7 +1,7 @@
 //! The gateways of a cluster among each other. Lanes relay their messages to all peers, and may lose some.
 //!
 //! ```text
-//! view         who is alive and in sync
+//! view         who is alive and in sync, and whose settings differ
 //! controller   changes of topics, on the node that leads the catalog's shard
 //! ```
 //! No message decides what is stored. Beats only improve the answers to clients. The controller checks requests.
@@ -20,14 +20,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use self::controller::{Controller, TopicRequest, TopicResult};
-use self::view::{Beat, ClusterView};
+use self::controller::{Controller, TopicAction, TopicRequest, TopicResult};
+use self::view::{Beat, ClusterView, SharedSettings};
 use super::store::catalog::{Catalog, ExplainedError};
 use super::store::journal::{RETRY_PAUSE, encode};
 use super::store::ring::{LaneRing, ShardClient};
 use super::{GatewayOptions, KafkaResult, random_id};
 use crate::types::{Index, NodeId, ShardId};
-use crate::wire::client::relayed_messages;
+use crate::wire::client::{GatewayReport, relayed_messages};
 
 const BEAT_PERIOD: Duration = Duration::from_millis(200);
 
@@ -49,6 +49,7 @@ enum GatewayMessage {
     Beat(Beat),
     Request { controller: u32, id: u64, request: TopicRequest },
     Answer { id: u64, answer: ControllerAnswer },
+    Settings(SharedSettings),
 }
 
 /// The catalog's index after a change, or an error's code and message.
@@ -98,16 +99,24 @@ impl GatewayCluster {
             awaited: RefCell::default(),
             served: RefCell::default(),
         });
-        spawn_local(Rc::clone(&cluster).send_beats());
+        spawn_local(Rc::clone(&cluster).send_beats(SharedSettings::of(options)));
         spawn_local(Rc::clone(&cluster).receive());
         cluster
     }
 
-    /// Sends beats until the lanes end.
-    async fn send_beats(self: Rc<GatewayCluster>) {
+    /// Sends beats, and reports the gateway's health to the catalog's lane, until the lanes end.
+    async fn send_beats(self: Rc<GatewayCluster>, settings: SharedSettings) {
+        let mut reported = GatewayReport::default();
         while self.survey().await.is_ok() {
             let beat = self.view.borrow().own_beat(self.catalog.applied());
             self.send(&GatewayMessage::Beat(beat)).await;
+            self.send(&GatewayMessage::Settings(settings)).await;
+            let mut report = self.view.borrow().compare_settings(settings, Instant::now());
+            report.catalog_permille = self.catalog.used_permille();
+            if report != reported {
+                self.catalog.journal.shard.report(&report).await;
+                reported = report;
+            }
             if self.is_cut_off() {
                 self.cut_off.notify_waiters();
             }
@@ -136,6 +145,7 @@ impl GatewayCluster {
             for (peer, bytes) in relayed_messages(&inbox) {
                 match rmp_serde::from_slice(bytes) {
                     Ok(GatewayMessage::Beat(beat)) => self.view.borrow_mut().note_beat(peer, beat, Instant::now()),
+                    Ok(GatewayMessage::Settings(it)) => self.view.borrow_mut().note_settings(peer, it, Instant::now()),
                     Ok(GatewayMessage::Request { controller, id, request }) if controller == self.node.0 => {
                         spawn_local(Rc::clone(&self).serve(id, request));
                     }
@@ -195,7 +205,7 @@ impl GatewayCluster {
     }
 
     /// Carries out changes of topics, one at a time. This node is the controller until the future is dropped.
-    pub(super) fn control<'a>(&'a self, controller: Controller<'a>) -> impl Future<Output = ()> {
+    pub(super) fn control<'a>(&'a self, mut controller: Controller<'a>) -> impl Future<Output = ()> {
         // Each connection and each remembered request of a peer has at most one change in the channel.
         let (sender, mut requests) = mpsc::unbounded_channel();
         self.controller.replace(Some(sender));
@@ -214,7 +224,7 @@ impl GatewayCluster {
     /// Has the controller change a topic. After a success, this node's copy of the catalog shows the change.
     pub(super) async fn change_topic(&self, request: TopicRequest) -> TopicResult {
         let change = async {
-            self.catch_up().await;
+            self.prepare(&request.action).await;
             match self.catalog.journal.leader().ok_or_else(not_controller)? {
                 controller if controller == self.node => self.execute(request).await,
                 controller => self.forward(controller, request).await,
@@ -226,6 +236,15 @@ impl GatewayCluster {
                 "the controller has not answered; see whether the topic has changed".to_owned(),
             ))
         })
+    }
+
+    /// Catches up before a change. Only a change that may need version 2 waits for a survey, which visits every shard.
+    async fn prepare(&self, action: &TopicAction) {
+        if matches!(action, TopicAction::Create { settings, .. } if settings.is_empty()) {
+            let _ = timeout(self.hold, self.await_current_catalog()).await;
+        } else {
+            self.catch_up().await;
+        }
     }
 
     /// Changes a topic if this node is the controller.
@@ -269,7 +288,7 @@ impl GatewayCluster {
                     self.served.borrow_mut().pop_front();
                 }
                 self.served.borrow_mut().push_back((id, None));
-                self.catch_up().await;
+                self.prepare(&request.action).await;
                 let Ok(result) = timeout(CHANGE_TIMEOUT, self.execute(request)).await else { return };
                 let answer = result.map(|()| self.catalog.applied().0).map_err(|(error, what)| (error.code(), what));
                 if let Some((_, kept)) = self.served.borrow_mut().iter_mut().find(|(known, _)| *known == id) {

@@ -5,11 +5,16 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Index, NodeId, NodeSet, ShardId, Term};
-use crate::wire::client::PeerSurvey;
+use crate::kafka::GatewayOptions;
+use crate::kafka::store::journal::encode;
+use crate::types::{Index, NodeId, NodeSet, ShardId, Term, crc32c};
+use crate::wire::client::{GatewayReport, PeerSurvey};
 
 /// Shortest silence after which a node counts as down. Two election timeouts replace it if they are longer.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// Silences after which a peer that has connected and sent no beat counts as a node without a gateway.
+const SILENCES_WITHOUT_GATEWAY: u32 = 5;
 
 /// The message that each gateway sends the others, several times a second.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -20,6 +25,23 @@ pub(super) struct Beat {
     pub(super) upgraded: u64,
     /// An index up to which the catalog is committed.
     pub(super) catalog_index: u64,
+}
+
+/// The parts of `[kafka]` that must be equal on all nodes. Gateways of release 0.1.1 do not send them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SharedSettings {
+    first_shard: u32,
+    /// The checksum of all other such settings.
+    checksum: u32,
+}
+
+impl SharedSettings {
+    pub(super) fn of(options: &GatewayOptions) -> SharedSettings {
+        let topics = options.topics.iter().map(|(name, it)| (name, it.partitions, &it.streams, it.retention_ms));
+        let delay_ms = options.initial_rebalance_delay.as_millis() as u64;
+        let others = (Vec::from_iter(topics), options.auto_create_topics, options.default_partitions, delay_ms);
+        SharedSettings { first_shard: options.shards.start, checksum: crc32c(&encode(&others)) }
+    }
 }
 
 struct PeerNews {
@@ -33,6 +55,8 @@ pub(in crate::kafka) struct ClusterView {
     silence: Duration,
     survey: PeerSurvey,
     peers: BTreeMap<NodeId, PeerNews>,
+    /// The settings that each peer has sent last, and when.
+    settings: BTreeMap<NodeId, (SharedSettings, Instant)>,
     /// Shards that were found without a leader: in which term, and when first.
     leaderless: BTreeMap<ShardId, (Term, Instant)>,
 }
@@ -45,6 +69,7 @@ impl ClusterView {
             silence,
             survey: PeerSurvey::default(),
             peers: BTreeMap::new(),
+            settings: BTreeMap::new(),
             leaderless: BTreeMap::new(),
         }
     }
@@ -60,6 +85,32 @@ impl ClusterView {
     pub(super) fn note_beat(&mut self, peer: NodeId, beat: Beat, now: Instant) {
         self.survey.relaying.insert(peer);
         self.peers.insert(peer, PeerNews { heard_at: now, beat: Some(beat) });
+    }
+
+    pub(super) fn note_settings(&mut self, peer: NodeId, settings: SharedSettings, now: Instant) {
+        self.settings.insert(peer, (settings, now));
+    }
+
+    /// Returns whether another member has reserved this shard when it was last heard.
+    pub(super) fn is_reserved_by_peer(&self, shard: u32) -> bool {
+        self.settings.iter().any(|(peer, (it, _))| self.members().contains(*peer) && it.first_shard <= shard)
+    }
+
+    /// Returns a report with the running members whose settings differ from `own`.
+    pub(super) fn compare_settings(&self, own: SharedSettings, now: Instant) -> GatewayReport {
+        let mut report = GatewayReport::default();
+        for (&peer, news) in self.peers.iter().filter(|(peer, _)| self.members().contains(**peer)) {
+            let is_overdue = now >= news.heard_at + SILENCES_WITHOUT_GATEWAY * self.silence;
+            let lacks_gateway = self.is_relaying(peer) && news.beat.is_none() && is_overdue;
+            let recent = self.settings.get(&peer).filter(|(_, at)| now < *at + self.silence).map(|(it, _)| it);
+            if lacks_gateway || recent.is_some_and(|it| it.first_shard != own.first_shard) {
+                report.other_shards.insert(peer);
+            }
+            if recent.is_some_and(|it| it.checksum != own.checksum) {
+                report.other_settings.insert(peer);
+            }
+        }
+        report
     }
 
     pub(super) fn own_beat(&self, catalog_index: Index) -> Beat {
@@ -175,6 +226,23 @@ mod tests {
         assert_eq!(restarted.outdated_member(), Some(NodeId(3)));
         restarted.note_beat(NodeId(2), beat, now);
         assert_eq!(restarted.outdated_member(), None);
+    }
+
+    #[test]
+    fn peers_with_other_settings_or_without_a_gateway_are_reported() {
+        let own = SharedSettings { first_shard: 4, checksum: 7 };
+        let (mut view, start) = view(&[2, 3], &[2, 3]);
+        let differing = |view: &ClusterView, now| {
+            let report = view.compare_settings(own, now);
+            (report.other_shards, report.other_settings)
+        };
+        view.note_beat(NodeId(2), Beat::default(), start);
+        view.note_settings(NodeId(2), SharedSettings { checksum: 8, ..own }, start);
+        assert_eq!(differing(&view, start), (set(&[]), set(&[2])));
+        view.note_settings(NodeId(2), SharedSettings { first_shard: 3, ..own }, start);
+        assert_eq!(differing(&view, start), (set(&[2]), set(&[])));
+        assert_eq!([2, 3].map(|shard| view.is_reserved_by_peer(shard)), [false, true]);
+        assert_eq!(differing(&view, start + SILENCES_WITHOUT_GATEWAY * SILENCE_MIN), (set(&[3]), set(&[])));
     }
 
     #[test]

@@ -11,8 +11,8 @@
 use bytes::{Buf as _, BufMut as _};
 use kafka_protocol::ResponseError;
 
-use super::compression::RecordBuffer;
-use super::varint;
+use super::compression::{LZ4, RecordBuffer};
+use super::{lz4, varint};
 use crate::kafka::KafkaResult;
 use crate::types::crc32c;
 
@@ -81,7 +81,8 @@ impl<'a> RecordBatch<'a> {
             return Err(ResponseError::InvalidRecord);
         }
         let timestamp_max = batch.with_records(buffer, |records| batch.check_records(records))?;
-        Ok((batch, timestamp_max.ok_or(ResponseError::InvalidRecord)?))
+        let is_portable = batch.at(21).get_i16() != LZ4 || lz4::is_portable(batch.at(HEADER_BYTES));
+        Ok((batch, timestamp_max.filter(|_| is_portable).ok_or(ResponseError::InvalidRecord)?))
     }
 
     /// Returns the batch that these bytes begin with. Its records may be incomplete.

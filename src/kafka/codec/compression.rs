@@ -17,6 +17,13 @@ const KEPT_BYTES_MAX: usize = 2 << 20;
 /// The beginning of Snappy blocks in the framing of Java's library. Two versions of four bytes follow.
 const SNAPPY_FRAMING: &[u8] = b"\x82SNAPPY\0";
 
+/// The number of LZ4 in a batch's attributes.
+pub(super) const LZ4: i16 = 3;
+
+/// Bits in the descriptor of a Zstandard frame. Consumers refuse the reserved bit, which the gateway's decoder ignores.
+const ZSTD_RESERVED: u8 = 0x08;
+const ZSTD_STATES_LENGTH: u8 = 0xe0;
+
 /// Clients do not retry after this error.
 const DAMAGED: ResponseError = ResponseError::InvalidRecord;
 
@@ -40,7 +47,7 @@ impl RecordBuffer {
             0 => return Ok(read(input)),
             1 => gzip(input, records),
             2 => snappy(input, records),
-            3 => lz4(input, records),
+            LZ4 => lz4(input, records),
             4 => zstd(input, records),
             _ => Err(DAMAGED),
         };
@@ -109,6 +116,7 @@ fn lz4(input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {
 fn zstd(mut input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {
     let mut decoder = FrameDecoder::new();
     while !input.is_empty() {
+        let descriptor = *input.get(4).filter(|bits| *bits & ZSTD_RESERVED == 0).ok_or(DAMAGED)?;
         decoder.init(&mut input).map_err(|_| DAMAGED)?;
         // The decoder holds back a whole window, which may exceed the limit. So it gets the limit itself.
         let room = BlockDecodingStrategy::UptoBytes(RECORDS_BYTES_MAX - records.len() + 1);
@@ -118,7 +126,7 @@ fn zstd(mut input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {
         let len_bytes = decoder.can_collect();
         check_room(records, len_bytes)?;
         decoder.collect_to_writer(&mut *records).map_err(|_| DAMAGED)?;
-        let has_stated_length = [0, len_bytes as u64].contains(&decoder.content_size());
+        let has_stated_length = descriptor & ZSTD_STATES_LENGTH == 0 || decoder.content_size() == len_bytes as u64;
         let checksum = decoder.get_checksum_from_data();
         if !has_stated_length || checksum.is_some() && checksum != decoder.get_calculated_checksum() {
             return Err(DAMAGED);
@@ -183,6 +191,17 @@ mod tests {
                 assert!(buffer.0.capacity() <= KEPT_BYTES_MAX);
             }
         }
+    }
+
+    #[test]
+    fn zstd_that_consumers_refuse_is_damaged() {
+        let decode = |header: &[u8]| {
+            RecordBuffer::default().with_records(4, &[b"\x28\xb5\x2f\xfd", header, b"\x09\0\0x"].concat(), <[u8]>::len)
+        };
+        assert_eq!(decode(b"\x80\0\x01\0\0\0"), Ok(1));
+        assert_eq!(decode(b"\x80\0\0\0\0\0"), Err(DAMAGED), "the content is stated as empty");
+        assert_eq!(decode(b"\x08\0"), Err(DAMAGED), "the reserved bit is set");
+        assert_eq!(decode(b"\0\x90"), Err(DAMAGED), "the window has 256 MiB");
     }
 
     #[test]

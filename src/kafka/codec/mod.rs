@@ -6,6 +6,7 @@ pub(super) mod compression;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub))]
 pub mod fuzz;
 mod layout;
+mod lz4;
 
 use std::ops::RangeInclusive;
 

@@ -3,7 +3,7 @@
 //! The gateway of that shard's leader changes the map. The others follow its records, because they need the topics.
 
 use std::cell::{Ref, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::journal::{BODY_BYTES_MAX, Journal, JournalRecord, JournalState, JournalWriter, RETRY_PAUSE, encode};
+use super::catalog_state::{CatalogState, concerns_topic, needs_version_2};
+use super::journal::{BODY_BYTES_MAX, Journal, JournalState as _, JournalWriter, RETRY_PAUSE, encode};
 use super::queue::{QueueBudget, WriteQueue};
 use crate::kafka::{GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig};
 use crate::types::{Acks, Index, ShardId, Term, crc32c};
@@ -26,9 +27,6 @@ const CATALOG_BYTES_MAX: usize = BODY_BYTES_MAX - 8;
 
 /// Size from which the catalog accepts no further offsets. The rest is for topics and rebalances.
 const OFFSETS_BYTES_MAX: usize = CATALOG_BYTES_MAX / 4 * 3;
-
-/// Time after which an unchanged offset is written again, so that it does not expire.
-const OFFSET_REFRESH_MS: u64 = 3_600_000;
 
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
@@ -80,6 +78,7 @@ pub(in crate::kafka) struct Topic {
     /// The shard of each partition.
     pub(in crate::kafka) shards: Vec<u32>,
     pub(in crate::kafka) is_stream: bool,
+    /// Minimum time for which a record stays. The highest value means for ever.
     pub(in crate::kafka) retention_ms: u64,
 }
 
@@ -116,7 +115,7 @@ pub(in crate::kafka) struct CommittedOffset {
 
 impl CatalogKey {
     /// Returns the topic with whose deletion the key is deleted.
-    fn owning_topic(&self) -> Option<&String> {
+    pub(super) fn owning_topic(&self) -> Option<&String> {
         match self {
             CatalogKey::Offset(_, topic, _) | CatalogKey::Settings(topic) => Some(topic),
             CatalogKey::Topic(_) | CatalogKey::Group(_) | CatalogKey::Shard(_) => None,
@@ -144,105 +143,19 @@ pub(crate) fn check_topic_name(name: &str) -> Result<(), String> {
     Err(format!("invalid topic name \"{name:.249}\"; use 1 to 249 letters, digits, dots, hyphens and underscores"))
 }
 
-#[derive(Clone, Default)]
-struct CatalogState {
-    entries: BTreeMap<CatalogKey, CatalogValue>,
-    /// The encoded size of the entries.
-    bytes: usize,
-    has_version_2: bool,
-    /// Whether a topic has changed since [`Catalog::update`] reported that last.
-    has_new_topics: bool,
-}
-
-/// Returns whether release 6ba5879 would not understand a change.
-pub(in crate::kafka) fn needs_version_2(change: &CatalogChange) -> bool {
-    matches!(change, (CatalogKey::Topic(_), None) | (CatalogKey::Shard(_) | CatalogKey::Settings(_), _))
-}
-
-fn concerns_topic((key, _): &CatalogChange) -> bool {
-    !matches!(key, CatalogKey::Group(_) | CatalogKey::Offset(..))
-}
-
-fn entry_bytes(key: &CatalogKey, value: Option<&CatalogValue>) -> usize {
-    match value {
-        None => 0,
-        // An offset counts with its longest encoding, so that it can still rise in a full catalog.
-        Some(CatalogValue::Offset(it)) => {
-            encode(&(key, CatalogValue::Offset(CommittedOffset { offset: i64::MAX, ..it.clone() }))).len()
-        }
-        Some(value) => encode(&(key, value)).len(),
-    }
-}
-
-impl CatalogState {
-    /// Applies a change. A topic's settings and offsets end with it.
-    fn change(&mut self, change: CatalogChange) {
-        if self.is_orphan(&change) {
-            return;
-        }
-        self.has_new_topics |= concerns_topic(&change);
-        self.has_version_2 |= needs_version_2(&change);
-        if let (CatalogKey::Topic(name), None) = &change {
-            let dependents = self.entries.keys().filter(|key| key.owning_topic() == Some(name));
-            for key in Vec::from_iter(dependents.cloned()) {
-                self.set(key, None);
-            }
-        }
-        self.set(change.0, change.1);
-    }
-
-    /// Returns whether a change belongs to a topic that does not exist. The topic was deleted while the change waited.
-    fn is_orphan(&self, (key, _): &CatalogChange) -> bool {
-        key.owning_topic().is_some_and(|topic| !self.entries.contains_key(&CatalogKey::Topic(topic.clone())))
-    }
-
-    fn set(&mut self, key: CatalogKey, value: Option<CatalogValue>) {
-        self.bytes -= entry_bytes(&key, self.entries.remove(&key).as_ref());
-        self.bytes += entry_bytes(&key, value.as_ref());
-        self.entries.extend(value.map(|value| (key, value)));
-    }
-
-    /// Returns whether a change repeats a recent offset. Idle consumers would otherwise overwrite the log with those.
-    fn is_repeated(&self, (key, value): &CatalogChange) -> bool {
-        let (Some(CatalogValue::Offset(old)), Some(CatalogValue::Offset(new))) = (self.entries.get(key), value) else {
-            return false;
-        };
-        old.offset == new.offset && old.metadata == new.metadata && new.updated_ms < old.updated_ms + OFFSET_REFRESH_MS
-    }
-
-    fn snapshot(&self) -> Vec<u8> {
-        encode(&Vec::from_iter(&self.entries))
-    }
-
-    /// Returns by how many bytes a change enlarges the catalog.
-    fn growth(&self, (key, value): &CatalogChange) -> usize {
-        entry_bytes(key, value.as_ref()).saturating_sub(entry_bytes(key, self.entries.get(key)))
-    }
-}
-
-impl JournalState for CatalogState {
-    fn apply(&mut self, record: &JournalRecord) -> Option<()> {
-        let changes: Vec<CatalogChange> = record.decode()?;
-        if record.is_snapshot {
-            *self = CatalogState::default();
-        }
-        self.has_version_2 = record.header.has_version_2();
-        changes.into_iter().for_each(|change| self.change(change));
-        Some(())
-    }
-}
-
 /// This node's copy of the catalog. It holds only committed changes.
 pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) journal: Journal,
     /// The shards for partitions.
-    shards: Range<u32>,
+    pub(in crate::kafka) shards: Range<u32>,
     /// The topics in the node's configuration.
     pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
     state: RefCell<CatalogState>,
     /// An index up to which the copy has all changes.
     applied: watch::Sender<Index>,
     topic_changes: watch::Sender<()>,
+    /// Wakes only the partitions that a change concerns.
+    shard_changes: BTreeMap<u32, watch::Sender<()>>,
     metrics: Arc<GatewayMetrics>,
 }
 
@@ -250,6 +163,7 @@ impl Catalog {
     pub(in crate::kafka) fn new(journal: Journal, shards: Range<u32>, options: &GatewayOptions) -> Catalog {
         Catalog {
             journal,
+            shard_changes: shards.clone().map(|shard| (shard, watch::Sender::default())).collect(),
             shards,
             declared: options.topics.clone(),
             state: RefCell::default(),
@@ -283,14 +197,23 @@ impl Catalog {
     fn update<T>(&self, change: impl FnOnce(&mut CatalogState) -> T) -> T {
         let result = change(&mut self.state.borrow_mut());
         self.metrics.catalog_bytes.store(self.state.borrow().bytes as u64, Ordering::Relaxed);
-        if std::mem::take(&mut self.state.borrow_mut().has_new_topics) {
+        let changed = std::mem::take(&mut self.state.borrow_mut().changed_shards);
+        for watchers in changed.iter().filter_map(|shard| self.shard_changes.get(shard)) {
+            watchers.send_replace(());
+        }
+        if !changed.is_empty() {
             self.topic_changes.send_replace(());
         }
         result
     }
 
-    fn replace(&self, state: CatalogState) {
+    fn replace(&self, mut state: CatalogState) {
+        state.changed_shards.extend(self.shards.clone());
         self.update(|old| *old = state);
+    }
+
+    pub(in crate::kafka) fn state(&self) -> Ref<'_, CatalogState> {
+        self.state.borrow()
     }
 
     /// Returns an index up to which the copy has all changes.
@@ -303,8 +226,9 @@ impl Catalog {
         let _ = self.applied.subscribe().wait_for(|applied| *applied >= index).await;
     }
 
-    pub(super) fn topic_changes(&self) -> watch::Receiver<()> {
-        self.topic_changes.subscribe()
+    /// Returns a receiver that wakes when the topic, the settings or the generation of a partition's shard change.
+    pub(super) fn shard_changes(&self, shard: ShardId) -> watch::Receiver<()> {
+        self.shard_changes[&shard.0].subscribe()
     }
 
     pub(in crate::kafka) fn has_version_2(&self) -> bool {
@@ -313,10 +237,12 @@ impl Catalog {
 
     /// Returns the number of deleted topics that had the shard.
     pub(in crate::kafka) fn generation(&self, shard: ShardId) -> u64 {
-        match self.entries().get(&CatalogKey::Shard(shard.0)) {
-            Some(CatalogValue::Generation(generation)) => *generation,
-            _ => 0,
-        }
+        self.state.borrow().generation(shard.0)
+    }
+
+    /// Returns whether the cluster has ever deleted a topic that producers write.
+    pub(super) fn has_deleted_topic(&self) -> bool {
+        self.state.borrow().generations().next().is_some()
     }
 
     /// Returns the id of a topic. No other topic gets it, also after a deletion. Every node computes the same.
@@ -330,11 +256,9 @@ impl Catalog {
 
     /// Returns the name of the topic with this id.
     pub(in crate::kafka) fn name_of(&self, id: &TopicId) -> Option<String> {
-        self.find_topic(|name, topic| (self.topic_id(name, topic) == *id).then(|| name.to_owned()))
-    }
-
-    fn find_topic<T>(&self, find: impl Fn(&str, &Topic) -> Option<T>) -> Option<T> {
-        self.entries().iter().map_while(as_topic).find_map(|(name, topic)| find(name, topic))
+        let entries = self.entries();
+        let (name, _) = entries.iter().map_while(as_topic).find(|(name, topic)| self.topic_id(name, topic) == *id)?;
+        Some(name.clone())
     }
 
     pub(in crate::kafka) fn settings(&self, name: &str) -> TopicSettings {
@@ -350,9 +274,11 @@ impl Catalog {
         declared.filter(|_| declared != self.settings(name).replaced_retention_ms).unwrap_or(topic.retention_ms)
     }
 
-    /// Returns the retention of a shard's records. `None` if the shard has no topic.
-    pub(super) fn retention_of(&self, shard: ShardId) -> Option<u64> {
-        self.find_topic(|name, topic| topic.shards.contains(&shard.0).then(|| self.retention_ms(name, topic)))
+    /// Returns the name and the retention of a shard's topic.
+    pub(super) fn retention_of(&self, shard: ShardId) -> Option<(String, u64)> {
+        let state = self.state.borrow();
+        let name = state.owner(shard.0)?;
+        Some((name.to_owned(), self.retention_ms(name, state.topic(name)?)))
     }
 
     pub(in crate::kafka) fn entries(&self) -> Ref<'_, BTreeMap<CatalogKey, CatalogValue>> {
@@ -361,10 +287,7 @@ impl Catalog {
 
     pub(in crate::kafka) fn topic(&self, name: &str) -> Option<Topic> {
         let name = Some(name).filter(|name| name.len() <= TOPIC_NAME_BYTES_MAX)?;
-        match self.entries().get(&CatalogKey::Topic(name.to_owned()))? {
-            CatalogValue::Topic(topic) => Some(topic.clone()),
-            _ => None,
-        }
+        self.state.borrow().topic(name).cloned()
     }
 
     pub(in crate::kafka) fn shard_of(&self, topic: &str, partition: i32) -> Option<ShardId> {
@@ -387,19 +310,9 @@ impl Catalog {
         offsets.collect()
     }
 
-    /// Chooses shards for new partitions.
-    pub(in crate::kafka) fn free_shards(&self, partitions: u32) -> Result<Vec<u32>, ExplainedError> {
-        let used: BTreeSet<u32> = self.topics().into_iter().flat_map(|(_, topic)| topic.shards).collect();
-        let free = self.shards.clone().rev().filter(|shard| !used.contains(shard));
-        let free: Vec<u32> = free.take(partitions as usize).collect();
-        if free.len() < partitions as usize {
-            let what = format!(
-                "{partitions} new partitions need as many shards, and {} are free; delete a topic, or raise kafka.shards",
-                free.len()
-            );
-            return Err((ResponseError::InvalidPartitions, what));
-        }
-        Ok(free)
+    /// Returns the part of the room for offsets that is used, in thousandths.
+    pub(in crate::kafka) fn used_permille(&self) -> u64 {
+        (1000 * self.state.borrow().bytes / OFFSETS_BYTES_MAX) as u64
     }
 }
 
@@ -430,7 +343,7 @@ impl CatalogWriter {
     pub(in crate::kafka) async fn run(&self) {
         tokio::select! {
             () = self.run_appends() => {}
-            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes()) => {}
+            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes.subscribe()) => {}
         }
     }
 

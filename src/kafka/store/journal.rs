@@ -205,7 +205,20 @@ impl Journal {
         Ok((state, header))
     }
 
-    pub(super) async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
+    /// Returns the state in the last committed snapshot, without the records after it.
+    pub(super) async fn load_snapshot<S: JournalState>(&self) -> KafkaResult<S> {
+        if self.is_unreadable.get() {
+            return Err(ResponseError::KafkaStorageError);
+        }
+        let mut state = S::default();
+        let last = self.last_record(self.shard.status().await?.commit).await?;
+        if let Some(index) = last.map(|last| Index(last.next_header().snapshot)).filter(|index| *index > Index::ZERO) {
+            self.scan(index, index, |record| state.apply(&record)).await?;
+        }
+        Ok(state)
+    }
+
+    async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
         let (mut last, mut count) = (None, 2);
         while last.is_none() && through > Index::ZERO {
             let from = Index(through.0.saturating_sub(count));
@@ -416,8 +429,10 @@ impl JournalWriter {
         let (mut released, mut pause) = (Index::ZERO, RETRY_PAUSE);
         loop {
             self.journal.await_status(|status| status.release_due).await;
-            if let Some(retention_ms) = retention_ms()
-                && let Ok(first_needed) = self.first_needed(retention_ms).await
+            if let Some(searched_ms) = retention_ms()
+                && let Ok(first_needed) = self.first_needed(searched_ms).await
+                // During the search, the shard may have got a topic or a longer retention, and records under it.
+                && retention_ms() == Some(searched_ms)
                 && first_needed > released.next()
                 && self.journal.shard.release(first_needed.previous()).await.is_ok()
             {

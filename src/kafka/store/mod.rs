@@ -2,13 +2,16 @@
 //!
 //! ```text
 //! partition, producers   batches of producers: offsets and sequence numbers
-//! catalog                topics, groups and committed offsets
+//! catalog, catalog_state topics, groups and committed offsets
+//! deletions              when the name and the shards of a deleted topic return
 //! stream                 an engine's stream as a read-only partition
 //! journal                the format of partitions and the catalog: snapshots, recovery, releases
 //! ring                   requests to a lane
 //! ```
 
 pub(super) mod catalog;
+pub(super) mod catalog_state;
+pub(super) mod deletions;
 pub(super) mod journal;
 pub(super) mod partition;
 mod producers;

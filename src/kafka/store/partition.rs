@@ -4,7 +4,7 @@
 //!
 //! The shard of a deleted topic begins another *generation*: its leader writes a snapshot without producers, from which
 //! offsets begin at 0. A leader serves clients only while its journal and its copy of the catalog agree on the
-//! generation, so no client reaches the records of another topic.
+//! generation, so no client reaches the records of another topic. [`super::deletions`] has these rules.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -19,9 +19,8 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::catalog::Catalog;
-use super::journal::{
-    BODY_BYTES_MAX, BatchPart, Journal, JournalHeader, JournalRecord, JournalState as _, JournalWriter, RETRY_PAUSE,
-};
+use super::deletions::LeaderDuty;
+use super::journal::{BODY_BYTES_MAX, BatchPart, Journal, JournalHeader, JournalRecord, JournalWriter, RETRY_PAUSE};
 use super::producers::{PartitionState, StagedProducers};
 use super::queue::{QueueBudget, WriteQueue};
 use super::{FetchedBatches, FoundOffset, OffsetQuery};
@@ -29,6 +28,7 @@ use crate::kafka::codec::batch::{RecordBatch, set_base_offset};
 use crate::kafka::codec::compression::RecordBuffer;
 use crate::kafka::{KafkaResult, wall_clock_ms};
 use crate::types::{Acks, Index, Term};
+use crate::wire::client::GatewayReport;
 
 /// Time for which the first offset may be outdated in responses.
 const START_OFFSET_PERIOD: Duration = Duration::from_secs(1);
@@ -101,7 +101,12 @@ impl Partition {
 
     pub(in crate::kafka) fn leader(&self) -> KafkaResult<Rc<PartitionLeader>> {
         let leader = self.leader.borrow().clone();
-        leader.filter(|leader| leader.generation == self.generation()).ok_or(ResponseError::NotLeaderOrFollower)
+        leader.filter(|it| self.duty(it.generation) == LeaderDuty::Serve).ok_or(ResponseError::NotLeaderOrFollower)
+    }
+
+    /// Returns the next step of a leader whose journal has this generation.
+    fn duty(&self, generation: u64) -> LeaderDuty {
+        LeaderDuty::of(generation, self.generation())
     }
 
     /// Returns the shard's generation according to this node's copy of the catalog.
@@ -120,20 +125,26 @@ impl Partition {
         let _ = self.leader.subscribe().wait_for(|it| it.as_ref().is_some_and(|it| it.generation >= generation)).await;
     }
 
-    /// Waits until the journal has begun the catalog's generation. No leader accepts batches of an earlier one then.
-    /// The generation must have no records yet.
-    pub(in crate::kafka) async fn await_generation(&self) {
-        while self.last_generation().await.is_none_or(|found| found < self.generation()) {
-            sleep(RETRY_PAUSE).await;
-        }
+    /// Returns the generation that is committed in this node's copy of the journal.
+    pub(in crate::kafka) async fn committed_generation(&self) -> KafkaResult<u64> {
+        self.journal.load_snapshot::<PartitionState>().await.map(|state| state.generation)
     }
 
-    /// Returns the generation in the last committed record, if that is a snapshot.
-    async fn last_generation(&self) -> Option<u64> {
-        let commit = self.journal.shard.status().await.ok()?.commit;
-        let snapshot = self.journal.last_record(commit).await.ok()?.filter(|record| record.is_snapshot)?;
-        let mut state = PartitionState::default();
-        state.apply(&snapshot).map(|()| state.generation)
+    /// Tells the lane the topic's retention whenever it changes. The lane reports it with the shard's health.
+    pub(in crate::kafka) async fn report_retention(&self) {
+        let shard = &self.journal.shard;
+        let (mut changes, mut reported) = (self.catalog.shard_changes(shard.id), GatewayReport::default());
+        loop {
+            let retained = self.catalog.retention_of(shard.id).filter(|(_, retention_ms)| *retention_ms > 0);
+            let report = retained.map_or_else(GatewayReport::default, |(name, ms)| GatewayReport::of_topic(&name, ms));
+            if report != reported {
+                shard.report(&report).await;
+                reported = report;
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Serves the partition in every term in which this node leads.
@@ -151,7 +162,7 @@ impl Partition {
     async fn recover(&self, term: Term) -> KafkaResult<(JournalWriter, PartitionState)> {
         let (mut writer, mut state) = JournalWriter::recover::<PartitionState>(&self.journal, term).await?;
         writer.start = state.start;
-        while state.generation < self.generation() {
+        while self.duty(state.generation) == LeaderDuty::Restart {
             let empty = PartitionState::of_generation(self.generation());
             match writer.restart(&empty.snapshot(true)).await {
                 Ok(()) => state = empty,
@@ -180,13 +191,13 @@ impl Partition {
             positions: RefCell::default(),
         });
         self.leader.send_replace(Some(Rc::clone(&leader)));
-        let mut changes = self.catalog.topic_changes();
+        let mut changes = self.catalog.shard_changes(self.journal.shard.id);
         tokio::select! {
-            () = leader.run_appends(state) => {}
+            () = leader.run_appends(state, &self.catalog) => {}
             _ = leader.track_commits() => {}
             _ = leader.track_start_offset() => {}
-            _ = leader.writer.run_releases(|| self.retention_ms(&leader), self.catalog.topic_changes()) => {}
-            _ = changes.wait_for(|()| self.generation() > leader.generation) => {}
+            _ = leader.writer.run_releases(|| self.retention_ms(&leader), changes.clone()) => {}
+            _ = changes.wait_for(|()| self.duty(leader.generation) == LeaderDuty::Restart) => {}
         }
         self.leader.send_replace(None);
         leader.queue.close();
@@ -195,11 +206,11 @@ impl Partition {
 
     /// Returns the retention of the leader's records. `None` while this node does not know their topic.
     fn retention_ms(&self, leader: &PartitionLeader) -> Option<u64> {
-        if leader.generation != self.generation() {
+        if self.duty(leader.generation) != LeaderDuty::Serve {
             return None;
         }
         let is_empty = leader.writer.next_header().end_offset == 0;
-        self.catalog.retention_of(self.journal.shard.id).or(is_empty.then_some(0))
+        self.catalog.retention_of(self.journal.shard.id).map(|(_, retention_ms)| retention_ms).or(is_empty.then_some(0))
     }
 }
 
@@ -211,11 +222,12 @@ impl PartitionLeader {
         self.queue.push(batch, len_bytes)
     }
 
-    async fn run_appends(&self, mut state: PartitionState) {
+    async fn run_appends(&self, mut state: PartitionState, catalog: &Catalog) {
         let writer = &self.writer;
         while let Some(mut writes) =
             writer.next_writes(&self.queue, || state.snapshot(writer.next_header().has_version_2())).await
         {
+            state.follows_deletion = catalog.has_deleted_topic();
             let needs_quorum = writes.iter().any(|write| write.content.acks == Acks::Quorum);
             let (mut header, mut staged) = (writer.next_header(), StagedProducers::default());
             let (mut body, mut offsets) = (Vec::new(), Vec::new());

@@ -27,6 +27,8 @@ pub(super) struct PartitionState {
     pub(super) generation: u64,
     /// The snapshot with which this generation began, or 0.
     pub(super) start: Index,
+    /// Whether the cluster has deleted a topic. A new topic of its name may be on any shard. It is not in the journal.
+    pub(super) follows_deletion: bool,
     producers: BTreeMap<i64, ProducerState>,
     /// The first sequence number of unknown producers that must retry. It is not in the journal.
     doubted: BTreeMap<i64, i32>,
@@ -101,7 +103,7 @@ impl PartitionState {
             // The producer may have been forgotten.
             return Ok(batch.first);
         }
-        if self.generation == 0 {
+        if !self.follows_deletion {
             return Ok(0);
         }
         // The producer may have written a deleted topic of the same name, or its first batch is still on its way. A
@@ -210,7 +212,7 @@ mod tests {
 
     #[test]
     fn producer_of_a_deleted_topic_goes_on_with_its_oldest_batch() {
-        let mut table = PartitionState::of_generation(1);
+        let mut table = PartitionState { follows_deletion: true, ..PartitionState::default() };
         assert_eq!(append(&mut table, batch(7, 0, 6, 6), 0), Err(RETRY_IN_ORDER));
         assert_eq!(append(&mut table, batch(7, 0, 5, 5), 0), Err(RETRY_IN_ORDER));
         assert_eq!(append(&mut table, batch(7, 0, 5, 5), 0), Ok(None));

@@ -24,7 +24,7 @@ use crate::ring::transport::{REQUEST_ROW_BYTES, RingUser};
 use crate::ring::{RingSizes, wake};
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
 use crate::wire::client::{
-    Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply,
+    GatewayReport, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply,
 };
 
 /// The session of the gateway's attachments and records.
@@ -221,6 +221,12 @@ impl ShardClient {
             LaneReply::Records { records, .. } => Ok(bytemuck::pod_read_unaligned(&records)),
             other => Err(other.error()),
         }
+    }
+
+    /// Replaces the gateway's part of the shard's health report.
+    pub(in crate::kafka) async fn report(&self, report: &GatewayReport) {
+        // Fails only if the lane has ended.
+        let _ = self.relay(&report.to_message()).await;
     }
 
     /// Waits for messages of other gateways. `relayed_messages` reads the result.

@@ -1,5 +1,6 @@
 //! Warnings about a log that fills up, long before leaders reject submits.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::log::LogUsage;
@@ -19,6 +20,8 @@ pub(crate) struct LogUsageMonitor {
     /// The used bytes at the beginning of the previous and of the current period.
     samples: [Option<(Instant, u64)>; 2],
     last_warning: Option<Warning>,
+    /// The shards that are reserved for the Kafka gateway.
+    pub(crate) reserved: Range<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,9 +61,14 @@ impl LogUsageMonitor {
             format!("leaders reject submits from {} MiB on{when}", limit_bytes / MIB)
         };
         let shard = pinned_by.map_or(String::new(), |shard| format!(" of shard {shard}"));
+        let remedy = if pinned_by.is_some_and(|shard| self.reserved.contains(&shard.0)) {
+            "shorten the retention of the Kafka topic that `plimsoll status` names, or delete that topic"
+        } else {
+            "by a checkpoint of the engine, or with `plimsoll release`"
+        };
         Some(format!(
-            "the log uses {} of {} MiB; {effect}. Let it drop old entries{shard}: by a checkpoint of the engine, or with \
-             `plimsoll release`. Or raise log.capacity_mib and restart the nodes one after the other",
+            "the log uses {} of {} MiB; {effect}. Let it drop old entries{shard}: {remedy}. \
+             Or raise log.capacity_mib and restart the nodes one after the other",
             used_bytes / MIB,
             capacity_bytes / MIB
         ))

@@ -34,7 +34,7 @@ pub(crate) struct LaneObserver {
     pub(crate) rejected: Rc<Cell<NodeSet>>,
     /// Updated by the links of the lane.
     pub(crate) fallback: Arc<AtomicCell<LinkFallback>>,
-    log_usage: LogUsageMonitor,
+    pub(crate) log_usage: LogUsageMonitor,
     peers: SharedPeerRecords,
     event_sender: Sender<LaneEvent>,
     /// Present if shard 0 lives in this lane.

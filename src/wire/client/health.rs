@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
+use super::GatewayReport;
 use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
@@ -43,6 +44,8 @@ pub(crate) enum Symptom {
     AcceptsStates = 17,
     /// The shard is shard 0, and an engine of the cluster has held a lease.
     HasTakeover = 18,
+    /// The shard is reserved for the node's Kafka gateway.
+    ServesKafka = 21,
 }
 
 /// Observations of one node about a shard. They contain no judgement.
@@ -79,6 +82,8 @@ pub(crate) struct HealthReport {
     pub(crate) preferred_link: [u8; 8],
     /// With [`Symptom::HasTakeover`]: the engines beside all nodes.
     pub(crate) engines: EngineSurvey,
+    /// With [`Symptom::ServesKafka`]: the observations of the node's gateway.
+    pub(crate) gateway: GatewayReport,
 }
 
 impl HealthReport {

@@ -84,7 +84,7 @@ pub(crate) use self::members::{CHANGES_SINCE, decode_founding};
 use self::members::{change_from_row, change_row, set_members_row};
 #[cfg(feature = "node")]
 pub(crate) use self::relay::relayed_messages;
-pub(crate) use self::relay::{PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
+pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 pub use self::status::ShardStatus;
 pub use self::stream::{StreamRequest, StreamStatus};
 use self::stream::{epoch_closed_from_row, epoch_closed_row};

@@ -29,6 +29,51 @@ pub(crate) struct PeerSurvey {
     pub(crate) behind: NodeSet,
 }
 
+/// First byte of a message that holds a [`GatewayReport`] and stays on its node. No MessagePack begins with it.
+const REPORT_TAG: u8 = 0xc1;
+
+/// Observations of a node's gateway about one shard. The lane adds them to the shard's health report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct GatewayReport {
+    /// In the catalog's shard: the used part of the catalog's room for offsets, in thousandths.
+    pub(crate) catalog_permille: u64,
+    /// In the catalog's shard: members with another `kafka.shards`, or without a gateway.
+    pub(crate) other_shards: NodeSet,
+    /// In the catalog's shard: members that differ in other settings of `[kafka]`.
+    pub(crate) other_settings: NodeSet,
+    /// In a partition's shard: the retention of its topic.
+    pub(crate) retention_ms: u64,
+    /// With a retention: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
+    pub(crate) topic: [[u8; 32]; 2],
+}
+
+impl GatewayReport {
+    /// Returns the report on a partition of a topic with a retention.
+    #[cfg(feature = "node")]
+    pub(crate) fn of_topic(name: &str, retention_ms: u64) -> GatewayReport {
+        let mut report = GatewayReport { retention_ms, ..GatewayReport::default() };
+        let topic = report.topic.as_flattened_mut();
+        let len_bytes = name.len().min(topic.len());
+        topic[..len_bytes].copy_from_slice(&name.as_bytes()[..len_bytes]);
+        if len_bytes < name.len() {
+            topic[len_bytes - 1] = b'*';
+        }
+        report
+    }
+
+    /// Returns the message of a [`Request::Relay`] that passes this report to the lane.
+    #[cfg(feature = "node")]
+    pub(crate) fn to_message(self) -> Vec<u8> {
+        [&[REPORT_TAG], bytemuck::bytes_of(&self)].concat()
+    }
+
+    /// Returns the report in a message. `None` for a message to other gateways.
+    pub(crate) fn from_message(message: &[u8]) -> Option<GatewayReport> {
+        bytemuck::try_pod_read_unaligned(message.strip_prefix(&[REPORT_TAG])?).ok()
+    }
+}
+
 pub(super) fn relay_row(request: u64, shard: ShardId, message: SharedBytes<'_>) -> RequestRow {
     RequestRow { kind: RELAY, shard: shard.0, request, body_bytes: message.len() as u32, ..RequestRow::default() }
 }
