@@ -65,7 +65,8 @@ fn only_acks_1_is_answered_without_a_quorum() {
 fn pipelined_batches_stay_in_order_while_leadership_moves() {
     let cluster = start(&shape(3));
     let (mut operator, mut next) = (Client::connect(cluster.client_options()).unwrap(), 0);
-    for _ in 0..30 {
+    // A transfer is refused while its target is slow to answer, so the number of rounds is not fixed.
+    wait_for(&cluster, "twenty leaders have followed each other", || {
         let (mut client, first) = (leader(&cluster, "orders"), next);
         for sequence in first..first + 5 {
             client.send(9, &produce_request("orders", batch(sequence..sequence + 1, 8), -1));
@@ -77,11 +78,12 @@ fn pipelined_batches_stay_in_order_while_leadership_moves() {
             assert_eq!(offset, i64::from(next));
             next += 1;
         }
-    }
+        let elections = operator.status(NodeId(1), ShardId(6), CROWDED_PATIENCE).unwrap().elections;
+        (elections >= 20 && next >= 10).then_some(())
+    });
     let records = decode(retry(&cluster, |it| it.fetch("orders", 0)).unwrap());
-    assert!(next >= 10 && records.len() >= next as usize, "{next} of {}", records.len());
+    assert!(records.len() >= next as usize, "{next} of {}", records.len());
     assert!((0..).zip(records).all(|(at, it)| it.offset == i64::from(at) && it.value == Some(value(at, 8))));
-    assert!(operator.status(NodeId(1), ShardId(6), CROWDED_PATIENCE).unwrap().elections >= 10);
 }
 
 #[test]
