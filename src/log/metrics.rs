@@ -1,7 +1,7 @@
 //! Metrics of a log.
 
 use super::Log;
-use super::needed::GARBAGE_DIVISOR;
+use super::write::needed::GARBAGE_DIVISOR;
 use crate::io::Disk;
 use crate::types::ShardId;
 

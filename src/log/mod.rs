@@ -28,17 +28,17 @@
 //! ```
 //! Little-endian. `header_crc`, `magic`, `version` and `previous_crc` keep their offsets in every version, and so does
 //! the log id from version 2 on. The headers form a chain by `previous_crc`. `records_crc` binds each header to every
-//! byte of its records. So a batch can follow exactly one other batch. `log/recovery.rs` has the decision table for the
+//! byte of its records. So a batch can follow exactly one other batch. `log/open/recovery.rs` has the decision table for the
 //! end of a log.
 //!
 //! *Supersession.* A record whose index is not beyond the shard's last one replaces that entry and all later ones. Only
 //! a shard's last vote counts.
 //!
 //! *Circular.* A log has a maximum number of segments. Then the oldest one is overwritten, once nobody needs its
-//! entries any more ([`LogOptions::reclaim`]). `log/reclaim.rs` has the steps and their order. Needed entries
-//! are written again at the head first: see `log/rewrite.rs`.
+//! entries any more ([`LogOptions::reclaim`]). `log/write/reclaim.rs` has the steps and their order. Needed entries
+//! are written again at the head first: see `log/write/rewrite.rs`.
 //!
-//! *Damage.* A damaged batch gets its bytes back in place: see `log/repair.rs`.
+//! *Damage.* A damaged batch gets its bytes back in place: see `log/repair/mod.rs`.
 //!
 //! # Memory
 //! The newest batches stay in the chunks in which they were built, in at most half of the pool. Followers that keep up
@@ -51,74 +51,52 @@
 //! # Turns
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
-mod batch;
-mod disk_extent;
-mod error;
-mod gap;
-mod in_flight;
-mod index;
-mod members;
-mod memory_extent;
-mod mend;
+mod format;
 mod metrics;
-mod needed;
-mod non_records;
-mod proof;
+mod open;
 mod read;
-mod read_cache;
-mod recent_batches;
-mod reclaim;
-mod recovery;
 mod repair;
-mod rewrite;
-mod rewritten;
-mod room;
-mod scan;
 mod shards;
-mod unreadable;
-mod write_head;
-mod write_window;
-mod writer;
-
-pub mod assemble;
-pub mod decay;
-pub mod record;
-#[cfg(feature = "node")]
-pub(crate) mod salvage;
-pub mod verify;
+mod write;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-pub use self::error::OpenError;
-pub use self::gap::Gap;
-use self::in_flight::InFlightWrites;
-use self::index::{INDEX_WRITE, IndexQueue};
+use self::format::batch;
+use self::format::index::{INDEX_WRITE, IndexQueue};
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
-pub(crate) use self::members::MembersHistory;
-pub use self::members::{BaseContent, NamedMembers};
+pub(crate) use self::format::members::MembersHistory;
+pub use self::format::members::{BaseContent, NamedMembers};
+pub use self::format::{assemble, record};
 pub use self::metrics::{LogMetrics, LogUsage};
-use self::needed::NeededBytes;
-use self::read_cache::ReadCache;
-use self::recent_batches::RecentBatches;
-pub use self::reclaim::Reclaim;
-use self::reclaim::ReclaimProgress;
-pub use self::repair::RepairNote;
-use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
-use self::rewrite::Rewrites;
+pub use self::open::error::OpenError;
+pub use self::open::gap::Gap;
+use self::open::recovery;
 #[cfg(feature = "node")]
-pub(crate) use self::room::record_bytes_max;
+pub(crate) use self::open::salvage;
+pub use self::open::verify;
+use self::read::cache::ReadCache;
+use self::read::recent_batches::RecentBatches;
+pub use self::repair::RepairNote;
+pub use self::repair::decay;
+pub(crate) use self::repair::unreadable::ShardDamage;
+use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
-pub(crate) use self::unreadable::ShardDamage;
-use self::write_head::WriteHead;
-use self::write_window::WriteWindow;
-use self::writer::OpenBatch;
-pub use self::writer::{ChecksumMismatch, ReservedEntry};
+use self::write::append::OpenBatch;
+pub use self::write::append::{ChecksumMismatch, ReservedEntry};
+use self::write::head::WriteHead;
+use self::write::in_flight::InFlightWrites;
+use self::write::needed::NeededBytes;
+pub use self::write::reclaim::Reclaim;
+use self::write::reclaim::ReclaimProgress;
+use self::write::rewrite::Rewrites;
+#[cfg(feature = "node")]
+pub(crate) use self::write::room::record_bytes_max;
+use self::write::window::WriteWindow;
 use crate::io::pool::{BufferPool, Chunk};
 use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
@@ -549,7 +527,12 @@ impl<D: Disk> Log<D> {
             }
             NoRoom::Busy => ("writes in flight hold all memory, and the disk finishes none of them", false),
         };
-        let location = format!("segment {}", self.head.next.segment);
-        self.fail(DiskError { operation: format!("append {what}"), location, cause: String::from(cause), no_space });
+        let location = alloc::format!("segment {}", self.head.next.segment);
+        self.fail(DiskError {
+            operation: alloc::format!("append {what}"),
+            location,
+            cause: String::from(cause),
+            no_space,
+        });
     }
 }

@@ -5,7 +5,7 @@ use alloc::string::String;
 
 use super::*;
 use crate::log::FETCH_BYTES;
-use crate::log::batch::{self, HEADER_BYTES};
+use crate::log::format::batch::{self, HEADER_BYTES};
 use crate::log::record::AppendSummary;
 
 /// Returns how many disk extents and memory extents the log has for a shard.

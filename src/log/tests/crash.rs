@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 
 use super::*;
-use crate::log::batch::{self, HEADER_BYTES};
+use crate::log::format::batch::{self, HEADER_BYTES};
 use crate::log::verify::{LogEnd, LogReport, verify};
 use crate::types::random::Random;
 

@@ -115,7 +115,7 @@ fn files_of_version_3_open() {
         assert_eq!(log.shards.logs[1].rewritten_through(), Index(5));
         assert_eq!((log.released(rewrite::QUIET), log.members_index(rewrite::QUIET)), (Index(1), Index(3)));
         assert_eq!(read_all(&mut log, 4, 1 << 20), entries, "with indexes: {has_indexes}");
-        let at = crate::log::index::index_offset(SEGMENT_BYTES) as usize;
+        let at = crate::log::format::index::index_offset(SEGMENT_BYTES) as usize;
         image.0.values_mut().for_each(|segment| segment[at..].fill(0));
     }
 }

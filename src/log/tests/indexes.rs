@@ -37,7 +37,7 @@ fn content(image: &Image, pool: &BufferPool) -> (Vec<ShardSummary>, Vec<Vec<Entr
 fn opening_skips_segments_with_an_index() {
     let pool = BufferPool::new(4);
     let image = indexed(&pool, 20);
-    let offset = super::super::index::index_offset(SEGMENT_BYTES) as usize;
+    let offset = super::super::format::index::index_offset(SEGMENT_BYTES) as usize;
     let mut without = image.clone();
     without.0.values_mut().for_each(|segment| segment[offset..].fill(0));
     let (shards, entries, read_bytes) = content(&image, &pool);
@@ -61,7 +61,7 @@ fn opening_skips_segments_with_an_index() {
 fn indexes_missing_after_a_restart_are_written_then() {
     let pool = BufferPool::new(4);
     let mut image = indexed(&pool, 12);
-    let offset = super::super::index::index_offset(SEGMENT_BYTES) as usize;
+    let offset = super::super::format::index::index_offset(SEGMENT_BYTES) as usize;
     image.0.values_mut().for_each(|segment| segment[offset..].fill(0));
     let (mut log, _) = open(image, &pool).unwrap();
     (0..40).for_each(|_| drop(poll(&mut log)));

@@ -2,8 +2,8 @@
 
 use super::super::NoRoom;
 use super::*;
-use crate::log::batch::{BatchHeader, MAGIC};
-use crate::log::index::{INDEX_WRITE, index_offset};
+use crate::log::format::batch::{BatchHeader, MAGIC};
+use crate::log::format::index::{INDEX_WRITE, index_offset};
 use crate::types::crc32c;
 
 fn circular(segments_max: u64) -> LogOptions {

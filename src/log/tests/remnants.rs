@@ -1,7 +1,7 @@
 //! The remnants of a torn write, which stay after the end of a log and may hold any bytes.
 
 use super::*;
-use crate::log::batch::{BatchHeader, HEADER_BYTES};
+use crate::log::format::batch::{BatchHeader, HEADER_BYTES};
 
 /// Length of the headers of a batch and of its first record.
 const HEADERS_BYTES: usize = 2 * HEADER_BYTES;

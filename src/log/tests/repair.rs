@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::log::RepairNote;
-use crate::log::index::index_offset;
+use crate::log::format::index::index_offset;
 
 const PEER: NodeId = NodeId(3);
 

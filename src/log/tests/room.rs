@@ -193,6 +193,6 @@ fn smallest_pool_writes_indexes() {
     for _ in 0..3000 {
         append_durably(&mut log, 1, 1, b"short");
     }
-    let at = crate::log::index::index_offset(SEGMENT_BYTES) as usize + 4;
+    let at = crate::log::format::index::index_offset(SEGMENT_BYTES) as usize + 4;
     assert_eq!(log.disk().image.0[&0][at..at + 4], *b"PLI2");
 }

@@ -1,0 +1,7 @@
+//! The bytes of a log: batches, records, the members that records name, and the index of a segment.
+
+pub mod assemble;
+pub(super) mod batch;
+pub(super) mod index;
+pub(super) mod members;
+pub mod record;

@@ -1,0 +1,287 @@
+//! Entries read back from the disk, for followers and clients that lag behind the recent batches.
+
+mod crowd;
+mod sweep;
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+
+use self::crowd::{Crowd, ReadGrant};
+use self::sweep::Sweeps;
+use crate::io::pool::{BufferPool, Slice};
+use crate::io::{Disk, DiskError, DiskRead, Full, SegmentId};
+use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
+use crate::log::repair::unreadable::DamagedReads;
+use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
+use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
+use crate::log::shards::{ShardLog, Shards};
+use crate::log::{FETCH_BYTES, Log, LogIdentity};
+use crate::types::{EntryId, Index};
+
+/// Read in flight of a region of the log, for one shard.
+#[derive(Debug)]
+struct InFlightRead {
+    token: u64,
+    shard: usize,
+    /// The entry that the read is for.
+    index: Index,
+    begin: LogPosition,
+    len_bytes: usize,
+    /// Disk extents in the region when the read began. Their entries are still there if they are superseded meanwhile.
+    disk_extents: Vec<DiskExtent>,
+}
+
+/// Region in memory, and the entries that were found in it.
+#[derive(Debug)]
+struct CachedRead {
+    begin: LogPosition,
+    bytes: Slice,
+    /// By shard, ascending by index. Superseded entries may remain: lookups are by term and index, so nothing finds
+    /// them.
+    extents: BTreeMap<usize, Vec<MemoryExtent>>,
+    /// Turn in which the region was read or last used. Its memory stays until the end of that turn.
+    turn: u64,
+}
+
+impl CachedRead {
+    /// Returns the number of the extent that holds the entry.
+    fn find_extent(&self, shard: usize, id: EntryId) -> Option<usize> {
+        let extents = self.extents.get(&shard)?;
+        let after = extents.partition_point(|extent| extent.first <= id.index.0);
+        let number = after.checked_sub(1)?;
+        let extent = &extents[number];
+        (extent.term == id.term.0 && id.index.0 < extent.end()).then_some(number)
+    }
+}
+
+/// Reads in flight and their results, within a limit of chunks.
+#[derive(Debug)]
+pub(in crate::log) struct ReadCache {
+    in_flight: Vec<InFlightRead>,
+    cached: VecDeque<CachedRead>,
+    chunks_max: usize,
+    next_token: u64,
+    turn: u64,
+    sweeps: Sweeps,
+    crowd: Crowd,
+    /// Whether a read was rejected in this turn, so that callers must retry in the next one.
+    has_rejected: bool,
+    /// Shard that was rejected first, and the turn of its last attempt. It goes before the others.
+    waiting: Option<(usize, u64)>,
+    pub(in crate::log) damaged: DamagedReads,
+}
+
+impl ReadCache {
+    pub(in crate::log) fn new(chunks_max: usize) -> ReadCache {
+        assert!(chunks_max > 0, "reads need a chunk");
+        ReadCache {
+            in_flight: Vec::new(),
+            cached: VecDeque::new(),
+            chunks_max,
+            next_token: 1,
+            turn: 1,
+            sweeps: Sweeps::default(),
+            crowd: Crowd::new(4 * chunks_max.min(READS_IN_FLIGHT_MAX)),
+            has_rejected: false,
+            waiting: None,
+            damaged: DamagedReads::default(),
+        }
+    }
+
+    /// Begins a turn, which releases all pinned entries. Returns whether callers should retry a rejected read.
+    pub(in crate::log) fn begin_turn(&mut self) -> bool {
+        self.turn += 1;
+        self.crowd.begin_turn();
+        core::mem::take(&mut self.has_rejected)
+    }
+
+    /// Returns the token of the oldest read in flight.
+    pub(in crate::log) fn oldest(&self) -> Option<u64> {
+        self.in_flight.iter().map(|fetching| fetching.token).min()
+    }
+
+    /// Returns whether a read of this segment is in flight.
+    pub(in crate::log) fn is_reading(&self, segment: u32) -> bool {
+        self.in_flight.iter().any(|fetching| fetching.begin.segment == segment)
+    }
+
+    /// Returns the numbers of the region and of the extent in it that hold the entry.
+    fn find(&self, shard: usize, id: EntryId) -> Option<(usize, usize)> {
+        let mut regions = self.cached.iter().enumerate();
+        regions.find_map(|(region, fetched)| fetched.find_extent(shard, id).map(|number| (region, number)))
+    }
+
+    /// Returns the extents from the one that holds the entry on, with their bytes, or `None` if the entry is not
+    /// cached. Another region may continue where they end.
+    pub(in crate::log) fn extents_from(
+        &self,
+        shard: usize,
+        id: EntryId,
+    ) -> Option<impl Iterator<Item = (&MemoryExtent, &[u8])>> {
+        let (region, number) = self.find(shard, id)?;
+        let fetched = &self.cached[region];
+        let with_bytes = |extent: &'_ MemoryExtent| {
+            let at = (extent.place.offset - fetched.begin.offset) as usize;
+            &fetched.bytes[at..at + extent.len_bytes as usize]
+        };
+        Some(fetched.extents[&shard][number..].iter().map(move |extent| (extent, with_bytes(extent))))
+    }
+
+    /// Keeps cached entries of one term in memory until the turn ends, from `first` up to `end` or to the first gap.
+    pub(in crate::log) fn pin(&mut self, shard: usize, first: EntryId, end: Index) {
+        let mut next = first;
+        while next.index < end
+            && let Some((region, _)) = self.find(shard, next)
+        {
+            let fetched = &mut self.cached[region];
+            fetched.turn = self.turn;
+            // A region's extents of one term are consecutive.
+            let extents = &fetched.extents[&shard];
+            let after = extents.partition_point(|extent| extent.term <= next.term.0);
+            next.index = Index(extents[after - 1].end());
+        }
+    }
+
+    /// Starts to read the disk extents from the one with `index` on, unless it is being read or there is no room.
+    fn start(&mut self, disk: &mut impl Disk, pool: &BufferPool, shard: usize, log: &ShardLog, index: Index) {
+        let on_disk = log.on_disk_from(index);
+        let id = EntryId { term: log.term_of(index), index };
+        let is_reading = |fetching: &InFlightRead| {
+            fetching.shard == shard && fetching.disk_extents.iter().any(|extent| extent.contains(id))
+        };
+        if self.in_flight.iter().any(is_reading) {
+            return;
+        }
+        if !self.may_start(shard) {
+            return;
+        }
+        let Some(into) = pool.acquire() else {
+            self.reject(shard);
+            return;
+        };
+        let block = disk.block_bytes() as u32;
+        let place = on_disk.first().expect("entries in memory are not fetched").place;
+        let begin = LogPosition { offset: place.offset - place.offset % block, ..place };
+        let fits_read = |extent: &DiskExtent| {
+            extent.place.segment == begin.segment && extent.end_offset() <= begin.offset + FETCH_BYTES
+        };
+        // A rewritten extent can lie behind its successor.
+        let more = on_disk.windows(2).take_while(|pair| pair[0].place < pair[1].place && fits_read(&pair[1])).count();
+        let disk_extents = &on_disk[..=more];
+        let len_bytes = (disk_extents[more].end_offset() - begin.offset).next_multiple_of(block) as usize;
+        assert!(len_bytes <= CHUNK_BYTES, "a region and two blocks fit a chunk");
+        let token = self.next_token;
+        let segment = SegmentId(u64::from(begin.segment));
+        let read = DiskRead { token, segment, offset: u64::from(begin.offset), len_bytes, into };
+        match disk.read(read) {
+            Ok(()) => {
+                self.next_token += 1;
+                let disk_extents = disk_extents.to_vec();
+                self.in_flight.push(InFlightRead { token, shard, index, begin, len_bytes, disk_extents });
+            }
+            Err(Full(_)) => self.reject(shard),
+        }
+    }
+
+    /// Returns whether a read for this shard may start now. It needs room, and no other shard may have waited longer.
+    fn may_start(&mut self, shard: usize) -> bool {
+        let first = self.waiting.is_none_or(|(waiting, asked)| waiting == shard || asked + 1 < self.turn);
+        if first && self.in_flight.len() < READS_IN_FLIGHT_MAX && self.reclaim_chunk() {
+            self.waiting = None;
+            return true;
+        }
+        self.reject(shard);
+        false
+    }
+
+    fn reject(&mut self, shard: usize) {
+        self.has_rejected = true;
+        match &mut self.waiting {
+            Some((waiting, asked)) if *waiting != shard && *asked + 1 >= self.turn => {}
+            waiting => *waiting = Some((shard, self.turn)),
+        }
+    }
+
+    /// Returns whether the cache may use one more chunk. To make room, evicts the region that was used longest ago.
+    fn reclaim_chunk(&mut self) -> bool {
+        if self.in_flight.len() + self.cached.len() < self.chunks_max {
+            return true;
+        }
+        let oldest = self.cached.iter().enumerate().min_by_key(|(_, fetched)| fetched.turn);
+        match oldest.map(|(position, fetched)| (position, fetched.turn)) {
+            Some((position, turn)) if turn < self.turn => {
+                self.cached.remove(position);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Evicts all regions that were not used in this turn. Returns whether there were any.
+    pub(in crate::log) fn evict(&mut self) -> bool {
+        let before = self.cached.len();
+        let turn = self.turn;
+        self.cached.retain(|fetched| fetched.turn >= turn);
+        self.cached.len() < before
+    }
+
+    /// Evicts everything, pinned or not.
+    pub(in crate::log) fn clear(&mut self) {
+        self.cached.clear();
+    }
+
+    /// Finds the entries of a finished read in `bytes`. Returns the position and a description of each damage.
+    pub(in crate::log) fn complete(
+        &mut self,
+        token: u64,
+        bytes: Slice,
+        identity: &LogIdentity,
+        shards: &Shards,
+    ) -> Vec<(LogPosition, DiskError)> {
+        let position = self.in_flight.iter().position(|fetching| fetching.token == token);
+        let InFlightRead { shard, index, begin, disk_extents, .. } =
+            self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
+        let of = shards.logs[shard].shard;
+        let (extents, damage) = ReadRegion { begin, bytes: &bytes }.find(identity, (of, index), &disk_extents);
+        let mut errors = Vec::new();
+        for decay in damage {
+            self.damaged.add(shard, &disk_extents, &decay);
+            let error = DiskError {
+                operation: format!("read {} bytes of the log", bytes.len()),
+                location: format!("segment {} at byte {}", decay.place.segment, decay.place.offset),
+                cause: format!("shard {of} is damaged from entry {} on: {decay}", decay.entry.index),
+                no_space: false,
+            };
+            errors.push((decay.place, error));
+        }
+        if !extents.is_empty() {
+            let extents = BTreeMap::from([(shard, extents)]);
+            self.cached.push_back(CachedRead { begin, bytes, extents, turn: self.turn });
+        }
+        errors
+    }
+
+    pub(in crate::log) fn len_bytes(&self, token: u64) -> usize {
+        let fetching = self.in_flight.iter().find(|fetching| fetching.token == token);
+        fetching.expect("a disk finishes only reads in flight").len_bytes
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Starts to read an entry that is not in memory, unless it is being read or other shards go first.
+    pub(in crate::log) fn fetch(&mut self, shard: usize, index: Index) {
+        let log = &self.shards.logs[shard];
+        let place = log.on_disk_from(index).first().expect("entries in memory are not fetched").place;
+        let token = self.read_cache.next_token;
+        let grant = self.read_cache.crowd.ask(shard, place);
+        match grant {
+            ReadGrant::Single => self.read_cache.start(&mut self.disk, &self.pool, shard, log, index),
+            ReadGrant::Sweep => _ = self.sweep_from(log.shard, index, FETCH_BYTES as usize),
+            ReadGrant::Wait => self.read_cache.has_rejected = true,
+        }
+        if self.read_cache.next_token != token {
+            self.read_cache.crowd.started(shard, grant);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Reads of entries: from recent batches, and from regions that were fetched from the disk.
+
+pub(super) mod cache;
+pub(super) mod recent_batches;
+
+use alloc::vec::Vec;
+
+use crate::io::Disk;
+use crate::log::shards::memory_extent::MemoryExtent;
+use crate::log::{Health, Log, record};
+use crate::raft::effects::Span;
+use crate::types::{EntryId, Index, ShardId, Term};
+
+impl<D: Disk> Log<D> {
+    /// Returns how many entries from `from` on can be read from memory. The span ends at `bytes_max` or where the term
+    /// changes, and is valid until the next [`Log::poll`]. Starts to fetch entries that are only on the disk.
+    ///
+    /// A damaged entry is being fetched until it is repaired. [`Log::is_unreadable`] tells the difference.
+    ///
+    /// # Panics
+    /// If the shard has no entry `from`, or that entry alone is longer than `bytes_max`.
+    pub fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
+        if !matches!(self.health, Health::Good) {
+            // Entries that were appended after the failure are not in memory.
+            return Span::Fetching;
+        }
+        let position = self.shards.position_of(shard);
+        let term = self.shards.logs[position].term_of(from);
+        let mut count = 0;
+        let mut bytes = 0;
+        let missing = self.visit_extents(position, from, |extent, memory| {
+            if extent.term != term.0 {
+                return false;
+            }
+            let skip = (from.0 + u64::from(count)) - extent.first;
+            let (more, range) = extent.part(memory, skip, u64::from(u32::MAX - count), bytes_max - bytes);
+            count += more;
+            bytes += range.len();
+            let is_whole = skip + u64::from(more) == u64::from(extent.count);
+            assert!(is_whole || count > 0, "entry {from} of shard {shard} alone is longer than {bytes_max} bytes");
+            is_whole
+        });
+        // This must come before the next read starts, because a read evicts everything that is not pinned in this turn.
+        self.read_cache.pin(position, EntryId { term, index: from }, Index(from.0 + u64::from(count)));
+        let log = &self.shards.logs[position];
+        if let Some(index) = missing
+            && log.term_of(index) == term
+        {
+            if !self.read_cache.damaged.contains(log, index) {
+                self.fetch(position, index);
+            } else if count == 0 {
+                self.read_cache.damaged.need(log, index);
+            }
+        }
+        if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
+    }
+
+    /// Returns whether a read of this entry from the disk has found damage that is not repaired yet.
+    pub fn is_unreadable(&self, shard: ShardId, index: Index) -> bool {
+        let position = self.shards.position_of(shard);
+        self.read_cache.damaged.contains(&self.shards.logs[position], index)
+    }
+
+    /// Appends the bytes of `count` entries from `from` on to `pieces`.
+    ///
+    /// # Panics
+    /// If [`Log::span`] has not reported the entries as ready in this turn.
+    pub fn pieces<'a>(&'a self, shard: ShardId, from: Index, count: u32, pieces: &mut Vec<&'a [u8]>) {
+        self.each_piece(shard, from, count, |piece| pieces.push(piece));
+    }
+
+    /// Calls `give` with the headers of `count` entries from `from` on.
+    ///
+    /// # Panics
+    /// If [`Log::span`] has not reported the entries as ready in this turn.
+    pub fn each_header(&self, shard: ShardId, from: Index, count: u32, mut give: impl FnMut(&record::RecordHeader)) {
+        self.each_piece(shard, from, count, |piece| {
+            let mut rest = piece;
+            while !rest.is_empty() {
+                let (header, span_bytes) = record::decode_header(rest).expect("entries in memory were checked");
+                give(&header);
+                rest = &rest[span_bytes..];
+            }
+        });
+    }
+
+    /// Returns the length in bytes of `count` entries from `from` on.
+    ///
+    /// # Panics
+    /// If [`Log::span`] has not reported the entries as ready in this turn.
+    pub fn bytes_of(&self, shard: ShardId, from: Index, count: u32) -> usize {
+        let mut bytes = 0;
+        self.each_piece(shard, from, count, |piece| bytes += piece.len());
+        bytes
+    }
+
+    /// Returns how many of `count` entries from `from` on fit `bytes_max`, but at least 1.
+    ///
+    /// # Panics
+    /// If [`Log::span`] has not reported the entries as ready in this turn.
+    pub fn count_within(&self, shard: ShardId, from: Index, count: u32, bytes_max: usize) -> u32 {
+        if self.bytes_of(shard, from, count) <= bytes_max {
+            return count;
+        }
+        let (mut fits, mut too_many) = (1, count);
+        while too_many - fits > 1 {
+            let middle = fits + (too_many - fits) / 2;
+            if self.bytes_of(shard, from, middle) <= bytes_max { fits = middle } else { too_many = middle }
+        }
+        fits
+    }
+
+    fn each_piece<'a>(&'a self, shard: ShardId, from: Index, count: u32, mut give: impl FnMut(&'a [u8])) {
+        let position = self.shards.position_of(shard);
+        let last = self.shards.logs[position].last;
+        let end = from.0 + u64::from(count);
+        assert!(end <= last.index.0 + 1, "shard {shard} ends with {last}");
+        if count == 0 {
+            return;
+        }
+        let mut next = from.0;
+        self.visit_extents(position, from, |extent, memory| {
+            let (taken, range) = extent.part(memory, next - extent.first, end - next, usize::MAX);
+            give(&memory[range]);
+            next += u64::from(taken);
+            next < end
+        });
+        assert!(next == end, "a ready span stays in memory for the turn");
+    }
+
+    /// Visits the extents from the one that holds `from` on, with their bytes, until `give` returns false. Ends at the
+    /// first entry that is not in memory, and returns its index.
+    pub(in crate::log) fn visit_extents<'a>(
+        &'a self,
+        shard: usize,
+        from: Index,
+        mut give: impl FnMut(&MemoryExtent, &'a [u8]) -> bool,
+    ) -> Option<Index> {
+        let log = &self.shards.logs[shard];
+        let mut next = from.0;
+        for disk_extent in log.on_disk_from(from) {
+            while next < disk_extent.end() {
+                let id = EntryId { term: Term(disk_extent.term), index: Index(next) };
+                let Some(extents) = self.read_cache.extents_from(shard, id) else { return Some(Index(next)) };
+                // The region may continue with entries that were superseded since.
+                let is_current =
+                    |extent: &MemoryExtent| extent.term == disk_extent.term && extent.first < disk_extent.end();
+                for (extent, memory) in extents.take_while(|(extent, _)| is_current(extent)) {
+                    let extent = extent.until(disk_extent.end());
+                    if !give(&extent, memory) {
+                        return None;
+                    }
+                    next = extent.end();
+                }
+            }
+        }
+        for extent in log.in_memory_from(from) {
+            if !give(extent, self.extent_bytes(extent)) {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Returns the bytes of a memory extent.
+    fn extent_bytes(&self, extent: &MemoryExtent) -> &[u8] {
+        let len_bytes = extent.len_bytes as usize;
+        if let Some(open) = &self.open_batch
+            && extent.place >= open.place
+        {
+            let at = (extent.place.offset - open.place.offset) as usize;
+            let chunk = self.chunk.as_ref().expect("an open batch lies in a chunk");
+            return &chunk.spare()[at..at + len_bytes];
+        }
+        self.recent.get(extent.place, len_bytes).expect("an extent is in memory until its batch is evicted")
+    }
+
+    /// Reads the shard's last record that is not released, or its first part. Blocks, so call it only before the first
+    /// append. Returns `None` if there is no such record, or if it is unreadable.
+    #[cfg(feature = "node")]
+    pub(crate) fn read_last_record(&mut self, shard: ShardId) -> Option<Vec<u8>> {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let first = log.released.max(log.before.index).next();
+        let extents = if first <= log.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
+        for extent in extents.iter().rev().skip_while(|extent| extent.first > log.last_data.0) {
+            let identity = &self.head.identity;
+            let entries =
+                crate::log::shards::disk_extent::read_entries(&mut self.disk, identity, (shard, first), extent).ok()?;
+            if let Some(last) = record::records(&entries).flatten().filter(|entry| entry.header.begins_record()).last()
+            {
+                return Some(last.payload.to_vec());
+            }
+        }
+        None
+    }
+
+    /// Returns the header of one entry if it is in memory. Fetches nothing. For the simulator and tests.
+    pub fn peek(&self, shard: ShardId, index: Index) -> Option<record::RecordHeader> {
+        let position = self.shards.position_of(shard);
+        if index == Index::ZERO || index > self.shards.logs[position].last.index {
+            return None;
+        }
+        let mut found = None;
+        self.visit_extents(position, index, |extent, memory| {
+            let (_, range) = extent.part(memory, index.0 - extent.first, 1, usize::MAX);
+            found = record::decode_header(&memory[range]).ok().map(|(header, _)| header);
+            false
+        });
+        found
+    }
+}

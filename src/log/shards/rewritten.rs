@@ -1,0 +1,190 @@
+//! The rewritten entries of a shard: their extents, and how recovery finds them.
+//!
+//! A shard's log is a *rewritten part*, followed by an *ordered part*. Either may be empty. The ordered part lies in
+//! the order of the log, and a later record there supersedes earlier ones. The rewritten part consists of *copies*,
+//! which lie anywhere.
+//!
+//! Only committed entries are rewritten, and no record ever supersedes those. A copy is therefore a fact that holds
+//! wherever it stands in the log. Recovery replays all other records as if the copies did not exist, and collects the
+//! copies beside them. At its end it takes the newest copy of each entry after the shard's last base.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::log::FETCH_BYTES;
+use crate::log::format::members::NamedMembers;
+use crate::log::record::{RecordHeader, RecordKind};
+use crate::log::shards::ShardLog;
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::memory_extent::LogPosition;
+use crate::types::{EntryId, Index};
+
+/// The copies of a shard that recovery has read, and what their entries say.
+#[derive(Debug, Default)]
+pub(in crate::log) struct ReplayedCopies {
+    extents: Vec<DiskExtent>,
+    pub(in crate::log) members: Vec<NamedMembers>,
+    /// First and last index of runs without a record.
+    non_records: Vec<(Index, Index)>,
+    last_data: Index,
+    last_state: Index,
+}
+
+/// Adds a copy to the last extent if it follows directly, or else to a new extent.
+pub(in crate::log) fn push_copy(extents: &mut Vec<DiskExtent>, id: EntryId, place: LogPosition, len_bytes: u32) {
+    if let Some(last) = extents.last_mut()
+        && (last.term, last.end()) == (id.term.0, id.index.0)
+        && last.place.plus(last.len_bytes as usize) == place
+        && last.len_bytes + len_bytes <= FETCH_BYTES
+    {
+        last.count += 1;
+        last.len_bytes += len_bytes;
+        (last.batch_bytes, last.entry_bytes) = (last.len_bytes, last.len_bytes);
+        return;
+    }
+    extents.push(DiskExtent {
+        first: id.index.0,
+        term: id.term.0,
+        place,
+        count: 1,
+        len_bytes,
+        batch_bytes: len_bytes,
+        next_batch: None,
+        entry_bytes: len_bytes,
+        is_rewritten: true,
+    });
+}
+
+impl ReplayedCopies {
+    /// Adds a copy that was read from a batch.
+    pub(in crate::log) fn add(&mut self, header: &RecordHeader, payload: &[u8], place: LogPosition, len_bytes: u32) {
+        let index = Index(header.index);
+        push_copy(&mut self.extents, header.id(), place, len_bytes);
+        if header.kind() == Some(RecordKind::Members) {
+            self.members.push(NamedMembers { index: index.0, members: bytemuck::pod_read_unaligned(payload) });
+        }
+        if header.is_data() {
+            self.last_data = self.last_data.max(index);
+        }
+        if header.is_state_part() {
+            self.last_state = self.last_state.max(index);
+        }
+        if header.is_state_part() || !header.is_data() {
+            self.non_records.push((index, index));
+        }
+    }
+
+    /// Adds copies that an index describes. No entry of them after `last_data` has data.
+    pub(in crate::log) fn add_extent(&mut self, extent: DiskExtent, last_data: Index, has_state: bool) {
+        let last = extent.last().index;
+        self.extents.push(extent);
+        self.non_records.push((Index(extent.first).max(last_data.next()), last));
+        self.last_data = self.last_data.max(last_data.min(last));
+        if has_state {
+            self.last_state = self.last_state.max(last);
+        }
+    }
+
+    /// Returns the newest copy of each entry after `base`, up to the first entry without a copy.
+    fn newest_after(&mut self, base: Index) -> Vec<DiskExtent> {
+        self.extents.sort_unstable_by_key(|extent| extent.first);
+        let mut rest = self.extents.iter().peekable();
+        let mut candidates: Vec<&DiskExtent> = Vec::new();
+        let mut chosen = Vec::new();
+        let mut next = base.next().0;
+        loop {
+            candidates.extend(core::iter::from_fn(|| rest.next_if(|extent| extent.first <= next)));
+            candidates.retain(|extent| extent.end() > next);
+            let Some(newest) = candidates.iter().max_by_key(|extent| extent.place) else { return chosen };
+            chosen.push(newest.starting_at(next));
+            next = newest.end();
+        }
+    }
+}
+
+impl ShardLog {
+    /// Returns the extents of the rewritten part, and the disk extents of the ordered part.
+    pub(in crate::log) fn split_extents(&self) -> (&[DiskExtent], &[DiskExtent]) {
+        let extents = &self.disk_extents;
+        let has_rewritten = extents.first().is_some_and(|extent| extent.is_rewritten);
+        extents.split_at(if has_rewritten { extents.partition_point(|extent| extent.is_rewritten) } else { 0 })
+    }
+
+    /// Returns the index before the ordered part.
+    pub(in crate::log) fn rewritten_through(&self) -> Index {
+        self.split_extents().0.last().map_or(self.before.index, |extent| extent.last().index)
+    }
+
+    /// Returns whether the disk holds truncated entries, and no entry of the ordered part comes before them. The first
+    /// of them could then be overwritten, and a start could not tell the rest from a log that has lost entries.
+    pub(in crate::log) fn has_void_entries(&self) -> bool {
+        self.truncated_after == Some(self.last) && self.last.index == self.rewritten_through()
+    }
+
+    /// Replaces the disk extents of the entries after `after` up to `through`. An extent must end with `after`, unless
+    /// that lies before all of them.
+    pub(in crate::log) fn replace_extents(
+        &mut self,
+        after: Index,
+        through: Index,
+        new: impl IntoIterator<Item = DiskExtent>,
+    ) {
+        let begin = self.disk_extents.partition_point(|extent| extent.last().index <= after);
+        let end = self.disk_extents.partition_point(|extent| extent.last().index <= through);
+        let shed = self.disk_extents[begin..].iter().take_while(|extent| extent.first <= through.0);
+        let shed = shed.filter(|extent| !extent.is_rewritten).last();
+        self.shed_segment = self.shed_segment.max(shed.map(|extent| extent.place.segment));
+        if let Some(cut) = self.disk_extents.get_mut(end) {
+            *cut = cut.starting_at(through.next().0);
+        }
+        self.disk_extents.splice(begin..end, new);
+        self.need.invalidate();
+    }
+
+    /// Reads entries from a durable copy from now on, as far as the log still has them.
+    pub(in crate::log) fn adopt_copy(&mut self, copy: DiskExtent) {
+        if copy.last().index <= self.before.index {
+            return;
+        }
+        let copy = copy.starting_at(self.before.index.next().0);
+        let first = Index(copy.first);
+        assert!(first <= self.rewritten_through().next(), "shard {}: the rewritten part has no gap", self.shard);
+        assert!(self.on_disk_from(first)[0].first == copy.first, "shard {}: a copy begins an extent", self.shard);
+        self.replace_extents(first.previous(), copy.last().index, [copy]);
+    }
+
+    /// Ends the recovery of the shard: puts its copies in front of its ordered part. Fails if entries are missing.
+    pub(in crate::log) fn join_copies(&mut self) -> Result<(), String> {
+        let Some(mut copies) = self.copies.take() else { return Ok(()) };
+        let (shard, base) = (self.shard, self.newest_base);
+        let chosen = copies.newest_after(base.index);
+        let end = chosen.last().map_or(base, DiskExtent::last);
+        let highest = copies.extents.iter().map(|extent| extent.last().index).max().unwrap_or_default();
+        if self.before.index > end.index || highest > end.index.max(self.last.index) {
+            return Err(format!("shard {shard} has no entry {}, but later ones", end.index.next()));
+        }
+        if chosen.is_empty() {
+            return Ok(());
+        }
+        let is_held = (self.before.index.next()..=self.last.index).contains(&end.index);
+        let next_term = (end.index < self.last.index).then(|| self.term_of(end.index.next()));
+        let terms = chosen.iter().map(|extent| extent.term).chain(next_term.map(|term| term.0));
+        if is_held && self.term_of(end.index) != end.term || !core::iter::once(base.term.0).chain(terms).is_sorted() {
+            return Err(format!("shard {shard}: the copies up to {end} contradict the other entries"));
+        }
+        self.replace_extents(Index::ZERO, end.index, chosen);
+        self.before = base;
+        if self.last.index <= end.index {
+            self.last = end;
+        }
+        self.committed = self.committed.max(end.index);
+        self.last_data = self.last_data.max(copies.last_data);
+        self.last_state = self.last_state.max(copies.last_state);
+        self.non_records.merge(copies.non_records);
+        for named in copies.members.into_iter().filter(|named| named.index > base.index.0) {
+            self.members.insert(named);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,395 @@
+//! End of a log: its existing segments, the room that is left, and the last batch of the chain.
+
+use crate::io::{Disk, DiskError, SegmentId};
+use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES, WRITES_IN_FLIGHT_MAX};
+use crate::log::format::batch;
+use crate::log::format::index::index_offset;
+use crate::log::open::recovery::RecoveredLog;
+use crate::log::record::{self, RecordKind};
+use crate::log::shards::memory_extent::LogPosition;
+use crate::log::write::reclaim::copies_bytes;
+use crate::log::{LogIdentity, LogOptions, NoRoom, Reclaim};
+
+/// Bytes kept free at a chunk's end for votes and no-ops while writes hold all other chunks.
+pub(in crate::log) const CHUNK_RESERVE_BYTES: usize = 2 * WRITES_IN_FLIGHT_MAX * BLOCK_BYTES_MAX;
+
+/// Bytes kept free at the end of the last segment for votes and no-ops, so that a full log still elects: a thousand
+/// times with blocks of 4 KiB. Small segments keep a quarter of their length.
+const VOTE_RESERVE_BYTES: u64 = 4 << 20;
+
+/// Length from which a batch takes whole blocks of [`BLOCK_BYTES_MAX`], even if the disk accepts smaller ones. Most
+/// filesystems and drives use such blocks inside, and write parts of them slowly: ext4 takes two to three times as long
+/// in the first pass through a log. For shorter batches the padding would cost more.
+const LONG_BATCH_BYTES: usize = 16 << 10;
+
+/// Divisor for the part of a log that leaders leave free: an eighth.
+const LEADER_RESERVE: u64 = 8;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::log) enum Priority {
+    /// Entries, which can be rejected.
+    Normal,
+    /// Votes and no-ops. They may use reserved room, and do not wait for writes in flight.
+    High,
+    /// Rewritten entries. They may use most of the room for votes, because they free a segment.
+    Rewrite,
+    /// Copies of votes and bases. They may use all room, because only they make a full log shorter.
+    Copy,
+}
+
+impl Priority {
+    /// Returns high priority only for a single no-op. Control records are as short, but an engine may send many.
+    pub(in crate::log) fn of_replicated(records: &[u8]) -> Priority {
+        if records.len() != RECORD_HEADER_BYTES {
+            return Priority::Normal;
+        }
+        let header: record::RecordHeader = bytemuck::pod_read_unaligned(records);
+        if header.kind() == Some(RecordKind::Noop) { Priority::High } else { Priority::Normal }
+    }
+}
+
+/// End of the log: the existing segments, and the last batch of the chain.
+#[derive(Debug)]
+pub(in crate::log) struct WriteHead {
+    pub(in crate::log) identity: LogIdentity,
+    pub(in crate::log) block: usize,
+    pub(in crate::log) segment_bytes: u64,
+    /// Bytes kept free at the end of the last segment for copies of all votes and bases.
+    copy_reserve_bytes: u64,
+    pub(in crate::log) segments_max: u64,
+    /// Whether the whole log is created in advance.
+    preallocate: bool,
+    /// The existing segments, which have no gaps: from `first` on, up to the one before `end`.
+    pub(in crate::log) first: u64,
+    pub(in crate::log) end: u64,
+    /// Oldest segment with entries that are needed. Earlier ones may be overwritten.
+    pub(in crate::log) needed: u32,
+    /// Earlier segments are overwritten as soon as their entries are not needed, because one of them is damaged.
+    pub(in crate::log) sound_from: u64,
+    /// The log's first segment according to new batches. Earlier ones may be gone.
+    pub(in crate::log) begins_with: u32,
+    pub(in crate::log) reclaim: Reclaim,
+    pub(in crate::log) version: u8,
+    pub(in crate::log) log_id: u32,
+    pub(in crate::log) is_creating: bool,
+    /// Set while the disk has no space for that segment. The disk keeps trying.
+    pub(in crate::log) no_space: Option<DiskError>,
+    /// Number of segments that the filesystem holds, while the log overwrites its oldest segment for lack of space.
+    segments_fitting: Option<u64>,
+    /// Whether the segment that is being created waits for space, and can be made from the oldest segment instead.
+    is_delayed: bool,
+    /// Whether the segment that is being created is made from the oldest segment.
+    is_overwriting: bool,
+    can_discard: bool,
+    /// Position of the next batch, if it fits there.
+    pub(in crate::log) next: LogPosition,
+    pub(in crate::log) sequence: u64,
+    /// Sequence of the first batch in the segment of `next`, or an earlier one.
+    pub(in crate::log) segment_sequence: u64,
+    pub(in crate::log) previous_crc: u32,
+    pub(in crate::log) incarnation: u32,
+    /// Everything up to this sequence is durable.
+    pub(in crate::log) durable: u64,
+    /// Sequence of the last proof since the log was opened, or 0: see [`crate::log::write::proof`].
+    pub(in crate::log) proof: u64,
+    /// Number of writes started since the log was opened, and their bytes.
+    pub(in crate::log) writes: u64,
+    pub(in crate::log) written_bytes: u64,
+}
+
+impl WriteHead {
+    pub(in crate::log) fn new(
+        disk: &impl Disk,
+        options: &LogOptions,
+        recovered: &RecoveredLog,
+        segments: &[SegmentId],
+    ) -> WriteHead {
+        let next = LogPosition {
+            segment: u32::try_from(recovered.next.segment).expect("a batch names its segment in 32 bits"),
+            offset: u32::try_from(recovered.next.offset).expect("offsets in a segment fit 32 bits"),
+        };
+        let first = segments.first().map_or(0, |segment| segment.0);
+        let log_id = recovered.log_id.unwrap_or(options.log_id);
+        WriteHead {
+            identity: LogIdentity { log_id: Some(log_id), ..options.identity() },
+            block: disk.block_bytes(),
+            segment_bytes: disk.segment_bytes(),
+            copy_reserve_bytes: copies_bytes(options.shards.len(), options.base_state_bytes, disk.block_bytes())
+                .min(disk.segment_bytes() / 4),
+            segments_max: options.segments_max.min(u64::from(u32::MAX)),
+            preallocate: options.preallocate,
+            first,
+            end: first + segments.len() as u64,
+            needed: first as u32,
+            sound_from: 0,
+            begins_with: recovered.begins_with,
+            version: recovered.version.max(batch::WHOLE_LOG),
+            reclaim: options.reclaim,
+            log_id,
+            is_creating: false,
+            no_space: None,
+            segments_fitting: None,
+            is_delayed: false,
+            is_overwriting: false,
+            can_discard: disk.can_discard(),
+            next: LogPosition { offset: next.offset.next_multiple_of(disk.block_bytes() as u32), ..next },
+            sequence: recovered.sequence,
+            segment_sequence: 0,
+            previous_crc: recovered.previous_crc,
+            incarnation: recovered.incarnation,
+            durable: recovered.sequence,
+            proof: 0,
+            writes: 0,
+            written_bytes: 0,
+        }
+    }
+
+    pub(in crate::log) fn has_segment(&self) -> bool {
+        self.end > u64::from(self.next.segment)
+    }
+
+    /// Requests another segment if the log needs one. Requests one at a time, in order.
+    pub(in crate::log) fn create_segments(&mut self, disk: &mut impl Disk) {
+        let is_due = self.preallocate || self.needs_segment() || self.no_space.is_some();
+        let is_wanted = is_due && !self.has_all_segments();
+        if !self.is_creating && (is_wanted || !self.has_segment()) {
+            self.is_creating = true;
+            disk.create_segment(SegmentId(self.end), None);
+        }
+    }
+
+    /// Returns whether the oldest segment should go as soon as none of its entries is needed.
+    pub(in crate::log) fn is_oldest_due(&self) -> bool {
+        if self.is_creating {
+            return self.is_delayed && self.end <= u64::from(self.next.segment) + 1;
+        }
+        self.needs_segment() && self.has_all_segments() || self.is_damaged() || self.has_surplus()
+    }
+
+    /// Makes the oldest segment the newest one, or deletes it if the log has too many.
+    pub(in crate::log) fn overwrite_oldest(&mut self, disk: &mut impl Disk) {
+        assert!(
+            self.is_oldest_due() && self.first < u64::from(self.begins_with),
+            "the log begins with a later segment"
+        );
+        let oldest = SegmentId(self.first);
+        if self.is_creating {
+            (self.is_delayed, self.is_overwriting) = (false, true);
+            disk.discard_segment(oldest);
+        } else if self.has_surplus() && !self.needs_segment() {
+            disk.discard_segment(oldest);
+        } else {
+            (self.is_creating, self.is_overwriting) = (true, true);
+            disk.create_segment(SegmentId(self.end), Some(oldest));
+        }
+        self.first += 1;
+    }
+
+    /// Deletes segments that were created in advance, as long as the log has too many.
+    pub(in crate::log) fn discard_unused(&mut self, disk: &mut impl Disk) {
+        while self.has_surplus() && !self.is_creating && self.end > u64::from(self.next.segment) + 2 {
+            self.end -= 1;
+            disk.discard_segment(SegmentId(self.end));
+        }
+    }
+
+    /// Returns whether the log has segments to delete, because its capacity was lowered.
+    fn has_surplus(&self) -> bool {
+        self.segments() > self.segments_max && self.can_discard
+    }
+
+    /// Returns whether no segment is ready after the current one, and none is being created.
+    pub(in crate::log) fn needs_segment(&self) -> bool {
+        !self.is_creating && self.end <= u64::from(self.next.segment) + 1
+    }
+
+    /// Returns whether the oldest segment or a later one is damaged.
+    pub(in crate::log) fn is_damaged(&self) -> bool {
+        self.first < self.sound_from
+    }
+
+    /// Returns whether the log has as many segments as it may have.
+    pub(in crate::log) fn has_all_segments(&self) -> bool {
+        self.end - self.first >= self.segments_max
+    }
+
+    /// Returns whether everything before the segment of the next batch is durable.
+    pub(in crate::log) fn has_durable_segments(&self) -> bool {
+        self.durable + 1 >= self.segment_sequence
+    }
+
+    pub(in crate::log) fn segment_created(&mut self, segment: SegmentId, disk: &mut impl Disk) {
+        assert!(self.is_creating && segment.0 == self.end, "a disk creates the segment that was requested");
+        // An overwritten segment does not show that there is space again.
+        if !self.is_overwriting || self.segments_fitting.is_none() {
+            (self.no_space, self.segments_fitting) = (None, None);
+        }
+        (self.is_creating, self.is_delayed, self.is_overwriting) = (false, false, false);
+        self.end += 1;
+        self.create_segments(disk);
+    }
+
+    /// Notes that the disk has no space for the requested segment. The disk keeps trying to create it.
+    pub(in crate::log) fn segment_delayed(&mut self, segment: SegmentId, error: DiskError) {
+        assert!(self.is_creating && segment.0 == self.end, "a disk reports on the segment that was requested");
+        self.no_space = Some(error);
+        if self.can_discard && !self.is_overwriting {
+            (self.is_delayed, self.segments_fitting) = (true, Some(self.segments()));
+        }
+    }
+
+    /// Returns whether the disk has no space for the next segment, and cannot make it from the oldest segment either.
+    fn is_out_of_segments(&self) -> bool {
+        self.no_space.is_some() && self.segments_fitting.is_none()
+    }
+
+    /// Returns the number of segments that the options and the filesystem allow.
+    pub(in crate::log) fn segments_allowed(&self) -> u64 {
+        self.segments_fitting.unwrap_or(self.segments_max)
+    }
+
+    /// Returns the block of a batch. Its length on disk is a multiple of that.
+    pub(in crate::log) fn block_of(&self, place: LogPosition, len_bytes: usize) -> usize {
+        let is_aligned = place.offset.is_multiple_of(BLOCK_BYTES_MAX as u32);
+        if len_bytes >= LONG_BATCH_BYTES && is_aligned { BLOCK_BYTES_MAX } else { self.block }
+    }
+
+    /// Returns the length on disk of a batch of `len_bytes`.
+    pub(in crate::log) fn span_bytes(&self, place: LogPosition, len_bytes: usize) -> usize {
+        // Blocks are powers of two. A division for every record would be slow.
+        let mask = self.block_of(place, len_bytes) - 1;
+        (len_bytes + mask) & !mask
+    }
+
+    /// Returns the position after a batch. Long batches usually follow each other, so a long one aligns the next.
+    pub(in crate::log) fn after(&self, place: LogPosition, len_bytes: usize) -> LogPosition {
+        let end = place.plus(self.span_bytes(place, len_bytes));
+        let block = if len_bytes >= LONG_BATCH_BYTES { BLOCK_BYTES_MAX } else { self.block };
+        LogPosition { offset: end.offset.next_multiple_of(block as u32), ..end }
+    }
+
+    /// Returns the maximum length in bytes of a batch at `place`, in a chunk with `spare_bytes` left.
+    pub(in crate::log) fn capacity(&self, place: LogPosition, spare_bytes: usize, priority: Priority) -> usize {
+        let (segment_reserve, chunk_reserve) = match priority {
+            Priority::Normal => (self.reserve_bytes(), CHUNK_RESERVE_BYTES),
+            Priority::Rewrite => (self.rewrite_reserve_bytes(), CHUNK_RESERVE_BYTES),
+            Priority::High => (self.copy_reserve_bytes, 0),
+            Priority::Copy => (0, 0),
+        };
+        let mut segment = index_offset(self.segment_bytes).saturating_sub(u64::from(place.offset));
+        if self.end <= u64::from(place.segment) + 1 {
+            segment = segment.saturating_sub(segment_reserve);
+        }
+        let chunk = spare_bytes.saturating_sub(chunk_reserve);
+        (segment as usize).min(chunk).min(BATCH_BYTES_MAX)
+    }
+
+    pub(in crate::log) fn total_bytes(&self) -> u64 {
+        self.segments_allowed().saturating_mul(self.segment_bytes)
+    }
+
+    /// Returns the number of existing segments.
+    pub(in crate::log) fn segments(&self) -> u64 {
+        self.end - self.first
+    }
+
+    /// Returns the distance in bytes from the oldest segment that is needed to the next batch.
+    pub(in crate::log) fn used_bytes(&self) -> u64 {
+        self.bytes_from(self.needed)
+    }
+
+    /// Returns the distance in bytes from the beginning of a segment to the next batch. The open batch may lie in a
+    /// later segment.
+    pub(in crate::log) fn bytes_from(&self, segment: u32) -> u64 {
+        u64::from(self.next.segment.saturating_sub(segment)) * self.segment_bytes + u64::from(self.next.offset)
+    }
+
+    /// Returns how many bytes are left after the last batch in a log that ends before segment `end`.
+    pub(in crate::log) fn left_bytes(&self, end: u64) -> u64 {
+        let segments = end.saturating_sub(u64::from(self.next.segment));
+        segments.saturating_mul(self.segment_bytes).saturating_sub(u64::from(self.next.offset))
+    }
+
+    /// Returns the segment that the log cannot have before it drops more entries.
+    pub(in crate::log) fn end_max(&self) -> u64 {
+        u64::from(self.needed).saturating_add(self.segments_allowed())
+    }
+
+    /// Returns whether this many more bytes would use the part of the log that leaders leave to followers. That
+    /// includes the room for votes. Without space for another segment, the existing ones are the whole log.
+    pub(in crate::log) fn is_full_for_leaders(&self, laid_bytes: u64) -> bool {
+        self.leaves_followers_less(laid_bytes, 4)
+    }
+
+    /// Returns whether this many more bytes would leave less than some quarters of the followers' part.
+    pub(in crate::log) fn leaves_followers_less(&self, laid_bytes: u64, quarters: u64) -> bool {
+        let is_full = |end, log_bytes: u64| {
+            self.left_bytes(end).saturating_sub(laid_bytes) < self.followers_bytes(log_bytes) / 4 * quarters
+        };
+        is_full(self.end_max(), self.total_bytes())
+            || self.is_out_of_segments() && is_full(self.end, self.segments().saturating_mul(self.segment_bytes))
+    }
+
+    /// Returns whether this many more bytes would use the second half of the part that leaders leave to followers.
+    pub(in crate::log) fn is_nearly_full(&self, laid_bytes: u64) -> bool {
+        let left_bytes = self.left_bytes(self.end_max()).saturating_sub(laid_bytes);
+        left_bytes < self.followers_bytes(self.total_bytes()) / 2
+    }
+
+    /// Returns the part of a log of this length that leaders leave to followers. A follower may have to keep a whole
+    /// segment for a few entries that its leader has in the next one, so that is more than an eighth of a short log.
+    pub(in crate::log) fn followers_bytes(&self, log_bytes: u64) -> u64 {
+        (log_bytes / LEADER_RESERVE).max((self.segment_bytes + self.reserve_bytes()).min(log_bytes / 8 * 3))
+    }
+
+    /// Returns whether this many more bytes would use the followers' part if the segment that is being created finds no
+    /// space. Otherwise a fast leader could fill its last segment before it learns of the shortage. The check covers at
+    /// most half a segment, so a leader never waits for a segment that is created in time.
+    pub(in crate::log) fn may_be_full_for_leaders(&self, laid_bytes: u64) -> bool {
+        let kept = self.segments().saturating_mul(self.segment_bytes) / LEADER_RESERVE + self.reserve_bytes();
+        self.is_creating
+            && self.no_space.is_none()
+            && self.left_bytes(self.end).saturating_sub(laid_bytes)
+                < kept.min(self.segment_bytes / 2 + self.reserve_bytes())
+    }
+
+    /// Returns the bytes kept free at a segment's end until the next segment exists.
+    pub(in crate::log) fn reserve_bytes(&self) -> u64 {
+        VOTE_RESERVE_BYTES.min(self.segment_bytes / 4) + self.copy_reserve_bytes
+    }
+
+    /// Returns the part of [`WriteHead::reserve_bytes`] that rewritten entries leave free.
+    fn rewrite_reserve_bytes(&self) -> u64 {
+        (self.reserve_bytes() - self.copy_reserve_bytes) / 4 + self.copy_reserve_bytes
+    }
+
+    /// Returns how many bytes of rewritten entries fit before the log must drop needed entries.
+    pub(in crate::log) fn rewrite_room_bytes(&self) -> u64 {
+        let end = if self.is_out_of_segments() { self.end } else { self.end_max().max(self.end) };
+        let usable_bytes =
+            end.saturating_sub(self.next.segment.into()).saturating_mul(index_offset(self.segment_bytes));
+        usable_bytes.saturating_sub(u64::from(self.next.offset) + self.rewrite_reserve_bytes())
+    }
+
+    /// Returns the used length at which leaders reject records.
+    pub(in crate::log) fn limit_bytes(&self) -> u64 {
+        self.total_bytes() - self.followers_bytes(self.total_bytes())
+    }
+
+    /// Gives new batches at least this format version.
+    pub(in crate::log) fn require_version(&mut self, version: u8) {
+        self.version = self.version.max(version);
+    }
+
+    /// Returns the reason why there is no room after `segment`.
+    pub(in crate::log) fn no_segment_after(&self, segment: u32) -> NoRoom {
+        let is_last = u64::from(segment) + 1 >= self.end_max();
+        if is_last || self.is_out_of_segments() { NoRoom::Full } else { NoRoom::Busy }
+    }
+}
+
+/// Returns an upper bound of [`WriteHead::followers_bytes`]. It allows 1 MiB for the copies of votes and bases.
+#[cfg(feature = "node")]
+pub(in crate::log) fn followers_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
+    (log_bytes / LEADER_RESERVE).max((segment_bytes + VOTE_RESERVE_BYTES + (1 << 20)).min(log_bytes / 8 * 3))
+}

@@ -1,0 +1,11 @@
+//! Writes to a log: appends batches, makes them durable, and frees the oldest segment.
+
+pub(super) mod append;
+pub(super) mod head;
+pub(super) mod in_flight;
+pub(super) mod needed;
+pub(super) mod proof;
+pub(super) mod reclaim;
+pub(super) mod rewrite;
+pub(super) mod room;
+pub(super) mod window;

@@ -1,0 +1,77 @@
+//! Proof that the last batches are durable, for a log that is idle or closes.
+//!
+//! Recovery tells damage from a torn write by a later batch whose header says that the damaged batch was durable. Under
+//! load every batch soon has such a successor. A *proof* is a batch that is written only to be that successor. It holds
+//! copies of votes, which also say how far each shard is committed. No entry or vote is lost if a proof is torn or
+//! damaged.
+
+use crate::io::Disk;
+use crate::limits::{BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::record;
+use crate::log::write::head::Priority;
+use crate::log::{Log, NoRoom};
+
+impl<D: Disk> Log<D> {
+    /// Returns whether a durable proof follows everything that was appended. An empty log needs no proof.
+    pub(crate) fn is_proven(&self) -> bool {
+        self.is_flushed() && self.head.proof == self.head.sequence
+    }
+
+    /// Returns the sequence of the last batch that was sealed.
+    pub(crate) fn last_write(&self) -> u64 {
+        self.head.sequence
+    }
+
+    /// Starts to write a proof if the log lacks one, or if more is committed than the disk says.
+    ///
+    /// # Errors
+    /// [`NoRoom::Busy`] while writes are in flight. [`NoRoom::Full`] if even the room for votes is used up.
+    pub(crate) fn write_proof(&mut self) -> Result<(), NoRoom> {
+        if !self.is_flushed() {
+            return Err(NoRoom::Busy);
+        }
+        for position in 0..self.shards.logs.len() {
+            let log = &self.shards.logs[position];
+            if log.committed > log.noted_commit && self.room_for_copy_of_vote(Priority::Normal).is_ok() {
+                self.append_redundant_vote(position, Priority::Normal);
+            }
+        }
+        if self.open_batch.is_none() && !self.is_proven() {
+            self.room_for_copy_of_vote(Priority::High)?;
+            self.append_redundant_vote(0, Priority::High);
+        }
+        self.seal_batch();
+        self.head.proof = self.head.sequence;
+        Ok(())
+    }
+
+    /// Like [`Log::write_proof`], for a log that closes. The proof gets a block of 4 KiB to itself, so that the loss of
+    /// one block cannot take both a batch and its proof. Idle logs omit that gap, which would waste most of a slow log.
+    pub(crate) fn write_last_proof(&mut self) -> Result<(), NoRoom> {
+        let next = self.head.next;
+        if self.is_flushed() && self.head.sequence > 0 {
+            self.head.next.offset = next.offset.next_multiple_of(BLOCK_BYTES_MAX as u32);
+            match self.room_for_copy_of_vote(Priority::Normal) {
+                Ok(()) => self.head.proof = 0,
+                Err(_) => self.head.next = next,
+            }
+        }
+        self.write_proof()
+    }
+
+    fn room_for_copy_of_vote(&self, priority: Priority) -> Result<(), NoRoom> {
+        self.find_placement(RECORD_HEADER_BYTES, priority).map(drop)
+    }
+
+    /// Appends a copy of a shard's vote. Indexes and overwriting still rely on the earlier copy, because nothing proves
+    /// a proof.
+    fn append_redundant_vote(&mut self, position: usize, priority: Priority) {
+        let Some(place) = self.allocate(RECORD_HEADER_BYTES, priority, "a proof") else { return };
+        let log = &mut self.shards.logs[position];
+        log.noted_commit = log.committed;
+        let header =
+            record::RecordHeader { timestamp: log.committed.0, ..record::RecordHeader::vote(log.shard, log.vote) };
+        record::encode(header, &[], self.batch_bytes_mut(place, RECORD_HEADER_BYTES));
+        self.digest_record(place);
+    }
+}

@@ -1,0 +1,330 @@
+//! Overwrites the oldest segment when the log needs room and nobody needs its entries any more.
+//!
+//! Nothing is dropped early unless a segment is damaged or rewritten ([`crate::log::write::rewrite`]), so followers and readers
+//! find as much as the disk holds. All safety rests on this order:
+//! 1. Append again what only the oldest segment says: each shard's last vote, and its *base*, which is the last entry
+//!    that it loses. The base carries what the lane must know of the lost entries.
+//! 2. From the batch of the last base on, each header names the next segment as the log's first.
+//! 3. Once that batch is durable and no read uses the oldest segment, the disk makes it the newest one. A log with more
+//!    segments than its capacity deletes it instead.
+//!
+//! The new segment still holds old batches. Their headers name the old segment, so recovery does not take them for new
+//! ones. Segment numbers never return.
+
+use alloc::vec::Vec;
+
+use crate::io::{Disk, SegmentId};
+use crate::limits::RECORD_HEADER_BYTES;
+#[cfg(doc)]
+use crate::log::LogOptions;
+use crate::log::format::batch::HEADER_BYTES;
+use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
+use crate::log::record::{self, RecordError};
+use crate::log::shards::ShardLog;
+use crate::log::shards::non_records::RUN_BYTES;
+use crate::log::write::head::Priority;
+use crate::log::{Health, Log, LogEvent};
+use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
+
+/// Maximum number of shards whose votes and bases are appended in one turn.
+pub(in crate::log) const COPIES_PER_TURN: usize = 64;
+
+/// Bytes of a vote, and of a base with members and without the state of a stream.
+pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + RUN_BYTES;
+
+/// Maximum number of shards that are checked for needed entries in one turn.
+const CHECKS_PER_TURN: usize = 1024;
+
+/// Which entries a log may drop. All of them must be committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "node", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "lowercase"))]
+pub enum Reclaim {
+    /// The entries that the cluster has released, or that a checkpoint on this node's disk covers.
+    #[default]
+    Saved,
+    /// All committed entries, except a state machine's stored state and the commands after it.
+    Oldest,
+}
+
+/// Progress of the work on the oldest segment.
+#[derive(Debug, Default)]
+pub(in crate::log) struct ReclaimProgress {
+    /// Shard with an entry that is needed in the segment `needed`, and the index of the last such entry.
+    pinned_by: Option<(usize, Index)>,
+    /// Next shard to check for such an entry.
+    next_check: usize,
+    /// Next shard whose vote and base are appended again.
+    next_copy: usize,
+    /// Batch with the last base. The segment is overwritten when it is durable.
+    last_base: Option<u64>,
+}
+
+impl ReclaimProgress {
+    /// Begins the search for needed entries in the oldest needed segment again.
+    pub(in crate::log) fn search_again(&mut self) {
+        (self.pinned_by, self.next_check) = (None, 0);
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Reports that the shard's entries up to `commit` are committed. Those that [`LogOptions::reclaim`] allows may
+    /// then be dropped. They can be read until their segment is overwritten.
+    pub fn set_committed(&mut self, shard: ShardId, commit: Index) {
+        let position = self.shards.position_of(shard);
+        self.shards.logs[position].set_committed(commit, self.head.reclaim);
+        self.needed.is_stale = true;
+    }
+
+    /// Returns the last index of the shard that the cluster has released, as far as this node knows.
+    pub fn released(&self, shard: ShardId) -> Index {
+        self.shards.logs[self.shards.position_of(shard)].released
+    }
+
+    /// Returns the last dropped entry of the shard that may have been a record.
+    pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.non_records.last_record(log.before.index)
+    }
+
+    /// Returns the last entry that the shard's log may drop, or has dropped.
+    pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.droppable.max(log.before.index)
+    }
+
+    /// Reports that the shard's entry at `index` is a record, although the log may not have it yet. No-ops before it
+    /// then stay as long as that record would.
+    pub(crate) fn expect_record(&mut self, shard: ShardId, index: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        log.expected_data = log.expected_data.max(index);
+    }
+
+    /// Returns whether the shard holds a part of a state machine's stored state that is not released.
+    pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].holds_state()
+    }
+
+    /// Reports that the cluster has released the shard's entries up to `through`, which must be committed.
+    pub fn set_released(&mut self, shard: ShardId, through: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        if through > log.droppable {
+            self.needed.count_soon();
+        }
+        log.released = log.released.max(through);
+        log.droppable = log.droppable.max(through);
+    }
+
+    /// Keeps the shard's entries until they are released, whatever [`LogOptions::reclaim`] and checkpoints allow.
+    /// Call it before the first [`Log::reclaim_segment`].
+    pub fn keep_until_released(&mut self, shard: ShardId) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        log.needs_release = true;
+        log.droppable = log.droppable.min(log.released);
+    }
+
+    /// Returns whether [`Log::keep_until_released`] was called for the shard.
+    pub fn needs_release(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].needs_release
+    }
+
+    /// Returns whether the shard needs an entry after which about a quarter of the log was written.
+    pub fn pins_old_segment(&self, shard: ShardId) -> bool {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let old = self.head.next.segment.checked_sub(self.head.segments_allowed().div_ceil(4) as u32);
+        old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.droppable < last.index)
+    }
+
+    /// Reports that a checkpoint on this node's disk covers the shard's entries up to `through`, which must be
+    /// committed. If that is less than before, because a checkpoint was deleted, the log keeps what it still holds.
+    pub fn set_saved(&mut self, shard: ShardId, through: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        if log.needs_release {
+            return;
+        }
+        if through < log.saved {
+            log.droppable = log.released;
+            self.head.needed = self.head.first as u32;
+            self.reclaim.search_again();
+        }
+        self.needed.is_stale = true;
+        log.saved = through;
+        log.droppable = log.droppable.max(through);
+    }
+
+    /// Overwrites the segments up to this one as soon as none of their entries is needed, because it is damaged.
+    pub fn overwrite_damaged(&mut self, segment: SegmentId) {
+        self.head.sound_from = self.head.sound_from.max(segment.0 + 1);
+    }
+
+    /// Returns which entries the log may drop.
+    pub fn reclaim(&self) -> Reclaim {
+        self.head.reclaim
+    }
+
+    /// Returns the shard's base as a record, for followers that must begin their log there. Empty if the log is whole.
+    pub fn base(&self, shard: ShardId) -> &[u8] {
+        &self.shards.logs[self.shards.position_of(shard)].base
+    }
+
+    /// Returns the members that the shard's log names last, if it does.
+    pub fn members(&self, shard: ShardId) -> Option<NamedMembers> {
+        self.shards.logs[self.shards.position_of(shard)].members.last()
+    }
+
+    /// Returns the index of the last entry that names members. 0 if there is none.
+    pub fn members_index(&self, shard: ShardId) -> Index {
+        Index(self.shards.logs[self.shards.position_of(shard)].members.last_index())
+    }
+
+    /// Returns the state in the shard's base, as `state_of` had appended it.
+    pub fn base_state(&self, shard: ShardId) -> &[u8] {
+        self.shards.logs[self.shards.position_of(shard)].base_state()
+    }
+
+    /// Checks a base that a leader has sent. Returns its content.
+    pub fn check_base<'a>(
+        &self,
+        base: &'a [u8],
+        shard: ShardId,
+        before: EntryId,
+    ) -> Result<BaseContent<'a>, RecordError> {
+        record::check_base(base, ClusterId(self.head.identity.cluster), shard, before)
+    }
+
+    /// Takes the next step towards overwriting the oldest segment, if the log needs it. Call it once per turn.
+    /// `state_of` appends what the lane must know of a shard's entries that may be dropped.
+    pub fn reclaim_segment(
+        &mut self,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) {
+        if !matches!(self.health, Health::Good) {
+            return;
+        }
+        self.update_needed();
+        self.head.discard_unused(&mut self.disk);
+        let head = &self.head;
+        if !head.is_oldest_due() || u64::from(head.needed) <= head.first {
+            return;
+        }
+        let oldest = head.first as u32;
+        if self.reclaim.last_base.is_none() && head.has_durable_segments() {
+            self.copy_bases(oldest, state_of, sink);
+        }
+        if let Some(sequence) = self.reclaim.last_base
+            && self.head.durable >= sequence
+            && !self.read_cache.is_reading(oldest)
+            && !self.indexes.is_writing(oldest)
+            && !self.repairs.is_using(oldest)
+        {
+            self.reclaim.last_base = None;
+            self.head.overwrite_oldest(&mut self.disk);
+        }
+    }
+
+    /// Returns a shard with a needed entry in the oldest segment that is needed, unless that is the current one.
+    pub(in crate::log) fn pinned_by(&self) -> Option<ShardId> {
+        self.reclaim.pinned_by.map(|(position, _)| self.shards.logs[position].shard)
+    }
+
+    /// Returns the shard whose uncommitted entry is in the oldest segment that is needed, if there is one.
+    pub(in crate::log) fn uncommitted_pin(&self) -> Option<&ShardLog> {
+        let (position, last) = self.reclaim.pinned_by?;
+        Some(&self.shards.logs[position]).filter(|log| log.committed < last)
+    }
+
+    /// Finds the oldest segment with entries that are needed. Usually compares two indexes.
+    fn update_needed(&mut self) {
+        let ReclaimProgress { pinned_by, next_check, .. } = &mut self.reclaim;
+        let logs = &self.shards.logs;
+        let mut checks = 0;
+        while self.head.needed < self.head.next.segment {
+            if let Some((shard, last)) = pinned_by
+                && logs[*shard].droppable < *last
+            {
+                // Rewritten entries stay as they are, and looking them up is slow.
+                if *last > logs[*shard].before.index && *last <= logs[*shard].rewritten_through() {
+                    return;
+                }
+                // The entry may have been superseded since.
+                let now = logs[*shard].last_through_segment(self.head.needed).map_or(Index::ZERO, |last| last.index);
+                *last = now.min(*last);
+                if logs[*shard].droppable < *last {
+                    return;
+                }
+            }
+            if checks == CHECKS_PER_TURN {
+                return;
+            }
+            *pinned_by = None;
+            let Some(log) = logs.get(*next_check) else {
+                *next_check = 0;
+                self.head.needed += 1;
+                continue;
+            };
+            let last = log.last_through_segment(self.head.needed);
+            *pinned_by = last.map(|last| (*next_check, last.index)).filter(|(_, last)| log.droppable < *last);
+            *next_check += 1;
+            checks += 1;
+        }
+    }
+
+    /// Appends what only the oldest segment says, for a limited number of shards. Drops the entries there.
+    fn copy_bases(
+        &mut self,
+        oldest: u32,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) {
+        let mut copies = 0;
+        let mut state = Vec::new();
+        self.indexes.forget_through(oldest);
+        while self.reclaim.next_copy < self.shards.logs.len() {
+            let position = self.reclaim.next_copy;
+            let log = &mut self.shards.logs[position];
+            let has_lost_vote = log.vote != Vote::default() && log.vote_segment <= oldest;
+            let has_lost_base = log.before.index > Index::ZERO && log.base_segment <= oldest;
+            let needs_base = has_lost_base || log.has_void_entries() || log.last_through_segment(oldest).is_some();
+            state.clear();
+            if needs_base {
+                state_of(log.shard, &mut state);
+            }
+            if copies == COPIES_PER_TURN || !self.has_room_for_copies(COPY_BYTES + state.len()) {
+                return;
+            }
+            self.reclaim.next_copy += 1;
+            let log = &mut self.shards.logs[position];
+            if let Some(before) = log.drop_segment(oldest) {
+                sink(LogEvent::Dropped(log.shard, before));
+            }
+            if needs_base {
+                self.append_base(position, &state, Priority::Copy);
+            }
+            if has_lost_vote {
+                self.append_vote_again(position, Priority::Copy);
+            }
+            copies += usize::from(needs_base || has_lost_vote);
+        }
+        if self.open_batch.is_none() {
+            // Only a batch can say where the log begins.
+            let state = self.shards.logs[0].base_state().to_vec();
+            self.append_base(0, &state, Priority::Copy);
+        }
+        let Some(open) = &self.open_batch else { return };
+        self.reclaim.last_base = Some(open.sequence);
+        self.reclaim.next_copy = 0;
+        self.head.begins_with = oldest + 1;
+    }
+}
+
+/// Returns the maximum length in bytes of the batches with copies of all shards' votes and bases. `state_bytes` is that
+/// of the payloads of all bases.
+pub(in crate::log) fn copies_bytes(shards: usize, state_bytes: usize, block: usize) -> u64 {
+    let turn_bytes = HEADER_BYTES + shards.min(COPIES_PER_TURN) * COPY_BYTES;
+    // A batch that was open before may take another block.
+    (block + state_bytes + shards.div_ceil(COPIES_PER_TURN) * turn_bytes.next_multiple_of(block)) as u64
+}

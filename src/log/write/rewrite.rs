@@ -1,0 +1,383 @@
+//! Writes the needed entries of the oldest needed segment again at the head, so that the segment can be overwritten.
+//!
+//! [`crate::log::write::needed`] decides when. Crash safety rests on this order:
+//! 1. Check that the entries are committed and durable, and that their copies fit.
+//! 2. Drop the entries of their shards that are not needed, and append the bases.
+//! 3. Read all remaining entries of these shards in the segment, each shard's in ascending order. Append them behind
+//!    markers. The copies thus continue a shard's base or its earlier copies without a gap.
+//! 4. Read from a copy only once it is durable. When nothing refers to the segment, [`crate::log::write::reclaim`] overwrites it.
+//!
+//! A rewrite may end after any step. It has one short write in flight at a time, so commits wait little for it.
+
+use alloc::vec::Vec;
+
+use crate::io::Disk;
+use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::format::batch::REWRITTEN_LOG;
+use crate::log::record::{self, RecordHeader};
+use crate::log::shards::ShardLog;
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::rewritten::push_copy;
+use crate::log::write::head::Priority;
+use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
+use crate::log::{Health, Log, LogEvent, NoRoom};
+use crate::raft::effects::Span;
+use crate::types::{EntryId, Index, ShardId};
+
+/// Length of the copies in one write, unless a single entry is longer.
+const WRITE_BYTES: u64 = 256 << 10;
+
+/// A rewritten extent of at most this part of a write is a *fragment*. Fragments in later segments are rewritten with
+/// the entries before them. Otherwise a shard that grows slowly would need more reads in every pass through the log.
+const FRAGMENT_DIVISOR: usize = 8;
+
+/// Number of reviews for which a follower keeps room for a rewrite that does not seem worthwhile. Within that time,
+/// heartbeats tell it which of its new entries are released.
+const PATIENT_REVIEWS: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(in crate::log) struct Rewrites {
+    pub(in crate::log) is_allowed: bool,
+    /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
+    pub(in crate::log) is_active: bool,
+    /// Whether a rewrite is due, but impossible.
+    is_blocked: bool,
+    /// Room that other entries must leave for the rewrite.
+    pub(in crate::log) kept_bytes: u64,
+    /// Number of reviews since a rewrite became due. `None` if none is due.
+    due_reviews: Option<u32>,
+    job: Option<SegmentRewrite>,
+    /// Copies that are not durable yet, each with the position of its shard.
+    written: Vec<(usize, DiskExtent)>,
+    /// Batch with these copies.
+    written_in: u64,
+    /// Length of all copies since the log was opened.
+    pub(in crate::log) total_bytes: u64,
+}
+
+/// The rewrite of one segment.
+#[derive(Debug, Default)]
+struct SegmentRewrite {
+    segment: u32,
+    /// Next shard to drop its entries that are not needed.
+    next_drop: usize,
+    /// Next shard to copy, and the last of its entries that the rewrite has passed.
+    next_copy: usize,
+    passed: Index,
+    /// Copies for the next write. Room for a marker precedes each run.
+    staged: Vec<u8>,
+    runs: Vec<StagedRun>,
+    /// Whether the next write is complete. A rewrite that waits for room must not keep the memory of reads.
+    is_staged: bool,
+    /// Length of the fragments that may still be added.
+    spare_bytes: u64,
+}
+
+/// Consecutive entries of one shard in [`SegmentRewrite::staged`].
+#[derive(Debug)]
+struct StagedRun {
+    shard: usize,
+    count: u64,
+    last: Index,
+}
+
+/// Result of a step of a rewrite.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// More can be done at once.
+    Continue,
+    /// The disk must finish something first.
+    Wait,
+    /// The rewrite is complete.
+    Done,
+    /// The rewrite cannot continue.
+    Blocked,
+}
+
+impl<D: Disk> Log<D> {
+    /// Lets time pass for rewrites, and says whether the log may begin with them. Its format then gets version 3. Call
+    /// it once per heartbeat, but not before the log knows which of its recovered entries are needed.
+    pub(crate) fn review_space(&mut self, may_raise_version: bool) {
+        let rewrites = &mut self.rewrites;
+        rewrites.is_allowed = may_raise_version || self.head.version >= REWRITTEN_LOG;
+        if let Some(reviews) = &mut rewrites.due_reviews {
+            *reviews = reviews.saturating_add(1);
+        }
+        if !rewrites.is_allowed {
+            (rewrites.job, rewrites.is_active, rewrites.kept_bytes) = (None, false, 0);
+        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.head) {
+            self.needed.count_soon();
+        }
+    }
+
+    /// Returns whether the log had no batch when it was opened.
+    pub(crate) fn is_new(&self) -> bool {
+        self.head.sequence == self.head.writes
+    }
+
+    /// Returns whether only the needed entries count towards the log's limit, because it can free everything else.
+    pub(in crate::log) fn can_rewrite(&self) -> bool {
+        self.rewrites.is_allowed && !self.rewrites.is_blocked
+    }
+
+    /// Takes the next step of a rewrite, if one is due. Call it once per turn, right after [`Log::reclaim_segment`] and
+    /// with the same arguments. Returns whether another turn should follow at once.
+    #[inline]
+    pub(crate) fn rewrite_needed(
+        &mut self,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) -> bool {
+        let rewrites = &self.rewrites;
+        let has_work = rewrites.due_reviews.is_some() || self.needed.is_due(&self.head);
+        rewrites.is_allowed && has_work && self.advance_rewrite(state_of, sink)
+    }
+
+    #[cold]
+    fn advance_rewrite(
+        &mut self,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) -> bool {
+        if !matches!(self.health, Health::Good) || !self.rewrites.written.is_empty() {
+            return false;
+        }
+        if !self.is_usage_known() {
+            return true;
+        }
+        let segment = self.head.needed;
+        let mut job = self.rewrites.job.take().filter(|job| job.segment == segment);
+        let may_have_room = self.needed.is_stale && self.is_filled();
+        if job.is_none() && (self.rewrites.is_active || may_have_room || self.needed.is_due(&self.head)) {
+            self.count_needed();
+            job = self.plan_rewrite(segment);
+        }
+        let Some(mut job) = job else { return false };
+        let mut step = self.drop_unneeded(&mut job, state_of, sink);
+        if step == Step::Done {
+            step = self.copy_needed(&mut job);
+        }
+        match step {
+            Step::Continue | Step::Wait => self.rewrites.job = Some(job),
+            Step::Done => {}
+            Step::Blocked => {
+                self.count_needed();
+                (self.rewrites.is_active, self.rewrites.is_blocked, self.rewrites.kept_bytes) = (false, true, 0);
+            }
+        }
+        matches!(step, Step::Continue | Step::Done)
+    }
+
+    /// Decides whether to rewrite the oldest needed segment now.
+    fn plan_rewrite(&mut self, segment: u32) -> Option<SegmentRewrite> {
+        let is_due = self.needed.is_pressing(&self.head);
+        let room_bytes = self.head.rewrite_room_bytes();
+        let required = is_due.then(|| self.required_bytes(segment)).flatten().filter(|bytes| *bytes <= room_bytes);
+        let has_garbage = self.needed.has_garbage(&self.head);
+        let rewrites = &mut self.rewrites;
+        rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
+        rewrites.is_blocked = is_due && required.is_none();
+        rewrites.is_active = has_garbage && required.is_some();
+        let is_patient = rewrites.due_reviews.is_some_and(|reviews| reviews < PATIENT_REVIEWS);
+        rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).unwrap_or(0);
+        let spare_bytes = ((room_bytes - required?) / 4).min(self.head.segment_bytes / 8);
+        has_garbage.then(|| SegmentRewrite { segment, spare_bytes, ..SegmentRewrite::default() })
+    }
+
+    /// Returns the room that the rewrite of a segment takes. `None` if a needed entry is uncommitted or unreadable.
+    fn required_bytes(&self, segment: u32) -> Option<u64> {
+        for damage in self.shard_damage() {
+            let log = &self.shards.logs[self.shards.position_of(damage.shard)];
+            if damage.first > log.droppable && log.segment_of(damage.first) == Some(segment) {
+                return None;
+            }
+        }
+        let mut bytes = 0;
+        for log in &self.shards.logs {
+            let Some(last) = log.last_needed_in(segment) else { continue };
+            if last > log.committed {
+                return None;
+            }
+            let first = log.droppable.next().0;
+            let on_disk = log.extents_in(segment).filter(|extent| extent.end() > first);
+            let in_memory = log.memory_extents.iter().take_while(|extent| extent.place.segment <= segment);
+            let lengths = on_disk.map(|extent| extent.starting_at(first).entry_bytes);
+            let lengths = lengths.chain(in_memory.filter(|extent| extent.end() > first).map(|extent| extent.len_bytes));
+            bytes += lengths.map(u64::from).sum::<u64>() + (COPY_BYTES + log.base.len()) as u64;
+        }
+        // Each write has padding, and one may leave the end of a segment unused.
+        Some(bytes + bytes / 64 + bytes.min(self.write_bytes() as u64) + 2 * self.head.block as u64)
+    }
+
+    fn write_bytes(&self) -> usize {
+        WRITE_BYTES.min(self.head.segment_bytes / 16) as usize
+    }
+
+    /// Lets each shard with needed entries in the segment begin with its first needed entry.
+    fn drop_unneeded(
+        &mut self,
+        job: &mut SegmentRewrite,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) -> Step {
+        if !self.recent.evict_through(job.segment, self.head.durable, &mut self.shards) {
+            return Step::Wait;
+        }
+        self.indexes.forget_through(job.segment);
+        let mut state = Vec::new();
+        let mut bases = 0;
+        while let Some(log) = self.shards.logs.get(job.next_drop) {
+            if log.droppable > log.before.index && log.last_needed_in(job.segment).is_some() {
+                if bases == COPIES_PER_TURN {
+                    return Step::Continue;
+                }
+                state.clear();
+                state_of(log.shard, &mut state);
+                if let Err(no_room) = self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite) {
+                    return Step::of(no_room);
+                }
+                let before = EntryId { term: log.term_of(log.droppable), index: log.droppable };
+                sink(LogEvent::Dropped(log.shard, before));
+                self.shards.logs[job.next_drop].drop_through(before);
+                self.append_base(job.next_drop, &state, Priority::Rewrite);
+                bases += 1;
+            }
+            job.next_drop += 1;
+        }
+        Step::Done
+    }
+
+    /// Stages the next entries, and appends them once they fill a write.
+    fn copy_needed(&mut self, job: &mut SegmentRewrite) -> Step {
+        while let Some(log) = self.shards.logs.get(job.next_copy).filter(|_| !job.is_staged) {
+            let Some((from, extent)) = self.next_to_copy(job, log) else {
+                (job.next_copy, job.passed) = (job.next_copy + 1, Index::ZERO);
+                continue;
+            };
+            let (shard, last) = (log.shard, extent.last().index);
+            if last > log.committed || self.is_unreadable(shard, from) {
+                return Step::Blocked;
+            }
+            // `span` would also read ahead, into segments that stay.
+            let Span::Ready { count, .. } = self.span_before(shard, from, ENTRY_BYTES_MAX, u64::MAX) else {
+                self.span(shard, from, ENTRY_BYTES_MAX);
+                return Step::Wait;
+            };
+            let room_bytes = self.write_bytes().saturating_sub(job.staged.len() + RECORD_HEADER_BYTES);
+            let count = self.count_within(shard, from, count.min((last.0 - from.0 + 1) as u32), room_bytes);
+            if !job.staged.is_empty() && self.bytes_of(shard, from, count) > room_bytes {
+                job.is_staged = true;
+                break;
+            }
+            let mut pieces = Vec::new();
+            self.pieces(shard, from, count, &mut pieces);
+            let staged_bytes = job.stage(from, count, &pieces);
+            if extent.place.segment > job.segment {
+                job.spare_bytes = job.spare_bytes.saturating_sub(staged_bytes);
+            }
+        }
+        if job.staged.is_empty() { Step::Done } else { self.append_copies(job) }
+    }
+
+    /// Returns the shard's next entry to copy, and its extent.
+    fn next_to_copy(&self, job: &SegmentRewrite, log: &ShardLog) -> Option<(Index, DiskExtent)> {
+        let from = job.passed.max(log.before.index).next();
+        let extents = if from <= log.last.index { log.on_disk_from(from) } else { &[] };
+        let next = extents.first()?;
+        let is_fragment = next.is_rewritten
+            && next.entry_bytes as usize <= self.write_bytes() / FRAGMENT_DIVISOR
+            && u64::from(next.entry_bytes) <= job.spare_bytes;
+        if is_fragment && job.continues_run(from) && !self.is_unreadable(log.shard, from) {
+            return Some((from, *next));
+        }
+        log.last_needed_in(job.segment)?;
+        let mut candidates = extents.iter().take_while(|it| it.is_rewritten || it.place.segment <= job.segment);
+        let extent = candidates.find(|extent| extent.place.segment <= job.segment)?;
+        Some((from.max(Index(extent.first)), *extent))
+    }
+
+    /// Appends the staged copies, each run behind its marker.
+    fn append_copies(&mut self, job: &mut SegmentRewrite) -> Step {
+        let len_bytes = job.staged.len();
+        if let Err(no_room) = self.find_placement(len_bytes, Priority::Rewrite) {
+            return Step::of(no_room);
+        }
+        let Some(begin) = self.allocate(len_bytes, Priority::Rewrite, "rewritten entries") else {
+            return Step::Blocked;
+        };
+        self.head.require_version(REWRITTEN_LOG);
+        self.batch_bytes_mut(begin, len_bytes).copy_from_slice(&job.staged);
+        let mut at = 0;
+        for StagedRun { shard, count, .. } in job.runs.drain(..) {
+            let log = &self.shards.logs[shard];
+            let marker = RecordHeader::marker(log.shard, log.vote, log.committed, count);
+            record::encode(marker, &[], self.batch_bytes_mut(begin.plus(at), RECORD_HEADER_BYTES));
+            self.digest_record(begin.plus(at));
+            at += RECORD_HEADER_BYTES;
+            let mut extents = Vec::new();
+            for _ in 0..count {
+                let (header, span_bytes) = record::decode_header(&job.staged[at..]).expect("a read has checked it");
+                push_copy(&mut extents, header.id(), begin.plus(at), span_bytes as u32);
+                self.digest_record(begin.plus(at));
+                at += span_bytes;
+            }
+            self.rewrites.written.extend(extents.into_iter().map(|extent| (shard, extent)));
+        }
+        job.staged.clear();
+        job.is_staged = false;
+        self.needed.spend((len_bytes + self.head.block) as u64);
+        let rewrites = &mut self.rewrites;
+        rewrites.written_in = self.head.sequence + 1;
+        rewrites.total_bytes += len_bytes as u64;
+        rewrites.kept_bytes = rewrites.kept_bytes.saturating_sub(len_bytes as u64).max(1);
+        Step::Wait
+    }
+
+    /// Reads entries from their copies from now on, if those have become durable.
+    #[inline]
+    pub(in crate::log) fn adopt_durable_copies(&mut self) {
+        if self.rewrites.written.is_empty() || self.head.durable < self.rewrites.written_in {
+            return;
+        }
+        for (shard, extent) in self.rewrites.written.drain(..) {
+            self.shards.logs[shard].adopt_copy(extent);
+        }
+        self.reclaim.search_again();
+    }
+}
+
+impl Step {
+    fn of(no_room: NoRoom) -> Step {
+        if no_room == NoRoom::Busy { Step::Wait } else { Step::Blocked }
+    }
+}
+
+impl SegmentRewrite {
+    /// Returns whether this entry of the current shard follows the last staged entry.
+    fn continues_run(&self, index: Index) -> bool {
+        self.runs.last().is_some_and(|run| (run.shard, run.last.next()) == (self.next_copy, index))
+    }
+
+    /// Adds entries of the current shard to the next write. Returns their length in bytes.
+    fn stage(&mut self, from: Index, count: u32, pieces: &[&[u8]]) -> u64 {
+        let before = self.staged.len();
+        if !self.continues_run(from) {
+            self.staged.resize(before + RECORD_HEADER_BYTES, 0);
+            self.runs.push(StagedRun { shard: self.next_copy, count: 0, last: Index::ZERO });
+        }
+        for piece in pieces {
+            self.staged.extend_from_slice(piece);
+        }
+        self.passed = Index(from.0 + u64::from(count) - 1);
+        let run = self.runs.last_mut().expect("a run was begun");
+        (run.count, run.last) = (run.count + u64::from(count), self.passed);
+        (self.staged.len() - before) as u64
+    }
+}
+
+impl ShardLog {
+    /// Returns the last entry in this segment or an earlier one, if it is needed.
+    fn last_needed_in(&self, segment: u32) -> Option<Index> {
+        self.last_through_segment(segment).map(|last| last.index).filter(|last| *last > self.droppable)
+    }
+}
