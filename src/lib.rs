@@ -97,7 +97,7 @@ pub mod ffi;
 pub mod limits;
 #[cfg(feature = "node")]
 pub mod local;
-#[cfg(feature = "client")]
+#[cfg(any(feature = "client", feature = "sim"))]
 pub mod machine;
 #[cfg(feature = "node")]
 pub mod node;

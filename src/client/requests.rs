@@ -355,7 +355,10 @@ impl Client {
         self.next_request += 1;
         if let Some(connection) = &mut self.slots[at].connection {
             let request = connection.dialect.request(make(wire_id(id, 0)));
-            let payload = if let Request::Submit(submit) = request { submit.payload.to_vec() } else { Vec::new() };
+            let payload = match request {
+                Request::Submit(submit) | Request::Shrink(submit) => submit.payload.to_vec(),
+                _ => Vec::new(),
+            };
             connection.push(&request, &payload);
         }
         self.requests.insert(id, PendingRequest { slot: at, sent_at: now, response: None });

@@ -5,16 +5,19 @@ use std::time::Instant;
 
 use super::requests::{Response, unexpected_response};
 use super::{Client, ClientError, CommittedRecord, SubmitOutcome};
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::{STATE_SESSION, payload_crc};
 use crate::raft::Role;
-use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Timestamp};
-use crate::wire::client::{Outcome, Request, ShardStatus, SubmitRequest, Symptom};
+use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Term, Timestamp};
+use crate::wire::client::{BusyReason, Outcome, Request, ShardStatus, SubmitRequest, Symptom};
 
 /// The entries that a node keeps of a shard. The default describes a node that knows no stored states.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retention {
     /// Whether the node accepts the parts of a state as a leader.
     pub(crate) accepts_states: bool,
+    /// Whether the node knows the request for commands that make a state shorter.
+    accepts_shrinks: bool,
     /// Whether a part of a state follows the released entries.
     pub(crate) holds_state: bool,
     /// The last released index.
@@ -52,20 +55,23 @@ impl Client {
         let report = self.health(node, shard, until.saturating_duration_since(Instant::now()))?;
         Ok(report.map_or_else(Retention::default, |report| Retention {
             accepts_states: report.has(Symptom::AcceptsStates),
+            accepts_shrinks: report.has(Symptom::AcceptsShrinks),
             holds_state: report.has(Symptom::HoldsState),
             released: Index(report.released),
         }))
     }
 
-    /// Commits a part of a state, and returns its index. The log may then hold the part more than once.
-    /// `remaining_bytes` is the length of this part and all later ones.
+    /// Commits a part of a state, and returns its index. `remaining_bytes` is the length of this part and all later
+    /// parts. Returns `None` if the leader has a part at `unread` or later. A leader of release 89933f13 does not check
+    /// that, and may append the part more than once.
     pub(crate) fn store_part(
         &mut self,
         shard: ShardId,
         part: &[u8],
         remaining_bytes: u64,
+        unread: Index,
         timeout: Duration,
-    ) -> Result<Index, ClientError> {
+    ) -> Result<Option<Index>, ClientError> {
         self.repeat_at_leader(shard, timeout, |client, node, until| {
             // An older leader would append the part as a record. Only the process that leads this term accepts it.
             let term = client.leader_status(node, shard, until)?.term;
@@ -73,23 +79,46 @@ impl Client {
                 return Err(ClientError::Rejected { node, outcome: SubmitOutcome::Invalid });
             }
             let submit = SubmitRequest {
-                request: 0,
-                shard,
-                acks: Acks::Quorum,
-                timestamp: Timestamp(0),
-                epoch: Epoch(0),
-                session: STATE_SESSION,
-                serial: remaining_bytes,
-                payload_crc: payload_crc(part),
-                more_bytes: 0,
+                timestamp: Timestamp(unread.0),
                 term,
-                payload: part.into(),
+                ..plain_submit(shard, STATE_SESSION, remaining_bytes, part)
             };
             match client.request(node, shard, until, |request| Request::Submit(SubmitRequest { request, ..submit }))? {
-                Response::Outcome(Outcome::Committed { id, .. }) => Ok(id.index),
+                Response::Outcome(Outcome::Committed { id, .. }) => Ok(Some(id.index)),
+                Response::Outcome(Outcome::Busy(BusyReason::Earlier)) => Ok(None),
                 answer => Err(unexpected_response(node, answer)),
             }
         })
+    }
+
+    /// Commits a command that makes the state of a machine shorter, perhaps more than once. Returns its index, or `None`
+    /// if it may be committed or not. After an error it is never committed.
+    pub(crate) fn shrink(
+        &mut self,
+        shard: ShardId,
+        serial: u64,
+        command: &[u8],
+        timeout: Duration,
+    ) -> Result<Option<Index>, ClientError> {
+        let submit = plain_submit(shard, self.session(), serial, command);
+        let mut is_unknown = false;
+        let committed = self.repeat_at_leader(shard, timeout, |client, node, until| {
+            client.leader_status(node, shard, until)?;
+            if !client.retention(node, shard, until)?.accepts_shrinks || command.len() > ENTRY_PAYLOAD_BYTES_MAX {
+                return Err(ClientError::Rejected { node, outcome: SubmitOutcome::LogFull });
+            }
+            let answer =
+                client.request(node, shard, until, |request| Request::Shrink(SubmitRequest { request, ..submit }));
+            is_unknown |= matches!(answer, Err(_) | Ok(Response::Outcome(Outcome::Unknown | Outcome::Stopping)));
+            match answer? {
+                Response::Outcome(Outcome::Committed { id, .. }) => Ok(id.index),
+                answer => Err(unexpected_response(node, answer)),
+            }
+        });
+        match committed {
+            Err(_) if is_unknown => Ok(None),
+            committed => committed.map(Some),
+        }
     }
 
     /// Returns the status of a node. Fails like a request for the leader if the node does not lead.
@@ -99,5 +128,22 @@ impl Client {
             return Err(ClientError::Rejected { node, outcome: SubmitOutcome::NotLeader { leader: status.leader } });
         }
         Ok(status)
+    }
+}
+
+/// Returns a submit without a stamp that waits for a quorum.
+fn plain_submit(shard: ShardId, session: u64, serial: u64, payload: &[u8]) -> SubmitRequest<'_> {
+    SubmitRequest {
+        request: 0,
+        shard,
+        acks: Acks::Quorum,
+        timestamp: Timestamp(0),
+        epoch: Epoch(0),
+        session,
+        serial,
+        payload_crc: payload_crc(payload),
+        more_bytes: 0,
+        term: Term(0),
+        payload: payload.into(),
     }
 }

@@ -105,6 +105,12 @@ impl<P: Platform> Lane<P> {
         lines
     }
 
+    /// The lane's log, for the checks of the simulator.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn log(&self) -> &crate::log::Log<P::Disk> {
+        &self.context.log
+    }
+
     /// The number of requests without an answer, over all shards. For simulator and tests.
     pub fn pending_requests(&self) -> usize {
         self.shards.iter().map(|shard| shard.pending_submits() + shard.reads.len()).sum()

@@ -14,6 +14,7 @@ use super::shard::reads::{LogRead, ReadContent};
 use super::shard::{Shard, position_of};
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
+use crate::log::RecordClass;
 use crate::types::{ShardId, SharedBytes};
 use crate::wire;
 use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
@@ -170,6 +171,7 @@ fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client:
 fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
     match *request {
         Request::Submit(SubmitRequest { request, shard, .. })
+        | Request::Shrink(SubmitRequest { request, shard, .. })
         | Request::Read { request, shard, .. }
         | Request::Status { request, shard }
         | Request::Transfer { request, shard, .. }
@@ -214,6 +216,7 @@ fn on_request<P: Platform>(
     let shard = &mut shards[at];
     match *request {
         Request::Submit(ref submit) => return on_submit(shards, at, cx, client, submit),
+        Request::Shrink(ref submit) => return on_shrink(shard, cx, client, submit),
         Request::Read { request, from, bytes_max, wait, .. } => {
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);
             shard.read(cx, LogRead { client, request, from, bytes_max, wait, content });
@@ -267,6 +270,20 @@ fn on_request<P: Platform>(
     Admission::Done
 }
 
+/// Offers a command that makes the state of a machine shorter.
+fn on_shrink<P: Platform>(
+    shard: &mut Shard,
+    cx: &mut Context<P>,
+    client: ClientRef,
+    submit: &SubmitRequest<'_>,
+) -> Admission {
+    let class = match cx.class_of(submit) {
+        RecordClass::Record if !cx.is_stream(shard.id) => RecordClass::Shrink,
+        class => class,
+    };
+    shard.submit(cx, client, submit, class)
+}
+
 /// Offers a submit to the shard at position `at`, and measures for how long it is deferred.
 fn on_submit<P: Platform>(
     shards: &mut [Shard],
@@ -276,7 +293,7 @@ fn on_submit<P: Platform>(
     submit: &SubmitRequest<'_>,
 ) -> Admission {
     let admission = if submit.more_bytes == 0 && !cx.clients.is_assembling(client) {
-        shards[at].submit(cx, client, submit)
+        shards[at].submit(cx, client, submit, cx.class_of(submit))
     } else {
         large_records::submit_part(shards, at, cx, client, submit)
     };

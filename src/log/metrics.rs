@@ -1,7 +1,7 @@
 //! Metrics of a log.
 
 use super::Log;
-use super::write::needed::GARBAGE_DIVISOR;
+use super::space::needed::GARBAGE_DIVISOR;
 use crate::io::Disk;
 use crate::types::ShardId;
 
@@ -10,6 +10,7 @@ use crate::types::ShardId;
 pub struct LogUsage {
     /// Length that counts towards the limit. That is the length of the needed entries and a sixteenth more if the log
     /// can rewrite them. Otherwise it is the distance from the oldest segment that is still needed to the next write.
+    /// The room for the next states of state machines counts, too.
     pub used_bytes: u64,
     /// Maximum length of the log.
     pub capacity_bytes: u64,
@@ -59,11 +60,17 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns [`LogUsage::used_bytes`].
-    pub(super) fn used_bytes(&self) -> u64 {
+    fn used_bytes(&self) -> u64 {
+        let held_bytes = self.held_bytes();
+        (held_bytes + self.needed.states_bytes).min(self.head.total_bytes().max(held_bytes))
+    }
+
+    /// Returns the length that rewrites do not free.
+    pub(super) fn held_bytes(&self) -> u64 {
         if !self.can_rewrite() || self.is_filled() {
             return self.head.used_bytes();
         }
-        let needed_bytes = self.needed.at_most(&self.head);
+        let needed_bytes = self.needed.at_most(&self.head.lengths());
         self.head.used_bytes().min(needed_bytes + needed_bytes / (GARBAGE_DIVISOR - 1))
     }
 
@@ -171,9 +178,9 @@ impl<D: Disk> Log<D> {
             "entries after {} up to {}, released {}, saved {}, droppable {}, needs segment {:?}",
             log.before,
             log.last,
-            log.released,
-            log.saved,
-            log.droppable,
+            log.retention.released,
+            log.retention.saved(),
+            log.retention.droppable(),
             log.oldest_needed_segment(),
         )
     }

@@ -52,11 +52,14 @@
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
 mod format;
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
+mod invariants;
 mod metrics;
 mod open;
 mod read;
 mod repair;
 mod shards;
+mod space;
 mod write;
 
 #[cfg(test)]
@@ -86,12 +89,13 @@ pub use self::repair::decay;
 pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
+use self::space::needed::NeededBytes;
+pub use self::space::retention::Reclaim;
+pub(crate) use self::space::room::RecordClass;
 use self::write::append::OpenBatch;
 pub use self::write::append::{ChecksumMismatch, ReservedEntry};
 use self::write::head::WriteHead;
 use self::write::in_flight::InFlightWrites;
-use self::write::needed::NeededBytes;
-pub use self::write::reclaim::Reclaim;
 use self::write::reclaim::ReclaimProgress;
 use self::write::rewrite::Rewrites;
 #[cfg(feature = "node")]
@@ -305,9 +309,7 @@ impl<D: Disk> Log<D> {
         assert!(size <= SEGMENT_BYTES_MAX && size.is_multiple_of(BLOCK_BYTES_MAX as u64), "segment of {size} bytes");
         assert!(pool.available() >= POOL_CHUNKS_MIN, "a log needs {POOL_CHUNKS_MIN} free chunks");
 
-        let memory = pool.acquire().expect("chunks are free");
-        let shards = Shards::new(&options.shards);
-        let recovered = recovery::recover(&mut disk, memory, options.identity(), shards, has_peers)?;
+        let recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers)?;
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
         let recovered_shards = recovery::recovered_shards(&recovered.shards, &proof);
 
@@ -315,7 +317,7 @@ impl<D: Disk> Log<D> {
         let mut log = Log {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             shards: recovered.shards,
-            needed: NeededBytes::new(&head),
+            needed: NeededBytes::new(&head.lengths()),
             rewrites: Rewrites::default(),
             head,
             open_batch: None,

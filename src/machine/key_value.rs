@@ -110,6 +110,10 @@ impl StateMachine for KeyValueStore {
     fn is_command(record: &[u8]) -> bool {
         KeyWrite::decode(record).is_some()
     }
+
+    fn shrinks(command: &[u8]) -> bool {
+        KeyWrite::decode(command).is_some_and(|write| write.value.is_none())
+    }
 }
 
 /// Appends a field: its length, then its bytes.

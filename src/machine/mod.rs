@@ -35,17 +35,24 @@
 //! # }
 //! ```
 
+// `copy` decides everything, without I/O, so the simulator runs it. `Replicated` gives it a cluster and a clock.
+
+pub(crate) mod access;
+#[cfg(feature = "client")]
+mod cluster_access;
+pub(crate) mod copy;
 mod history;
 mod key_value;
 mod parts;
+#[cfg(feature = "client")]
 mod replicated;
 mod saved;
 mod sessions;
-mod stored;
-#[cfg(test)]
+#[cfg(all(test, feature = "client"))]
 mod tests;
 
 pub use self::key_value::{Change, KeyValueStore, KeyWrite};
+#[cfg(feature = "client")]
 pub use self::replicated::{MachineError, Replicated};
 use crate::types::Index;
 
@@ -64,7 +71,8 @@ pub trait StateMachine: Sized {
     /// Other clients can append any bytes to the shard, so an invalid command must have a result, too.
     fn apply(&mut self, index: Index, command: &[u8]) -> Self::Answer;
 
-    /// Encodes the state.
+    /// Encodes the state. Equal states should give equal bytes: a copy can then finish a state that another process has
+    /// begun to store. Otherwise the begun state takes room until a later state is complete.
     fn save(&self) -> Vec<u8>;
 
     /// Decodes a state. `None` if the bytes are not what [`StateMachine::save`] returns.
@@ -74,5 +82,11 @@ pub trait StateMachine: Sized {
     /// because another program may need it.
     fn is_command(_record: &[u8]) -> bool {
         true
+    }
+
+    /// Returns whether a command never makes the saved state longer, such as a deletion. A log that is full for other
+    /// commands accepts it.
+    fn shrinks(_command: &[u8]) -> bool {
+        false
     }
 }

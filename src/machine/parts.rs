@@ -10,16 +10,15 @@
 //! A state begins with its *marker*, a part without bytes. The state includes at least all commands before the marker.
 //! Commands, repeated parts and parts of other states may lie between its parts.
 
+use core::ops::Range;
 use std::collections::BTreeMap;
 
 use bytemuck::{Pod, Zeroable};
 
+use crate::log::record::STATE_MARKER_BYTES;
 use crate::types::{Index, crc32c};
 
 const VERSION: u32 = 1;
-
-/// Bytes of a state in one part. A part is one entry.
-const PART_BYTES: usize = 512 << 10;
 
 #[derive(Clone, Copy, Debug, Pod, Zeroable)]
 #[repr(C)]
@@ -31,11 +30,13 @@ struct PartHeader {
     len_bytes: u64,
 }
 
+const _: () = assert!(size_of::<PartHeader>() == STATE_MARKER_BYTES, "nodes know a marker by its length");
+
 /// Decoded part.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part<'a> {
     header: PartHeader,
-    bytes: &'a [u8],
+    pub(super) bytes: &'a [u8],
 }
 
 impl<'a> Part<'a> {
@@ -52,9 +53,19 @@ impl<'a> Part<'a> {
         Ok(Part { header, bytes })
     }
 
-    /// Returns the length of the whole state. `None` for a marker.
-    pub(super) fn state_bytes(&self) -> Option<u64> {
-        (self.header.marker != 0).then_some(self.header.len_bytes)
+    /// Returns the index of the state's marker. `None` in the marker itself.
+    pub(super) fn marker(&self) -> Option<Index> {
+        (self.header.marker != 0).then_some(Index(self.header.marker))
+    }
+
+    /// Returns the offset of this part's bytes in the state.
+    pub(super) fn offset(&self) -> u64 {
+        self.header.offset
+    }
+
+    /// Returns the length of the whole state.
+    pub(super) fn state_bytes(&self) -> u64 {
+        self.header.len_bytes
     }
 }
 
@@ -63,12 +74,9 @@ pub(super) fn marker(name: &str) -> Vec<u8> {
     encode(name, Index::ZERO, 0, 0, &[])
 }
 
-/// Divides a state into parts. Returns each with the number of the state's bytes from that part on.
-pub(super) fn split<'a>(name: &'a str, marker: Index, state: &'a [u8]) -> impl Iterator<Item = (Vec<u8>, u64)> + 'a {
-    state.chunks(PART_BYTES).enumerate().map(move |(number, bytes)| {
-        let offset = number * PART_BYTES;
-        (encode(name, marker, offset, state.len(), bytes), (state.len() - offset) as u64)
-    })
+/// Encodes the part that holds this range of a state.
+pub(super) fn part(name: &str, marker: Index, state: &[u8], range: Range<usize>) -> Vec<u8> {
+    encode(name, marker, range.start, state.len(), &state[range])
 }
 
 fn encode(name: &str, marker: Index, offset: usize, len_bytes: usize, bytes: &[u8]) -> Vec<u8> {

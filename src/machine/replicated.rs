@@ -2,52 +2,23 @@
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use super::StateMachine;
-use super::history::History;
-use super::saved::{self, SavedState};
-use super::sessions::Sessions;
-use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Submit, SubmitError, SubmitOutcome};
+use super::access::{CopyError, CopyResult, ShardAccess as _};
+use super::cluster_access::{ClusterAccess, complete};
+use super::copy::{MachineCopy, MachineState};
+use crate::client::{ClientError, ClientOptions, SubmitError, SubmitOutcome};
 use crate::os::durable_file;
 use crate::types::{ClusterId, Index, ShardId};
-
-/// Number of times that a command is submitted within a deadline if no node answers.
-const ATTEMPTS: u32 = 4;
-
-/// Time between two attempts.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-
-/// A copy that has applied nothing for this long catches up before it submits a command.
-const STALE_AFTER: Duration = Duration::from_secs(1);
 
 /// Copy of a [`StateMachine`] that applies the committed commands of a shard. It starts no thread: each call applies
 /// what it needs. All calls end after about [`ClientOptions::deadline`].
 #[derive(Debug)]
 pub struct Replicated<M> {
-    pub(super) machine: M,
-    /// The last record or part that the state covers.
-    pub(super) applied: Index,
-    pub(super) sessions: Sessions,
-    pub(super) history: History,
-    /// Whether the shard had a stored state when this copy last asked.
-    pub(super) is_stored: bool,
-    /// A released index after which this copy has found no complete state.
-    pub(super) stateless_release: Index,
-    /// Whether the history lacks entries, because the state came from a file.
-    pub(super) is_from_file: bool,
-    /// Whether this copy has looked for a stored state.
-    has_begun: bool,
-    /// The last time at which this copy had applied everything that it knew to be committed.
-    current_at: Option<Instant>,
+    copy: MachineCopy<M, ClusterAccess>,
     file: Option<PathBuf>,
     cluster: ClusterId,
-    pub(super) shard: ShardId,
-    pub(super) deadline: Duration,
-    pub(super) client: Client,
-    pub(super) reader: Reader,
-    /// Number of this copy's last command.
-    serial: u64,
+    shard: ShardId,
 }
 
 /// The reason why a machine cannot continue, or a command has no answer.
@@ -74,14 +45,6 @@ pub enum MachineError {
     File { path: PathBuf, why: String },
 }
 
-/// Command that was applied.
-struct Applied<A> {
-    index: Index,
-    session: u64,
-    serial: u64,
-    answer: A,
-}
-
 impl<M: StateMachine> Replicated<M> {
     /// Connects to the cluster. Begins with the state in `file` if that exists, else with `machine`, which must be the
     /// same in every process. The first read or command skips to the shard's [stored](Replicated::store) state, if that
@@ -95,32 +58,13 @@ impl<M: StateMachine> Replicated<M> {
         machine: M,
         file: Option<&Path>,
     ) -> Result<Replicated<M>, MachineError> {
-        let (cluster, deadline) = (options.cluster, options.deadline);
-        let mut state = (machine, Index::ZERO, Sessions::default());
+        let cluster = options.cluster;
+        let mut saved = None;
         if let Some(path) = file.filter(|path| path.exists()) {
-            state = load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?;
+            saved = Some(load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
         }
-        let (machine, applied, sessions) = state;
-        let reader = Reader::open_any(options.clone(), shard, applied.next())?.with_state_parts();
-        let client = Client::connect(ClientOptions { deadline: deadline / ATTEMPTS, ..options })?;
-        Ok(Replicated {
-            machine,
-            applied,
-            sessions,
-            history: History::new(applied.next()),
-            is_stored: false,
-            stateless_release: Index::ZERO,
-            is_from_file: applied > Index::ZERO,
-            has_begun: false,
-            current_at: None,
-            file: file.map(Path::to_owned),
-            cluster,
-            shard,
-            deadline,
-            client,
-            reader,
-            serial: 0,
-        })
+        let copy = MachineCopy::new(ClusterAccess::connect(options, shard)?, shard, machine, saved);
+        Ok(Replicated { copy, file: file.map(Path::to_owned), cluster, shard })
     }
 
     /// Submits a command, applies everything up to it, and returns its answer. If a leader is lost meanwhile, the
@@ -130,21 +74,8 @@ impl<M: StateMachine> Replicated<M> {
     /// [`MachineError::Unknown`] if the answer cannot be found before the deadline. The command may then still be
     /// applied. After any other error it is never applied.
     pub fn execute(&mut self, command: &[u8]) -> Result<M::Answer, MachineError> {
-        // A copy that cannot catch up must find that out before its command takes effect.
-        if self.current_at.is_none_or(|at| at.elapsed() >= STALE_AFTER) {
-            self.read()?;
-        }
-        let index = self.submit(command)?;
-        self.reader.expect(index);
-        self.current_at = None;
-        while self.applied < index {
-            let Ok(Some(applied)) = self.apply_or_skip(Duration::ZERO) else { break };
-            if (applied.session, applied.serial) == (self.client.session(), self.serial) {
-                self.current_at = Some(Instant::now());
-                return Ok(applied.answer);
-            }
-        }
-        Err(MachineError::Unknown)
+        let result = complete(self.copy.execute(command));
+        self.explain(result)
     }
 
     /// Commits a command without applying anything, for a caller that needs no answer. Returns an index up to which
@@ -153,8 +84,8 @@ impl<M: StateMachine> Replicated<M> {
     /// # Errors
     /// Like [`Replicated::execute`].
     pub fn submit(&mut self, command: &[u8]) -> Result<Index, MachineError> {
-        self.serial += 1;
-        self.commit(command, Instant::now() + self.deadline)
+        let result = complete(self.copy.submit(command));
+        self.explain(result)
     }
 
     /// Returns the state after everything that was committed before this call, in any process (linearizable). Skips to
@@ -163,17 +94,9 @@ impl<M: StateMachine> Replicated<M> {
     /// # Errors
     /// If no leader confirms what is committed, or no node has all of it.
     pub fn read(&mut self) -> Result<&M, MachineError> {
-        let through = self.reader.confirm(self.deadline)?;
-        if let Some(path) = self.file.as_ref().filter(|_| self.is_from_file && self.applied > through) {
-            let why = format!(
-                "it covers entry {}, but the shard ends with {through}; it is from an earlier cluster of this name, so \
-                 begin without it",
-                self.applied
-            );
-            return Err(MachineError::File { path: path.clone(), why });
-        }
-        self.apply_through(through)?;
-        Ok(&self.machine)
+        let result = complete(self.copy.catch_up());
+        self.explain(result)?;
+        Ok(self.machine())
     }
 
     /// Applies the next command of any process. Returns its index and answer, or `None` if none is committed within
@@ -183,29 +106,29 @@ impl<M: StateMachine> Replicated<M> {
     /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored
     /// state.
     pub fn apply_next(&mut self, wait: Duration) -> Result<Option<(Index, M::Answer)>, MachineError> {
-        let applied = if self.applied == Index::ZERO {
-            self.begin()?;
-            self.apply_or_skip(wait)
-        } else {
-            self.apply_record(wait)
-        };
-        Ok(applied?.map(|applied| (applied.index, applied.answer)))
+        let result = complete(self.copy.apply_next(wait));
+        self.explain(result)
     }
 
     /// Returns the state as this copy knows it. Others may be ahead.
     pub fn machine(&self) -> &M {
-        &self.machine
+        &self.copy.state.machine
+    }
+
+    /// Returns the last record that this copy has read and that fails [`StateMachine::is_command`], unless it is
+    /// released. No state is stored while the shard has such a record.
+    pub fn foreign_record(&self) -> Option<Index> {
+        self.copy.foreign_record()
     }
 
     /// Writes the state to a file, durably. [`Replicated::open`] continues from there.
     pub fn save(&self, path: &Path) -> Result<(), MachineError> {
-        let machine = self.machine.save();
+        let MachineCopy { state, access, .. } = &self.copy;
         // A node of an earlier release cannot pass over dropped entries that were no records.
-        let applied = self.reader.last_read().map_or(self.applied, |last| last.max(self.applied));
-        let state = SavedState { applied, sessions: self.sessions.clone(), machine: &machine };
+        let applied = access.reader.last_read().map_or(state.applied, |last| last.max(state.applied));
         // Several processes may share the file.
-        let suffix = format!(".{:08x}.new", self.client.session() >> 32);
-        durable_file::replace_through(path, &suffix, &saved::encode(self.cluster, self.shard, &state))
+        let suffix = format!(".{:08x}.new", access.session() >> 32);
+        durable_file::replace_through(path, &suffix, &state.encode(self.cluster, self.shard, applied))
             .map_err(|error| MachineError::File { path: path.to_owned(), why: error.to_string() })
     }
 
@@ -213,109 +136,77 @@ impl<M: StateMachine> Replicated<M> {
     /// can begin only with a file that was saved at this point or later. If the shard has a stored state, stores a new
     /// one first, so that copies without a file keep working.
     pub fn release(&mut self) -> Result<(), MachineError> {
-        let through = self.applied;
-        if through == Index::ZERO {
-            return Ok(());
-        }
-        if self.client.releases_state(self.shard, through, self.deadline)? {
-            return self.store_and_release(through);
-        }
-        self.client.release(self.shard, through, self.deadline)?;
-        Ok(())
+        let result = complete(self.copy.release_applied());
+        self.explain(result)
     }
 
-    /// Applies all commands up to this index, which is committed.
-    pub(super) fn apply_through(&mut self, through: Index) -> Result<(), MachineError> {
-        self.reader.expect(through);
-        self.begin()?;
-        while self.reader.position() <= through {
-            if self.apply_or_skip(Duration::ZERO)?.is_none() {
-                break;
-            }
-        }
-        self.current_at = Some(Instant::now());
-        Ok(())
+    /// Stores the state in the shard, and releases the commands before it. New copies then begin there without a file,
+    /// also in a cluster that was restored from a backup. Applies everything that is committed first.
+    ///
+    /// Any number of copies may do this at once: one writes, and the others wait for it. A call that fails leaves the
+    /// previous state in force.
+    ///
+    /// # Errors
+    /// If the cluster does not answer, has no room for the state, or [accepts none](Replicated::can_store). Also if the
+    /// release would drop a record that fails [`StateMachine::is_command`], or the state of another machine.
+    pub fn store(&mut self) -> Result<(), MachineError> {
+        let result = complete(self.copy.store());
+        self.explain(result)
     }
 
-    /// Skips to the shard's stored state, once.
-    fn begin(&mut self) -> Result<(), MachineError> {
-        if !self.has_begun {
-            self.skip_to_stored(None)?;
-            self.has_begun = true;
-        }
-        Ok(())
+    /// Like [`Replicated::store`], but releases exactly the entries up to `through`, also the records of other programs.
+    /// Entries that are committed during the call stay.
+    pub fn store_and_release(&mut self, through: Index) -> Result<(), MachineError> {
+        let result = complete(self.copy.store_and_release(through));
+        self.explain(result)
     }
 
-    /// Submits the last command until it is committed. Returns its index.
-    fn commit(&mut self, command: &[u8], until: Instant) -> Result<Index, MachineError> {
-        let mut completions: Vec<Completion> = Vec::new();
-        let mut is_unknown = false;
-        loop {
-            let submit =
-                Submit { session: self.client.session(), serial: self.serial, ..Submit::new(self.shard, command) };
-            let failed = |error| if is_unknown { MachineError::Unknown } else { MachineError::Submit(error) };
-            let request = self.client.submit(submit).map_err(failed)?;
-            let outcome = loop {
-                // Outcomes of earlier commands, which were given up, come first.
-                if let Some(done) = completions.drain(..).find(|done| done.request == request) {
-                    break done.outcome;
-                }
-                let left = until.saturating_duration_since(Instant::now());
-                if left.is_zero() {
-                    return Err(MachineError::Unknown);
-                }
-                self.client.poll(left, &mut completions);
-            };
-            if let SubmitOutcome::Committed { id, .. } = outcome {
-                return Ok(id.index);
-            }
-            is_unknown |= outcome.is_unknown();
-            let has_no_leader =
-                matches!(outcome, SubmitOutcome::NotLeader { .. } | SubmitOutcome::Busy(_) | SubmitOutcome::Stopping);
-            if Instant::now() >= until || !outcome.is_unknown() && !has_no_leader {
-                return Err(if is_unknown { MachineError::Unknown } else { MachineError::Rejected(outcome) });
-            }
-            self.client.poll(RETRY_INTERVAL, &mut completions);
-        }
+    /// Calls [`Replicated::store_and_release`] if the shard has a stored state, or if this machine has a command in the
+    /// first MiB of the records up to `through`. Otherwise returns false, and releases nothing.
+    ///
+    /// # Errors
+    /// Like [`Replicated::store`]. Also if those records cannot be read.
+    pub fn release_if_machine(&mut self, through: Index) -> Result<bool, MachineError> {
+        let result = complete(self.copy.release_if_machine(through));
+        self.explain(result)
     }
 
-    /// Applies the next command that the log still has. Skips to a stored state as often as the log drops commands,
-    /// because other processes may store and release again at any time.
-    fn apply_or_skip(&mut self, wait: Duration) -> Result<Option<Applied<M::Answer>>, MachineError> {
-        loop {
-            match self.apply_record(wait) {
-                Err(MachineError::Missing { first, .. }) if self.skip_to_stored(Some(first))? => {}
-                applied => return applied,
-            }
-        }
+    /// Returns whether the shard accepts a state. It does not with `engine.streams`, or under a leader of an earlier
+    /// release.
+    pub fn can_store(&mut self) -> Result<bool, MachineError> {
+        let result = complete(self.copy.access.kept_by_leader());
+        Ok(self.explain(result)?.accepts_states)
     }
 
-    /// Applies the next command that was not applied before.
-    fn apply_record(&mut self, wait: Duration) -> Result<Option<Applied<M::Answer>>, MachineError> {
-        let until = Instant::now() + wait;
-        loop {
-            let found = self.reader.next_record(until.saturating_duration_since(Instant::now()));
-            let missing = |error: ClientError| match error.first_index() {
-                Some(first) => MachineError::Missing { applied: self.applied, first },
-                None => MachineError::Client(error),
-            };
-            let Some(record) = found.map_err(missing)? else { return Ok(None) };
-            let (index, session, serial) = (record.id.index, record.session, record.serial);
-            self.applied = index;
-            self.history.note::<M>(&record);
-            if !record.is_state_part() && self.sessions.admit(session, serial, index) {
-                let answer = self.machine.apply(index, record.payload);
-                return Ok(Some(Applied { index, session, serial, answer }));
+    /// Calls [`Replicated::store`] if the shard has commands and no state, if the commands after its state have a
+    /// quarter of that length and 32 KiB, or if the log was full for the last command. Returns whether the state was
+    /// renewed. Call it after every command: most calls ask no node. Does nothing where the shard accepts no state, this
+    /// client may not write, or another copy is storing.
+    ///
+    /// # Errors
+    /// Like [`Replicated::store`].
+    pub fn store_if_due(&mut self) -> Result<bool, MachineError> {
+        let result = complete(self.copy.store_if_due());
+        self.explain(result)
+    }
+
+    fn explain<T>(&self, result: CopyResult<T, ClusterAccess>) -> Result<T, MachineError> {
+        result.map_err(|error| match error {
+            CopyError::Access(error) => error,
+            CopyError::Rejected(outcome) => MachineError::Rejected(outcome),
+            CopyError::Unknown => MachineError::Unknown,
+            CopyError::Dropped { first } => MachineError::Missing { applied: self.copy.state.applied, first },
+            CopyError::State(why) => {
+                MachineError::File { path: format!("the state in shard {}", self.shard).into(), why }
             }
-        }
+            CopyError::File(why) => MachineError::File { path: self.file.clone().unwrap_or_default(), why },
+        })
     }
 }
 
-fn load<M: StateMachine>(path: &Path, cluster: ClusterId, shard: ShardId) -> Result<(M, Index, Sessions), String> {
+fn load<M: StateMachine>(path: &Path, cluster: ClusterId, shard: ShardId) -> Result<MachineState<M>, String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let state = saved::decode(cluster, shard, &bytes)?;
-    let machine = M::restore(state.machine).ok_or("it holds the state of another machine")?;
-    Ok((machine, state.applied, state.sessions))
+    MachineState::decode(cluster, shard, &bytes)?.ok_or_else(|| "it holds the state of another machine".to_owned())
 }
 
 fn describe_rejection(outcome: SubmitOutcome) -> String {

@@ -28,6 +28,18 @@ struct Header {
     sessions: u32,
 }
 
+/// Length of the beginning that names a state's checksum and last entry.
+pub(super) const HEADER_BYTES: usize = size_of::<Header>();
+
+/// Length of the checksum, which covers all bytes after it.
+pub(super) const CRC_BYTES: usize = size_of::<u32>();
+
+/// Returns the checksum and the last entry that the beginning of a state names. `None` if it is too short.
+pub(super) fn peek(beginning: &[u8]) -> Option<(u32, Index)> {
+    let header: Header = bytemuck::pod_read_unaligned(beginning.get(..HEADER_BYTES)?);
+    Some((header.crc, Index(header.applied)))
+}
+
 /// Decoded file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SavedState<'a> {

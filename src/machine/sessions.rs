@@ -54,6 +54,21 @@ impl Sessions {
         true
     }
 
+    /// Returns session, serial and index of the last command of all.
+    pub(super) fn newest(&self) -> Option<(u64, u64, Index)> {
+        let (index, session) = self.by_age.last_key_value()?;
+        Some((*session, self.last.get(session)?.serial, *index))
+    }
+
+    /// Returns whether this table may be a later version of `earlier`.
+    pub(super) fn may_follow(&self, earlier: &Sessions) -> bool {
+        let Some((session, serial, index)) = earlier.newest() else { return true };
+        match self.last.get(&session) {
+            Some(last) => last.serial >= serial && last.index >= index,
+            None => self.last.len() >= SESSIONS_MAX,
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.last.len()
     }

@@ -3,13 +3,20 @@
 use super::environment::{ClientInput, Environment, NodeInput, NodeState, SharedEnvironment, SimEvent};
 use super::plan::US;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
-use crate::types::Time;
+use crate::types::{Access, Time};
 
 const DELAY_NS_MAX: u64 = 400 * US;
 
 pub(super) struct SimClientTransport {
     pub(super) env: SharedEnvironment,
     pub(super) node: usize,
+}
+
+impl SimClientTransport {
+    fn is_gateway(&self, client: ClientId) -> bool {
+        let env = self.env.borrow();
+        env.gateway_client.is_some_and(|gateway| env.nodes[self.node].connections.contains(&(client, gateway)))
+    }
 }
 
 impl ClientTransport for SimClientTransport {
@@ -29,6 +36,10 @@ impl ClientTransport for SimClientTransport {
                 continue;
             }
             let flow = match &event {
+                NodeInput::Opened(client) if self.is_gateway(*client) => {
+                    sink(ClientEvent::Opened(*client));
+                    sink(ClientEvent::Restricted(*client, Access::Gateway))
+                }
                 NodeInput::Opened(client) => sink(ClientEvent::Opened(*client)),
                 NodeInput::Frame(from, bytes) => sink(ClientEvent::Frame { from: *from, bytes }),
                 NodeInput::Closed(client) => sink(ClientEvent::Closed(*client)),

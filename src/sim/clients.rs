@@ -115,7 +115,7 @@ impl SimClients {
         let plan = env.plan.clone();
         let load = &plan.load;
         let is_busy = plan.load.busy_shard_ppm > 0 && env.random.chance(plan.load.busy_shard_ppm);
-        let shard = ShardId(if is_busy { 0 } else { env.random.below(u64::from(plan.shards)) as u32 });
+        let shard = ShardId(if is_busy { 0 } else { env.random.below(u64::from(plan.plain_shards())) as u32 });
         let mut leader = self.clients[client].hints[shard.0 as usize];
         if env.random.chance(100_000) {
             leader = env.random.below(plan.nodes as u64) as usize;
@@ -158,7 +158,7 @@ impl SimClients {
     }
 
     fn release_all(&mut self, env: &mut Environment) {
-        for shard in (0..env.plan.shards).map(ShardId) {
+        for shard in (0..env.plan.plain_shards()).map(ShardId) {
             let hint = self.clients[0].hints[shard.0 as usize];
             self.release(env, 0, hint, shard, 0);
         }
@@ -169,7 +169,7 @@ impl SimClients {
             self.release_all(env);
         }
         let ClientMode::Probe { members, served, .. } = self.mode.clone() else { return };
-        for shard in (0..env.plan.shards).map(ShardId).filter(|shard| served & 1 << shard.0 == 0) {
+        for shard in (0..env.plan.plain_shards()).map(ShardId).filter(|shard| served & 1 << shard.0 == 0) {
             let submitted = |waiting: &SimRequest| matches!(waiting.operation, ClientOperation::Submit { .. });
             if self.clients[0].pending.values().any(|waiting| waiting.shard == shard && submitted(waiting)) {
                 continue;
@@ -555,7 +555,14 @@ impl SimClients {
     }
 }
 
-fn send(env: &mut Environment, client: usize, node: usize, connection: ClientId, row: &[u8; 64], body: &[u8]) {
+pub(super) fn send(
+    env: &mut Environment,
+    client: usize,
+    node: usize,
+    connection: ClientId,
+    row: &[u8; 64],
+    body: &[u8],
+) {
     let mut frame = FrameBuilder::new(FrameKind::Request);
     frame.push(row, body.len());
     let mut bytes = frame.finish().to_vec();

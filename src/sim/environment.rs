@@ -164,6 +164,8 @@ pub(super) struct Environment {
     pub(super) next_connection: u64,
     /// The clients that share memory with their node.
     pub(super) attached_clients: core::ops::Range<usize>,
+    /// The client that may change the reserved shard.
+    pub(super) gateway_client: Option<usize>,
     pub(super) lifelines: Vec<SimLifelines>,
     /// Whether the network has no more random faults. Cut links stay cut.
     pub(super) calm: bool,
@@ -194,6 +196,7 @@ impl Environment {
             last_arrival_ns: Vec::new(),
             next_connection: 1,
             attached_clients: 0..0,
+            gateway_client: None,
             lifelines: Vec::new(),
             calm: false,
             pending_isolation: None,

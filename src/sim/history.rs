@@ -22,7 +22,7 @@ struct LogOperation {
 
 /// Checks all shards, as logs and as registers. Returns the first violation.
 pub(super) fn check(oracle: &Oracle) -> Result<(), String> {
-    for shard in (0..oracle.shards.len() as u32).map(ShardId) {
+    for shard in (0..oracle.plain_shards).map(ShardId) {
         check_log(shard, &mut log_operations(oracle, shard))?;
         for key in 0..KEYS {
             check_register(&register_operations(oracle, shard, key))

@@ -8,6 +8,7 @@
 //! - `quiet` keeps a shard from being released, so that logs rewrite its entries.
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
 //! - `takeover` runs the production takeover, with an engine beside every node.
+//! - `stores` runs the production copies of key-value stores, beside a reserved shard.
 //! - `members` and `founding` are an operator who makes mistakes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
 //! - `link_drill` checks how fast a datagram link recovers.
@@ -49,6 +50,7 @@ mod proofs;
 mod quiet;
 mod rot;
 mod simulator;
+mod stores;
 mod takeover;
 mod trace;
 
@@ -62,6 +64,7 @@ use self::environment::SharedEnvironment;
 pub use self::oracle::RunCounts;
 pub use self::plan::{Bounds, Plan};
 use self::simulator::Simulator;
+pub use self::stores::StoresPlan;
 
 /// The result of a run.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::plan::Plan;
 use crate::io::ClientId;
 use crate::log::Reclaim;
-use crate::log::record::{FLAG_MORE, RecordHeader, RecordKind};
+use crate::log::record::{FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
 use crate::raft::{Message, Role};
 use crate::types::{EntryId, Index, ShardId, Stamp, Term};
 use crate::wire;
@@ -166,11 +166,23 @@ pub struct RunCounts {
     pub passes: u64,
     /// Reads that a takeover has confirmed.
     pub confirmed: u64,
+    /// Complete states of stores.
+    pub states: u64,
+    /// States whose writer crashed before their last part.
+    pub abandoned_states: u64,
+    /// States that another process has finished.
+    pub finished_states: u64,
+    /// Parts of states that a leader has rejected, because several copies stored at once.
+    pub contested_parts: u64,
+    /// Deletions that a full log has accepted.
+    pub shrinks: u64,
 }
 
 /// The observed state of the whole cluster.
 pub(super) struct Oracle {
     pub(super) shards: Vec<Vec<CommittedEntry>>,
+    /// The number of shards whose records are in `submits`.
+    pub(super) plain_shards: u32,
     leaders: BTreeMap<(ShardId, Term), usize>,
     votes: BTreeMap<(ShardId, Term, usize), usize>,
     observed: Vec<Vec<ObservedShard>>,
@@ -191,7 +203,13 @@ pub(super) struct Oracle {
 impl Oracle {
     pub(super) fn new(plan: &Plan) -> Oracle {
         let shards = plan.shards as usize;
+        let mut released =
+            vec![if plan.disk.reclaim == Reclaim::Oldest { Index(u64::MAX) } else { Index::ZERO }; shards];
+        if let Some(reserved) = plan.reserved_shard() {
+            released[reserved.0 as usize] = Index::ZERO;
+        }
         Oracle {
+            plain_shards: plan.plain_shards(),
             shards: vec![Vec::new(); shards],
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
@@ -199,7 +217,7 @@ impl Oracle {
             submits: Vec::new(),
             index_reads: Vec::new(),
             last_in_order: BTreeMap::new(),
-            released: vec![if plan.disk.reclaim == Reclaim::Oldest { Index(u64::MAX) } else { Index::ZERO }; shards],
+            released,
             checkpoints: vec![vec![Index::ZERO; shards]; plan.nodes],
             max_watermark: Stamp::ZERO,
             counts: RunCounts::default(),
@@ -442,7 +460,7 @@ impl Oracle {
     /// Checks the content of a committed entry when it becomes known.
     fn on_content(&mut self, shard: ShardId, id: EntryId, content: &EntryContent) {
         self.counts.changes += u64::from(content.kind == RecordKind::Members as u8);
-        if content.kind != RecordKind::Data as u8 || content.flags & FLAG_MORE != 0 {
+        if content.kind != RecordKind::Data as u8 || content.flags & FLAG_MORE != 0 || shard.0 >= self.plain_shards {
             return;
         }
         let name = format_args!("shard {shard}: entry {id}, submit {} of client {}", content.serial, content.session);
@@ -469,7 +487,7 @@ impl Oracle {
     pub(super) fn check_skipped(&mut self, node: usize, shard: ShardId, from: Index, next: Index) {
         let entries = self.shards[shard.0 as usize].iter().take(next.0.saturating_sub(1) as usize);
         let mut skipped = entries.skip(from.0.saturating_sub(1) as usize).filter_map(|entry| entry.content);
-        if skipped.any(|content| content.kind == RecordKind::Data as u8) {
+        if skipped.any(|content| content.kind == RecordKind::Data as u8 && content.session != STATE_SESSION) {
             self.fail(format!("shard {shard}: node {} lets a reader skip records from {from} to {next}", node + 1));
         }
     }

@@ -40,6 +40,7 @@ impl Simulator {
             self.heal(&members);
             self.resume_checkpoints();
             self.await_all_members();
+            self.check_stores();
             self.check_liveness(members);
             self.check_hung_disks();
         }
@@ -99,7 +100,7 @@ impl Simulator {
     /// Chooses a majority of nodes without corrupted disks.
     fn choose_members(&mut self) -> Vec<usize> {
         let env = &mut *self.env.borrow_mut();
-        if self.plan.changes_members || self.plan.rots {
+        if self.plan.changes_members || self.plan.rots || self.plan.stores.is_some() {
             return (0..self.plan.nodes).collect();
         }
         let majority = self.plan.nodes / 2 + 1;
@@ -162,7 +163,7 @@ impl Simulator {
             self.run_until(bound_ns, draining);
             since_ns = self.env.borrow().now_ns;
         }
-        let every = (1_u64 << self.plan.shards) - 1;
+        let every = (1_u64 << self.plan.plain_shards()) - 1;
         self.clients.mode = ClientMode::Probe { members, since_ns, served: 0 };
         self.env.borrow_mut().schedule(since_ns, SimEvent::Client { client: 0 });
         let until_ns = since_ns + LIVENESS_TIMEOUTS * self.plan.election_ns + self.plan.backlog_ns();

@@ -158,6 +158,8 @@ pub struct Plan {
     pub has_failover_drill: bool,
     /// Whether the run begins with a drill of the datagram link.
     pub has_link_drill: bool,
+    /// The key-value stores, if the run has any.
+    pub stores: Option<super::StoresPlan>,
 }
 
 /// The network without injected faults. Shares are in parts per million.
@@ -295,6 +297,7 @@ impl Plan {
             suspect_after_ns: None,
             has_failover_drill: false,
             has_link_drill: false,
+            stores: None,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
@@ -316,6 +319,7 @@ impl Plan {
         plan.draw_rot(bounds);
         plan.draw_failover(bounds);
         plan.draw_quiet_shard();
+        plan.draw_stores(bounds);
         plan.apply_bounds(bounds);
         plan
     }

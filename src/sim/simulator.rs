@@ -15,6 +15,7 @@ use super::net::{NetEvent, SimLink, node_id, node_index};
 use super::oracle::EntryContent;
 use super::plan::Plan;
 use super::producer::SimProducer;
+use super::stores::SimStores;
 use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
 use crate::io::pool::BufferPool;
@@ -147,6 +148,7 @@ pub(super) struct Simulator {
     pub(super) engine: SimEngine,
     pub(super) producer: SimProducer,
     pub(super) takeovers: SimTakeovers,
+    pub(super) stores: SimStores,
     pub(super) watermark_tables: Vec<Option<Arc<WatermarkTable>>>,
     pub(super) lanes: Vec<Option<Lane<SimPlatform>>>,
     pools: Vec<BufferPool>,
@@ -160,6 +162,7 @@ impl Simulator {
         let engine = SimEngine::new(&mut env, clients.count() + 1);
         let producer = SimProducer::new(&mut env);
         let takeovers = SimTakeovers::new(&mut env);
+        let stores = SimStores::new(&mut env);
         for (node, &at_ns) in plan.start_ns.iter().enumerate() {
             env.schedule(at_ns, SimEvent::Start { node });
         }
@@ -181,7 +184,7 @@ impl Simulator {
         let lanes = plan.start_ns.iter().map(|_| None).collect();
         let watermark_tables = vec![None; plan.nodes];
         let env = Rc::new(RefCell::new(env));
-        Simulator { env, clients, engine, producer, takeovers, watermark_tables, lanes, pools, plan }
+        Simulator { env, clients, engine, producer, takeovers, stores, watermark_tables, lanes, pools, plan }
     }
 
     /// Processes events up to `until_ns`, until `done` returns true, or until a violation. Returns whether `done` did.
@@ -228,6 +231,7 @@ impl Simulator {
             SimEvent::ToClient { client, event } if client == self.producer.client => {
                 self.producer.on_input(&mut self.env.borrow_mut(), event);
             }
+            event if self.stores.handles(&event) => self.stores.on_event(&self.env, event),
             event if self.takeovers.handles(&event) => {
                 self.takeovers.on_event(&mut self.env.borrow_mut(), &mut self.clients, event);
             }
@@ -319,6 +323,9 @@ impl Simulator {
         if let Some(table) = &self.watermark_tables[node] {
             self.engine.observe(env, node, Some(table));
         }
+        if let Err(what) = lane.log().check_invariants() {
+            env.oracle.fail(format!("the log of node {}: {what}", node + 1));
+        }
         let segments = env.nodes[node].disk.segment_count();
         if let Some(capacity) = self.plan.disk.segments_max.filter(|&capacity| segments > capacity) {
             env.oracle.fail(format!("node {} has {segments} segments, but a capacity of {capacity}", node + 1));
@@ -378,7 +385,12 @@ impl Simulator {
         let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), true);
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
-            Ok(opened) => self.start_lane(node, generation, opened),
+            Ok(mut opened) => {
+                if node == 0 && self.plan.stores.as_ref().is_some_and(|stores| stores.has_earlier_indexes) {
+                    opened.0.write_earlier_indexes();
+                }
+                self.start_lane(node, generation, opened);
+            }
             Err(error) => {
                 let mut env = self.env.borrow_mut();
                 env.nodes[node].unrecoverable = true;
@@ -448,6 +460,9 @@ impl Simulator {
             SimParker,
             SimObserver { env: env(), node },
         );
+        if let Some(reserved) = plan.reserved_shard() {
+            lane.reserve_shards(reserved.0..plan.shards);
+        }
         if let Some(silence_ns) = plan.suspect_after_ns {
             lane.suspect_leaders_after(Duration::from_nanos(silence_ns));
         }
@@ -457,7 +472,14 @@ impl Simulator {
             self.watermark_tables[node] = Some(table);
             self.engine.observe(&mut self.env.borrow_mut(), node, None);
         }
+        self.run_lane(node, lane);
+    }
+
+    /// Checks what a new lane has recovered, and schedules its first turn.
+    fn run_lane(&mut self, node: usize, lane: Lane<SimPlatform>) {
+        let plan = &self.plan;
         let env = &mut *self.env.borrow_mut();
+        env.check_states_after_start(node, &lane);
         for shard in (0..plan.shards).map(ShardId) {
             let status = lane.status(shard).expect("the shard lives in the lane");
             let before = lane.before(shard).expect("the shard lives in the lane").index;
@@ -475,6 +497,7 @@ impl Simulator {
 impl Drop for Simulator {
     fn drop(&mut self) {
         self.lanes.clear();
+        self.stores.stop();
         // Disks and networks hold buffers of the pools. Nothing else holds the environment now.
         self.env.borrow_mut().nodes.clear();
         POOLS.with_borrow_mut(|pools| pools.append(&mut self.pools));

@@ -17,7 +17,8 @@ from pathlib import Path
 
 # A function as rustfmt writes it. The group `body` has the lines between its braces.
 FUNCTION = re.compile(
-    r"^(?P<indent> *)(?:pub(?:\([^)]*\))? )?fn (?:[^{;]|; )*\{\n(?P<body>.*?)^(?P=indent)\}$", re.MULTILINE | re.DOTALL
+    r"^(?P<indent> *)(?:pub(?:\([^)]*\))? )?(?:async )?fn (?:[^{;]|; )*\{\n(?P<body>.*?)^(?P=indent)\}$",
+    re.MULTILINE | re.DOTALL,
 )
 
 SWITCH = """

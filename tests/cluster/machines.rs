@@ -3,6 +3,7 @@
 #[path = "../../examples/machines/counter.rs"]
 mod counter;
 mod readers;
+mod room;
 mod stored;
 
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Runs the simulator. See `plimsoll::sim`.
 
+#![recursion_limit = "256"]
+
 mod fuzz;
 mod series;
 mod watchdog;
@@ -46,6 +48,9 @@ struct Arguments {
     /// Runs only the seeds whose engines use the takeover
     #[arg(long)]
     takeovers: bool,
+    /// Runs only the seeds with key-value stores
+    #[arg(long)]
+    stores: bool,
     /// Continues after a violation
     #[arg(long)]
     keep_going: bool,
@@ -130,6 +135,11 @@ impl Totals {
         all.fetched += one.fetched;
         all.passes += one.passes;
         all.confirmed += one.confirmed;
+        all.states += one.states;
+        all.abandoned_states += one.abandoned_states;
+        all.finished_states += one.finished_states;
+        all.contested_parts += one.contested_parts;
+        all.shrinks += one.shrinks;
         self.hash = mix(self.hash ^ run.hash);
     }
 
@@ -169,6 +179,11 @@ impl Totals {
             ("writes with rewritten entries", counts.rewrites, seconds / 20),
             ("logs that began again at their leader's base", counts.restarts, seconds / 500),
             ("saved checkpoints", counts.checkpoints, seconds / 10),
+            ("stored states", counts.states, seconds / 50),
+            ("abandoned states", counts.abandoned_states, seconds / 500),
+            ("states that another copy finished", counts.finished_states, seconds / 1000),
+            ("parts of copies that stored at once", counts.contested_parts, seconds / 500),
+            ("deletions in full logs", counts.shrinks, seconds / 1000),
             ("fetched checkpoints", counts.fetched, seconds / 10_000),
         ];
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
@@ -183,7 +198,9 @@ impl Totals {
             self.counts;
         let RunCounts { disk_stops, rollbacks, datagrams, repaired, sessions, reads_back, flips, repairs, .. } =
             self.counts;
-        let RunCounts { passes, confirmed, .. } = self.counts;
+        let RunCounts {
+            passes, confirmed, states, abandoned_states, finished_states, contested_parts, shrinks, ..
+        } = self.counts;
         let RunCounts {
             replayed,
             dead,
@@ -213,7 +230,8 @@ impl Totals {
                 "dead": dead, "epochs": epochs, "deaths": deaths, "cuts": cuts, "ratio": ratio, "drops": drops, "restarts": restarts,
                 "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
-                "passes": passes, "confirmed": confirmed,
+                "passes": passes, "confirmed": confirmed, "states": states, "abandoned_states": abandoned_states,
+                "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
             });
             println!("{all}");
@@ -227,7 +245,9 @@ impl Totals {
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
                  {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads; \
                  logs dropped entries {drops} times and began again {restarts} times, \
-                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs; hash {hash}",
+                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs; \
+                 {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
+                 {contested_parts} contested parts, {shrinks} deletions in full logs; hash {hash}",
                 self.seeds,
                 self.violations,
                 took.as_secs_f64(),
@@ -305,6 +325,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
     let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
+    let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -318,7 +339,8 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !arguments.takeovers);
+    let too_little =
+        totals.insufficient_activity().filter(|_| totals.violations == 0 && !arguments.takeovers && !arguments.stores);
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
     }

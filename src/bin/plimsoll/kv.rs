@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
+use plimsoll::client::SubmitOutcome;
+use plimsoll::machine::{Change, KeyValueStore, KeyWrite, MachineError, Replicated};
 use plimsoll::types::{ShardId, printable};
 use serde_json::{Value, json};
 
@@ -68,7 +69,7 @@ pub(crate) enum Command {
     },
     /// Store the state in the shard now, and release the writes before it
     ///
-    /// The other commands do that by themselves, whenever enough writes have followed the last state.
+    /// Writes do that by themselves, whenever enough writes have followed the last state.
     Store {
         #[command(flatten)]
         store: StoreArgs,
@@ -112,16 +113,15 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     | Command::Watch { store, .. }
     | Command::Store { store }) = command;
     let (options, file) = (store.target.options()?, store.state.as_deref());
-    let mut store =
-        Replicated::open(options, ShardId(store.shard), KeyValueStore::default(), file).map_err(CommandError::new)?;
+    let shard = ShardId(store.shard);
+    let mut store = Replicated::open(options, shard, KeyValueStore::default(), file).map_err(CommandError::new)?;
     // Everything that can fail with exit code 2 comes before a write.
     store.read().map_err(CommandError::new)?;
     let is_write = matches!(command, Command::Put { .. } | Command::Delete { .. });
     if let Some(path) = file.filter(|path| !path.exists()) {
         store.save(path).map_err(CommandError::new)?;
     }
-    // A full log accepts a write only after a new state has made room.
-    let stored_before = if is_write { store.store_if_due() } else { Ok(false) };
+    let stored_before = if is_write { prepare_write(&mut store, shard)? } else { Ok(()) };
     let result = match command {
         Command::Get { key, .. } => Ok(get(store.machine(), key)),
         Command::Put { key, value, condition, .. } => write(&mut store, key, Some(value), condition),
@@ -130,11 +130,11 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         Command::Watch { key, count, json, .. } => watch(&mut store, key.as_deref(), *count, *json),
         Command::Store { .. } => store.store().map(|()| CommandResult::Passed).map_err(CommandError::new),
     };
-    // A command that only reads is not at fault, and stays quiet.
-    if result.is_ok()
-        && !matches!(command, Command::Store { .. })
-        && let Err(error) = stored_before.and_then(|_| store.store_if_due())
-        && is_write
+    // A command that only reads changes nothing in the cluster.
+    if is_write
+        && result.is_ok()
+        && store.foreign_record().is_none()
+        && let Err(error) = stored_before.and_then(|()| store.store_if_due())
     {
         print_error(&format!("warning: {error}"));
     }
@@ -142,6 +142,34 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         print_error(&format!("warning: the file keeps an earlier state: {error}"));
     }
     result
+}
+
+/// Stores the state if that is due, and warns of another program's records. The inner error does not prevent the write.
+fn prepare_write(
+    store: &mut Replicated<KeyValueStore>,
+    shard: ShardId,
+) -> Result<Result<(), MachineError>, CommandError> {
+    let stored = store.store_if_due().map(drop);
+    // Storing may have found that the file is of another history.
+    if stored.is_err() {
+        store.read().map_err(CommandError::new)?;
+    }
+    if let Some(foreign) = store.foreign_record() {
+        print_error(&format!(
+            "warning: this write goes among the records of another program in shard {shard}. No state is stored there, \
+             because that would release entry {foreign}, so log.reclaim = \"oldest\" may drop the keys. Give the store \
+             a shard of its own with --shard"
+        ));
+    }
+    Ok(stored)
+}
+
+/// Commits a write. Returns its result if it has a condition; otherwise the commit alone proves the write.
+fn commit(store: &mut Replicated<KeyValueStore>, write: KeyWrite<'_>) -> Result<Option<Change>, MachineError> {
+    match write.expected {
+        None => store.submit(&write.encode()).map(|_| None),
+        Some(_) => store.execute(&write.encode()),
+    }
 }
 
 fn get(store: &KeyValueStore, key: &str) -> CommandResult {
@@ -188,12 +216,13 @@ fn write(
     condition: &Condition,
 ) -> Result<CommandResult, CommandError> {
     let value = value.map(String::as_bytes);
-    let command = KeyWrite { key: key.as_bytes(), value, expected: condition.expected() }.encode();
-    // Without a condition, the commit alone proves the write.
-    let answer = match condition.expected() {
-        None => store.submit(&command).map(|_| None),
-        Some(_) => store.execute(&command),
-    };
+    let write = KeyWrite { key: key.as_bytes(), value, expected: condition.expected() };
+    let mut answer = commit(store, write);
+    // A new state frees the room of overwritten and deleted keys.
+    if matches!(answer, Err(MachineError::Rejected(SubmitOutcome::LogFull))) && matches!(store.store_if_due(), Ok(true))
+    {
+        answer = commit(store, write);
+    }
     let change = match answer {
         Ok(Some(change)) => change,
         Ok(None) => {

@@ -165,7 +165,8 @@ impl Overview {
         } else if holds_state {
             format!(
                 "A state machine needs the entries of shard {shard}: let it store its state again, with `plimsoll kv store \
-                 --shard {shard}` or `Replicated::store`"
+                 --shard {shard}` or `Replicated::store`. The log keeps room for that, so a state fills about a third of it \
+                 at most: delete keys if it is too long"
             )
         } else {
             format!(

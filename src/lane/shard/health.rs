@@ -17,7 +17,7 @@ use crate::io::Disk;
 use crate::lane::context::Context;
 use crate::lane::{LaneOptions, Observer, Platform};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
-use crate::log::{Log, NoRoom};
+use crate::log::{Log, NoRoom, RecordClass};
 use crate::raft::{Fitness, Input, Role};
 use crate::types::Time;
 use crate::wire::client::Outcome;
@@ -312,7 +312,9 @@ impl Shard {
         let TransferAttempts { made, next_at } = self.transfer_attempts;
         // A leader with a full log accepts nothing, so it loses nothing by transferring at once.
         let is_due = cx.now >= next_at || (why == Impairment::LogFull && made == 0);
-        let has_reserve = why == Impairment::LogFull && cx.is_catalog(self.id) && cx.log.room_in_reserve(0).is_ok();
+        let has_reserve = why == Impairment::LogFull
+            && cx.is_catalog(self.id)
+            && cx.log.room_for_class(RecordClass::Catalog, 0).is_ok();
         if !is_free || !is_due || has_reserve || cx.drain.is_requested() {
             return false;
         }

@@ -306,7 +306,6 @@ impl Shard {
             RestState::Following(slot) => {
                 peers[slot].followed.remove(self.position);
                 self.raft.wake_as_follower(cx.now, peers[slot].heard_at);
-                self.leader_contact.note_heartbeat(peers[slot].heard_at);
             }
         }
         cx.timers.end_rest(self.position, self.raft.next_wake());

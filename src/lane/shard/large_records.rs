@@ -58,7 +58,7 @@ pub(crate) fn submit_part<P: Platform>(
         return admission;
     }
     if submit.more_bytes == 0 {
-        return shards[at].submit(cx, client, submit);
+        return shards[at].submit(cx, client, submit, cx.class_of(submit));
     }
     start_assembly(shards, at, cx, client, submit);
     Admission::Done

@@ -12,6 +12,7 @@
 pub(super) mod addresses;
 pub(super) mod balance;
 pub(super) mod catch_up;
+pub(super) mod class;
 pub(super) mod engines;
 pub(super) mod founding;
 pub(super) mod health;
@@ -37,7 +38,6 @@ use self::heartbeats::{Rest, RestState};
 use self::large_records::LargeRecord;
 use self::reads::Reads;
 use self::report::CommitSamples;
-use self::reserved::LeaderContact;
 use self::streams::ShardStream;
 use self::watchers::Watchers;
 use super::clients::{ClientRef, has_share};
@@ -47,7 +47,7 @@ use super::requests::Admission;
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
-use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecoveredShard};
+use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard};
 use crate::raft::{AppendPlan, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
@@ -81,7 +81,6 @@ pub(super) struct Shard {
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
     pub(super) balance: LeaderBalance,
-    pub(super) leader_contact: LeaderContact,
     pub(super) commit_samples: CommitSamples,
     /// Number of leaders that this node has seen.
     elections: u32,
@@ -140,7 +139,6 @@ impl Shard {
             stream: ShardStream::default(),
             transfer_attempts: TransferAttempts::default(),
             balance: LeaderBalance::default(),
-            leader_contact: LeaderContact::default(),
             commit_samples: CommitSamples::default(),
             elections: 0,
         }
@@ -152,15 +150,15 @@ impl Shard {
         cx: &mut Context<P>,
         client: ClientRef,
         submit: &SubmitRequest<'_>,
+        class: RecordClass,
     ) -> Admission {
         if self.large_record.is_some() {
             return Admission::Deferred;
         }
-        let accepted = match self.submit_rejection(cx, client, submit.term) {
+        let rejection = self.submit_rejection(cx, client, submit.term);
+        let accepted = match rejection.or_else(|| self.class_rejection(cx, class, submit)) {
             Some(rejection) => Err(rejection),
-            // Checkpoints shorten the streams of an engine, whatever they hold.
-            None if submit.session == STATE_SESSION && cx.is_stream(self.id) => Err(Outcome::Invalid),
-            None => match cx.room_for_record(submit) {
+            None => match cx.room_for_record(class, submit.payload.len()) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx, submit.payload.len())),
                 Err(NoRoom::Busy) => {
@@ -287,6 +285,7 @@ impl Shard {
     /// This node's disk has written the log up to `last`. It counts for the quorum like a follower's acknowledgement.
     pub(super) fn on_durable<P: Platform>(&mut self, cx: &mut Context<P>, last: Durable<EntryId>) {
         self.durable = last.get().index;
+        debug_assert!(self.durable <= cx.log.last(self.id).index, "shard {}: a missing entry is durable", self.id);
         self.step(cx, Input::DurableLog(last), &[]);
     }
 
@@ -316,6 +315,7 @@ impl Shard {
             let session = self::founding::number_of_noop(cx.options.seed, self.id, id);
             cx.log.append(NewEntry { session, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
         }
+        debug_assert_eq!(self.raft.last(), cx.log.last(self.id), "shard {}: protocol and log end alike", self.id);
         self.send_messages(cx, &[]);
         if let Some(lost) = cx.effects.lost_entries.take() {
             cx.observer.follower_lost_entries(self.id, lost);
@@ -524,12 +524,13 @@ pub(super) fn position_of(shards: &[Shard], id: ShardId) -> Option<usize> {
 
 /// The entry of a submit, without its index and term.
 pub(super) fn entry_of(submit: &SubmitRequest<'_>) -> NewEntry {
+    let is_state_part = submit.session == STATE_SESSION;
     NewEntry {
         shard: submit.shard,
         id: EntryId::default(),
         kind: RecordKind::Data,
-        flags: if submit.session == STATE_SESSION { FLAG_MORE } else { 0 },
-        timestamp: submit.timestamp,
+        flags: if is_state_part { FLAG_MORE } else { 0 },
+        timestamp: if is_state_part { Timestamp(0) } else { submit.timestamp },
         epoch: submit.epoch,
         session: submit.session,
         serial: submit.serial,

@@ -2,7 +2,6 @@
 
 use alloc::vec::Vec;
 
-use super::reserved::{CatchUp, cut_append};
 use super::streams::LaneStreams;
 use super::{Shard, catch_up, engines, founding, heartbeats, position_of, repair};
 use crate::io::{PeerEvent, PeerTransport};
@@ -20,7 +19,6 @@ use crate::wire::repair::RepairMessage;
 pub(crate) struct Peers {
     /// Rejected appends of this turn. Only after its poll can the link tell whether their entries are still in transit.
     rejections: Vec<(NodeId, ShardId, Message)>,
-    catch_up: CatchUp,
 }
 
 impl Peers {
@@ -68,10 +66,6 @@ impl Peers {
         let Some(at) = position_of(shards, id) else {
             return cx.observer.malformed_frame(from, &format_args!("shard {id} does not live in this lane"));
         };
-        let limit = if cx.reserved.is_empty() { None } else { self.catch_up.limit_append(shards, at, cx, &message) };
-        if limit == Some(0) {
-            return;
-        }
         // A node that has lost its log and joins with another directory keeps none of the promises of the former one.
         let members = shards[at].raft.members();
         let is_known = members.stores.of(from) == cx.connected_peers.last_tag(from);
@@ -81,7 +75,6 @@ impl Peers {
             return;
         }
         let Some(message) = shards[at].check_append(cx, from, message, records) else { return };
-        let (message, records) = limit.map_or((message, records), |limit| cut_append(message, records, limit));
         match message {
             Message::AppendRejected { .. } => return self.rejections.push((from, id, message)),
             Message::PreVote { .. }

@@ -97,6 +97,7 @@ impl Shard {
         }
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
         report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
+        report.note(Symptom::AcceptsShrinks, true);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
         report.gateway = cx.relay.report(self.id);
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());

@@ -17,7 +17,6 @@ mod peers;
 mod proofs;
 mod releases;
 mod repair;
-mod reserved;
 mod space;
 mod streams;
 mod trio;

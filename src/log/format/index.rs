@@ -132,6 +132,8 @@ pub(in crate::log) struct IndexQueue {
     pub(in crate::log) newest_state: u64,
     /// Segment whose index is being written.
     in_flight: Option<u32>,
+    /// Whether indexes are written as release 6ba5879 writes them. Only the simulator and tests set it.
+    pub(in crate::log) writes_earlier: bool,
 }
 
 impl IndexQueue {
@@ -209,7 +211,8 @@ impl<D: Disk> Log<D> {
         let end = u64::from(span.last.offset) + span.last.span_bytes() as u64;
         let Some(mut chunk) = self.pool.acquire().filter(|_| end <= offset) else { return };
         let room = (self.disk.segment_bytes() - offset) as usize;
-        let Some(len_bytes) = encode(&span, &self.shards, chunk.spare_mut(0..room)) else { return };
+        let is_earlier = self.indexes.writes_earlier && self.head.version < REWRITTEN_LOG;
+        let Some(len_bytes) = encode(&span, &self.shards, is_earlier, chunk.spare_mut(0..room)) else { return };
         let len_bytes = len_bytes.next_multiple_of(BLOCK_BYTES_MAX);
         let bytes = chunk.freeze(len_bytes);
         let segment_id = SegmentId(u64::from(segment));
@@ -221,7 +224,7 @@ impl<D: Disk> Log<D> {
 }
 
 /// Encodes the index of a segment and returns its length, or `None` if it is too long.
-fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize> {
+fn encode(span: &SegmentSpan, shards: &Shards, is_earlier: bool, into: &mut [u8]) -> Option<usize> {
     let segment = span.first.segment;
     let mut at = size_of::<IndexHeader>();
     let mut put = |bytes: &[u8]| {
@@ -253,14 +256,15 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
             has_base: u16::from(has_base) + u16::from(base_has_members),
             base_term: log.before.term.0,
             base_index: log.before.index.0,
-            released: log.released.min(kept).0,
+            released: log.retention.released.min(kept).0,
             last_data: log.last_data_through(kept).0,
             base_bytes: base_payload.len() as u32,
             committed: log.committed.min(kept).0.saturating_sub(log.before.index.0).try_into().unwrap_or(u32::MAX),
         }))?;
         for extent in extents {
-            let has_state = log.holds_state() && extent.first <= log.last_state.0;
-            put(bytemuck::bytes_of(&ExtentRow::new(extent, has_state)))?;
+            let has_state = log.holds_state() && extent.first <= log.retention.last_state.0;
+            let row = ExtentRow::new(extent, has_state);
+            put(bytemuck::bytes_of(&if is_earlier { ExtentRow { bytes_and_flags: 0, ..row } } else { row }))?;
         }
         put(bytemuck::cast_slice(&members))?;
         put(base_payload)?;
@@ -280,6 +284,15 @@ fn encode(span: &SegmentSpan, shards: &Shards, into: &mut [u8]) -> Option<usize>
     header.crc = crc32c(&into[4..at]);
     into[..4].copy_from_slice(&header.crc.to_le_bytes());
     Some(at)
+}
+
+/// Whether recovery uses the indexes of release 6ba5879. They do not say which entries are parts of a stored state,
+/// although a later leader may have sent such parts.
+#[derive(Debug, Default)]
+pub(in crate::log) struct IndexTrust {
+    pub(in crate::log) accepts_earlier: bool,
+    /// Whether recovery has read a segment instead of such an index.
+    pub(in crate::log) has_passed_over: bool,
 }
 
 /// Index that was read from the disk, with a valid checksum.
@@ -336,6 +349,11 @@ impl SegmentIndex {
         at == self.bytes.len()
     }
 
+    /// Returns whether release 6ba5879 has written the index. It notes neither the length of entries nor any flag.
+    fn is_earlier(&self) -> bool {
+        self.rows().flat_map(|(_, extents, ..)| extents).any(|extent| extent.bytes_and_flags == 0)
+    }
+
     /// Returns whether all shards of the segment are in this list.
     fn has_shards_of(&self, shards: &Shards) -> bool {
         self.rows().all(|(row, ..)| shards.find(ShardId(row.shard)).is_some())
@@ -350,7 +368,7 @@ impl SegmentIndex {
         for (row, extents, members, base_payload) in self.rows() {
             let position = shards.position_of(ShardId(row.shard));
             let log = &mut shards.logs[position];
-            log.released = log.released.max(Index(row.released));
+            log.retention.released = log.retention.released.max(Index(row.released));
             log.committed = log.committed.max(Index(row.base_index + u64::from(row.committed)));
             if row.has_vote > 0 {
                 let candidate = (row.candidate != 0).then_some(NodeId(row.candidate));
@@ -383,7 +401,7 @@ impl SegmentIndex {
                 log.push_extent(extent);
                 log.non_records.push(first.index.max(Index(row.last_data).next()), log.last.index);
                 if has_state {
-                    log.last_state = log.last.index;
+                    log.retention.last_state = log.last.index;
                 }
             }
             let log = &mut shards.logs[position];
@@ -393,7 +411,7 @@ impl SegmentIndex {
                     _ => log.members.push(Index(named.index), bytemuck::bytes_of(&named.members)),
                 }
             }
-            log.last_data = log.last_data.max(Index(row.last_data));
+            log.retention.last_data = log.retention.last_data.max(Index(row.last_data));
         }
         Ok(())
     }
@@ -462,6 +480,7 @@ impl<D: SegmentSource> Scanner<'_, D> {
         &mut self,
         shards: &mut Shards,
         queue: &mut IndexQueue,
+        trust: &mut IndexTrust,
     ) -> Result<bool, OpenError> {
         let segment = match &self.previous {
             Some(previous) => u64::from(previous.segment) + 1,
@@ -477,6 +496,11 @@ impl<D: SegmentSource> Scanner<'_, D> {
             self.without_index = Some(segment);
             return Ok(false);
         };
+        if !trust.accepts_earlier && index.is_earlier() {
+            trust.has_passed_over = true;
+            self.without_index = Some(segment);
+            return Ok(false);
+        }
         let header = index.header;
         let continues = match &self.previous {
             Some(previous) => (header.first, header.previous_crc) == (previous.sequence + 1, previous.header_crc),

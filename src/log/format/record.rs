@@ -99,6 +99,9 @@ pub const FLAG_CONTINUES: u8 = 2;
 /// needs, from this part on.
 pub(crate) const STATE_SESSION: u64 = u64::from_le_bytes(*b"\0PLSTATE");
 
+/// Length of the part that begins a stored state. All other parts are longer.
+pub(crate) const STATE_MARKER_BYTES: usize = 32;
+
 /// Flag: the payload of this base begins with members.
 const FLAG_MEMBERS: u8 = 4;
 

@@ -45,10 +45,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
-use crate::io::pool::Chunk;
+use crate::io::pool::{BufferPool, Chunk};
 use crate::limits::INDEX_MAX;
 use crate::log::format::batch::{BatchHeader, REWRITTEN_LOG};
-use crate::log::format::index::IndexQueue;
+use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::format::members::BaseContent;
 use crate::log::open::gap::Gap;
 use crate::log::open::scan::{BatchStatus, Evidence, ScanPosition, ScanStep, Scanner, describe, describe_position};
@@ -57,7 +57,7 @@ use crate::log::repair::mend;
 use crate::log::shards::Shards;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{LogIdentity, OpenError, RecoveredShard};
+use crate::log::{LogIdentity, LogOptions, OpenError, RecoveredShard};
 use crate::types::{ClusterId, Durable, EntryId, FlushProof, Index, Term, WriteSequence};
 
 /// Way in which a log ends.
@@ -108,19 +108,39 @@ pub(in crate::log) struct RecoveredLog {
     pub(in crate::log) damaged: Vec<LogPosition>,
 }
 
+/// Recovers a log. Reads the segments whose indexes do not say where stored states are, and so gives them new indexes.
+/// If such a segment is damaged, its index must do.
+pub(in crate::log) fn recover_all<D: Disk>(
+    disk: &mut D,
+    pool: &BufferPool,
+    options: &LogOptions,
+    has_peers: bool,
+) -> Result<RecoveredLog, OpenError> {
+    let memory = || pool.acquire().expect("chunks are free");
+    let mut shards = Shards::new(&options.shards);
+    let mut trust = IndexTrust::default();
+    let recovered = recover(disk, memory(), options.identity(), shards, has_peers, &mut trust);
+    if recovered.is_ok() || !trust.has_passed_over {
+        return recovered;
+    }
+    shards = Shards::new(&options.shards);
+    trust.accepts_earlier = true;
+    recover(disk, memory(), options.identity(), shards, has_peers, &mut trust)
+}
+
 /// Reads the whole log, replays it, and decides how it ends.
-pub(in crate::log) fn recover<D: Disk>(
+fn recover<D: Disk>(
     disk: &mut D,
     memory: Chunk,
     identity: LogIdentity,
-    shards: Shards,
+    mut shards: Shards,
     has_peers: bool,
+    trust: &mut IndexTrust,
 ) -> Result<RecoveredLog, OpenError> {
     if let Some(gap) = Gap::find(disk, u32::MAX).map_err(OpenError::Disk)? {
         return Err(OpenError::Missing(gap));
     }
     let mut scanner = Scanner::new(disk, memory, identity).map_err(OpenError::Disk)?;
-    let mut shards = shards;
     shards.begins_late = scanner.next.segment > 0;
     let mut indexes = IndexQueue::default();
     let mut mended = MendedBatches::default();
@@ -133,7 +153,7 @@ pub(in crate::log) fn recover<D: Disk>(
                 indexes.note_restarted(last.sequence);
             }
         }
-        if scanner.skip_indexed(&mut shards, &mut indexes)? {
+        if scanner.skip_indexed(&mut shards, &mut indexes, trust)? {
             continue;
         }
         match scanner.step().map_err(OpenError::Disk)? {
@@ -340,7 +360,7 @@ fn replay_records<'a>(
                 copies_left -= 1;
                 log.copies.get_or_insert_default().add(&record, payload, place, span_bytes as u32);
                 if record.kind() == Some(RecordKind::Release) {
-                    log.released = log.released.max(Index(record.serial));
+                    log.retention.released = log.retention.released.max(Index(record.serial));
                 }
             }
             _ => {
@@ -350,7 +370,9 @@ fn replay_records<'a>(
                 log.append_on_disk(id, &batch, place, span_bytes as u32);
                 log.note_entry(&record);
                 match record.kind() {
-                    Some(RecordKind::Release) => log.released = log.released.max(Index(record.serial)),
+                    Some(RecordKind::Release) => {
+                        log.retention.released = log.retention.released.max(Index(record.serial))
+                    }
                     Some(RecordKind::Members) => log.members.push(id.index, payload),
                     _ => {}
                 }
@@ -367,7 +389,7 @@ pub(in crate::log) fn recovered_shards(shards: &Shards, proof: &FlushProof) -> V
         shard: log.shard,
         vote: Durable::covered_by(proof, log.vote),
         before: log.before,
-        committed: log.committed.max(log.released).clamp(log.before.index, log.last.index),
+        committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
         last: Durable::covered_by(proof, log.last),
         terms: log.terms(),
         members: log.members.last(),

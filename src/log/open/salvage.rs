@@ -102,7 +102,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             shard: log.shard,
             before: log.before.index,
             base: encode_base(ClusterId(self.identity.cluster), log),
-            committed: log.committed.max(log.released).clamp(log.before.index, log.last.index),
+            committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
             last: log.last.index,
         })
     }

@@ -180,9 +180,9 @@ impl<D: Disk> Log<D> {
     #[cfg(feature = "node")]
     pub(crate) fn read_last_record(&mut self, shard: ShardId) -> Option<Vec<u8>> {
         let log = &self.shards.logs[self.shards.position_of(shard)];
-        let first = log.released.max(log.before.index).next();
-        let extents = if first <= log.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
-        for extent in extents.iter().rev().skip_while(|extent| extent.first > log.last_data.0) {
+        let first = log.retention.released.max(log.before.index).next();
+        let extents = if first <= log.retention.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
+        for extent in extents.iter().rev().skip_while(|extent| extent.first > log.retention.last_data.0) {
             let identity = &self.head.identity;
             let entries =
                 crate::log::shards::disk_extent::read_entries(&mut self.disk, identity, (shard, first), extent).ok()?;

@@ -325,7 +325,7 @@ impl<D: Disk> Log<D> {
 
     /// Overwrites a segment with irreparable damage early, if only entries that nobody wants are lost by that.
     fn overwrite_if_released(&mut self, segment: u32) {
-        if self.head.reclaim == Reclaim::Saved && !self.shards.logs.iter().any(|log| log.needs_release) {
+        if self.head.reclaim == Reclaim::Saved && !self.shards.logs.iter().any(|log| log.retention.needs_release()) {
             self.overwrite_damaged(SegmentId(segment.into()));
         }
     }

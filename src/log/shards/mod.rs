@@ -19,8 +19,8 @@ use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::non_records::NonRecords;
 use crate::log::shards::rewritten::ReplayedCopies;
+use crate::log::space::retention::ShardRetention;
 use crate::log::write::needed::ShardNeed;
-use crate::log::write::reclaim::Reclaim;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
 
 /// Minimum capacity that a shard keeps for memory extents.
@@ -40,21 +40,8 @@ pub(in crate::log) struct ShardLog {
     pub(in crate::log) committed: Index,
     /// The committed index in the newest vote or base of the log.
     pub(in crate::log) noted_commit: Index,
-    /// The last index that the cluster has released.
-    pub(in crate::log) released: Index,
-    /// The last entry with data, or a later one. Empty entries of leaders and releases need no release.
-    pub(in crate::log) last_data: Index,
-    /// A committed entry with data that the log may not have received yet.
-    pub(in crate::log) expected_data: Index,
-    /// The last part of a state machine's stored state, or a later entry.
-    pub(in crate::log) last_state: Index,
+    pub(in crate::log) retention: ShardRetention,
     pub(in crate::log) non_records: NonRecords,
-    /// The last index that a checkpoint of this node covers.
-    pub(in crate::log) saved: Index,
-    /// The last index that this node may drop.
-    pub(in crate::log) droppable: Index,
-    /// Whether only a release lets this node drop entries.
-    pub(in crate::log) needs_release: bool,
     /// Segments with the newest copy of the vote and of the base.
     pub(in crate::log) vote_segment: u32,
     pub(in crate::log) base_segment: u32,
@@ -88,14 +75,8 @@ impl ShardLog {
             vote: Vote::default(),
             committed: Index::ZERO,
             noted_commit: Index::ZERO,
-            released: Index::ZERO,
-            last_data: Index::ZERO,
-            expected_data: Index::ZERO,
-            last_state: Index::ZERO,
+            retention: ShardRetention::default(),
             non_records: NonRecords::default(),
-            saved: Index::ZERO,
-            droppable: Index::ZERO,
-            needs_release: false,
             vote_segment: 0,
             base_segment: 0,
             members: MembersHistory::default(),
@@ -170,10 +151,9 @@ impl ShardLog {
             return None;
         }
         assert!(last >= self.before.index, "shard {}: truncating after {last}, before {}", self.shard, self.before);
-        self.last_data = self.last_data.min(last);
         assert!(last >= self.rewritten_through(), "shard {}: truncating committed entries after {last}", self.shard);
         self.need.invalidate();
-        self.last_state = self.last_state.min(last);
+        self.retention.truncate_after(last);
         self.non_records.truncate_after(last);
         self.members.truncate_after(last);
         let dropped = self.segment_of(last.next());
@@ -276,31 +256,27 @@ impl ShardLog {
         rewritten.iter().filter(move |extent| extent.place.segment == segment).chain(&ordered[begin..end])
     }
 
-    /// Marks committed entries as no longer needed, as far as `reclaim` allows.
-    pub(in crate::log) fn set_committed(&mut self, commit: Index, reclaim: Reclaim) {
-        let reclaim = if self.holds_state() { Reclaim::Saved } else { reclaim };
-        let reclaim = if self.needs_release { Reclaim::Saved } else { reclaim };
-        self.committed = self.committed.max(commit);
-        let is_all_released = self.last_data.max(self.expected_data) <= self.droppable.max(self.before.index);
-        let droppable = if reclaim == Reclaim::Oldest || is_all_released { commit } else { self.released.min(commit) };
-        self.droppable = self.droppable.max(droppable);
-    }
-
     /// Returns whether the log holds a part of a state machine's stored state that is not released. Only a release
     /// then lets the log drop further entries.
     pub(in crate::log) fn holds_state(&self) -> bool {
-        self.last_state > self.released.max(self.before.index)
+        self.retention.holds_state(self.before.index)
     }
 
     /// Notes an appended entry.
     pub(in crate::log) fn note_entry(&mut self, header: &RecordHeader) {
         let index = Index(header.index);
         if !header.is_data() {
+            if header.kind() == Some(record::RecordKind::Release) {
+                self.retention.begun_state_bytes = 0;
+            }
             return self.non_records.push(index, index);
         }
-        self.last_data = index;
+        self.retention.last_data = index;
         if header.is_state_part() {
-            self.last_state = index;
+            let is_marker = header.len_bytes as usize <= record::STATE_MARKER_BYTES;
+            let begun_bytes = self.retention.begun_state_bytes + u64::from(header.len_bytes);
+            self.retention.begun_state_bytes = if is_marker { 0 } else { begun_bytes };
+            self.retention.last_state = index;
             self.non_records.push(index, index);
         }
     }
@@ -308,8 +284,8 @@ impl ShardLog {
     /// Returns the last entry with data up to `through`, or a later one up to there.
     pub(in crate::log) fn last_data_through(&self, through: Index) -> Index {
         // The parts of a state are data, although they are no records.
-        let last = self.non_records.last_record(through).max(self.last_state.min(through));
-        last.min(self.last_data)
+        let last = self.non_records.last_record(through).max(self.retention.last_state.min(through));
+        last.min(self.retention.last_data)
     }
 
     /// Drops all entries. The log then begins after `before`.
@@ -319,8 +295,8 @@ impl ShardLog {
         self.memory_extents.clear();
         (self.before, self.last) = (before, before);
         self.members.truncate_after(before.index);
-        self.last_data = self.last_data.min(before.index);
-        self.last_state = Index::ZERO;
+        self.retention.truncate_after(before.index);
+        self.retention.last_state = Index::ZERO;
         let mut dropped = NonRecords::default();
         dropped.adopt(self.base_state());
         dropped.truncate_after(before.index);
@@ -337,7 +313,7 @@ impl ShardLog {
 
     /// Returns the oldest segment with an entry that may not be dropped, if there is one.
     pub(in crate::log) fn oldest_needed_segment(&self) -> Option<u32> {
-        let droppable = self.droppable.max(self.before.index);
+        let droppable = self.retention.droppable().max(self.before.index);
         let rewritten = self.split_extents().0.iter().filter(|extent| extent.last().index > droppable);
         let first_ordered = droppable.max(self.rewritten_through()).next();
         let ordered = if first_ordered <= self.last.index { self.segment_of(first_ordered) } else { None };

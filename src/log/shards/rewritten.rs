@@ -179,8 +179,8 @@ impl ShardLog {
             self.last = end;
         }
         self.committed = self.committed.max(end.index);
-        self.last_data = self.last_data.max(copies.last_data);
-        self.last_state = self.last_state.max(copies.last_state);
+        self.retention.last_data = self.retention.last_data.max(copies.last_data);
+        self.retention.last_state = self.retention.last_state.max(copies.last_state);
         self.non_records.merge(copies.non_records);
         for named in copies.members.into_iter().filter(|named| named.index > base.index.0) {
             self.members.insert(named);

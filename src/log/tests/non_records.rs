@@ -1,6 +1,6 @@
 //! A log knows which dropped entries were no records, and keeps a stored state, also after restarts.
 
-use super::super::NoRoom;
+use super::super::{NoRoom, RecordClass};
 use super::*;
 use crate::log::record::{FLAG_MORE, STATE_SESSION};
 
@@ -130,9 +130,26 @@ fn oldest_entries_are_kept_from_a_stored_state_on_until_it_is_released() {
 fn full_log_accepts_a_state_only_if_all_its_parts_fit() {
     let options = LogOptions { segments_max: 8, ..options() };
     let (mut log, _) = Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(4), options).unwrap();
-    assert_eq!(log.room_for_state(100, 8 * SEGMENT_BYTES), Err(NoRoom::Full));
+    assert_eq!(
+        log.room_for_class(RecordClass::StatePart { remaining_bytes: 8 * SEGMENT_BYTES }, 100),
+        Err(NoRoom::Full)
+    );
     write_until(&mut log, |log| log.room_for(2000) == Err(NoRoom::Full));
     assert_eq!(log.room_for(2000), Err(NoRoom::Full));
-    assert_eq!(log.room_for_state(2000, 10_000), Ok(()));
-    assert_eq!(log.room_for_state(2000, SEGMENT_BYTES), Err(NoRoom::Full));
+    assert_eq!(log.room_for_class(RecordClass::StatePart { remaining_bytes: 10_000 }, 2000), Ok(()));
+    assert_eq!(log.room_for_class(RecordClass::StatePart { remaining_bytes: SEGMENT_BYTES }, 2000), Err(NoRoom::Full));
+}
+
+/// Regression: a state that a node of release 6ba5879 had received was dropped after that node's upgrade.
+#[test]
+#[cfg(feature = "node")]
+fn state_is_found_under_the_indexes_of_an_earlier_release() {
+    let mut log = start(Image::default());
+    log.write_earlier_indexes();
+    append_state_part(&mut log);
+    write_until(&mut log, |log| log.head.next.segment == 3);
+    let mut log = restart(&log);
+    assert!(log.holds_state(QUIET));
+    write_until(&mut log, |_| false);
+    assert_eq!(log.first(QUIET), Index(1));
 }

@@ -123,7 +123,7 @@ impl<D: Disk> Log<D> {
         record::encode_header(header, self.batch_bytes_mut(place, span_bytes));
         let shard = self.shards.position_of(entry.shard);
         self.shards.append(shard, entry.id, place, span_bytes as u32);
-        self.shards.logs[shard].note_entry(&header);
+        self.note_appended(shard, &header);
         match entry.kind {
             RecordKind::Release => self.append_release(shard, Index(entry.serial)),
             RecordKind::Members => self.append_members(shard, entry.id.index, place),
@@ -171,7 +171,7 @@ impl<D: Disk> Log<D> {
             assert!(at + span_bytes <= records.len(), "the records are whole");
             let place = begin.plus(at);
             self.shards.append(position, header.id(), place, span_bytes as u32);
-            self.shards.logs[position].note_entry(&header);
+            self.note_appended(position, &header);
             match header.kind() {
                 Some(RecordKind::Release) => self.append_release(position, Index(header.serial)),
                 Some(RecordKind::Members) => self.append_members(position, Index(header.index), place),
@@ -206,6 +206,7 @@ impl<D: Disk> Log<D> {
         }
         self.shards.logs[position].restart_after(before);
         self.shards.logs[position].members.set_beginning(before.index, content.members);
+        self.update_state_room(position);
         self.append_base(position, content.state, Priority::High);
         if self.open_batch.is_some() {
             self.batch_shard(position).last = Some(before);
@@ -217,7 +218,7 @@ impl<D: Disk> Log<D> {
         // Older builds do not know releases, and must not mistake them for an incomplete write.
         self.head.require_version(batch::CIRCULAR_LOG);
         let log = &mut self.shards.logs[position];
-        log.released = log.released.max(through);
+        log.retention.released = log.retention.released.max(through);
     }
 
     /// Notes the members that an appended entry names.
@@ -292,12 +293,14 @@ impl<D: Disk> Log<D> {
     pub fn truncate_after(&mut self, shard: ShardId, last: Index) {
         let position = self.shards.position_of(shard);
         let log = &mut self.shards.logs[position];
+        assert!(last >= log.retention.droppable(), "shard {shard}: truncating droppable entries after {last}");
         if let Some(segment) = log.truncate_after(last) {
             self.indexes.note_replaced(segment, self.head.sequence);
             log.truncated_after = Some(log.last);
             self.needed.is_stale = true;
         }
         let last = log.last;
+        self.update_state_room(position);
         self.in_flight.truncate(position, last);
         if let Some(open) = &mut self.open_batch {
             truncate_shards(&mut open.shards, position, last);

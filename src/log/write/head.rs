@@ -7,6 +7,8 @@ use crate::log::format::index::index_offset;
 use crate::log::open::recovery::RecoveredLog;
 use crate::log::record::{self, RecordKind};
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::space::needed::LogLengths;
+use crate::log::space::room::FreeRoom;
 use crate::log::write::reclaim::copies_bytes;
 use crate::log::{LogIdentity, LogOptions, NoRoom, Reclaim};
 
@@ -315,25 +317,32 @@ impl WriteHead {
         u64::from(self.needed).saturating_add(self.segments_allowed())
     }
 
-    /// Returns whether this many more bytes would use the part of the log that leaders leave to followers. That
-    /// includes the room for votes. Without space for another segment, the existing ones are the whole log.
-    pub(in crate::log) fn is_full_for_leaders(&self, laid_bytes: u64) -> bool {
-        self.leaves_followers_less(laid_bytes, 4)
+    /// Returns the room before the segment `end`, in a log of `log_bytes`, after an open batch of `open_bytes`.
+    fn free_room(&self, end: u64, log_bytes: u64, open_bytes: u64) -> FreeRoom {
+        let left_bytes = self.left_bytes(end).saturating_sub(open_bytes);
+        FreeRoom { left_bytes, followers_bytes: self.followers_bytes(log_bytes) }
     }
 
-    /// Returns whether this many more bytes would leave less than some quarters of the followers' part.
-    pub(in crate::log) fn leaves_followers_less(&self, laid_bytes: u64, quarters: u64) -> bool {
-        let is_full = |end, log_bytes: u64| {
-            self.left_bytes(end).saturating_sub(laid_bytes) < self.followers_bytes(log_bytes) / 4 * quarters
-        };
-        is_full(self.end_max(), self.total_bytes())
-            || self.is_out_of_segments() && is_full(self.end, self.segments().saturating_mul(self.segment_bytes))
+    /// Returns the room that the options and the filesystem allow. The followers' part includes the room for votes.
+    pub(in crate::log) fn allowed_room(&self, open_bytes: u64) -> FreeRoom {
+        self.free_room(self.end_max(), self.total_bytes(), open_bytes)
     }
 
-    /// Returns whether this many more bytes would use the second half of the part that leaders leave to followers.
-    pub(in crate::log) fn is_nearly_full(&self, laid_bytes: u64) -> bool {
-        let left_bytes = self.left_bytes(self.end_max()).saturating_sub(laid_bytes);
-        left_bytes < self.followers_bytes(self.total_bytes()) / 2
+    /// Returns the room in the existing segments, if they are the whole log because there is no space for another.
+    pub(in crate::log) fn existing_room(&self, open_bytes: u64) -> Option<FreeRoom> {
+        let log_bytes = self.segments().saturating_mul(self.segment_bytes);
+        self.is_out_of_segments().then(|| self.free_room(self.end, log_bytes, open_bytes))
+    }
+
+    pub(in crate::log) fn lengths(&self) -> LogLengths {
+        LogLengths {
+            segment_bytes: self.segment_bytes,
+            total_bytes: self.total_bytes(),
+            limit_bytes: self.limit_bytes(),
+            used_bytes: self.used_bytes(),
+            written_bytes: self.written_bytes,
+            needs_old_segment: self.needed < self.next.segment,
+        }
     }
 
     /// Returns the part of a log of this length that leaders leave to followers. A follower may have to keep a whole

@@ -1,20 +1,11 @@
-//! Counts the bytes of the entries that a log needs, and decides whether rewriting them is due and worth its cost.
-//!
-//! The *used* part of a log reaches from its oldest needed segment to its head. Everything in it that is no needed
-//! entry is *garbage*: released and superseded entries, votes and padding.
+//! Passes the facts about each shard to [`crate::log::space`], and counts the bytes that the shards need.
 
 use crate::io::Disk;
-use crate::limits::BATCH_BYTES_MAX;
 use crate::log::Log;
+use crate::log::record::RecordHeader;
 use crate::log::shards::ShardLog;
-use crate::log::write::head::WriteHead;
-use crate::types::Index;
-
-/// A log rewrites entries only while this part of its limit is garbage. That bounds their share of its writes.
-pub(in crate::log) const GARBAGE_DIVISOR: u64 = 16;
-
-/// Number of counts while a segment is written.
-const COUNTS_PER_SEGMENT: u64 = 8;
+use crate::log::space::retention::{RetentionEvent, ShardRetention};
+use crate::types::{Index, ShardId};
 
 /// The bytes that one shard needs.
 #[derive(Debug, Default)]
@@ -22,6 +13,8 @@ pub(in crate::log) struct ShardNeed {
     /// Length of the entries after `after`. Appends add to it.
     pub(in crate::log) bytes: u64,
     after: Option<Index>,
+    /// Room that the log keeps for the next state of the shard's machine.
+    pub(in crate::log) state_room_bytes: u64,
 }
 
 impl ShardNeed {
@@ -34,118 +27,163 @@ impl ShardNeed {
 impl ShardLog {
     /// Returns the length of the entries that may not be dropped. Visits their extents only if they have changed.
     fn count_needed(&mut self) -> u64 {
-        let after = self.droppable;
+        let after = self.retention.droppable();
         if self.need.after != Some(after) {
             let in_memory = self.memory_extents.iter().rev().take_while(|extent| extent.end() > after.next().0);
             let on_disk = self.disk_extents.iter().rev().take_while(|extent| extent.last().index > after);
             let lengths = on_disk.map(|extent| extent.starting_at(after.next().0).entry_bytes);
             let bytes = lengths.chain(in_memory.map(|extent| extent.len_bytes)).map(u64::from).sum();
-            self.need = ShardNeed { bytes, after: Some(after) };
+            self.need.bytes = bytes;
+            self.need.after = Some(after);
         }
         self.need.bytes
     }
 }
 
-/// The result of the last count.
-#[derive(Debug)]
-pub(in crate::log) struct NeededBytes {
-    bytes: u64,
-    /// Position of the shard that operators should release: the shard with the oldest needed entry, unless that needs
-    /// little. Then it is the shard that needs most.
-    pub(in crate::log) blamed: usize,
-    /// Whether the count may have changed by something other than an append.
-    pub(in crate::log) is_stale: bool,
-    /// Written bytes at the count, and the written bytes at which the next count is due.
-    counted_at: u64,
-    due_at: u64,
-    /// Bytes written since the count that add no needed entry to it.
-    known_bytes: u64,
-    /// Garbage that has arisen since the budget was last renewed.
-    new_garbage_bytes: u64,
-    /// Bytes that may be rewritten. It ends a rewrite that gains nothing, such as a rewrite of long entries which leave
-    /// the end of every segment unused.
-    budget_bytes: u64,
-}
+impl<D: Disk> Log<D> {
+    /// Reports that the shard's entries up to `commit` are committed. Those that [`Log::reclaim`] allows may then be
+    /// dropped. They can be read until their segment is overwritten.
+    pub fn set_committed(&mut self, shard: ShardId, commit: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &mut self.shards.logs[position];
+        assert!(commit <= log.last.index, "shard {shard}: commit {commit} is after the last entry {}", log.last);
+        log.committed = log.committed.max(commit);
+        self.update_retention(position, RetentionEvent::Applied(commit));
+    }
 
-impl NeededBytes {
-    pub(in crate::log) fn new(head: &WriteHead) -> NeededBytes {
-        NeededBytes {
-            bytes: head.used_bytes(),
-            blamed: 0,
-            is_stale: true,
-            counted_at: 0,
-            due_at: 0,
-            known_bytes: 0,
-            new_garbage_bytes: 0,
-            budget_bytes: 0,
+    /// Reports that the cluster has released the shard's entries up to `through`, which must be committed.
+    pub fn set_released(&mut self, shard: ShardId, through: Index) {
+        let position = self.shards.position_of(shard);
+        let log = &self.shards.logs[position];
+        assert!(through <= log.last.index, "shard {shard}: releasing {through} after the last entry {}", log.last);
+        if through > log.retention.droppable() {
+            self.needed.count_soon();
+        }
+        // Every heartbeat repeats the released index.
+        if through > log.retention.droppable().min(log.retention.released) {
+            self.update_retention(position, RetentionEvent::Released(through));
         }
     }
 
-    pub(in crate::log) fn count_soon(&mut self) {
-        self.due_at = 0;
+    /// Reports that a checkpoint on this node's disk covers the shard's entries up to `through`, which must be
+    /// committed. If that is less than before, because a checkpoint was deleted, the log keeps what it still holds.
+    pub fn set_saved(&mut self, shard: ShardId, through: Index) {
+        self.update_retention(self.shards.position_of(shard), RetentionEvent::Saved(through));
     }
 
-    pub(in crate::log) fn is_due(&self, head: &WriteHead) -> bool {
-        head.written_bytes >= self.due_at
+    /// Keeps the shard's entries until they are released, whatever [`Log::reclaim`] and checkpoints allow. Call it
+    /// before the first [`Log::reclaim_segment`].
+    pub fn keep_until_released(&mut self, shard: ShardId) {
+        self.update_retention(self.shards.position_of(shard), RetentionEvent::Reserved);
     }
 
-    /// Returns whether a count would give another result.
-    pub(in crate::log) fn has_changed(&self, head: &WriteHead) -> bool {
-        self.is_stale || head.written_bytes != self.counted_at
+    /// Reports that the shard's entry at `index` is a record, although the log may not have it yet. No-ops before it
+    /// then stay as long as that record would.
+    pub(crate) fn expect_record(&mut self, shard: ShardId, index: Index) {
+        let position = self.shards.position_of(shard);
+        let retention = &mut self.shards.logs[position].retention;
+        retention.expected_data = retention.expected_data.max(index);
     }
 
-    /// Returns the needed bytes as of the last count, plus everything that was written since.
-    pub(in crate::log) fn at_most(&self, head: &WriteHead) -> u64 {
-        self.bytes + (head.written_bytes - self.counted_at).saturating_sub(self.known_bytes)
+    #[inline]
+    fn update_retention(&mut self, position: usize, event: RetentionEvent) {
+        let log = &mut self.shards.logs[position];
+        let droppable = log.retention.droppable();
+        log.retention.update(event, self.head.reclaim, log.before.index);
+        if log.retention.droppable() < droppable {
+            self.head.needed = self.head.first as u32;
+            self.reclaim.search_again();
+        }
+        self.needed.is_stale = true;
+        self.update_state_room(position);
     }
 
-    /// Notes rewritten entries and their padding.
-    pub(in crate::log) fn spend(&mut self, bytes: u64) {
-        self.known_bytes += bytes;
-        self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
+    /// Notes an appended entry.
+    #[inline]
+    pub(super) fn note_appended(&mut self, position: usize, header: &RecordHeader) {
+        self.shards.logs[position].note_entry(header);
+        self.update_state_room(position);
     }
 
-    /// Returns whether the log is so close to its limit that it must free its oldest segment. The more entries it may
-    /// have to rewrite before it gains anything, the earlier it begins.
-    pub(in crate::log) fn is_pressing(&self, head: &WriteHead) -> bool {
-        let limit_bytes = head.limit_bytes();
-        let least_bytes = (head.segment_bytes / 2).max(head.segment_bytes.min(2 * BATCH_BYTES_MAX as u64));
-        let lead_bytes = (self.bytes / 4).min(limit_bytes.saturating_sub(self.bytes) / 2);
-        head.needed < head.next.segment && head.used_bytes() + lead_bytes.max(least_bytes) >= limit_bytes
+    /// Computes the room for the next state of the shard's machine again, if the shard has a state or had one.
+    #[inline]
+    pub(in crate::log) fn update_state_room(&mut self, position: usize) {
+        let log = &mut self.shards.logs[position];
+        let holds_state = log.holds_state();
+        if !holds_state && log.need.state_room_bytes == 0 {
+            return;
+        }
+        let needed_bytes = if holds_state { log.count_needed() } else { 0 };
+        let room_bytes = log.retention.state_room_bytes(needed_bytes, self.head.total_bytes());
+        self.needed.states_bytes = self.needed.states_bytes - log.need.state_room_bytes + room_bytes;
+        log.need.state_room_bytes = room_bytes;
     }
 
-    /// Returns whether rewriting frees enough.
-    pub(in crate::log) fn has_garbage(&self, head: &WriteHead) -> bool {
-        self.budget_bytes > 0 && head.used_bytes().saturating_sub(self.bytes) >= head.limit_bytes() / GARBAGE_DIVISOR
+    fn retention(&self, shard: ShardId) -> &ShardRetention {
+        &self.shards.logs[self.shards.position_of(shard)].retention
     }
-}
 
-impl<D: Disk> Log<D> {
+    /// Returns the last index of the shard that the cluster has released, as far as this node knows.
+    pub fn released(&self, shard: ShardId) -> Index {
+        self.retention(shard).released
+    }
+
+    /// Returns whether [`Log::keep_until_released`] was called for the shard.
+    pub fn needs_release(&self, shard: ShardId) -> bool {
+        self.retention(shard).needs_release()
+    }
+
+    /// Returns whether the shard holds a part of a state machine's stored state that is not released.
+    pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].holds_state()
+    }
+
+    /// Returns the last part of a stored state in the shard, or a later entry.
+    pub(crate) fn last_state_part(&self, shard: ShardId) -> Index {
+        self.retention(shard).last_state
+    }
+
+    /// Returns the last dropped entry of the shard that may have been a record.
+    pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.non_records.last_record(log.before.index)
+    }
+
+    /// Returns the last entry that the shard's log may drop, or has dropped.
+    pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.retention.droppable().max(log.before.index)
+    }
+
+    /// Returns whether the shard needs an entry after which about a quarter of the log was written.
+    pub fn pins_old_segment(&self, shard: ShardId) -> bool {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let old = self.head.next.segment.checked_sub(self.head.segments_allowed().div_ceil(4) as u32);
+        old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.retention.droppable() < last.index)
+    }
+
     /// Counts the needed bytes. Visits every shard.
-    pub(in crate::log) fn count_needed(&mut self) {
-        let oldest = self.pinned_by().map(|shard| self.shards.position_of(shard));
-        let (head, needed) = (&self.head, &mut self.needed);
+    pub(super) fn count_needed(&mut self) {
         let mut bytes = 0;
         let mut most_bytes = 0;
-        for (position, log) in self.shards.logs.iter_mut().enumerate() {
+        for position in 0..self.shards.logs.len() {
+            self.update_state_room(position);
+            let log = &mut self.shards.logs[position];
             let shard_bytes = log.count_needed();
             bytes += shard_bytes;
-            if shard_bytes > most_bytes {
-                (most_bytes, needed.blamed) = (shard_bytes, position);
+            if shard_bytes + log.need.state_room_bytes > most_bytes {
+                most_bytes = shard_bytes + log.need.state_room_bytes;
+                self.needed.blamed = position;
             }
         }
-        if let Some(oldest) = oldest.filter(|oldest| self.shards.logs[*oldest].need.bytes > bytes / 8) {
-            needed.blamed = oldest;
+        // A machine needs its old entries, so only its length counts against it.
+        if let Some(oldest) = self.pinned_by().map(|shard| self.shards.position_of(shard))
+            && self.shards.logs[oldest].need.bytes > bytes / 8
+            && !self.shards.logs[oldest].holds_state()
+        {
+            self.needed.blamed = oldest;
         }
-        needed.new_garbage_bytes += needed.at_most(head).saturating_sub(bytes);
-        if needed.new_garbage_bytes >= head.limit_bytes() / GARBAGE_DIVISOR {
-            // One pass through the log frees all garbage.
-            (needed.new_garbage_bytes, needed.budget_bytes) = (0, head.total_bytes().max(head.used_bytes()));
-        }
-        // Entries that are not written yet would count twice.
         let open_bytes = self.open_batch.as_ref().map_or(0, |open| open.len_bytes as u64);
-        (needed.bytes, needed.known_bytes, needed.is_stale) = (bytes, open_bytes, false);
-        needed.counted_at = head.written_bytes;
-        needed.due_at = head.written_bytes + head.segment_bytes / COUNTS_PER_SEGMENT;
+        self.needed.set_count(bytes, open_bytes, &self.head.lengths());
     }
 }

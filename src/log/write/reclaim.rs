@@ -15,15 +15,13 @@ use alloc::vec::Vec;
 
 use crate::io::{Disk, SegmentId};
 use crate::limits::RECORD_HEADER_BYTES;
-#[cfg(doc)]
-use crate::log::LogOptions;
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
 use crate::log::record::{self, RecordError};
 use crate::log::shards::ShardLog;
 use crate::log::shards::non_records::RUN_BYTES;
 use crate::log::write::head::Priority;
-use crate::log::{Health, Log, LogEvent};
+use crate::log::{Health, Log, LogEvent, Reclaim};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Maximum number of shards whose votes and bases are appended in one turn.
@@ -34,17 +32,6 @@ pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEM
 
 /// Maximum number of shards that are checked for needed entries in one turn.
 const CHECKS_PER_TURN: usize = 1024;
-
-/// Which entries a log may drop. All of them must be committed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "node", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "lowercase"))]
-pub enum Reclaim {
-    /// The entries that the cluster has released, or that a checkpoint on this node's disk covers.
-    #[default]
-    Saved,
-    /// All committed entries, except a state machine's stored state and the commands after it.
-    Oldest,
-}
 
 /// Progress of the work on the oldest segment.
 #[derive(Debug, Default)]
@@ -67,94 +54,6 @@ impl ReclaimProgress {
 }
 
 impl<D: Disk> Log<D> {
-    /// Reports that the shard's entries up to `commit` are committed. Those that [`LogOptions::reclaim`] allows may
-    /// then be dropped. They can be read until their segment is overwritten.
-    pub fn set_committed(&mut self, shard: ShardId, commit: Index) {
-        let position = self.shards.position_of(shard);
-        self.shards.logs[position].set_committed(commit, self.head.reclaim);
-        self.needed.is_stale = true;
-    }
-
-    /// Returns the last index of the shard that the cluster has released, as far as this node knows.
-    pub fn released(&self, shard: ShardId) -> Index {
-        self.shards.logs[self.shards.position_of(shard)].released
-    }
-
-    /// Returns the last dropped entry of the shard that may have been a record.
-    pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        log.non_records.last_record(log.before.index)
-    }
-
-    /// Returns the last entry that the shard's log may drop, or has dropped.
-    pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        log.droppable.max(log.before.index)
-    }
-
-    /// Reports that the shard's entry at `index` is a record, although the log may not have it yet. No-ops before it
-    /// then stay as long as that record would.
-    pub(crate) fn expect_record(&mut self, shard: ShardId, index: Index) {
-        let position = self.shards.position_of(shard);
-        let log = &mut self.shards.logs[position];
-        log.expected_data = log.expected_data.max(index);
-    }
-
-    /// Returns whether the shard holds a part of a state machine's stored state that is not released.
-    pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].holds_state()
-    }
-
-    /// Reports that the cluster has released the shard's entries up to `through`, which must be committed.
-    pub fn set_released(&mut self, shard: ShardId, through: Index) {
-        let position = self.shards.position_of(shard);
-        let log = &mut self.shards.logs[position];
-        if through > log.droppable {
-            self.needed.count_soon();
-        }
-        log.released = log.released.max(through);
-        log.droppable = log.droppable.max(through);
-    }
-
-    /// Keeps the shard's entries until they are released, whatever [`LogOptions::reclaim`] and checkpoints allow.
-    /// Call it before the first [`Log::reclaim_segment`].
-    pub fn keep_until_released(&mut self, shard: ShardId) {
-        let position = self.shards.position_of(shard);
-        let log = &mut self.shards.logs[position];
-        log.needs_release = true;
-        log.droppable = log.droppable.min(log.released);
-    }
-
-    /// Returns whether [`Log::keep_until_released`] was called for the shard.
-    pub fn needs_release(&self, shard: ShardId) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].needs_release
-    }
-
-    /// Returns whether the shard needs an entry after which about a quarter of the log was written.
-    pub fn pins_old_segment(&self, shard: ShardId) -> bool {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        let old = self.head.next.segment.checked_sub(self.head.segments_allowed().div_ceil(4) as u32);
-        old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.droppable < last.index)
-    }
-
-    /// Reports that a checkpoint on this node's disk covers the shard's entries up to `through`, which must be
-    /// committed. If that is less than before, because a checkpoint was deleted, the log keeps what it still holds.
-    pub fn set_saved(&mut self, shard: ShardId, through: Index) {
-        let position = self.shards.position_of(shard);
-        let log = &mut self.shards.logs[position];
-        if log.needs_release {
-            return;
-        }
-        if through < log.saved {
-            log.droppable = log.released;
-            self.head.needed = self.head.first as u32;
-            self.reclaim.search_again();
-        }
-        self.needed.is_stale = true;
-        log.saved = through;
-        log.droppable = log.droppable.max(through);
-    }
-
     /// Overwrites the segments up to this one as soon as none of their entries is needed, because it is damaged.
     pub fn overwrite_damaged(&mut self, segment: SegmentId) {
         self.head.sound_from = self.head.sound_from.max(segment.0 + 1);
@@ -244,7 +143,7 @@ impl<D: Disk> Log<D> {
         let mut checks = 0;
         while self.head.needed < self.head.next.segment {
             if let Some((shard, last)) = pinned_by
-                && logs[*shard].droppable < *last
+                && logs[*shard].retention.droppable() < *last
             {
                 // Rewritten entries stay as they are, and looking them up is slow.
                 if *last > logs[*shard].before.index && *last <= logs[*shard].rewritten_through() {
@@ -253,7 +152,7 @@ impl<D: Disk> Log<D> {
                 // The entry may have been superseded since.
                 let now = logs[*shard].last_through_segment(self.head.needed).map_or(Index::ZERO, |last| last.index);
                 *last = now.min(*last);
-                if logs[*shard].droppable < *last {
+                if logs[*shard].retention.droppable() < *last {
                     return;
                 }
             }
@@ -267,7 +166,8 @@ impl<D: Disk> Log<D> {
                 continue;
             };
             let last = log.last_through_segment(self.head.needed);
-            *pinned_by = last.map(|last| (*next_check, last.index)).filter(|(_, last)| log.droppable < *last);
+            *pinned_by =
+                last.map(|last| (*next_check, last.index)).filter(|(_, last)| log.retention.droppable() < *last);
             *next_check += 1;
             checks += 1;
         }
@@ -299,6 +199,8 @@ impl<D: Disk> Log<D> {
             self.reclaim.next_copy += 1;
             let log = &mut self.shards.logs[position];
             if let Some(before) = log.drop_segment(oldest) {
+                let droppable = log.retention.droppable();
+                assert!(before.index <= droppable, "shard {}: dropping {before}, needed after {droppable}", log.shard);
                 sink(LogEvent::Dropped(log.shard, before));
             }
             if needs_base {

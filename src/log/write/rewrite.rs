@@ -105,7 +105,7 @@ impl<D: Disk> Log<D> {
         }
         if !rewrites.is_allowed {
             (rewrites.job, rewrites.is_active, rewrites.kept_bytes) = (None, false, 0);
-        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.head) {
+        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.head.lengths()) {
             self.needed.count_soon();
         }
     }
@@ -129,7 +129,7 @@ impl<D: Disk> Log<D> {
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
         let rewrites = &self.rewrites;
-        let has_work = rewrites.due_reviews.is_some() || self.needed.is_due(&self.head);
+        let has_work = rewrites.due_reviews.is_some() || self.needed.is_due(self.head.written_bytes);
         rewrites.is_allowed && has_work && self.advance_rewrite(state_of, sink)
     }
 
@@ -148,7 +148,7 @@ impl<D: Disk> Log<D> {
         let segment = self.head.needed;
         let mut job = self.rewrites.job.take().filter(|job| job.segment == segment);
         let may_have_room = self.needed.is_stale && self.is_filled();
-        if job.is_none() && (self.rewrites.is_active || may_have_room || self.needed.is_due(&self.head)) {
+        if job.is_none() && (self.rewrites.is_active || may_have_room || self.needed.is_due(self.head.written_bytes)) {
             self.count_needed();
             job = self.plan_rewrite(segment);
         }
@@ -170,10 +170,10 @@ impl<D: Disk> Log<D> {
 
     /// Decides whether to rewrite the oldest needed segment now.
     fn plan_rewrite(&mut self, segment: u32) -> Option<SegmentRewrite> {
-        let is_due = self.needed.is_pressing(&self.head);
+        let is_due = self.needed.is_pressing(&self.head.lengths());
         let room_bytes = self.head.rewrite_room_bytes();
         let required = is_due.then(|| self.required_bytes(segment)).flatten().filter(|bytes| *bytes <= room_bytes);
-        let has_garbage = self.needed.has_garbage(&self.head);
+        let has_garbage = self.needed.has_garbage(&self.head.lengths());
         let rewrites = &mut self.rewrites;
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
         rewrites.is_blocked = is_due && required.is_none();
@@ -188,7 +188,7 @@ impl<D: Disk> Log<D> {
     fn required_bytes(&self, segment: u32) -> Option<u64> {
         for damage in self.shard_damage() {
             let log = &self.shards.logs[self.shards.position_of(damage.shard)];
-            if damage.first > log.droppable && log.segment_of(damage.first) == Some(segment) {
+            if damage.first > log.retention.droppable() && log.segment_of(damage.first) == Some(segment) {
                 return None;
             }
         }
@@ -198,7 +198,7 @@ impl<D: Disk> Log<D> {
             if last > log.committed {
                 return None;
             }
-            let first = log.droppable.next().0;
+            let first = log.retention.droppable().next().0;
             let on_disk = log.extents_in(segment).filter(|extent| extent.end() > first);
             let in_memory = log.memory_extents.iter().take_while(|extent| extent.place.segment <= segment);
             let lengths = on_disk.map(|extent| extent.starting_at(first).entry_bytes);
@@ -227,7 +227,7 @@ impl<D: Disk> Log<D> {
         let mut state = Vec::new();
         let mut bases = 0;
         while let Some(log) = self.shards.logs.get(job.next_drop) {
-            if log.droppable > log.before.index && log.last_needed_in(job.segment).is_some() {
+            if log.retention.droppable() > log.before.index && log.last_needed_in(job.segment).is_some() {
                 if bases == COPIES_PER_TURN {
                     return Step::Continue;
                 }
@@ -236,7 +236,7 @@ impl<D: Disk> Log<D> {
                 if let Err(no_room) = self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite) {
                     return Step::of(no_room);
                 }
-                let before = EntryId { term: log.term_of(log.droppable), index: log.droppable };
+                let before = EntryId { term: log.term_of(log.retention.droppable()), index: log.retention.droppable() };
                 sink(LogEvent::Dropped(log.shard, before));
                 self.shards.logs[job.next_drop].drop_through(before);
                 self.append_base(job.next_drop, &state, Priority::Rewrite);
@@ -378,6 +378,6 @@ impl SegmentRewrite {
 impl ShardLog {
     /// Returns the last entry in this segment or an earlier one, if it is needed.
     fn last_needed_in(&self, segment: u32) -> Option<Index> {
-        self.last_through_segment(segment).map(|last| last.index).filter(|last| *last > self.droppable)
+        self.last_through_segment(segment).map(|last| last.index).filter(|last| *last > self.retention.droppable())
     }
 }

@@ -1,10 +1,11 @@
-//! Decides which records a log has room for. The fuller it is, the more important a record must be.
+//! Finds room for a record: [`crate::log::space::room`] must admit it, and a batch must have a place for it.
 
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
 use crate::log::shards::ShardLog;
+use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass};
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom, record};
 
@@ -25,64 +26,65 @@ impl<D: Disk> Log<D> {
     /// eighth of the log. Followers batch the same records differently, which may take more blocks, and must not be
     /// full before their leader. Without space for another segment, that is an eighth of the existing ones.
     pub fn room_for(&self, payload_bytes: usize) -> Result<(), NoRoom> {
+        self.room_for_class(RecordClass::Record, payload_bytes)
+    }
+
+    /// Returns whether a leader can append an entry of this class now.
+    #[inline]
+    pub(crate) fn room_for_class(&self, class: RecordClass, payload_bytes: usize) -> Result<(), NoRoom> {
         let span_bytes = record::span_bytes(payload_bytes);
-        let laid_bytes = self.laid_bytes(span_bytes as u64);
-        if self.head.is_full_for_leaders(laid_bytes) {
-            return Err(self.full_unless_rewriting());
-        }
-        if self.head.may_be_full_for_leaders(laid_bytes) {
+        self.admit(class, span_bytes as u64)?;
+        if class == RecordClass::Record && self.head.may_be_full_for_leaders(self.open_bytes() + span_bytes as u64) {
             return Err(NoRoom::Busy);
         }
-        self.room_for_snapshot(payload_bytes)
+        if self.rewrites.is_active && self.takes_room_of_rewrite(span_bytes) {
+            return Err(NoRoom::Busy);
+        }
+        self.find_placement(span_bytes, Priority::Normal).map(drop)
+    }
+
+    #[inline]
+    fn admit(&self, class: RecordClass, bytes: u64) -> Result<(), NoRoom> {
+        let fill = LogFill {
+            free: self.head.allowed_room(self.open_bytes()),
+            existing: self.head.existing_room(self.open_bytes()),
+            states_bytes: self.needed.states_bytes,
+            is_rewriting: self.rewrites.is_active,
+        };
+        fill.admit(class, bytes, || self.head.used_bytes() - self.held_bytes())
     }
 
     /// Returns whether a leader has room for all parts of a record. Each part still needs [`Log::room_for`].
     pub(crate) fn room_for_all(&self, len_bytes: usize) -> Result<(), NoRoom> {
         let segment_bytes = self.head.segment_bytes;
         let usable_bytes = segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES).max(segment_bytes / 2);
-        let laid_bytes = self.laid_bytes(record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes);
-        if self.head.is_full_for_leaders(laid_bytes) { Err(self.full_unless_rewriting()) } else { Ok(()) }
-    }
-
-    /// Returns the answer for a record that the log has no room for, unless a rewrite frees some.
-    fn full_unless_rewriting(&self) -> NoRoom {
-        if self.rewrites.is_active { NoRoom::Busy } else { NoRoom::Full }
+        self.admit(RecordClass::Record, record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes)
     }
 
     /// Returns whether this many more bytes would leave too little room to rewrite the oldest needed segment.
     fn takes_room_of_rewrite(&self, bytes: usize) -> bool {
         let kept_bytes = self.rewrites.kept_bytes;
-        kept_bytes > 0 && self.head.rewrite_room_bytes() < self.laid_bytes(kept_bytes + bytes as u64)
+        kept_bytes > 0 && self.head.rewrite_room_bytes() < self.open_bytes() + kept_bytes + bytes as u64
     }
 
     /// Returns whether a leader would reject the longest entry. Such a log is no better than any other full log, even
     /// if it accepts some short entries.
     pub(crate) fn is_filled(&self) -> bool {
         let longest_bytes = (ENTRY_BYTES_MAX as u64).min(self.head.segment_bytes / 2);
-        self.head.is_full_for_leaders(self.laid_bytes(longest_bytes)) && !self.rewrites.is_active
+        self.admit(RecordClass::Record, longest_bytes) == Err(NoRoom::Full)
     }
 
-    /// Returns the length of the open batch with this many more bytes. It may be as long as the followers' whole part.
-    fn laid_bytes(&self, more_bytes: u64) -> u64 {
-        more_bytes.saturating_add(self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes) as u64)
-    }
-
-    /// Like [`Log::room_for`], for a record that an operator needs to make room. It may use a quarter of the part that
-    /// leaders leave to followers.
-    pub(crate) fn room_in_reserve(&self, payload_bytes: usize) -> Result<(), NoRoom> {
-        let span_bytes = record::span_bytes(payload_bytes);
-        if self.head.leaves_followers_less(self.laid_bytes(span_bytes as u64), 3) {
-            return Err(self.full_unless_rewriting());
-        }
-        self.room_for_snapshot(payload_bytes)
+    /// Returns the length of the open batch. It may be as long as the followers' whole part.
+    fn open_bytes(&self) -> u64 {
+        self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes) as u64
     }
 
     /// Returns whether records from a leader, already checked, can be appended now. A single no-op may use the room
     /// reserved for votes: the leader of a full log cannot serve before its no-op commits.
     pub fn room_for_replicated(&self, records: &[u8]) -> Result<(), NoRoom> {
         let priority = Priority::of_replicated(records);
-        let is_nearly_full = priority == Priority::Normal && self.head.is_nearly_full(records.len() as u64);
-        if is_nearly_full && self.is_pinned_by_another(records) {
+        let is_nearly_full = !self.head.allowed_room(0).leaves(records.len() as u64, PINNED_EIGHTHS);
+        if priority == Priority::Normal && is_nearly_full && self.is_pinned_by_another(records) {
             return Err(NoRoom::Full);
         }
         if priority == Priority::Normal && self.takes_room_of_rewrite(records.len()) {
@@ -107,25 +109,7 @@ impl<D: Disk> Log<D> {
     /// Returns whether a leader can append a snapshot now, which allows a release. It may use the part that leaders
     /// leave to followers.
     pub fn room_for_snapshot(&self, payload_bytes: usize) -> Result<(), NoRoom> {
-        let span_bytes = record::span_bytes(payload_bytes);
-        if self.rewrites.is_active && self.takes_room_of_rewrite(span_bytes) {
-            return Err(NoRoom::Busy);
-        }
-        self.find_placement(span_bytes, Priority::Normal).map(drop)
-    }
-
-    /// Returns whether a leader can append a part of a stored state now, which allows a release. A state is rejected
-    /// at its first part unless all `remaining_bytes` fit. It may use half of the part that leaders leave to followers.
-    pub(crate) fn room_for_state(&self, payload_bytes: usize, remaining_bytes: u64) -> Result<(), NoRoom> {
-        // Rewrites free the rest while the parts are appended.
-        let freed_bytes = self.head.used_bytes() - self.used_bytes();
-        if self
-            .head
-            .is_nearly_full(self.laid_bytes(remaining_bytes.saturating_sub(freed_bytes).max(payload_bytes as u64)))
-        {
-            return Err(self.full_unless_rewriting());
-        }
-        self.room_for_snapshot(payload_bytes)
+        self.room_for_class(RecordClass::Snapshot, payload_bytes)
     }
 
     /// Returns whether a leader can append an entry that names members now. It may use the part that leaders leave to

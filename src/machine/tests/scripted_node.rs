@@ -68,9 +68,8 @@ impl ScriptedLog {
         let header = RecordHeader { session: STATE_SESSION, flags: FLAG_MORE, ..RecordHeader::default() };
         let marker = self.append(header, &parts::marker(name));
         let state = SavedState { applied: marker, sessions: Sessions::default(), machine: &self.store.save() };
-        for (part, _) in parts::split(name, marker, &encode(ClusterId(0), SHARD, &state)) {
-            self.append(header, &part);
-        }
+        let state = encode(ClusterId(0), SHARD, &state);
+        self.append(header, &parts::part(name, marker, &state, 0..state.len()));
         marker
     }
 

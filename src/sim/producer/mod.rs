@@ -91,7 +91,7 @@ impl SimProducer {
             submitter.add_slot(node, node_id(node));
         }
         submitter.set_shards(plan.shards);
-        let runs = plan.graph.is_none() && random.chance(RUNS_PPM);
+        let runs = plan.graph.is_none() && plan.stores.is_none() && random.chance(RUNS_PPM);
         let burst_ns = if runs { random.below(plan.election_ns) } else { u64::MAX };
         if runs {
             env.schedule(burst_ns, SimEvent::Client { client });

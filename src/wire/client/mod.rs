@@ -5,7 +5,7 @@
 //!                              8 release, 9 base, 10 members, 11 set members, 12 addresses (since wire version 2),
 //!                              13 latencies (since wire version 3), 14 health, 15 change of members, 16 founding,
 //!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
-//!                              25 lease, 26 confirm (see `lease.rs`)
+//!                              25 lease, 26 confirm (see `lease.rs`), 29 shrink (with the fields of 1)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -171,6 +171,9 @@ pub enum Request<'a> {
     SubscribeQuietly { request: u64, shard: ShardId },
     /// Like [`Request::Status`], but with the use of the log by all shards of the lane.
     LaneStatus { request: u64, shard: ShardId },
+    /// Like [`Request::Submit`], for a command of one entry that makes the state of a machine shorter. A log that is
+    /// full for other records accepts it.
+    Shrink(SubmitRequest<'a>),
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -300,6 +303,7 @@ const LEASE: u8 = 25;
 const CONFIRM: u8 = 26;
 const SUBSCRIBE_QUIETLY: u8 = 27;
 const LANE_STATUS: u8 = 28;
+const SHRINK: u8 = 29;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -318,7 +322,7 @@ impl Request<'_> {
     /// # Panics
     /// If a submit's payload is empty or longer than [`ENTRY_PAYLOAD_BYTES_MAX`].
     pub fn encode(&self) -> [u8; 64] {
-        if let Request::Submit(submit) = self {
+        if let Request::Submit(submit) | Request::Shrink(submit) = self {
             let len = submit.payload.len();
             assert!((1..=ENTRY_PAYLOAD_BYTES_MAX).contains(&len), "a submit of {len} bytes");
         }
@@ -330,6 +334,7 @@ impl Request<'_> {
             |kind, request, shard: ShardId| RequestRow { kind, shard: shard.0, request, ..RequestRow::default() };
         match *self {
             Request::Submit(ref submit) => submit.row(),
+            Request::Shrink(ref submit) => RequestRow { kind: SHRINK, more_bytes: 0, ..submit.row() },
             Request::Read { request, shard, from, bytes_max, wait } => {
                 RequestRow { flag: u8::from(wait), position: from.0, number: bytes_max, ..plain(READ, request, shard) }
             }
@@ -384,7 +389,7 @@ pub fn decode_requests(frame: &[u8]) -> Result<impl Iterator<Item = Request<'_>>
 pub fn decode_request<'a>(row: &[u8; 64], body: SharedBytes<'a>) -> Result<Request<'a>, DecodeError> {
     let whole = |len_bytes| if len_bytes as usize == body.len() { Ok(body) } else { Err(DecodeError::Truncated) };
     let found = decode_request_row(row, whole)?;
-    let has_body = matches!(found, Request::Submit(_) | Request::Relay { .. });
+    let has_body = matches!(found, Request::Submit(_) | Request::Shrink(_) | Request::Relay { .. });
     if body.is_empty() || has_body { Ok(found) } else { Err(DecodeError::Truncated) }
 }
 
@@ -417,6 +422,7 @@ fn decode_request_row<'a>(
         // A submit uses all other fields.
         SUBMIT if row.reserved != 0 => return Err(DecodeError::Field("reserved")),
         SUBMIT => return SubmitRequest::from_row(&row, shard, next_bytes).map(Request::Submit),
+        SHRINK => Request::Shrink(SubmitRequest::from_row(&row, shard, next_bytes)?),
         READ => Request::Read {
             request,
             shard,

@@ -13,13 +13,13 @@ use super::counter::Counter;
 use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
 use crate::{PATIENCE, cluster};
 
-const SHARD: ShardId = ShardId(0);
+pub(super) const SHARD: ShardId = ShardId(0);
 
-fn open(cluster: &Cluster) -> Replicated<KeyValueStore> {
+pub(super) fn open(cluster: &Cluster) -> Replicated<KeyValueStore> {
     Replicated::open(options(cluster), SHARD, KeyValueStore::default(), None).unwrap()
 }
 
-fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
+pub(super) fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
     KeyWrite { key, value: Some(value), expected: None }.encode()
 }
 
@@ -28,7 +28,7 @@ fn drop_oldest(config: &mut Config) {
     config.log.reclaim = Reclaim::Oldest;
 }
 
-fn commit_index(cluster: &Cluster) -> Index {
+pub(super) fn commit_index(cluster: &Cluster) -> Index {
     Client::connect(options(cluster)).unwrap().read_index(SHARD, PATIENCE).unwrap().1
 }
 
@@ -85,6 +85,7 @@ fn machine_releases_no_entry_of_another_program() {
     for arguments in ["kv put door open --state file", "kv put door shut --state file"] {
         let (_, warning) = run(&cluster, 0, arguments);
         assert!(warning.contains(&format!("would release entry {foreign}")), "{warning}");
+        assert!(warning.contains("--shard") && !warning.contains("plimsoll release"), "{warning}");
     }
     run(&cluster, 2, "kv store");
     assert!(!client.releases_state(SHARD, Index(u64::MAX), PATIENCE).unwrap(), "no state is stored");
@@ -123,7 +124,7 @@ fn exit_code_of_a_write_matches_its_effect() {
 }
 
 /// Commits a part in the stored format of version 1.
-fn commit_part(client: &mut Client, marker: Index, state: &[u8], range: std::ops::Range<usize>) -> Index {
+pub(super) fn commit_part(client: &mut Client, marker: Index, state: &[u8], range: std::ops::Range<usize>) -> Index {
     let machine = crc32c(b"plimsoll::KeyValueStore");
     let numbers = [marker.0, range.start as u64, state.len() as u64].map(u64::to_le_bytes).concat();
     let part = [&1_u32.to_le_bytes()[..], &machine.to_le_bytes(), &numbers, &state[range]].concat();

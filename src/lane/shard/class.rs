@@ -1,0 +1,59 @@
+//! Decides the class of a submit, and whether a leader accepts that class now.
+
+use super::Shard;
+use crate::lane::Platform;
+use crate::lane::context::Context;
+use crate::log::record::STATE_SESSION;
+use crate::log::{NoRoom, RecordClass};
+use crate::wire::client::{BusyReason, Outcome, SNAPSHOT_SERIAL, SubmitRequest};
+
+impl<P: Platform> Context<P> {
+    /// Returns the class of a submit that fits one entry.
+    #[inline]
+    pub(crate) fn class_of(&self, submit: &SubmitRequest<'_>) -> RecordClass {
+        if submit.session == STATE_SESSION {
+            RecordClass::StatePart { remaining_bytes: submit.serial }
+        } else if !self.is_reserved(submit.shard) {
+            RecordClass::Record
+        } else if submit.serial == SNAPSHOT_SERIAL {
+            RecordClass::Snapshot
+        } else if self.is_catalog(submit.shard) {
+            RecordClass::Catalog
+        } else {
+            RecordClass::Record
+        }
+    }
+
+    /// Returns whether the log accepts a record of this class in this turn.
+    #[inline]
+    pub(crate) fn room_for_record(&self, class: RecordClass, len_bytes: usize) -> Result<(), NoRoom> {
+        match class {
+            RecordClass::Record => self.room_for_submit(len_bytes),
+            class => self.log.room_for_class(class, len_bytes),
+        }
+    }
+}
+
+impl Shard {
+    /// Returns the reason to reject a submit of this class, apart from room.
+    ///
+    /// The timestamp of a state's part is the first index that its client has not read, or 0. The part is accepted only
+    /// if the client has read all other parts. So only one of the copies that store at once gets its part appended.
+    #[inline]
+    pub(super) fn class_rejection<P: Platform>(
+        &self,
+        cx: &Context<P>,
+        class: RecordClass,
+        submit: &SubmitRequest<'_>,
+    ) -> Option<Outcome> {
+        if !matches!(class, RecordClass::StatePart { .. }) {
+            return None;
+        }
+        // Checkpoints shorten the streams of an engine, whatever they hold.
+        if cx.is_stream(self.id) {
+            return Some(Outcome::Invalid);
+        }
+        let unread = submit.timestamp.0;
+        (unread > 0 && cx.log.last_state_part(self.id).0 >= unread).then_some(Outcome::Busy(BusyReason::Earlier))
+    }
+}

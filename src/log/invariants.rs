@@ -1,0 +1,67 @@
+//! Conditions that hold between two turns of a log. The simulator checks them after every turn.
+
+use alloc::format;
+use alloc::string::String;
+
+use super::Log;
+use super::shards::ShardLog;
+use crate::io::Disk;
+
+impl<D: Disk> Log<D> {
+    /// Describes the first condition that does not hold.
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let head = &self.head;
+        if head.first > head.needed.into() || head.needed > head.next.segment || u64::from(head.next.segment) > head.end
+        {
+            return Err(format!("the segments are out of order: {}", self.describe_space()));
+        }
+        if head.durable > head.sequence {
+            return Err(format!("batch {} is durable, but only {} were sealed", head.durable, head.sequence));
+        }
+        let states_bytes: u64 = self.shards.logs.iter().map(|log| log.need.state_room_bytes).sum();
+        if states_bytes != self.needed.states_bytes {
+            return Err(format!("{} bytes are kept for states of {states_bytes} bytes", self.needed.states_bytes));
+        }
+        for log in &self.shards.logs {
+            if let Err(what) = log.check_invariants(head.needed) {
+                return Err(format!("shard {}: {what}: {}", log.shard, self.describe_shard(log.shard)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the log write its indexes as release 6ba5879 does.
+    pub(crate) fn write_earlier_indexes(&mut self) {
+        self.indexes.writes_earlier = true;
+    }
+}
+
+impl ShardLog {
+    /// `needed` is the oldest segment that the log does not overwrite.
+    fn check_invariants(&self, needed: u32) -> Result<(), &'static str> {
+        let mut next = self.before.index.next().0;
+        for extent in &self.disk_extents {
+            if extent.first != next {
+                return Err("its disk extents have a gap");
+            }
+            next = extent.end();
+        }
+        if let (Some(oldest), Some(newest)) = (self.memory_extents.front(), self.memory_extents.back()) {
+            if oldest.first != next {
+                return Err("its memory extents do not follow its disk extents");
+            }
+            next = newest.end();
+        }
+        if next != self.last.index.next().0 {
+            return Err("its extents do not end with its last entry");
+        }
+        let retention = &self.retention;
+        if retention.droppable() > self.committed.max(retention.released).max(retention.saved()) {
+            return Err("it may drop entries that are not committed");
+        }
+        if self.oldest_needed_segment().is_some_and(|segment| segment < needed) {
+            return Err("it needs a segment that the log may overwrite");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,15 @@
+//! Decides what a log may delete, and what it has room for. Computes with numbers alone, and knows no disk.
+//!
+//! | Question | Answer |
+//! |---|---|
+//! | Which entries does a shard still need? | [`retention::ShardRetention`] |
+//! | How much room does the next state of a state machine need? | [`retention::ShardRetention::state_room_bytes`] |
+//! | Does a record have room? | [`room::RecordClass`] |
+//! | Is a rewrite due, and worth its cost? | [`needed::NeededBytes`] |
+
+pub(super) mod needed;
+pub(super) mod retention;
+pub(super) mod room;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! Gives a copy its shard in a cluster. Every call blocks, so no future here is ever pending.
+
+use core::pin::pin;
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use std::time::Instant;
+
+use super::MachineError;
+use super::access::{CopyError, CopyResult, KeptEntries, ShardAccess, ShardEntry};
+use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome};
+use crate::types::{Index, ShardId};
+
+/// Number of times that a command is submitted within a deadline if no node answers.
+const ATTEMPTS: u32 = 4;
+
+/// Time between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Bytes of a state in one part. A part is one entry.
+const PART_BYTES: usize = 512 << 10;
+
+#[derive(Debug)]
+pub(super) struct ClusterAccess {
+    shard: ShardId,
+    deadline: Duration,
+    opened_at: Instant,
+    client: Client,
+    pub(super) reader: Reader,
+}
+
+/// Runs a call of a copy that has a [`ClusterAccess`].
+pub(super) fn complete<T>(call: impl Future<Output = T>) -> T {
+    match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("the calls of a cluster's access block"),
+    }
+}
+
+impl From<ClientError> for CopyError<MachineError> {
+    fn from(error: ClientError) -> CopyError<MachineError> {
+        CopyError::Access(MachineError::Client(error))
+    }
+}
+
+impl From<Retention> for KeptEntries {
+    fn from(Retention { accepts_states, holds_state, released, .. }: Retention) -> KeptEntries {
+        KeptEntries { accepts_states, holds_state, released }
+    }
+}
+
+impl ClusterAccess {
+    pub(super) fn connect(options: ClientOptions, shard: ShardId) -> Result<ClusterAccess, ClientError> {
+        let deadline = options.deadline;
+        let reader = Reader::open_any(options.clone(), shard, Index(1))?.with_state_parts();
+        let client = Client::connect(ClientOptions { deadline: deadline / ATTEMPTS, ..options })?;
+        Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), client, reader })
+    }
+
+    /// Submits a command until it is committed. Returns its index.
+    fn submit(&mut self, serial: u64, command: &[u8]) -> CopyResult<Index, ClusterAccess> {
+        let until = Instant::now() + self.deadline;
+        let mut completions: Vec<Completion> = Vec::new();
+        let mut is_unknown = false;
+        loop {
+            let submit = Submit { session: self.client.session(), serial, ..Submit::new(self.shard, command) };
+            let request = match self.client.submit(submit) {
+                Ok(request) => request,
+                Err(_) if is_unknown => return Err(CopyError::Unknown),
+                Err(error) => return Err(CopyError::Access(MachineError::Submit(error))),
+            };
+            let outcome = loop {
+                // Outcomes of earlier commands, which were given up, come first.
+                if let Some(done) = completions.drain(..).find(|done| done.request == request) {
+                    break done.outcome;
+                }
+                let left = until.saturating_duration_since(Instant::now());
+                if left.is_zero() {
+                    return Err(CopyError::Unknown);
+                }
+                self.client.poll(left, &mut completions);
+            };
+            if let SubmitOutcome::Committed { id, .. } = outcome {
+                return Ok(id.index);
+            }
+            is_unknown |= outcome.is_unknown();
+            let has_no_leader =
+                matches!(outcome, SubmitOutcome::NotLeader { .. } | SubmitOutcome::Busy(_) | SubmitOutcome::Stopping);
+            if Instant::now() >= until || !outcome.is_unknown() && !has_no_leader {
+                return Err(if is_unknown { CopyError::Unknown } else { CopyError::Rejected(outcome) });
+            }
+            self.client.poll(RETRY_INTERVAL, &mut completions);
+        }
+    }
+}
+
+impl ShardAccess for ClusterAccess {
+    type Error = MachineError;
+
+    fn now(&self) -> Duration {
+        self.opened_at.elapsed()
+    }
+
+    fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
+    async fn sleep(&mut self, time: Duration) {
+        self.client.poll(time, &mut Vec::new());
+    }
+
+    fn part_bytes(&self) -> usize {
+        PART_BYTES
+    }
+
+    fn session(&self) -> u64 {
+        self.client.session()
+    }
+
+    fn position(&self) -> Index {
+        self.reader.position()
+    }
+
+    fn seek(&mut self, from: Index) {
+        self.reader.seek(from);
+    }
+
+    fn expect(&mut self, committed: Index) {
+        self.reader.expect(committed);
+    }
+
+    fn known_commit(&self) -> Index {
+        self.reader.known_commit()
+    }
+
+    fn gaps(&self) -> u64 {
+        self.reader.gaps()
+    }
+
+    async fn confirm(&mut self) -> CopyResult<Index, Self> {
+        Ok(self.reader.confirm(self.deadline)?)
+    }
+
+    async fn next_entry(&mut self, wait: Duration) -> CopyResult<Option<ShardEntry<'_>>, Self> {
+        match self.reader.next_record(wait) {
+            Ok(record) => Ok(record.map(|record| ShardEntry {
+                index: record.id.index,
+                session: record.session,
+                serial: record.serial,
+                is_state_part: record.is_state_part(),
+                payload: record.payload,
+            })),
+            Err(error) => Err(error.first_index().map_or_else(|| error.into(), |first| CopyError::Dropped { first })),
+        }
+    }
+
+    async fn kept_by_any(&mut self) -> CopyResult<KeptEntries, Self> {
+        Ok(self.reader.retention()?.into())
+    }
+
+    async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self> {
+        Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
+    }
+
+    async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {
+        if !shrinks {
+            return self.submit(serial, command);
+        }
+        match self.client.shrink(self.shard, serial, command, self.deadline) {
+            Ok(Some(index)) => Ok(index),
+            Ok(None) => Err(CopyError::Unknown),
+            Err(ClientError::Rejected { outcome, .. }) => Err(CopyError::Rejected(outcome)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn store_part(
+        &mut self,
+        part: &[u8],
+        remaining_bytes: u64,
+        unread: Index,
+    ) -> CopyResult<Option<Index>, Self> {
+        match self.client.store_part(self.shard, part, remaining_bytes, unread, self.deadline) {
+            Err(ClientError::Rejected {
+                outcome: outcome @ (SubmitOutcome::LogFull | SubmitOutcome::Forbidden),
+                ..
+            }) => Err(CopyError::Rejected(outcome)),
+            stored => Ok(stored?),
+        }
+    }
+
+    async fn release(&mut self, through: Index) -> CopyResult<(), Self> {
+        self.client.release(self.shard, through, self.deadline)?;
+        Ok(())
+    }
+}

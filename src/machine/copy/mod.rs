@@ -1,0 +1,233 @@
+//! The logic of a machine's copy. It does no I/O of its own: it awaits the answers of a [`ShardAccess`].
+//!
+//! This file applies and commits commands. `search` finds a stored state, `store` writes a new state, `origin` checks
+//! a state that came from a file, and `release` keeps an operator's release from destroying a state.
+
+mod origin;
+mod release;
+mod search;
+mod store;
+
+use core::time::Duration;
+
+use self::origin::StateOrigin;
+use super::StateMachine;
+use super::access::{CopyError, CopyResult, ShardAccess, ShardEntry};
+use super::history::History;
+use super::saved::{self, SavedState};
+use super::sessions::Sessions;
+use crate::client::submit::SubmitOutcome;
+use crate::types::{ClusterId, Index, ShardId};
+
+/// A copy that has applied nothing for this long catches up before it submits a command.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+
+/// A stored state names no cluster, because a restore gives its shard to another cluster.
+const ANY_CLUSTER: ClusterId = ClusterId(0);
+
+/// A machine after some entry of its shard.
+#[derive(Debug)]
+pub(crate) struct MachineState<M> {
+    pub(crate) machine: M,
+    /// The last record or part that the state covers.
+    pub(crate) applied: Index,
+    sessions: Sessions,
+}
+
+impl<M: StateMachine> MachineState<M> {
+    fn new(machine: M) -> MachineState<M> {
+        MachineState { machine, applied: Index::ZERO, sessions: Sessions::default() }
+    }
+
+    /// Applies the next entry. Returns the answer, if it is a command that was not applied before.
+    fn apply(&mut self, entry: &ShardEntry<'_>) -> Option<M::Answer> {
+        assert!(entry.index > self.applied, "entry {} is applied after entry {}", entry.index, self.applied);
+        self.applied = entry.index;
+        let is_new = !entry.is_state_part && self.sessions.admit(entry.session, entry.serial, entry.index);
+        is_new.then(|| self.machine.apply(entry.index, entry.payload))
+    }
+
+    /// Decodes a saved state. `Ok(None)` if it is sound, but the machine cannot restore it.
+    pub(crate) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result<Option<MachineState<M>>, String> {
+        let SavedState { applied, sessions, machine } = saved::decode(cluster, shard, bytes)?;
+        Ok(M::restore(machine).map(|machine| MachineState { machine, applied, sessions }))
+    }
+
+    /// Encodes the state as of `applied`. No command may lie between that entry and the last applied entry.
+    pub(crate) fn encode(&self, cluster: ClusterId, shard: ShardId, applied: Index) -> Vec<u8> {
+        let machine = self.machine.save();
+        saved::encode(cluster, shard, &SavedState { applied, sessions: self.sessions.clone(), machine: &machine })
+    }
+}
+
+/// Command that was applied.
+struct Applied<A> {
+    index: Index,
+    session: u64,
+    serial: u64,
+    answer: A,
+}
+
+#[derive(Debug)]
+pub(crate) struct MachineCopy<M, A> {
+    pub(crate) state: MachineState<M>,
+    pub(crate) access: A,
+    shard: ShardId,
+    history: History,
+    origin: StateOrigin,
+    /// The saved machine before any command, if this copy may have to compute an earlier state from it.
+    initial: Option<Vec<u8>>,
+    /// The last released index that a node has reported.
+    released: Index,
+    /// The last confirmed index up to which this copy has read.
+    read_through: Index,
+    /// Whether this copy has looked for a stored state.
+    has_begun: bool,
+    /// The last time at which this copy had applied everything that it knew to be committed.
+    current_at: Option<Duration>,
+    /// The last part of any state, and the time at which this copy first waited for the next part.
+    awaited_part: (Index, Duration),
+    /// Whether the log was full for the last command.
+    is_short_of_room: bool,
+    /// Number of this copy's last command.
+    serial: u64,
+}
+
+impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
+    /// Creates a copy that begins with `saved`, or else with `machine`.
+    pub(crate) fn new(mut access: A, shard: ShardId, machine: M, saved: Option<MachineState<M>>) -> MachineCopy<M, A> {
+        let initial = saved.is_some().then(|| machine.save());
+        let state = saved.unwrap_or_else(|| MachineState::new(machine));
+        access.seek(state.applied.next());
+        MachineCopy {
+            access,
+            shard,
+            history: History::new(state.applied.next()),
+            origin: if state.applied > Index::ZERO { StateOrigin::UncheckedFile } else { StateOrigin::Shard },
+            initial,
+            released: Index::ZERO,
+            read_through: Index::ZERO,
+            has_begun: false,
+            current_at: None,
+            awaited_part: (Index::ZERO, Duration::ZERO),
+            is_short_of_room: false,
+            serial: 0,
+            state,
+        }
+    }
+
+    /// Commits a command, applies everything up to it, and returns its answer.
+    pub(crate) async fn execute(&mut self, command: &[u8]) -> CopyResult<M::Answer, A> {
+        // A copy that cannot catch up must find that out before its command takes effect.
+        if self.current_at.is_none_or(|at| self.access.now() >= at + STALE_AFTER) {
+            self.catch_up().await?;
+        }
+        let index = self.submit(command).await?;
+        self.access.expect(index);
+        self.current_at = None;
+        while self.state.applied < index {
+            let Ok(Some(applied)) = self.apply_or_skip(Duration::ZERO).await else { break };
+            if (applied.session, applied.serial) == (self.access.session(), self.serial) {
+                self.current_at = Some(self.access.now());
+                return Ok(applied.answer);
+            }
+        }
+        Err(CopyError::Unknown)
+    }
+
+    /// Commits a command, and returns an index up to which every copy has applied it.
+    pub(crate) async fn submit(&mut self, command: &[u8]) -> CopyResult<Index, A> {
+        self.serial += 1;
+        let mut result = self.access.commit(self.serial, command, false).await;
+        if is_log_full(&result) && M::shrinks(command) {
+            // The room for such commands lasts only from one state to the next. The command may fit without a state.
+            self.is_short_of_room = false;
+            let _ = self.store_before_shrink().await;
+            result = self.access.commit(self.serial, command, true).await;
+        }
+        self.is_short_of_room = is_log_full(&result);
+        result
+    }
+
+    async fn store_before_shrink(&mut self) -> CopyResult<bool, A> {
+        self.catch_up().await?;
+        // A machine that has never stored a state may keep it in a file.
+        if self.access.kept_by_leader().await?.holds_state { self.store_if_due().await } else { Ok(false) }
+    }
+
+    /// Applies everything that was committed before this call, in any process.
+    pub(crate) async fn catch_up(&mut self) -> CopyResult<(), A> {
+        let through = self.access.confirm().await?;
+        self.check_end_of_file(through)?;
+        self.apply_through(through).await
+    }
+
+    /// Applies the next command of any process, if one is committed within `wait`.
+    pub(crate) async fn apply_next(&mut self, wait: Duration) -> CopyResult<Option<(Index, M::Answer)>, A> {
+        let applied = if self.state.applied == Index::ZERO {
+            self.begin().await?;
+            self.apply_or_skip(wait).await
+        } else {
+            self.check_file().await?;
+            self.apply_record(wait).await
+        };
+        Ok(applied?.map(|applied| (applied.index, applied.answer)))
+    }
+
+    /// Returns the last record of another program that this copy has read, unless it is released.
+    pub(crate) fn foreign_record(&self) -> Option<Index> {
+        Some(self.history.last_foreign).filter(|foreign| *foreign > self.released)
+    }
+
+    /// Applies all commands up to this index, which is committed.
+    async fn apply_through(&mut self, through: Index) -> CopyResult<(), A> {
+        self.access.expect(through);
+        self.begin().await?;
+        self.check_file().await?;
+        while self.access.position() <= through {
+            if self.apply_or_skip(Duration::ZERO).await?.is_none() {
+                break;
+            }
+        }
+        self.read_through = self.read_through.max(through);
+        self.current_at = Some(self.access.now());
+        Ok(())
+    }
+
+    /// Skips to the shard's stored state, once.
+    async fn begin(&mut self) -> CopyResult<(), A> {
+        if !self.has_begun {
+            self.skip_to_stored(None).await?;
+            self.has_begun = true;
+        }
+        Ok(())
+    }
+
+    /// Applies the next command that the log still has. Skips to a stored state as often as the log drops commands,
+    /// because other processes may store and release again at any time.
+    async fn apply_or_skip(&mut self, wait: Duration) -> CopyResult<Option<Applied<M::Answer>>, A> {
+        loop {
+            match self.apply_record(wait).await {
+                Err(CopyError::Dropped { first }) if self.skip_to_stored(Some(first)).await? => {}
+                applied => return applied,
+            }
+        }
+    }
+
+    /// Applies the next command that was not applied before.
+    async fn apply_record(&mut self, wait: Duration) -> CopyResult<Option<Applied<M::Answer>>, A> {
+        let until = self.access.now().saturating_add(wait);
+        loop {
+            let wait = until.saturating_sub(self.access.now());
+            let Some(entry) = self.access.next_entry(wait).await? else { return Ok(None) };
+            self.history.note::<M>(&entry);
+            if let Some(answer) = self.state.apply(&entry) {
+                return Ok(Some(Applied { index: entry.index, session: entry.session, serial: entry.serial, answer }));
+            }
+        }
+    }
+}
+
+fn is_log_full<T, E>(result: &Result<T, CopyError<E>>) -> bool {
+    matches!(result, Err(CopyError::Rejected(SubmitOutcome::LogFull)))
+}

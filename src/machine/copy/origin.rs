@@ -1,0 +1,100 @@
+//! Checks that a state from a file belongs to the shard's history. The file may be from an earlier cluster of the same
+//! name, or from another restore of the same backup.
+//!
+//! Sessions are random numbers, so the table of sessions identifies a history. The first call compares the file's last
+//! command with the log. Before such a state replaces commands for everybody, the whole table is compared.
+
+use core::time::Duration;
+
+use super::search::Rebuilt;
+use super::{MachineCopy, MachineState};
+use crate::machine::StateMachine;
+use crate::machine::access::{CopyError, CopyResult, ShardAccess};
+use crate::types::Index;
+
+const OTHER_COMMANDS: &str = "it holds other commands than the shard";
+
+/// The source of a copy's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StateOrigin {
+    /// The state was computed from the shard, or the shard has nothing to compare it with.
+    Shard,
+    UncheckedFile,
+    /// The state is from a file that the log does not contradict.
+    File,
+    /// The state is from a file of another history. Every later call fails.
+    RefusedFile,
+}
+
+impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
+    /// Fails if the state is from a file, and covers more than the shard's `committed` entries.
+    pub(super) fn check_end_of_file(&self, committed: Index) -> CopyResult<(), A> {
+        let applied = self.state.applied;
+        if self.origin == StateOrigin::UncheckedFile && applied > committed {
+            return Err(other_history(&format!("it covers entry {applied}, but the shard ends with {committed}")));
+        }
+        Ok(())
+    }
+
+    /// Fails if the state is from a file, and the shard's `later` state lacks its last command.
+    pub(super) fn check_successor_of_file(&self, later: &MachineState<M>) -> CopyResult<(), A> {
+        if self.origin != StateOrigin::Shard && !later.sessions.may_follow(&self.state.sessions) {
+            return Err(other_history("the shard's stored state lacks its last command"));
+        }
+        Ok(())
+    }
+
+    /// Compares a file's last command with the log, once.
+    pub(super) async fn check_file(&mut self) -> CopyResult<(), A> {
+        match self.origin {
+            StateOrigin::Shard | StateOrigin::File => return Ok(()),
+            StateOrigin::RefusedFile => return Err(other_history(OTHER_COMMANDS)),
+            StateOrigin::UncheckedFile => {}
+        }
+        let is_found = self.find_last_command().await;
+        self.access.seek(self.state.applied.next());
+        if !is_found? {
+            let committed = self.access.confirm().await?;
+            self.check_end_of_file(committed)?;
+            self.compare_with_shard().await?;
+        }
+        if self.origin == StateOrigin::UncheckedFile {
+            self.origin = StateOrigin::File;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the log has the state's last command. Fails if it has another entry there.
+    async fn find_last_command(&mut self) -> CopyResult<bool, A> {
+        let Some((session, serial, index)) = self.state.sessions.newest() else { return Ok(false) };
+        self.access.seek(index);
+        match self.access.next_entry(Duration::ZERO).await {
+            Ok(Some(entry)) if entry.index == index && (entry.session, entry.serial) == (session, serial) => Ok(true),
+            Ok(Some(entry)) if entry.index == index => {
+                Err(other_history(&format!("the shard has another command as entry {index}")))
+            }
+            Ok(_) | Err(CopyError::Dropped { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces a state from a file by the same state as the shard alone gives it. Fails if their sessions differ.
+    /// Changes nothing if the shard's stored state is ahead of this copy.
+    pub(super) async fn compare_with_shard(&mut self) -> CopyResult<(), A> {
+        match self.rebuild(self.state.applied).await? {
+            Rebuilt::State(own) if own.sessions != self.state.sessions => {
+                self.origin = StateOrigin::RefusedFile;
+                return Err(other_history(OTHER_COMMANDS));
+            }
+            Rebuilt::State(own) => self.state.machine = own.machine,
+            Rebuilt::Passed => return Ok(()),
+            Rebuilt::Impossible => {}
+        }
+        self.origin = StateOrigin::Shard;
+        Ok(())
+    }
+}
+
+fn other_history<E>(evidence: &str) -> CopyError<E> {
+    CopyError::File(format!("{evidence}; it is from an earlier cluster of this name, so begin without it"))
+}

@@ -1,0 +1,130 @@
+//! Stores that could fill their log for good, or be lost.
+
+use plimsoll::client::{Client, Submit, SubmitOutcome};
+use plimsoll::local::ClusterOptions;
+use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
+use plimsoll::types::{Index, ShardId};
+
+use super::stored::{SHARD, commit_index, commit_part, open, put};
+use super::{commit, options, restart, run, short_log, start, wrap_around};
+
+/// Regression: each copy wrote a state of its own, and their parts filled the log.
+#[test]
+fn copies_that_store_at_once_write_one_state_at_a_time() {
+    let cluster = start("room-at-once", &short_log(1));
+    let mut copies = [(); 8].map(|()| open(&cluster));
+    for key in 0..7 {
+        copies[0].execute(&put(&[key], &[7; 1_000_000])).unwrap();
+    }
+    for _ in 0..2 {
+        std::thread::scope(|scope| {
+            for copy in &mut copies {
+                scope.spawn(|| copy.store().unwrap());
+            }
+        });
+    }
+    run(&cluster, 0, "kv put door open");
+    assert_eq!(open(&cluster).read().unwrap().iter().count(), 8);
+}
+
+/// Regression: deletions were rejected like other writes.
+#[test]
+fn full_stores_accept_deletions_and_then_writes() {
+    let cluster = start("room-delete", &short_log(1));
+    let open = |shard| Replicated::open(options(&cluster), ShardId(shard), KeyValueStore::default(), None).unwrap();
+    let mut stores = [open(0), open(1)];
+    let mut keys = 0_u32;
+    let error = loop {
+        let store = &mut stores[keys as usize % 2];
+        match store.execute(&put(&keys.to_le_bytes(), &[7; 100_000])) {
+            Ok(_) => drop(store.store_if_due().unwrap()),
+            Err(_) if store.store_if_due().unwrap() && store.execute(&put(b"fits", &[7; 100_000])).is_ok() => continue,
+            Err(error) => break error,
+        }
+        keys += 1;
+    };
+    assert!(matches!(error, MachineError::Rejected(SubmitOutcome::LogFull)), "{error}");
+    assert!(keys >= 60, "only {keys} keys fit");
+    while stores[0].submit(&put(b"last", b"room")).is_ok() {}
+    for key in 0..keys {
+        let delete = KeyWrite { key: &key.to_le_bytes(), value: None, expected: None };
+        assert!(stores[key as usize % 2].execute(&delete.encode()).unwrap().unwrap().before.is_some());
+    }
+    run(&cluster, 0, &format!("kv put door {}", "x".repeat(100_000)));
+}
+
+/// Regression: a file of an earlier cluster with the same name replaced the store for everybody.
+#[test]
+fn file_of_another_history_is_refused() {
+    let earlier = start("room-earlier", &short_log(1));
+    let cluster = start("room-later", &short_log(1));
+    run(&earlier, 0, "kv put old stale --state file");
+    // The file gets the later cluster's name.
+    let mut bytes = std::fs::read(earlier.directory().join("file")).unwrap();
+    bytes[8..16].copy_from_slice(&options(&cluster).cluster.0.to_le_bytes());
+    let crc = plimsoll::types::crc32c(&bytes[4..]);
+    bytes[..4].copy_from_slice(&crc.to_le_bytes());
+    std::fs::write(cluster.directory().join("file"), bytes).unwrap();
+    for round in 0..3 {
+        run(&cluster, 0, &format!("kv put new{round} kept"));
+        for arguments in ["kv put big value --state file", "kv store --state file", "kv get old --state file"] {
+            let (_, error) = run(&cluster, 2, arguments);
+            assert!(error.contains("from an earlier cluster of this name"), "{error}");
+        }
+        run(&cluster, 0, "kv store");
+        wrap_around(&cluster);
+    }
+    assert_eq!(run(&cluster, 0, "kv list").0, "new0 kept\nnew1 kept\nnew2 kept\n");
+}
+
+/// Regression: a read stored a state, and `release` took the no-ops of elections for the shard's content.
+#[test]
+fn store_without_a_state_is_unchanged_by_reads_and_kept_by_a_release() {
+    let mut cluster = start("room-stateless", &short_log(1));
+    restart(&mut cluster);
+    open(&cluster).execute(&put(b"door", b"open")).unwrap();
+    let through = commit_index(&cluster);
+    run(&cluster, 0, "kv get door");
+    run(&cluster, 0, "kv list");
+    assert_eq!(commit_index(&cluster), through);
+    run(&cluster, 0, &format!("release --shard 0 --through {through}"));
+    wrap_around(&cluster);
+    assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
+}
+
+/// Regression: `release` replaced the first state of another machine by an empty store.
+#[test]
+fn release_refuses_for_the_first_state_of_another_machine() {
+    let cluster = start("room-other", &ClusterOptions { shards: 1, ..short_log(1) });
+    let client = &mut Client::connect(options(&cluster)).unwrap();
+    commit(client, Submit::new(SHARD, b"add 1"));
+    let marker = [&1_u32.to_le_bytes()[..], &[9; 4], &[0; 24]].concat();
+    let through = commit(client, Submit { session: u64::from_le_bytes(*b"\0PLSTATE"), ..Submit::new(SHARD, &marker) });
+    let (_, error) = run(&cluster, 2, &format!("release --shard 0 --through {through}"));
+    assert!(error.contains("another kind of state machine"), "{error}");
+    assert_eq!(commit_index(&cluster), through);
+}
+
+#[test]
+fn abandoned_state_is_finished_by_the_next_copy() {
+    let cluster = start("room-abandoned", &short_log(1));
+    let client = &mut Client::connect(options(&cluster)).unwrap();
+    commit(client, Submit { session: 5, serial: 1, ..Submit::new(SHARD, &put(b"a", b"1")) });
+    let marker = commit_part(client, Index::ZERO, &[], 0..0);
+    let file = cluster.directory().join("file");
+    let mut dead = open(&cluster);
+    dead.read().unwrap();
+    dead.save(&file).unwrap();
+    let mut state = std::fs::read(file).unwrap();
+    state[8..16].fill(0);
+    let crc = plimsoll::types::crc32c(&state[4..]);
+    state[..4].copy_from_slice(&crc.to_le_bytes());
+    commit_part(client, marker, &state, 0..40);
+    let last = commit(client, Submit::new(SHARD, &put(b"b", b"2")));
+    let mut next = open(&cluster);
+    next.read().unwrap();
+    assert!(next.store_if_due().unwrap());
+    assert_eq!(commit_index(&cluster), last.next().next(), "the rest of the state, and the release");
+    wrap_around(&cluster);
+    assert_eq!(run(&cluster, 0, "kv list").0, "a 1\nb 2\n");
+}
