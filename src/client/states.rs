@@ -91,8 +91,8 @@ impl Client {
         })
     }
 
-    /// Commits a command that makes the state of a machine shorter, perhaps more than once. Returns its index, or `None`
-    /// if it may be committed or not. After an error it is never committed.
+    /// Commits a command that makes the state of a machine shorter, perhaps more than once. Returns its index, or
+    /// `None` if it may be committed or not. After an error it is never committed.
     pub(crate) fn shrink(
         &mut self,
         shard: ShardId,

@@ -231,8 +231,7 @@ fn on_request<P: Platform>(
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
         Request::Status { request, .. } => {
-            let status = shard.status(cx);
-            cx.clients.reply(client, &Reply::Status { request, status });
+            cx.clients.reply(client, &Reply::Status { request, status: shard.status(cx) });
         }
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);

@@ -28,8 +28,8 @@
 //! ```
 //! Little-endian. `header_crc`, `magic`, `version` and `previous_crc` keep their offsets in every version, and so does
 //! the log id from version 2 on. The headers form a chain by `previous_crc`. `records_crc` binds each header to every
-//! byte of its records. So a batch can follow exactly one other batch. `log/open/recovery.rs` has the decision table for the
-//! end of a log.
+//! byte of its records. So a batch can follow exactly one other batch. `log/open/recovery.rs` has the decision table
+//! for the end of a log.
 //!
 //! *Supersession.* A record whose index is not beyond the shard's last one replaces that entry and all later ones. Only
 //! a shard's last vote counts.

@@ -154,8 +154,8 @@ impl<M: StateMachine> Replicated<M> {
         self.explain(result)
     }
 
-    /// Like [`Replicated::store`], but releases exactly the entries up to `through`, also the records of other programs.
-    /// Entries that are committed during the call stay.
+    /// Like [`Replicated::store`], but releases exactly the entries up to `through`, also the records of other
+    /// programs. Entries that are committed during the call stay.
     pub fn store_and_release(&mut self, through: Index) -> Result<(), MachineError> {
         let result = complete(self.copy.store_and_release(through));
         self.explain(result)
@@ -180,8 +180,8 @@ impl<M: StateMachine> Replicated<M> {
 
     /// Calls [`Replicated::store`] if the shard has commands and no state, if the commands after its state have a
     /// quarter of that length and 32 KiB, or if the log was full for the last command. Returns whether the state was
-    /// renewed. Call it after every command: most calls ask no node. Does nothing where the shard accepts no state, this
-    /// client may not write, or another copy is storing.
+    /// renewed. Call it after every command: most calls ask no node. Does nothing where the shard accepts no state,
+    /// this client may not write, or another copy is storing.
     ///
     /// # Errors
     /// Like [`Replicated::store`].

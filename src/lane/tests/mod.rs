@@ -18,6 +18,7 @@ mod proofs;
 mod releases;
 mod repair;
 mod space;
+mod states;
 mod streams;
 mod trio;
 

@@ -4,7 +4,8 @@
 //! instead? And does a later batch *prove* that the expected one had been durable? A later batch proves that if it is
 //! whole, and its header says that the expected one was durable when the later one was sealed.
 //!
-//! If a segment is missing that the log still needs, the log does not open, whatever the table says ([`crate::log::open::gap`]).
+//! If a segment is missing that the log still needs, the log does not open, whatever the table says
+//! ([`crate::log::open::gap`]).
 //!
 //! ```text
 //! found there                  without proof         with proof
@@ -20,25 +21,25 @@
 //! The payloads of a torn write stay after the end, and may hold any header. So nothing but a proof, or a header that
 //! names the checksum of the last good batch, keeps a log from opening there.
 //!
-//! A log with peers continues behind a corrupt batch if it can restore all headers of that batch ([`crate::log::repair::mend`]).
-//! It then knows every entry and vote, and repairs the batch once it is open.
+//! A log with peers continues behind a corrupt batch if it can restore all headers of that batch
+//! ([`crate::log::repair::mend`]). It then knows every entry and vote, and repairs the batch once it is open.
 //!
 //! An *orphaned* batch is whole and of this log, but does not follow the last good one. It is a late write of a process
 //! that died with several in flight, and an earlier one did not survive. Nothing in it was ever acknowledged, because
 //! acknowledgements follow the contiguous prefix.
 //!
-//! A *circular* log begins with any segment, and its segments hold old data behind the end ([`crate::log::write::reclaim`]). A
-//! shard's first entry is then any one, and a later base must say which was the last that the shard has lost. Or
-//! copies of the entries before it must exist ([`crate::log::shards::rewritten`]).
+//! A *circular* log begins with any segment, and its segments hold old data behind the end
+//! ([`crate::log::write::reclaim`]). A shard's first entry is then any one, and a later base must say which was the
+//! last that the shard has lost. Or copies of the entries before it must exist ([`crate::log::shards::rewritten`]).
 //!
 //! Bytes behind the end are not overwritten at once. They must never become part of the log when new batches are
 //! written before them. Three fields prevent that. Each batch names the checksum of the previous header. Each header is
 //! bound to every byte of its records. Each header carries the log's *incarnation*: at each opening, one more than the
 //! highest one on the disk. Incarnations never decrease along the chain, so an earlier one never follows a later one.
 //!
-//! A log that is idle or closes writes a batch only to prove the others ([`crate::log::write::proof`]). The last batches before a
-//! crash under load have no proof. If one is damaged before the opening, it counts as torn, because nothing on this
-//! disk tells the difference. Other replicas have its records.
+//! A log that is idle or closes writes a batch only to prove the others ([`crate::log::write::proof`]). The last
+//! batches before a crash under load have no proof. If one is damaged before the opening, it counts as torn, because
+//! nothing on this disk tells the difference. Other replicas have its records.
 
 use alloc::format;
 use alloc::string::String;
@@ -359,9 +360,6 @@ fn replay_records<'a>(
             _ if copies_left > 0 && record.index <= INDEX_MAX => {
                 copies_left -= 1;
                 log.copies.get_or_insert_default().add(&record, payload, place, span_bytes as u32);
-                if record.kind() == Some(RecordKind::Release) {
-                    log.retention.released = log.retention.released.max(Index(record.serial));
-                }
             }
             _ => {
                 let id: EntryId = record.id();
@@ -369,14 +367,14 @@ fn replay_records<'a>(
                 let log = &mut shards.logs[position];
                 log.append_on_disk(id, &batch, place, span_bytes as u32);
                 log.note_entry(&record);
-                match record.kind() {
-                    Some(RecordKind::Release) => {
-                        log.retention.released = log.retention.released.max(Index(record.serial))
-                    }
-                    Some(RecordKind::Members) => log.members.push(id.index, payload),
-                    _ => {}
+                if record.kind() == Some(RecordKind::Members) {
+                    log.members.push(id.index, payload);
                 }
             }
+        }
+        if record.kind() == Some(RecordKind::Release) {
+            let retention = &mut shards.logs[position].retention;
+            retention.released = retention.released.max(Index(record.serial));
         }
         place = place.plus(span_bytes);
     }

@@ -1,7 +1,7 @@
 //! Overwrites the oldest segment when the log needs room and nobody needs its entries any more.
 //!
-//! Nothing is dropped early unless a segment is damaged or rewritten ([`crate::log::write::rewrite`]), so followers and readers
-//! find as much as the disk holds. All safety rests on this order:
+//! Nothing is dropped early unless a segment is damaged or rewritten ([`crate::log::write::rewrite`]), so followers and
+//! readers find as much as the disk holds. All safety rests on this order:
 //! 1. Append again what only the oldest segment says: each shard's last vote, and its *base*, which is the last entry
 //!    that it loses. The base carries what the lane must know of the lost entries.
 //! 2. From the batch of the last base on, each header names the next segment as the log's first.

@@ -5,7 +5,8 @@
 //! 2. Drop the entries of their shards that are not needed, and append the bases.
 //! 3. Read all remaining entries of these shards in the segment, each shard's in ascending order. Append them behind
 //!    markers. The copies thus continue a shard's base or its earlier copies without a gap.
-//! 4. Read from a copy only once it is durable. When nothing refers to the segment, [`crate::log::write::reclaim`] overwrites it.
+//! 4. Read from a copy only once it is durable. When nothing refers to the segment, [`crate::log::write::reclaim`]
+//!    overwrites it.
 //!
 //! A rewrite may end after any step. It has one short write in flight at a time, so commits wait little for it.
 

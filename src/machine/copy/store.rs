@@ -39,7 +39,7 @@ const LOOKS: u32 = 16;
 struct StoreGoal {
     /// The state's marker must be after this entry.
     after: Index,
-    /// The last entry to release, whoever has written it. `None` releases everything before the marker.
+    /// The last entry to release, even if another program has written it. `None` releases everything before the marker.
     through: Option<Index>,
     /// Whether to wait while another copy stores a state.
     waits: bool,
