@@ -175,13 +175,15 @@ impl<D: Disk> Log<D> {
     pub(crate) fn describe_shard(&self, shard: ShardId) -> alloc::string::String {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         alloc::format!(
-            "entries after {} up to {}, released {}, saved {}, droppable {}, needs segment {:?}",
+            "entries after {} up to {}, released {}, saved {}, droppable {}, needs segment {:?} and {} bytes, keeps {}",
             log.before,
             log.last,
             log.retention.released,
             log.retention.saved(),
             log.retention.droppable(),
             log.oldest_needed_segment(),
+            log.need.bytes,
+            log.need.state_room_bytes,
         )
     }
 }

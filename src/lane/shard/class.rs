@@ -26,10 +26,14 @@ impl<P: Platform> Context<P> {
 
     /// Returns whether the log accepts a record of this class in this turn.
     #[inline]
-    pub(crate) fn room_for_record(&self, class: RecordClass, len_bytes: usize) -> Result<(), NoRoom> {
+    pub(crate) fn room_for_record(&self, class: RecordClass, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
+        let len_bytes = submit.payload.len();
         match class {
             RecordClass::Record => self.room_for_submit(len_bytes),
-            class => self.log.room_for_class(class, len_bytes),
+            RecordClass::Catalog | RecordClass::Snapshot => self.log.room_for_class(class, len_bytes),
+            RecordClass::Shrink | RecordClass::StatePart { .. } => {
+                self.log.room_for_machine(submit.shard, class, len_bytes)
+            }
         }
     }
 }

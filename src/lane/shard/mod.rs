@@ -158,7 +158,7 @@ impl Shard {
         let rejection = self.submit_rejection(cx, client, submit.term);
         let accepted = match rejection.or_else(|| self.class_rejection(cx, class, submit)) {
             Some(rejection) => Err(rejection),
-            None => match cx.room_for_record(class, submit.payload.len()) {
+            None => match cx.room_for_record(class, submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx, submit.payload.len())),
                 Err(NoRoom::Busy) => {

@@ -257,8 +257,8 @@ fn full_log_accepts_changes_of_the_catalog_in_a_bounded_reserve() {
     }
     let change = |payload| SubmitRequest { shard: ShardId(1), ..submit(2, payload) };
     let cx = &bench.lane.context;
-    assert_eq!(cx.room_for_record(cx.class_of(&submit(2, &payload)), payload.len()), Err(log::NoRoom::Full));
-    assert_eq!(cx.room_for_record(cx.class_of(&change(&payload)), payload.len()), Ok(()));
+    assert_eq!(cx.room_for_record(cx.class_of(&submit(2, &payload)), &submit(2, &payload)), Err(log::NoRoom::Full));
+    assert_eq!(cx.room_for_record(cx.class_of(&change(&payload)), &change(&payload)), Ok(()));
     assert_eq!(cx.log.room_for_class(log::RecordClass::Catalog, 2 << 20), Err(log::NoRoom::Full));
 }
 

@@ -39,6 +39,8 @@ const PATIENT_REVIEWS: u32 = 3;
 #[derive(Debug, Default)]
 pub(in crate::log) struct Rewrites {
     pub(in crate::log) is_allowed: bool,
+    /// Whether the log has been told if it may rewrite entries.
+    pub(super) is_reviewed: bool,
     /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
     pub(in crate::log) is_active: bool,
     /// Whether a rewrite is due, but impossible.
@@ -54,6 +56,13 @@ pub(in crate::log) struct Rewrites {
     written_in: u64,
     /// Length of all copies since the log was opened.
     pub(in crate::log) total_bytes: u64,
+}
+
+impl Rewrites {
+    /// Returns whether a rewrite has been due for so long that heartbeats have reported all released entries.
+    pub(super) fn has_waited(&self) -> bool {
+        self.due_reviews.is_some_and(|reviews| reviews >= PATIENT_REVIEWS)
+    }
 }
 
 /// The rewrite of one segment.
@@ -100,6 +109,7 @@ impl<D: Disk> Log<D> {
     /// it once per heartbeat, but not before the log knows which of its recovered entries are needed.
     pub(crate) fn review_space(&mut self, may_raise_version: bool) {
         let rewrites = &mut self.rewrites;
+        rewrites.is_reviewed = true;
         rewrites.is_allowed = may_raise_version || self.head.version >= REWRITTEN_LOG;
         if let Some(reviews) = &mut rewrites.due_reviews {
             *reviews = reviews.saturating_add(1);
@@ -179,7 +189,7 @@ impl<D: Disk> Log<D> {
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
         rewrites.is_blocked = is_due && required.is_none();
         rewrites.is_active = has_garbage && required.is_some();
-        let is_patient = rewrites.due_reviews.is_some_and(|reviews| reviews < PATIENT_REVIEWS);
+        let is_patient = is_due && !rewrites.has_waited();
         rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).unwrap_or(0);
         let spare_bytes = ((room_bytes - required?) / 4).min(self.head.segment_bytes / 8);
         has_garbage.then(|| SegmentRewrite { segment, spare_bytes, ..SegmentRewrite::default() })
@@ -206,8 +216,12 @@ impl<D: Disk> Log<D> {
             let lengths = lengths.chain(in_memory.filter(|extent| extent.end() > first).map(|extent| extent.len_bytes));
             bytes += lengths.map(u64::from).sum::<u64>() + (COPY_BYTES + log.base.len()) as u64;
         }
-        // Each write has padding, and one may leave the end of a segment unused.
-        Some(bytes + bytes / 64 + bytes.min(self.write_bytes() as u64) + 2 * self.head.block as u64)
+        Some(self.copies_room_bytes(bytes))
+    }
+
+    /// Returns the room for copies of this length. Each write has padding, and may leave the end of a segment unused.
+    pub(super) fn copies_room_bytes(&self, bytes: u64) -> u64 {
+        bytes + bytes / 64 + bytes.min(self.write_bytes() as u64) + 2 * self.head.block as u64
     }
 
     fn write_bytes(&self) -> usize {

@@ -8,6 +8,7 @@ use crate::log::shards::ShardLog;
 use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass};
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom, record};
+use crate::types::ShardId;
 
 /// Bytes of a segment that the parts of a long record may leave unused, because a part lies within one segment.
 const SEGMENT_WASTE_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64 / 4;
@@ -67,6 +68,35 @@ impl<D: Disk> Log<D> {
         kept_bytes > 0 && self.head.rewrite_room_bytes() < self.open_bytes() + kept_bytes + bytes as u64
     }
 
+    /// Returns whether this many more bytes of a shard would leave too little room to rewrite a segment of stored
+    /// states. An operator can release other entries, but a state goes only after a new state has found room. With
+    /// `may_lag`, the log may not know yet which entries are released.
+    #[cold]
+    fn takes_room_of_states(&self, shard: ShardId, bytes: usize, may_lag: bool) -> bool {
+        let (head, rewrites) = (&self.head, &self.rewrites);
+        // At least half of the states' length is always kept for the next states.
+        let kept_bytes = self.copies_room_bytes(head.segment_bytes.min(2 * self.needed.states_bytes));
+        let room_bytes = head.rewrite_room_bytes();
+        if room_bytes >= kept_bytes + self.open_bytes() + bytes as u64 || head.needed >= head.next.segment {
+            return false;
+        }
+        if !rewrites.is_reviewed || !rewrites.is_allowed {
+            return may_lag && !rewrites.is_reviewed;
+        }
+        let is_undecided = may_lag && !rewrites.has_waited() && self.needed.is_pressing(&head.lengths());
+        // The shard with the oldest entries may use the room, because its next state frees them.
+        is_undecided || self.pinned_by().is_some_and(|pin| pin != shard && self.holds_state(pin))
+    }
+
+    /// Like [`Log::room_for_class`], for the entries of a state machine that may use the followers' part.
+    pub(crate) fn room_for_machine(&self, shard: ShardId, class: RecordClass, len_bytes: usize) -> Result<(), NoRoom> {
+        self.room_for_class(class, len_bytes)?;
+        if self.needed.states_bytes > 0 && self.takes_room_of_states(shard, record::span_bytes(len_bytes), false) {
+            return Err(if self.rewrites.is_active { NoRoom::Busy } else { NoRoom::Full });
+        }
+        Ok(())
+    }
+
     /// Returns whether a leader would reject the longest entry. Such a log is no better than any other full log, even
     /// if it accepts some short entries.
     pub(crate) fn is_filled(&self) -> bool {
@@ -88,6 +118,14 @@ impl<D: Disk> Log<D> {
             return Err(NoRoom::Full);
         }
         if priority == Priority::Normal && self.takes_room_of_rewrite(records.len()) {
+            return Err(NoRoom::Busy);
+        }
+        // A single release or no-op makes room.
+        if self.needed.states_bytes > 0
+            && records.len() > RECORD_HEADER_BYTES
+            && let Ok((header, _)) = record::decode_header(records)
+            && self.takes_room_of_states(ShardId(header.shard), records.len(), true)
+        {
             return Err(NoRoom::Busy);
         }
         self.find_placement(records.len(), priority).map(drop)
