@@ -155,7 +155,7 @@ impl<D: Disk> Log<D> {
         let head = &self.head;
         alloc::format!(
             "segments {}..{}, needed from {} for shard {:?}, next write at {:?}; room for a record {:?}, a release \
-             {:?}, a vote {:?}; rewrites possible {}, active {}, keep {} bytes; damage {:?}",
+             {:?}, a vote {:?}; rewrites allowed {}, possible {}, active {}, keep {} bytes; damage {:?}",
             head.first,
             head.end,
             head.needed,
@@ -164,6 +164,7 @@ impl<D: Disk> Log<D> {
             self.room_for(0),
             self.room_for_release(),
             self.room_for_vote(),
+            self.rewrites.is_allowed,
             self.can_rewrite(),
             self.rewrites.is_active,
             self.rewrites.kept_bytes,

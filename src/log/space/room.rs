@@ -9,7 +9,7 @@ use crate::log::NoRoom;
 const RECORD_EIGHTHS: u64 = 8;
 const CATALOG_EIGHTHS: u64 = 6;
 const SHRINK_EIGHTHS: u64 = 4;
-const STATE_EIGHTHS: u64 = 3;
+pub(in crate::log) const STATE_EIGHTHS: u64 = 3;
 
 /// Eighths of the followers' part that a follower keeps for a shard whose uncommitted entry pins the log.
 pub(in crate::log) const PINNED_EIGHTHS: u64 = 4;

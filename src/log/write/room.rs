@@ -5,7 +5,7 @@ use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
 use crate::log::shards::ShardLog;
-use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass};
+use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass, STATE_EIGHTHS};
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom, record};
 use crate::types::ShardId;
@@ -74,18 +74,31 @@ impl<D: Disk> Log<D> {
     #[cold]
     fn takes_room_of_states(&self, shard: ShardId, bytes: usize, may_lag: bool) -> bool {
         let (head, rewrites) = (&self.head, &self.rewrites);
+        if rewrites.is_reviewed && !rewrites.is_allowed {
+            // Without rewrites, the earlier states of this shard stay, and would take the room of the next states.
+            let bytes = bytes as u64 + self.needed.states_bytes;
+            return !head.allowed_room(self.open_bytes()).leaves(bytes, STATE_EIGHTHS)
+                && self.is_pinned_by_state(shard);
+        }
         // At least half of the states' length is always kept for the next states.
         let kept_bytes = self.copies_room_bytes(head.segment_bytes.min(2 * self.needed.states_bytes));
         let room_bytes = head.rewrite_room_bytes();
         if room_bytes >= kept_bytes + self.open_bytes() + bytes as u64 || head.needed >= head.next.segment {
             return false;
         }
-        if !rewrites.is_reviewed || !rewrites.is_allowed {
-            return may_lag && !rewrites.is_reviewed;
-        }
-        let is_undecided = may_lag && !rewrites.has_waited() && self.needed.is_pressing(&head.lengths());
-        // The shard with the oldest entries may use the room, because its next state frees them.
-        is_undecided || self.pinned_by().is_some_and(|pin| pin != shard && self.holds_state(pin))
+        let is_undecided = !rewrites.is_reviewed || !rewrites.has_waited() && self.needed.is_pressing(&head.lengths());
+        may_lag && is_undecided || self.is_pinned_by_state(shard)
+    }
+
+    /// Returns whether another shard's state holds the oldest needed segment, and new entries of this shard do not help
+    /// to free it. They help if they lead to this shard's next state, or commit its entries there.
+    fn is_pinned_by_state(&self, shard: ShardId) -> bool {
+        let segment = self.head.needed;
+        let pins = |log: &&ShardLog| log.holds_state() && log.oldest_needed_segment() == Some(segment);
+        let first = self.shards.logs.iter().find(pins).filter(|_| segment < self.head.next.segment);
+        let own = &self.shards.logs[self.shards.position_of(shard)];
+        let awaits_commit = own.last_through_segment(segment).is_some_and(|last| last.index > own.committed);
+        first.is_some_and(|log| log.shard != shard) && !awaits_commit
     }
 
     /// Like [`Log::room_for_class`], for the entries of a state machine that may use the followers' part.
