@@ -64,7 +64,9 @@ impl Broker {
         });
         for &shard in broker.partitions.keys() {
             let (serving, reporting) = (Rc::clone(&broker), Rc::clone(&broker));
-            spawn_local(async move { serving.partitions[&shard].run().await });
+            spawn_local(async move {
+                serving.partitions[&shard].run(async |since| serving.cluster.await_catalog_of(since).await).await
+            });
             spawn_local(async move { reporting.partitions[&shard].report_retention().await });
         }
         spawn_local(Rc::clone(&broker).run_catalog());

@@ -66,3 +66,17 @@ fn retention_that_fills_the_log_is_reported_with_its_topic() {
     await_problems(&cluster, &[]);
     assert_eq!(retry(&cluster, |it| it.produce("orders", batch(0..1, 500_000))), Ok(0));
 }
+
+/// Regression: the node with the lower value dropped the records of such a topic.
+#[test]
+fn topic_gets_no_shard_that_a_member_does_not_reserve() {
+    let mut cluster = create(&shape(3));
+    cluster.reconfigure(NodeId(3), |config| config.kafka.shards -= 1).unwrap();
+    restart(&mut cluster);
+    await_problems(&cluster, &[("kafka_shards_differ", &[3])]);
+    for node in cluster.ids() {
+        let created = Connection::open(&cluster, node).create_topic("wide", 3, ("retention.ms", "-1"));
+        assert!(created.is_err(), "{node}");
+    }
+    create_topic(&cluster, "narrow", 2);
+}

@@ -154,4 +154,18 @@ fn gateway_and_other_clients_never_share_a_shard() {
     cluster.start(NodeId(1)).unwrap();
     assert!(!cluster.wait(NodeId(1)).unwrap().success());
     assert!(cluster.log(NodeId(1)).contains("reserves shard 1, which holds records of other clients"));
+
+    // The error's advice works.
+    cluster.reconfigure(NodeId(1), |config| config.kafka.shards -= 1).unwrap();
+    restart(&mut cluster);
+    let log = cluster.log(NodeId(1));
+    let advice = log.split('`').find(|words| words.starts_with("plimsoll release")).unwrap();
+    let mut release = std::process::Command::new(PROGRAM);
+    release.args(advice.split(' ').skip(1)).args(["--timeout", "60", "--config"]).arg(cluster.config_path(NodeId(1)));
+    assert!(release.output().unwrap().status.success());
+    cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    restart(&mut cluster);
+    create_topic(&cluster, "others", 3);
+    create_topic(&cluster, "last", 1);
+    assert_eq!(retry(&cluster, |it| it.produce("last", batch(0..1, 8))), Ok(0));
 }

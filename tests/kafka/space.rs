@@ -114,6 +114,8 @@ fn retention_for_ever_keeps_records_beside_a_busy_topic() {
     produce(&cluster, "created", 0..1);
     produce(&cluster, "quiet", 0..1);
     produce(&cluster, "orders", 0..LAP);
+    let declared = TopicConfig { partitions: 1, ..TopicConfig::default() };
+    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("created".to_owned(), declared))).unwrap();
     restart(&mut cluster);
     produce(&cluster, "orders", LAP..2 * LAP);
     for topic in ["created", "quiet"] {

@@ -106,6 +106,13 @@ impl KafkaSession<'_> {
         }
         let may_wait = matches!(body, Fetch(_) | JoinGroup(_) | SyncGroup(_));
         Ok(Box::pin(async move {
+            // The client may have given up long ago, and created the same name again through another node.
+            if is_destructive(&body)
+                && *self.phase.borrow() > ConnectionPhase::Open
+                && self.broker.cluster.has_stalled()
+            {
+                return Ok(None);
+            }
             tokio::select! {
                 biased;
                 frame = self.answer(&header, body, &access) => frame,
@@ -173,6 +180,12 @@ impl KafkaSession<'_> {
         }
         response
     }
+}
+
+/// Returns whether a request may delete records or offsets, which it finds by name.
+fn is_destructive(body: &RequestBody) -> bool {
+    use RequestBody::{AlterConfigs, DeleteGroups, DeleteTopics, IncrementalAlterConfigs, OffsetDelete};
+    matches!(body, DeleteTopics(_) | AlterConfigs(_) | IncrementalAlterConfigs(_) | DeleteGroups(_) | OffsetDelete(_))
 }
 
 /// Returns the code and the message of an error, or 0 and no message.

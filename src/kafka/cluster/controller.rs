@@ -143,7 +143,15 @@ impl<'a> Controller<'a> {
 
     fn free_shards(&self, partitions: u32) -> Result<Vec<u32>, ExplainedError> {
         let catalog = &self.broker.catalog;
-        self.deletions.free_shards(&catalog.state(), catalog.shards.clone(), partitions)
+        let shards = self.deletions.free_shards(&catalog.state(), catalog.shards.clone(), partitions)?;
+        // A node may drop the records of a shard that it does not reserve, and let other clients write there.
+        match (self.broker.cluster.view.borrow().shortest_reservation(), shards.iter().min()) {
+            (Some((node, first)), Some(&shard)) if shard < first => Err((
+                ResponseError::LeaderNotAvailable,
+                format!("node {node} does not reserve shard {shard}; raise kafka.shards there, restart it, and retry"),
+            )),
+            _ => Ok(shards),
+        }
     }
 
     fn check_upgraded(&self) -> TopicResult {

@@ -21,7 +21,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use self::controller::{Controller, TopicAction, TopicRequest, TopicResult};
-use self::view::{Beat, ClusterView, SharedSettings};
+use self::view::{Beat, ClusterView, SharedSettings, StallWatch};
 use super::store::catalog::{Catalog, ExplainedError};
 use super::store::journal::{RETRY_PAUSE, encode};
 use super::store::ring::{LaneRing, ShardClient};
@@ -70,6 +70,9 @@ pub(super) struct GatewayCluster {
     other_lanes: Vec<ShardClient>,
     /// The result of the last [`GatewayCluster::catch_up`].
     was_current: Cell<bool>,
+    /// An instant before which this node's copy of the catalog has all changes.
+    current_at: Cell<Option<Instant>>,
+    stalls: Cell<StallWatch>,
     /// Takes changes of topics while this node is the controller.
     controller: RefCell<Option<ControllerQueue>>,
     /// This gateway's requests that wait for the controller, by id.
@@ -95,6 +98,8 @@ impl GatewayCluster {
             catalog,
             other_lanes: lanes.map(|lane| ShardClient::new(rings, ShardId(lane))).collect(),
             was_current: Cell::new(false),
+            current_at: Cell::default(),
+            stalls: Cell::new(StallWatch::new(Instant::now())),
             controller: RefCell::default(),
             awaited: RefCell::default(),
             served: RefCell::default(),
@@ -108,6 +113,7 @@ impl GatewayCluster {
     async fn send_beats(self: Rc<GatewayCluster>, settings: SharedSettings) {
         let mut reported = GatewayReport::default();
         while self.survey().await.is_ok() {
+            self.stalls.update(|stalls| stalls.after_beat(Instant::now()));
             let beat = self.view.borrow().own_beat(self.catalog.applied());
             self.send(&GatewayMessage::Beat(beat)).await;
             self.send(&GatewayMessage::Settings(settings)).await;
@@ -174,6 +180,24 @@ impl GatewayCluster {
         let is_current = is_in_touch && timeout(self.hold, self.await_current_catalog()).await.is_ok();
         self.was_current.set(is_current);
         is_current
+    }
+
+    /// Waits until this node's copy of the catalog has all changes before this instant, however long that takes.
+    pub(super) async fn await_catalog_of(&self, since: Instant) {
+        while self.current_at.get().is_none_or(|current_at| current_at < since) {
+            let leader = self.catalog.journal.leader();
+            let heard_at = leader.and_then(|leader| self.view.borrow().heard_at(leader, Instant::now()));
+            if heard_at >= Some(since) && timeout(self.hold, self.await_current_catalog()).await.is_ok() {
+                self.current_at.set(self.current_at.get().max(heard_at));
+            } else {
+                sleep(BEAT_PERIOD / 4).await;
+            }
+        }
+    }
+
+    /// Returns whether this gateway has stood still a moment ago. Requests that it reads now may be old.
+    pub(super) fn has_stalled(&self) -> bool {
+        self.stalls.get().has_stalled(Instant::now())
     }
 
     async fn await_current_catalog(&self) {

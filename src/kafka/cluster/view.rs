@@ -44,6 +44,30 @@ impl SharedSettings {
     }
 }
 
+/// Notices that the gateway has stood still, by the pauses between its own beats.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StallWatch {
+    beat_at: Instant,
+    /// The end of the last long pause.
+    resumed_at: Option<Instant>,
+}
+
+impl StallWatch {
+    pub(super) fn new(now: Instant) -> StallWatch {
+        StallWatch { beat_at: now, resumed_at: None }
+    }
+
+    pub(super) fn after_beat(self, now: Instant) -> StallWatch {
+        let is_late = now >= self.beat_at + SILENCE_MIN;
+        StallWatch { beat_at: now, resumed_at: if is_late { Some(now) } else { self.resumed_at } }
+    }
+
+    /// Returns whether a long pause has just ended.
+    pub(super) fn has_stalled(self, now: Instant) -> bool {
+        self.after_beat(now).resumed_at.is_some_and(|resumed_at| now < resumed_at + 5 * SILENCE_MIN)
+    }
+}
+
 struct PeerNews {
     /// The time of the last beat, or of the connection.
     heard_at: Instant,
@@ -94,6 +118,20 @@ impl ClusterView {
     /// Returns whether another member has reserved this shard when it was last heard.
     pub(super) fn is_reserved_by_peer(&self, shard: u32) -> bool {
         self.settings.iter().any(|(peer, (it, _))| self.members().contains(*peer) && it.first_shard <= shard)
+    }
+
+    /// Returns the member that reserves the fewest shards, as it was last heard, and its first reserved shard.
+    pub(super) fn shortest_reservation(&self) -> Option<(NodeId, u32)> {
+        let members = self.settings.iter().filter(|(peer, _)| self.members().contains(**peer));
+        members.map(|(peer, (it, _))| (*peer, it.first_shard)).max_by_key(|(_, first_shard)| *first_shard)
+    }
+
+    /// Returns the time of a node's last beat. This node, and a peer that sends no beats, count as heard `now`.
+    pub(super) fn heard_at(&self, node: NodeId, now: Instant) -> Option<Instant> {
+        if node == self.node || !self.is_relaying(node) {
+            return Some(now);
+        }
+        self.peers.get(&node).filter(|news| news.beat.is_some()).map(|news| news.heard_at)
     }
 
     /// Returns a report with the running members whose settings differ from `own`.
@@ -243,6 +281,27 @@ mod tests {
         assert_eq!(differing(&view, start), (set(&[2]), set(&[])));
         assert_eq!([2, 3].map(|shard| view.is_reserved_by_peer(shard)), [false, true]);
         assert_eq!(differing(&view, start + SILENCES_WITHOUT_GATEWAY * SILENCE_MIN), (set(&[3]), set(&[])));
+    }
+
+    #[test]
+    fn catalog_is_as_old_as_the_last_beat_of_its_leader() {
+        let (mut view, start) = view(&[2, 3], &[2]);
+        let now = start + SILENCE_MIN / 2;
+        assert_eq!([1, 2, 3].map(|node| view.heard_at(NodeId(node), now)), [Some(now), None, Some(now)]);
+        view.note_beat(NodeId(2), Beat::default(), start);
+        assert_eq!(view.heard_at(NodeId(2), now), Some(start));
+    }
+
+    #[test]
+    fn stall_is_noticed_before_the_next_beat_and_for_a_while() {
+        let start = Instant::now();
+        let (mut watch, resumed) = (StallWatch::new(start), start + SILENCE_MIN);
+        assert!(!watch.has_stalled(start + SILENCE_MIN / 2));
+        for beat in 0..20 {
+            let now = resumed + beat * SILENCE_MIN / 2;
+            assert_eq!(watch.has_stalled(now), beat < 10, "{beat}");
+            watch = watch.after_beat(now);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reads the requests of one connection, and writes their responses in the same order.
 //!
-//! A request that has arrived whole is carried out, even if the client has closed the connection since.
+//! A request that has arrived whole is carried out, even if the client has closed the connection since. The
+//! exception is a deletion that has waited for a stalled gateway.
 
 use std::io;
 

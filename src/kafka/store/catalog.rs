@@ -189,7 +189,7 @@ impl Catalog {
         loop {
             self.applied.send_replace(next.previous());
             let page = self.journal.shard.await_entries(next, usize::MAX).await?;
-            self.journal.visit(&page.entries, |record| self.update(|state| state.apply(&record)))?;
+            self.journal.visit(&page.entries, |record| self.update(|state| state.apply(&record))).await?;
             next = page.next;
         }
     }
@@ -270,7 +270,9 @@ impl Catalog {
 
     /// Returns a topic's retention. The configuration overrides the catalog, unless a client has replaced its value.
     pub(in crate::kafka) fn retention_ms(&self, name: &str, topic: &Topic) -> u64 {
+        // Only a client asks for ever. A declaration without a retention does not end that.
         let declared = self.declared.get(name).map(|declared| declared.retention_ms);
+        let declared = declared.filter(|declared| *declared > 0 || topic.retention_ms < u64::MAX);
         declared.filter(|_| declared != self.settings(name).replaced_retention_ms).unwrap_or(topic.retention_ms)
     }
 

@@ -245,20 +245,24 @@ impl Journal {
         while from <= through {
             let mut page = self.shard.read(from, usize::MAX).await?;
             page.entries.retain(|entry| entry.header.index <= through.0);
-            self.visit(&page.entries, &mut each)?;
+            self.visit(&page.entries, &mut each).await?;
             from = page.next;
         }
         Ok(())
     }
 
-    /// Passes the records in these entries to `each`, which returns `None` for a malformed one.
-    pub(super) fn visit(
+    /// Passes the records in these entries to `each`, which returns `None` for a malformed one. Skips the released
+    /// entries of other clients.
+    pub(super) async fn visit(
         &self,
         entries: &[LogEntry],
         mut each: impl FnMut(JournalRecord) -> Option<()>,
     ) -> KafkaResult<()> {
-        for entry in entries.iter().filter(|entry| entry.header.kind() == Some(RecordKind::Data)) {
-            if JournalHeader::of(entry).is_none() || JournalRecord::of(entry).is_some_and(|it| each(it).is_none()) {
+        let entries = entries.iter().filter(|entry| entry.header.kind() == Some(RecordKind::Data));
+        let is_foreign = |entry| JournalHeader::of(entry).is_none();
+        let released = if entries.clone().any(is_foreign) { self.shard.released().await? } else { Index::ZERO };
+        for entry in entries.filter(|entry| entry.header.index > released.0 || !is_foreign(entry)) {
+            if is_foreign(entry) || JournalRecord::of(entry).is_some_and(|it| each(it).is_none()) {
                 let (shard, index) = (self.shard.id, entry.header.index);
                 let what = format!(
                     "shard {shard} does not serve Kafka clients: entry {index} is from another client or a newer \

@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -147,12 +147,13 @@ impl Partition {
         }
     }
 
-    /// Serves the partition in every term in which this node leads.
-    pub(in crate::kafka) async fn run(&self) -> Infallible {
+    /// Serves the partition in every term in which this node leads. `await_catalog` waits until this node's copy of the
+    /// catalog has all changes before an instant.
+    pub(in crate::kafka) async fn run(&self, await_catalog: impl AsyncFn(Instant)) -> Infallible {
         loop {
             let term = self.journal.await_leadership().await;
             match self.recover(term).await {
-                Ok((writer, state)) => self.serve(writer, state).await,
+                Ok((writer, state)) => self.serve(writer, state, await_catalog(Instant::now())).await,
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -177,8 +178,9 @@ impl Partition {
         Ok((writer, state))
     }
 
-    /// Serves clients until the term ends, or the topic is deleted.
-    async fn serve(&self, writer: JournalWriter, state: PartitionState) {
+    /// Serves clients until the term ends, or the topic is deleted. Releases nothing before the catalog is `current`:
+    /// an earlier leader may have accepted records under a retention that this node has not heard of.
+    async fn serve(&self, writer: JournalWriter, state: PartitionState, current: impl Future<Output = ()>) {
         let leader = Rc::new(PartitionLeader {
             high_watermark: Cell::new(writer.next_header().end_offset),
             writer,
@@ -192,11 +194,17 @@ impl Partition {
         });
         self.leader.send_replace(Some(Rc::clone(&leader)));
         let mut changes = self.catalog.shard_changes(self.journal.shard.id);
+        let retention_changes = changes.clone();
+        let run_releases = async {
+            self.journal.await_status(|status| status.release_due).await;
+            current.await;
+            leader.writer.run_releases(|| self.retention_ms(&leader), retention_changes).await
+        };
         tokio::select! {
             () = leader.run_appends(state, &self.catalog) => {}
             _ = leader.track_commits() => {}
             _ = leader.track_start_offset() => {}
-            _ = leader.writer.run_releases(|| self.retention_ms(&leader), changes.clone()) => {}
+            _ = run_releases => {}
             _ = changes.wait_for(|()| self.duty(leader.generation) == LeaderDuty::Restart) => {}
         }
         self.leader.send_replace(None);

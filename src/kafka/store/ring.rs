@@ -24,7 +24,8 @@ use crate::ring::transport::{REQUEST_ROW_BYTES, RingUser};
 use crate::ring::{RingSizes, wake};
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
 use crate::wire::client::{
-    GatewayReport, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest, for_each_reply,
+    GatewayReport, HealthReport, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest,
+    for_each_reply,
 };
 
 /// The session of the gateway's attachments and records.
@@ -241,6 +242,16 @@ impl ShardClient {
     pub(super) async fn first_index(&self) -> KafkaResult<Index> {
         match self.ring.call(|request| Request::Base { request, shard: self.id }, &[]).await {
             LaneReply::Records { next, .. } => Ok(next),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Returns the last index that the cluster has released, as far as this node knows.
+    pub(super) async fn released(&self) -> KafkaResult<Index> {
+        match self.ring.call(|request| Request::Health { request, shard: self.id }, &[]).await {
+            LaneReply::Records { records, .. } => {
+                Ok(Index(HealthReport::decode(&records).expect("a lane writes valid reports").released))
+            }
             other => Err(other.error()),
         }
     }

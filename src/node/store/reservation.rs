@@ -17,8 +17,9 @@ pub(crate) fn check(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> 
     for shard in config.shards_of(lane).filter(|shard| *shard >= config.first_reserved_shard()) {
         if log.read_last_record(shard).is_some_and(|payload| !payload.starts_with(GATEWAY_PREFIX)) {
             return Err(StartError::Kafka(io::Error::other(format!(
-                "kafka.shards = {} reserves shard {shard}, which holds records of other clients. If nobody needs them, \
-                 start without [kafka], run `plimsoll release --shard {shard} --through {}`, and add [kafka] again",
+                "kafka.shards = {} reserves shard {shard}, which holds records of other clients. If nobody needs \
+                 any record of that shard, start without [kafka], run `plimsoll release --shard {shard} --through {} \
+                 --force`, and add [kafka] again",
                 config.kafka.shards,
                 log.last(shard).index
             ))));
