@@ -56,8 +56,21 @@ impl Sessions {
 
     /// Returns session, serial and index of the last command of all.
     pub(super) fn newest(&self) -> Option<(u64, u64, Index)> {
-        let (index, session) = self.by_age.last_key_value()?;
-        Some((*session, self.last.get(session)?.serial, *index))
+        self.row(*self.by_age.last_key_value()?.1)
+    }
+
+    /// Like [`Sessions::newest`], for the session that was unused for longest.
+    pub(super) fn oldest(&self) -> Option<(u64, u64, Index)> {
+        self.row(*self.by_age.first_key_value()?.1)
+    }
+
+    fn row(&self, session: u64) -> Option<(u64, u64, Index)> {
+        self.last.get(&session).map(|last| (session, last.serial, last.index))
+    }
+
+    /// Returns whether a command has a session, and would change the table.
+    pub(super) fn lacks(&self, session: u64, serial: u64) -> bool {
+        session != 0 && self.last.get(&session).is_none_or(|last| serial > last.serial)
     }
 
     /// Returns whether this table may be a later version of `earlier`.

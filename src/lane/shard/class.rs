@@ -3,7 +3,7 @@
 use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::log::record::STATE_SESSION;
+use crate::log::record::{STATE_MARKER_BYTES, STATE_SESSION};
 use crate::log::{NoRoom, RecordClass};
 use crate::wire::client::{BusyReason, Outcome, SNAPSHOT_SERIAL, SubmitRequest};
 
@@ -12,7 +12,10 @@ impl<P: Platform> Context<P> {
     #[inline]
     pub(crate) fn class_of(&self, submit: &SubmitRequest<'_>) -> RecordClass {
         if submit.session == STATE_SESSION {
-            RecordClass::StatePart { remaining_bytes: submit.serial }
+            let is_rival = submit.timestamp.0 == 0 && submit.payload.len() > STATE_MARKER_BYTES;
+            let remaining_bytes =
+                if is_rival { self.log.rival_state_bytes(submit.shard, submit.serial) } else { submit.serial };
+            RecordClass::StatePart { remaining_bytes }
         } else if !self.is_reserved(submit.shard) {
             RecordClass::Record
         } else if submit.serial == SNAPSHOT_SERIAL {
@@ -29,6 +32,7 @@ impl<P: Platform> Context<P> {
     pub(crate) fn room_for_record(&self, class: RecordClass, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
         let len_bytes = submit.payload.len();
         match class {
+            RecordClass::Record if self.log.has_long_machine(submit.shard) => Err(NoRoom::Full),
             RecordClass::Record => self.room_for_submit(len_bytes),
             RecordClass::Catalog | RecordClass::Snapshot => self.log.room_for_class(class, len_bytes),
             RecordClass::Shrink | RecordClass::StatePart { .. } => {

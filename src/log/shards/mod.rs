@@ -267,15 +267,16 @@ impl ShardLog {
         let index = Index(header.index);
         if !header.is_data() {
             if header.kind() == Some(record::RecordKind::Release) {
-                self.retention.begun_state_bytes = 0;
+                self.retention.begun.forget();
             }
             return self.non_records.push(index, index);
         }
         self.retention.last_data = index;
         if header.is_state_part() {
-            let is_marker = header.len_bytes as usize <= record::STATE_MARKER_BYTES;
-            let begun_bytes = self.retention.begun_state_bytes + u64::from(header.len_bytes);
-            self.retention.begun_state_bytes = if is_marker { 0 } else { begun_bytes };
+            match (header.len_bytes as usize).saturating_sub(record::STATE_MARKER_BYTES) {
+                0 => self.retention.begun.note_marker(),
+                len_bytes => self.retention.begun.note_part(len_bytes as u64, header.serial),
+            }
             self.retention.last_state = index;
             self.non_records.push(index, index);
         }

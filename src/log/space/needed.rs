@@ -31,6 +31,8 @@ pub(in crate::log) struct NeededBytes {
     bytes: u64,
     /// Room for the next states of all state machines. It is always up to date.
     pub(in crate::log) states_bytes: u64,
+    /// The part of that room which belongs to [oversized](super::room::is_oversized) machines.
+    pub(in crate::log) oversized_bytes: u64,
     /// Position of the shard that operators should release: the shard with the oldest needed entry, unless that needs
     /// little. Then it is the shard that needs most.
     pub(in crate::log) blamed: usize,
@@ -53,6 +55,7 @@ impl NeededBytes {
         NeededBytes {
             bytes: log.used_bytes,
             states_bytes: 0,
+            oversized_bytes: 0,
             blamed: 0,
             is_stale: true,
             counted_at: 0,

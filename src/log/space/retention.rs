@@ -1,5 +1,6 @@
 //! The entries that a shard still needs.
 
+use super::states::BegunStates;
 use crate::types::Index;
 
 /// Which entries a log may drop. All of them must be committed.
@@ -24,8 +25,7 @@ pub(in crate::log) struct ShardRetention {
     pub(in crate::log) expected_data: Index,
     /// The last part of a state machine's stored state, or a later entry.
     pub(in crate::log) last_state: Index,
-    /// Length of the parts since the last marker or release, at most. They belong to a state that is not in force yet.
-    pub(in crate::log) begun_state_bytes: u64,
+    pub(in crate::log) begun: BegunStates,
     /// The last committed index that the lane has finished with.
     applied: Index,
     /// The last index that a checkpoint of this node covers.
@@ -57,7 +57,7 @@ impl ShardRetention {
             RetentionEvent::Released(through) => {
                 if through > self.released {
                     self.released = through;
-                    self.begun_state_bytes = 0;
+                    self.begun.forget();
                 }
                 self.droppable = self.droppable.max(through);
             }
@@ -106,7 +106,7 @@ impl ShardRetention {
     pub(in crate::log) fn truncate_after(&mut self, last: Index) {
         if self.last_state > last {
             self.last_state = last;
-            self.begun_state_bytes = 0;
+            self.begun.forget();
         }
         self.last_data = self.last_data.min(last);
     }
@@ -117,11 +117,11 @@ impl ShardRetention {
     /// The next state is at most as long as the last state and the commands after it. Half as much again is for the
     /// deletions before that state, and for padding. A begun state has taken its room already.
     pub(in crate::log) fn state_room_bytes(&self, needed_bytes: u64, total_bytes: u64) -> u64 {
-        let content_bytes = needed_bytes.saturating_sub(self.begun_state_bytes);
+        let content_bytes = needed_bytes.saturating_sub(self.begun.written_bytes);
         // Such a state never fits beside its commands. Room for it would only stop the other shards.
         if content_bytes > total_bytes / 2 {
             return 0;
         }
-        (content_bytes + content_bytes / 2).saturating_sub(self.begun_state_bytes)
+        (content_bytes + content_bytes / 2).saturating_sub(self.begun.written_bytes)
     }
 }

@@ -3,6 +3,7 @@
 //! Leaders leave a *followers' part* of the log free. Followers batch the same records differently, which may take more
 //! blocks, and must not be full before their leader. Records that make room may use some of that part.
 
+use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::NoRoom;
 
 /// Eighths of the followers' part that each class of record leaves free.
@@ -13,6 +14,21 @@ pub(in crate::log) const STATE_EIGHTHS: u64 = 3;
 
 /// Eighths of the followers' part that a follower keeps for a shard whose uncommitted entry pins the log.
 pub(in crate::log) const PINNED_EIGHTHS: u64 = 4;
+
+/// Length by which the last accepted command can take a machine and the room for its next state beyond a log's limit.
+const OVERSHOOT_BYTES: u64 = 2 * ENTRY_BYTES_MAX as u64;
+
+/// Returns whether a machine and the room for its next state exceed a log's limit by more than its commands can cause.
+/// An earlier release or a longer log has accepted it. Its commands are rejected, but other shards may use that room.
+pub(in crate::log) fn is_oversized(needed_bytes: u64, state_room_bytes: u64, limit_bytes: u64) -> bool {
+    needed_bytes + state_room_bytes > limit_bytes + OVERSHOOT_BYTES
+}
+
+/// Returns whether a machine has its whole share of a log that holds other machines, too. The leader of another machine
+/// may lack this one's entries, and accept as much again. The log must then still hold both, and a next state.
+pub(in crate::log) fn fills_share(content_bytes: u64, limit_bytes: u64) -> bool {
+    content_bytes > limit_bytes / 7 * 2
+}
 
 /// The purpose of an entry that a leader appends. It decides how full the log may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +67,9 @@ pub(in crate::log) struct LogFill {
     pub(in crate::log) existing: Option<FreeRoom>,
     /// Room for the next states of all state machines.
     pub(in crate::log) states_bytes: u64,
+    /// Garbage that counts as room for states, although it is in the head's segment. The head must leave that segment
+    /// before a rewrite can free it.
+    pub(in crate::log) head_garbage_bytes: u64,
     /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
     pub(in crate::log) is_rewriting: bool,
 }
@@ -68,7 +87,9 @@ impl LogFill {
         // The room for states also lets rewrites work, so the records that may use it wait for a rewrite first.
         let rewriting_bytes = if self.is_rewriting { self.states_bytes } else { 0 };
         let fits = match class {
-            RecordClass::Record => self.leaves(bytes + self.states_bytes, RECORD_EIGHTHS),
+            RecordClass::Record => {
+                self.leaves(bytes + self.states_bytes.saturating_sub(self.head_garbage_bytes), RECORD_EIGHTHS)
+            }
             RecordClass::Catalog => self.leaves(bytes, CATALOG_EIGHTHS),
             RecordClass::Shrink => self.leaves(bytes + rewriting_bytes, SHRINK_EIGHTHS),
             RecordClass::StatePart { remaining_bytes } if self.is_rewriting => {

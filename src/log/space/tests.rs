@@ -1,11 +1,18 @@
 use super::retention::{Reclaim, RetentionEvent, ShardRetention};
 use super::room::{FreeRoom, LogFill, RecordClass};
+use super::states::BegunStates;
 use crate::log::NoRoom;
 use crate::types::Index;
 
 /// A log with a followers' part of 800 bytes, which keeps 1,000 bytes for states.
 fn fill(left_bytes: u64, is_rewriting: bool) -> LogFill {
-    LogFill { free: FreeRoom { left_bytes, followers_bytes: 800 }, existing: None, states_bytes: 1000, is_rewriting }
+    LogFill {
+        free: FreeRoom { left_bytes, followers_bytes: 800 },
+        existing: None,
+        states_bytes: 1000,
+        head_garbage_bytes: 0,
+        is_rewriting,
+    }
 }
 
 #[test]
@@ -30,6 +37,14 @@ fn each_class_has_room_down_to_its_limit() {
                 assert_eq!(without_space.admit(class, 10, || 20), expected, "{class:?} in {without_space:?}");
             }
         }
+    }
+}
+
+#[test]
+fn garbage_of_the_head_counts_only_as_room_for_states() {
+    for (head_garbage_bytes, least) in [(400, 1410), (5000, 810)] {
+        let admit = |left| LogFill { head_garbage_bytes, ..fill(left, false) }.admit(RecordClass::Record, 10, || 0);
+        assert_eq!((admit(least - 1), admit(least)), (Err(NoRoom::Full), Ok(())));
     }
 }
 
@@ -67,9 +82,25 @@ fn each_rule_lets_its_entries_go() {
 fn begun_state_takes_its_room_from_the_kept_room() {
     let mut retention = ShardRetention::default();
     for begun_bytes in [0, 300, 1000] {
-        retention.begun_state_bytes = begun_bytes;
+        retention.begun.written_bytes = begun_bytes;
         let needed_bytes = 1000 + begun_bytes;
         assert_eq!(needed_bytes + retention.state_room_bytes(needed_bytes, 4000), 2500);
     }
     assert_eq!(ShardRetention::default().state_room_bytes(2001, 4000), 0, "this state never fits");
+}
+
+#[test]
+fn rivals_leave_room_for_the_most_advanced_state_and_one_more() {
+    let mut begun = BegunStates::default();
+    begun.note_marker();
+    assert_eq!(begun.kept_from_rival(900), 0);
+    begun.note_part(300, 900);
+    begun.note_marker();
+    begun.note_part(100, 900);
+    assert_eq!([600, 800].map(|remaining| begun.kept_from_rival(remaining)), [0, 1500]);
+    begun.note_part(600, 600);
+    begun.forget();
+    assert_eq!(begun.kept_from_rival(800), 900, "its parts follow the complete state");
+    begun.note_marker();
+    assert_eq!(begun.kept_from_rival(900), 0);
 }

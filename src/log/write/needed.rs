@@ -5,6 +5,7 @@ use crate::log::Log;
 use crate::log::record::RecordHeader;
 use crate::log::shards::ShardLog;
 use crate::log::space::retention::{RetentionEvent, ShardRetention};
+use crate::log::space::room::is_oversized;
 use crate::types::{Index, ShardId};
 
 /// The bytes that one shard needs.
@@ -15,6 +16,8 @@ pub(in crate::log) struct ShardNeed {
     after: Option<Index>,
     /// Room that the log keeps for the next state of the shard's machine.
     pub(in crate::log) state_room_bytes: u64,
+    /// That room if the machine is oversized, or else 0.
+    pub(in crate::log) oversized_bytes: u64,
 }
 
 impl ShardNeed {
@@ -117,6 +120,10 @@ impl<D: Disk> Log<D> {
         let room_bytes = log.retention.state_room_bytes(needed_bytes, self.head.total_bytes());
         self.needed.states_bytes = self.needed.states_bytes - log.need.state_room_bytes + room_bytes;
         log.need.state_room_bytes = room_bytes;
+        let oversized_bytes =
+            if is_oversized(needed_bytes, room_bytes, self.head.limit_bytes()) { room_bytes } else { 0 };
+        self.needed.oversized_bytes = self.needed.oversized_bytes - log.need.oversized_bytes + oversized_bytes;
+        log.need.oversized_bytes = oversized_bytes;
     }
 
     fn retention(&self, shard: ShardId) -> &ShardRetention {

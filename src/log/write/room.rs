@@ -5,7 +5,7 @@ use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
 use crate::log::shards::ShardLog;
-use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass, STATE_EIGHTHS};
+use crate::log::space::room::{LogFill, PINNED_EIGHTHS, RecordClass, STATE_EIGHTHS, fills_share};
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom, record};
 use crate::types::ShardId;
@@ -49,10 +49,31 @@ impl<D: Disk> Log<D> {
         let fill = LogFill {
             free: self.head.allowed_room(self.open_bytes()),
             existing: self.head.existing_room(self.open_bytes()),
-            states_bytes: self.needed.states_bytes,
+            states_bytes: self.needed.states_bytes - self.needed.oversized_bytes,
+            head_garbage_bytes: if self.needed.states_bytes > 0 { self.head_garbage_bytes() } else { 0 },
             is_rewriting: self.rewrites.is_active,
         };
         fill.admit(class, bytes, || self.head.used_bytes() - self.held_bytes())
+    }
+
+    /// Returns the garbage of a log that needs only the segment of its head, and may rewrite entries.
+    #[cold]
+    fn head_garbage_bytes(&self) -> u64 {
+        let lengths = self.head.lengths();
+        let is_freed_later = self.rewrites.is_allowed && !lengths.needs_old_segment;
+        if is_freed_later { lengths.used_bytes.saturating_sub(self.needed.at_most(&lengths)) } else { 0 }
+    }
+
+    /// Returns whether the shard's machine is too long to accept commands that do not shrink it.
+    #[inline]
+    pub(crate) fn has_long_machine(&self, shard: ShardId) -> bool {
+        if self.needed.states_bytes == 0 {
+            return false;
+        }
+        let ShardLog { need, retention, .. } = &self.shards.logs[self.shards.position_of(shard)];
+        let is_shared = (1..self.needed.states_bytes).contains(&need.state_room_bytes);
+        let content_bytes = need.bytes.saturating_sub(retention.begun.written_bytes);
+        need.oversized_bytes > 0 || is_shared && fills_share(content_bytes, self.head.limit_bytes())
     }
 
     /// Returns whether a leader has room for all parts of a record. Each part still needs [`Log::room_for`].
@@ -103,11 +124,31 @@ impl<D: Disk> Log<D> {
 
     /// Like [`Log::room_for_class`], for the entries of a state machine that may use the followers' part.
     pub(crate) fn room_for_machine(&self, shard: ShardId, class: RecordClass, len_bytes: usize) -> Result<(), NoRoom> {
+        let class = match class {
+            RecordClass::StatePart { remaining_bytes } => RecordClass::StatePart {
+                remaining_bytes: remaining_bytes.saturating_add(self.missing_before(shard, remaining_bytes)),
+            },
+            _ => class,
+        };
         self.room_for_class(class, len_bytes)?;
         if self.needed.states_bytes > 0 && self.takes_room_of_states(shard, record::span_bytes(len_bytes), false) {
             return Err(if self.rewrites.is_active { NoRoom::Busy } else { NoRoom::Full });
         }
         Ok(())
+    }
+
+    /// Returns the room that a part needs if its copy does not wait for other copies, as those of release 89933f13.
+    pub(crate) fn rival_state_bytes(&self, shard: ShardId, remaining_bytes: u64) -> u64 {
+        let begun = self.shards.logs.iter().find(|log| log.shard == shard).map(|log| log.retention.begun);
+        remaining_bytes.saturating_add(begun.unwrap_or_default().kept_from_rival(remaining_bytes))
+    }
+
+    /// Returns the bytes that other shards' states lack, if they lack less than this shard's `remaining_bytes`. Where
+    /// the room suffices for only one of two states, they would otherwise share it, and neither would end.
+    fn missing_before(&self, shard: ShardId, remaining_bytes: u64) -> u64 {
+        let others = self.shards.logs.iter().filter(|log| log.shard != shard);
+        let missing = others.map(|log| (log.retention.begun.missing_bytes, log.shard));
+        missing.filter(|other| *other < (remaining_bytes, shard)).fold(0, |sum, (bytes, _)| sum.saturating_add(bytes))
     }
 
     /// Returns whether a leader would reject the longest entry. Such a log is no better than any other full log, even

@@ -1,8 +1,9 @@
 //! Checks that a state from a file belongs to the shard's history. The file may be from an earlier cluster of the same
 //! name, or from another restore of the same backup.
 //!
-//! Sessions are random numbers, so the table of sessions identifies a history. The first call compares the file's last
-//! command with the log. Before such a state replaces commands for everybody, the whole table is compared.
+//! Sessions are random numbers, so the table of sessions identifies a history. The first call compares the file's
+//! oldest and newest command with the log, and the entries after the newest. Before such a state replaces commands for
+//! everybody, the whole table is compared.
 
 use core::time::Duration;
 
@@ -44,14 +45,14 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         Ok(())
     }
 
-    /// Compares a file's last command with the log, once.
+    /// Compares a file's commands with the log, once.
     pub(super) async fn check_file(&mut self) -> CopyResult<(), A> {
         match self.origin {
             StateOrigin::Shard | StateOrigin::File => return Ok(()),
             StateOrigin::RefusedFile => return Err(other_history(OTHER_COMMANDS)),
             StateOrigin::UncheckedFile => {}
         }
-        let is_found = self.find_last_command().await;
+        let is_found = self.find_commands().await;
         self.access.seek(self.state.applied.next());
         if !is_found? {
             let committed = self.access.confirm().await?;
@@ -64,9 +65,34 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         Ok(())
     }
 
-    /// Returns whether the log has the state's last command. Fails if it has another entry there.
-    async fn find_last_command(&mut self) -> CopyResult<bool, A> {
-        let Some((session, serial, index)) = self.state.sessions.newest() else { return Ok(false) };
+    /// Returns whether the log has the state's last command, and the entries after it that the state covers. Fails if
+    /// it has other commands.
+    async fn find_commands(&mut self) -> CopyResult<bool, A> {
+        let sessions = &self.state.sessions;
+        let (Some(oldest), Some(newest)) = (sessions.oldest(), sessions.newest()) else { return Ok(false) };
+        // A program of an earlier release may have added this shard's commands to a file of another history.
+        if oldest != newest {
+            self.find_command(oldest).await?;
+        }
+        if !self.find_command(newest).await? {
+            return Ok(false);
+        }
+        while self.access.position() <= self.state.applied {
+            match self.access.next_entry(Duration::ZERO).await {
+                Ok(Some(entry)) if entry.index > self.state.applied => break,
+                Ok(Some(entry)) if entry.is_state_part || !self.state.sessions.lacks(entry.session, entry.serial) => {}
+                Ok(Some(entry)) => {
+                    return Err(other_history(&format!("it lacks the command in entry {}", entry.index)));
+                }
+                Ok(None) | Err(CopyError::Dropped { .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the log has this command. Fails if it has another entry there.
+    async fn find_command(&mut self, (session, serial, index): (u64, u64, Index)) -> CopyResult<bool, A> {
         self.access.seek(index);
         match self.access.next_entry(Duration::ZERO).await {
             Ok(Some(entry)) if entry.index == index && (entry.session, entry.serial) == (session, serial) => Ok(true),

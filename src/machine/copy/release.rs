@@ -25,15 +25,20 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         self.access.release(through).await
     }
 
-    /// If the entries up to `through` hold a state or a command of this machine, stores the state and releases them.
-    /// Returns false, and does nothing, only if it has seen that they hold neither.
+    /// If the entries up to `through` belong to the shard of such a machine, stores the state and releases them.
+    /// Returns false, and does nothing, only if it has seen neither a state nor a command.
     pub(crate) async fn release_if_machine(&mut self, through: Index) -> CopyResult<bool, A> {
         let kept = self.access.kept_by_leader().await?;
         if through <= kept.released {
             return Ok(false);
         }
         if !kept.holds_state {
-            let has_machine = self.probe(kept.released.next(), through).await;
+            let mut has_machine = self.probe(kept.released.next(), through).await;
+            // Without a state, a copy reads from the first entry on, even if the commands begin later.
+            let committed = self.access.known_commit();
+            if matches!(has_machine, Ok(false)) && committed > through {
+                has_machine = self.probe(through.next(), committed).await;
+            }
             self.access.seek(self.state.applied.next());
             if !has_machine? {
                 return Ok(false);

@@ -128,3 +128,61 @@ fn abandoned_state_is_finished_by_the_next_copy() {
     wrap_around(&cluster);
     assert_eq!(run(&cluster, 0, "kv list").0, "a 1\nb 2\n");
 }
+
+/// Regression: the log dropped the stray record, and no copy knew that it had been no command.
+#[test]
+fn release_of_a_record_before_the_first_command_keeps_the_store() {
+    let cluster = start("room-stray", &short_log(1));
+    let stray = commit(&mut Client::connect(options(&cluster)).unwrap(), Submit::new(SHARD, b"stray"));
+    run(&cluster, 0, "kv put door open");
+    run(&cluster, 0, &format!("release --shard 0 --through {stray}"));
+    wrap_around(&cluster);
+    assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
+}
+
+/// Regression: only the file's last command was compared with the log.
+#[test]
+fn file_that_shares_only_its_last_command_is_refused() {
+    let cluster = start("room-shared", &short_log(1));
+    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let mut write = |session| commit(client, Submit { session, serial: 1, ..Submit::new(SHARD, &put(b"a", b"1")) });
+    write(5);
+    write(6);
+    let file = cluster.directory().join("file");
+    run(&cluster, 0, "kv get a --state file");
+    let (saved, later) = (std::fs::read(&file).unwrap(), write(7));
+    // The last entry that the file covers, and its oldest session.
+    for (at, value, evidence) in [(16, later.0, "it lacks the command"), (32, 4, "the shard has another command")] {
+        let mut bytes = saved.clone();
+        bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+        let crc = plimsoll::types::crc32c(&bytes[4..]);
+        bytes[..4].copy_from_slice(&crc.to_le_bytes());
+        std::fs::write(&file, bytes).unwrap();
+        let (_, error) = run(&cluster, 2, "kv get a --state file");
+        assert!(error.contains(evidence), "{error}");
+    }
+}
+
+/// Regression: the room for the next state of a store that had grown without states stopped all other shards.
+#[test]
+fn oversized_store_stops_only_its_own_writes() {
+    let cluster = start("room-oversized", &ClusterOptions { capacity_mib: 64, ..short_log(1) });
+    let mut store = open(&cluster);
+    for key in 0..25 {
+        store.execute(&put(&[key], &[7; 1_000_000])).unwrap();
+    }
+    store.store().unwrap();
+    assert!(matches!(store.execute(&put(b"a", b"1")), Err(MachineError::Rejected(SubmitOutcome::LogFull))));
+    commit(&mut Client::connect(options(&cluster)).unwrap(), Submit::new(ShardId(1), b"a record"));
+}
+
+/// Regression: the head never left its first segment, so no rewrite freed the garbage there.
+#[test]
+fn store_in_a_log_of_two_segments_keeps_taking_writes() {
+    let cluster = start("room-two", &ClusterOptions { capacity_mib: 16, ..short_log(1) });
+    let mut store = open(&cluster);
+    for round in 0..100 {
+        store.execute(&put(&[round % 19], &[round; 130_000])).unwrap();
+        store.store_if_due().unwrap();
+    }
+}
