@@ -1,7 +1,11 @@
 //! The life of a topic: creation, more partitions, other settings, and deletion.
 
+use std::net::Shutdown;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::Signal;
 
 use crate::harness::*;
 
@@ -78,6 +82,22 @@ fn producer_goes_on_in_a_recreated_topic_on_an_unused_shard() {
     create_topic(&cluster, "b", 1);
     create_topic(&cluster, "a", 1);
     assert_eq!(retry(&cluster, |it| it.produce("a", batch(5..6, 8))), Ok(0));
+}
+
+/// Regression: the deletion hit a topic that the client had created again through another node.
+#[test]
+fn frozen_node_drops_a_deletion_whose_client_has_gone() {
+    let mut cluster = start(&shape(1));
+    create_topic(&cluster, "a", 1);
+    let mut client = leader(&cluster, "a");
+    cluster.signal(NodeId(1), Signal::STOP).unwrap();
+    std::thread::sleep(Duration::from_secs(1));
+    client.send(5, &DeleteTopicsRequest::default().with_topic_names(vec![name("a")]));
+    client.socket.shutdown(Shutdown::Write).unwrap();
+    std::thread::sleep(Duration::from_secs(1));
+    cluster.signal(NodeId(1), Signal::CONT).unwrap();
+    assert_eq!(client.socket.peek(&mut [0]).unwrap(), 0, "no response comes");
+    assert_eq!(retry(&cluster, |it| it.produce("a", batch(0..1, 8))), Ok(0));
 }
 
 #[test]
