@@ -66,7 +66,8 @@ fn shard_with_records_is_reserved_only_after_their_release() {
     reserve(&mut cluster, 2);
     cluster.start(NODE).unwrap();
     assert_eq!(cluster.wait(NODE).unwrap().code(), Some(2));
-    assert!(cluster.log(NODE).contains("run `plimsoll release --shard 1 --through 2`"), "{}", cluster.log_tail(NODE));
+    let advice = "run `plimsoll release --shard 1 --through 2 --force`";
+    assert!(cluster.log(NODE).contains(advice), "{}", cluster.log_tail(NODE));
 
     reserve(&mut cluster, 0);
     cluster.start_all().unwrap();
