@@ -15,10 +15,12 @@ mod topics;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::time::Duration;
 
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::StrBytes;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use self::fetch_session::FetchSession;
 use self::login::Login;
@@ -30,6 +32,9 @@ use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
 use super::store::catalog::TopicId;
 use crate::types::Access;
+
+/// Time in which the gateway reads the end of a connection that has arrived together with a request.
+const CLOSE_DELAY: Duration = Duration::from_millis(500);
 
 /// The frame of a response, which is empty if the client expects none. `None`: the request is given up, and no later
 /// response may follow. An error closes the connection.
@@ -108,8 +113,8 @@ impl KafkaSession<'_> {
         Ok(Box::pin(async move {
             // The client may have given up long ago, and created the same name again through another node.
             if is_destructive(&body)
-                && *self.phase.borrow() > ConnectionPhase::Open
                 && self.broker.cluster.has_stalled()
+                && timeout(CLOSE_DELAY, self.await_phase(ConnectionPhase::Ending)).await.is_ok()
             {
                 return Ok(None);
             }
