@@ -39,6 +39,9 @@ use crate::watermark::StreamBase;
 
 const FORMAT: u32 = 1;
 
+/// Format of a backup with stand-ins for lost entries. Earlier releases would restore them as if nothing were missing.
+const FORMAT_WITH_LOSSES: u32 = 2;
+
 /// Directory of the engine's checkpoint.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 
@@ -88,9 +91,10 @@ impl Backup {
             return Err(format!("{} is damaged, or {STOPPED} beside it: the checksum differs", path.display()));
         }
         let backup: Backup = toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        if backup.format != FORMAT {
+        if !(FORMAT..=FORMAT_WITH_LOSSES).contains(&backup.format) {
             let found = backup.format;
-            return Err(format!("{}: has format {found}, but this build reads format {FORMAT}", path.display()));
+            let path = path.display();
+            return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_LOSSES}"));
         }
         Ok(backup)
     }

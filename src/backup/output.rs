@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::stopped::STOPPED;
-use super::{Backup, CHECKPOINT, MANIFEST, ShardContent, StoppedNode, checksum_line, shard_path, verify};
+use super::{
+    Backup, CHECKPOINT, FORMAT_WITH_LOSSES, MANIFEST, ShardContent, StoppedNode, checksum_line, shard_path, verify,
+};
 use crate::checkpoint::{self, Checkpoint};
+use crate::log::record;
 use crate::types::{Index, ShardId};
 
 /// Length up to which entries are joined to one piece.
@@ -28,6 +31,8 @@ pub(crate) struct BackupOutput {
     directory: PathBuf,
     shards: Vec<ShardFile>,
     pending_bytes: usize,
+    /// Whether an entry stands in for a lost one.
+    has_losses: bool,
     is_finished: bool,
 }
 
@@ -48,7 +53,8 @@ impl BackupOutput {
         }
         // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
         let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
-        Ok(BackupOutput { directory: directory.to_owned(), shards: Vec::new(), pending_bytes: 0, is_finished: false })
+        let directory = directory.to_owned();
+        Ok(BackupOutput { directory, shards: Vec::new(), pending_bytes: 0, has_losses: false, is_finished: false })
     }
 
     /// Starts the file of the next shard, whose entries follow `before`. `base` is empty if its log is whole.
@@ -71,6 +77,11 @@ impl BackupOutput {
             self.pending_bytes -= file.pending.len();
             file.write_piece()?;
         }
+        let mut rest = records;
+        while let Ok((header, span_bytes)) = record::decode_header(rest) {
+            self.has_losses |= header.lost_through().is_some();
+            rest = &rest[span_bytes..];
+        }
         file.pending.extend_from_slice(records);
         file.content.last = last.0;
         self.pending_bytes += records.len();
@@ -91,6 +102,9 @@ impl BackupOutput {
         stopped: Option<&StoppedNode>,
     ) -> Result<Backup, String> {
         self.write_pending()?;
+        if self.has_losses {
+            backup.format = FORMAT_WITH_LOSSES;
+        }
         for ShardFile { path, content, .. } in &self.shards {
             sync(path)?;
             backup.shard.push(*content);

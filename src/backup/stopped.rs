@@ -17,7 +17,7 @@ pub struct StoppedNode {
     pub node: u32,
     /// Last writes that a crash has left incomplete. Their entries were never acknowledged by this node.
     pub torn: Vec<String>,
-    /// Damage to the node's data. The backup lacks what was damaged, and the entries behind it.
+    /// Damage to the node's data. It names each range of needed entries that the backup lacks.
     pub damage: Vec<String>,
     /// The node's entries of each shard, from shard 0 on.
     pub shard: Vec<StoppedShard>,

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use super::{Backup, BackupOutput, check_entries, decode_base, last_dropped};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::types::{EntryId, Index, NodeId, ShardId};
+use crate::log::record::{self, encode_base};
+use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
 
 /// Attempts to copy entries that the log drops meanwhile.
-const ATTEMPTS: usize = 10;
+const ATTEMPTS: u32 = 10;
 
 /// Maximum number of bytes that are read in a second, so that the node still serves its clients.
 const BYTES_PER_SECOND: f64 = (100 << 20) as f64;
@@ -47,12 +48,15 @@ impl From<String> for Failure {
 
 /// Writes a backup to `directory`, which must be empty or missing.
 ///
+/// If the node drops entries before they are copied, the backup begins again. It then leaves out the entries that
+/// nobody needs, and reads at full speed.
+///
 /// # Errors
 /// If a shard has no leader, the node cannot be reached or lacks committed entries for a deadline, its checkpoint is
 /// damaged, or a file cannot be written. The error says which. The directory is then empty.
 pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
-    for _ in 0..ATTEMPTS {
-        match write_once(source, BackupOutput::create(directory)?) {
+    for attempt in 0..ATTEMPTS {
+        match write_once(source, attempt, BackupOutput::create(directory)?) {
             Ok(backup) => return Ok(backup),
             Err(Failure::Other(what)) => return Err(what),
             Err(Failure::Dropped) => {}
@@ -64,7 +68,7 @@ pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> 
     ))
 }
 
-fn write_once(source: &BackupSource, mut output: BackupOutput) -> Result<Backup, Failure> {
+fn write_once(source: &BackupSource, attempt: u32, mut output: BackupOutput) -> Result<Backup, Failure> {
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
     // The checkpoint comes first: it must cover no entry that the backup lacks. Shard 0 is the next, because it says
     // which epochs are closed, and the ends of these epochs are in the other shards.
@@ -75,7 +79,8 @@ fn write_once(source: &BackupSource, mut output: BackupOutput) -> Result<Backup,
     }
     let deadline = source.cluster.deadline;
     let shards = (0..client.shards()).map(ShardId);
-    let mut copy = Copy { client, node: source.node, deadline, begun: Instant::now(), bytes: 0 };
+    let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
+    let mut copy = Copy { client, cluster, has_streams, node, attempt, deadline, begun: Instant::now(), bytes: 0 };
     for shard in shards {
         let covered = checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
@@ -87,7 +92,11 @@ fn write_once(source: &BackupSource, mut output: BackupOutput) -> Result<Backup,
 
 struct Copy<'a> {
     client: &'a mut Client,
+    cluster: ClusterId,
+    has_streams: bool,
     node: NodeId,
+    /// Number of earlier attempts that the log has outrun.
+    attempt: u32,
     deadline: Duration,
     begun: Instant,
     bytes: u64,
@@ -97,6 +106,9 @@ impl Copy<'_> {
     /// Copies the shard's committed entries. The log must have dropped none after `covered`.
     fn copy_shard(&mut self, output: &mut BackupOutput, shard: ShardId, covered: Option<Index>) -> Result<(), Failure> {
         let base = self.client.base(self.node, shard).map_err(|error| error.to_string())?;
+        let retention =
+            (self.attempt > 0).then(|| self.client.retention(self.node, shard, Instant::now() + self.deadline));
+        let retention = retention.transpose().map_err(|error| error.to_string())?;
         let (_, end) = self.client.read_index(shard, self.deadline).map_err(|error| {
             format!(
                 "{error}. If the majority is lost for good, stop node {} and run the backup again: it then reads that \
@@ -110,9 +122,25 @@ impl Copy<'_> {
         if covered.is_some_and(|covered| covered < dropped) || is_base_ahead {
             return Err(Failure::Dropped);
         }
-        output.add_shard(last.index, &base.bytes)?;
+        let unneeded = retention.map_or(Index::ZERO, |retention| {
+            if retention.drops_oldest {
+                // Each attempt keeps the newer half of the entries of the previous one.
+                return Index(end.0 - (end.0.saturating_sub(last.index.0) >> self.attempt));
+            }
+            covered.unwrap_or_default().max(retention.released).min(end)
+        });
+        // The state in the base of a stream holds for every later base up to the entries that it includes.
+        let scanned = StreamBase::decode(state).map_or(Index::ZERO, |stream| stream.scanned);
+        let unneeded = if self.has_streams { unneeded.min(scanned) } else { unneeded };
+        if unneeded > last.index {
+            last = self.id_at(shard, unneeded)?;
+            let state = if self.has_streams { state } else { &[] };
+            output.add_shard(last.index, &encode_base(self.cluster, shard, last, state))?;
+        } else {
+            output.add_shard(last.index, &base.bytes)?;
+        }
         while last.index < end {
-            let records = self.read(shard, last)?;
+            let records = self.read(shard, last.index.next())?;
             let len_bytes = check_entries(&records, shard, &mut last, end.0)
                 .map_err(|what| format!("node {} sends damaged entries: {what}", self.node))?;
             output.append(shard, &records[..len_bytes], last.index)?;
@@ -121,9 +149,15 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Reads entries after `last`, of which there are some.
-    fn read(&mut self, shard: ShardId, last: EntryId) -> Result<Vec<u8>, Failure> {
-        let from = last.index.next();
+    /// Returns the id of a committed entry.
+    fn id_at(&mut self, shard: ShardId, index: Index) -> Result<EntryId, Failure> {
+        let records = self.read(shard, index)?;
+        let first = record::decode(&records).ok().map(|(entry, _)| entry.header.id()).filter(|id| id.index == index);
+        Ok(first.ok_or_else(|| format!("node {} sends a damaged entry {index} of shard {shard}", self.node))?)
+    }
+
+    /// Reads entries from `from` on, of which there are some.
+    fn read(&mut self, shard: ShardId, from: Index) -> Result<Vec<u8>, Failure> {
         match self.client.read(self.node, shard, from, READ_BYTES, Some(self.deadline)) {
             Ok(Some(records)) if !records.bytes.is_empty() => Ok(records.bytes),
             Err(ClientError::Compacted { .. }) => Err(Failure::Dropped),
@@ -138,6 +172,9 @@ impl Copy<'_> {
     }
 
     fn pace(&mut self, len_bytes: usize) {
+        if self.attempt > 0 {
+            return;
+        }
         self.bytes += len_bytes as u64;
         let due = Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND);
         std::thread::park_timeout(due.saturating_sub(self.begun.elapsed()));

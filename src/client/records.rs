@@ -195,6 +195,15 @@ impl Cursor {
                 header.index, header.shard, self.next, self.shard
             ));
         }
+        if let Some(last) = header.lost_through() {
+            return Err(format!(
+                "entries {} to {last} of shard {} were lost with the disk from which the cluster was restored; read on \
+                 from entry {}",
+                header.index,
+                self.shard,
+                last.next()
+            ));
+        }
         Ok((header, span))
     }
 }

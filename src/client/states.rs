@@ -20,6 +20,8 @@ pub(crate) struct Retention {
     accepts_shrinks: bool,
     /// Whether a part of a state follows the released entries.
     pub(crate) holds_state: bool,
+    /// Whether the node drops the shard's oldest entries without a release.
+    pub(crate) drops_oldest: bool,
     /// The last released index.
     pub(crate) released: Index,
 }
@@ -48,7 +50,7 @@ impl Client {
     }
 
     /// Returns the entries that a node keeps.
-    pub(super) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
+    pub(crate) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
         if !self.is_connected(node, shard) {
             self.status(node, shard, until.saturating_duration_since(Instant::now()))?;
         }
@@ -57,6 +59,7 @@ impl Client {
             accepts_states: report.has(Symptom::AcceptsStates),
             accepts_shrinks: report.has(Symptom::AcceptsShrinks),
             holds_state: report.has(Symptom::HoldsState),
+            drops_oldest: report.has(Symptom::DropsOldest),
             released: Index(report.released),
         }))
     }

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use super::medium::OpenSegment;
 use super::{CompletedRequest, DiskRequest, spawn_thread};
 use crate::io::DiskError;
-use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
+use crate::limits::{BLOCK_BYTES_MAX, READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::os::reactor::{Reactor, Waker};
 use crate::os::spin;
 
@@ -25,9 +25,12 @@ pub(super) struct BlockingDriver {
     reads: Arc<BlockingQueue>,
     done: Receiver<CompletedRequest>,
     threads: Vec<JoinHandle<()>>,
+    /// Unit in which a failed read is repeated.
+    pub(super) block_bytes: usize,
 }
 
-type QueuedRequest = (DiskRequest, Arc<OpenSegment>);
+/// A request, its segment, and the length of a block.
+type QueuedRequest = (DiskRequest, Arc<OpenSegment>, usize);
 
 impl BlockingDriver {
     /// Starts the threads. Each finished request wakes the reactor.
@@ -38,6 +41,7 @@ impl BlockingDriver {
             reads: Arc::new(BlockingQueue::new()),
             done,
             threads: Vec::new(),
+            block_bytes: BLOCK_BYTES_MAX,
         };
         let writers = std::iter::repeat_n(("plimsoll-write", Arc::clone(&driver.writes)), WRITERS);
         for (name, queue) in writers.chain([("plimsoll-read", Arc::clone(&driver.reads))]) {
@@ -49,8 +53,8 @@ impl BlockingDriver {
 
     pub(super) fn start(&mut self, request: DiskRequest, open: Arc<OpenSegment>) {
         match request {
-            DiskRequest::Write(_) => self.writes.push((request, open)),
-            DiskRequest::Read(_) => self.reads.push((request, open)),
+            DiskRequest::Write(_) => self.writes.push((request, open, self.block_bytes)),
+            DiskRequest::Read(_) => self.reads.push((request, open, self.block_bytes)),
         }
     }
 
@@ -76,13 +80,13 @@ impl Drop for BlockingDriver {
 }
 
 fn serve(queue: &BlockingQueue, finished: &Sender<CompletedRequest>, waker: &Waker) {
-    while let Some((mut request, open)) = queue.pop() {
+    while let Some((mut request, open, block_bytes)) = queue.pop() {
         // A failed write is final: a second flush may "succeed" although nothing was saved.
         let outcome = match &mut request {
             DiskRequest::Write(write) => open.file.write_all_at(&write.bytes, write.offset),
             DiskRequest::Read(read) => {
                 let len_bytes = read.len_bytes;
-                open.file.read_exact_at(read.into.spare_mut(0..len_bytes), read.offset)
+                open.file.read_at(read.into.spare_mut(0..len_bytes), read.offset, block_bytes)
             }
         };
         // Dropped before the result is reported, so that the lane finds the segment free.

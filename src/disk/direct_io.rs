@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::io::DiskError;
+use crate::io::{DiskError, unreadable};
 use crate::limits::BLOCK_BYTES_MAX;
 
 /// Length of the buffer for reads into memory that is not aligned.
@@ -43,16 +43,16 @@ impl SegmentFile {
         self.file.write_all_at(bytes, self.file_offset(offset))
     }
 
-    /// Fills `into`, which must be aligned for direct reads.
-    pub(super) fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(into, self.file_offset(offset))
+    /// Fills `into`, which must be aligned for direct reads. Marks the blocks that the device refuses.
+    pub(super) fn read_at(&self, into: &mut [u8], offset: u64, block: usize) -> io::Result<()> {
+        read_what_is_left(&self.file, into, self.file_offset(offset), block)
     }
 
     /// Fills `into`, with any alignment of memory and offset.
     pub(super) fn read_unaligned_at(&self, into: &mut [u8], offset: u64, block: usize) -> io::Result<()> {
         let is_aligned = into.as_ptr().addr().is_multiple_of(block) && into.len().is_multiple_of(block);
         if is_aligned && offset.is_multiple_of(block as u64) {
-            return self.read_exact_at(into, offset);
+            return self.read_at(into, offset, block);
         }
         let mut bounce = AlignedBuffer::zeroed(BOUNCE_BYTES);
         let mut done = 0;
@@ -61,12 +61,35 @@ impl SegmentFile {
             let skip = (from % block as u64) as usize;
             let wanted = (into.len() - done).min(BOUNCE_BYTES - skip);
             let whole = (skip + wanted).next_multiple_of(block);
-            self.read_exact_at(&mut bounce.bytes()[..whole], from - skip as u64)?;
+            self.read_at(&mut bounce.bytes()[..whole], from - skip as u64, block)?;
             into[done..done + wanted].copy_from_slice(&bounce.bytes()[skip..skip + wanted]);
             done += wanted;
         }
         Ok(())
     }
+}
+
+/// Returns whether an error of a read means that the device has lost the data. Filesystems with checksums report their
+/// mismatches with these numbers, too.
+pub(super) fn is_lost_data(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG | libc::EUCLEAN))
+}
+
+/// Fills `into`. If the device refuses a part, reads block by block, and marks the refused blocks as [`unreadable`].
+pub(crate) fn read_what_is_left(file: &File, into: &mut [u8], offset: u64, block: usize) -> io::Result<()> {
+    match file.read_exact_at(into, offset) {
+        Err(error) if is_lost_data(&error) => {}
+        outcome => return outcome,
+    }
+    if into.len() <= block {
+        unreadable::fill(into);
+        return Ok(());
+    }
+    let piece_bytes = if into.len() > BLOCK_BYTES_MAX { BLOCK_BYTES_MAX } else { block };
+    for (piece, at) in into.chunks_mut(piece_bytes).zip((offset..).step_by(piece_bytes)) {
+        read_what_is_left(file, piece, at, block)?;
+    }
+    Ok(())
 }
 
 /// Memory that is aligned for direct reads and writes.

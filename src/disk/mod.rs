@@ -39,6 +39,7 @@ use self::blocking::BlockingDriver;
 use self::common::DiskCommon;
 use self::device::BlockDevice;
 use self::direct_io::disk_error;
+pub(crate) use self::direct_io::read_what_is_left;
 pub(crate) use self::files::parse_segment_name;
 pub use self::files::segment_path;
 use self::geometry::DeviceGeometry;
@@ -191,7 +192,8 @@ impl FileDisk {
         medium.choose_block(block_bytes)?;
         let common = DiskCommon::new(medium, reactor.waker())?;
         let place = common.medium.location_of(SegmentId(0));
-        let driver = Driver::new(backend, &place, reactor, pool, common.medium.geometry(), &mut notes)?;
+        let mut driver = Driver::new(backend, &place, reactor, pool, common.medium.geometry(), &mut notes)?;
+        driver.set_block(common.medium.block_bytes());
         Ok(FileDisk { driver, common, writes_in_flight: 0, reads_in_flight: 0, waiting: Vec::new(), notes })
     }
 
@@ -389,6 +391,14 @@ impl Driver {
         match backend {
             DiskBackend::Uring => UringDriver::new(place, reactor, pool, device, notes).map(Driver::Uring),
             DiskBackend::Blocking => BlockingDriver::new(place, reactor).map(Driver::Blocking),
+        }
+    }
+
+    /// Sets the unit in which a failed read is repeated.
+    fn set_block(&mut self, block_bytes: usize) {
+        match self {
+            Driver::Uring(driver) => driver.block_bytes = block_bytes,
+            Driver::Blocking(driver) => driver.block_bytes = block_bytes,
         }
     }
 

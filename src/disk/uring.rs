@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 use io_uring::types::{Fd, Fixed};
 use io_uring::{opcode, squeue};
 
-use super::direct_io::disk_failure;
+use super::direct_io::{disk_failure, is_lost_data};
 use super::geometry::{DeviceGeometry, TransferLimit};
 use super::medium::{OPEN_SEGMENTS_MAX, OpenSegment};
 use super::{CompletedRequest, DiskRequest};
-use crate::io::DiskError;
 use crate::io::pool::BufferPool;
-use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
+use crate::io::{DiskError, unreadable};
+use crate::limits::{BLOCK_BYTES_MAX, READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::os::reactor::Reactor;
 use crate::os::reactor::uring::{DiskCompletion, Uring};
 
@@ -53,6 +53,8 @@ pub(super) struct UringDriver {
     /// Whether writes use the polled ring.
     is_polled: bool,
     transfers: TransferLimit,
+    /// Unit in which a failed read is repeated.
+    pub(super) block_bytes: usize,
     /// If set, counts the writes that the kernel cannot start without a worker thread. Each costs another attempt.
     pub(super) hand_offs: Option<usize>,
     operations: Vec<Option<DiskOperation>>,
@@ -69,6 +71,8 @@ struct DiskOperation {
     /// Number of bytes that are in finished pieces or in pieces in flight.
     started_bytes: usize,
     pieces_in_flight: usize,
+    /// Number of bytes of a read up to which each piece is a single block, because a longer piece has failed.
+    single_blocks_bytes: usize,
     /// The first error of a piece. No further piece starts after it.
     error: Option<io::Error>,
 }
@@ -116,6 +120,7 @@ impl UringDriver {
             has_files,
             is_polled,
             transfers: device.map_or(TransferLimit::NONE, |device| device.transfers),
+            block_bytes: BLOCK_BYTES_MAX,
             hand_offs: None,
             operations: (0..OPERATIONS_MAX).map(|_| None).collect(),
             pieces: vec![DiskPiece::default(); OPERATIONS_MAX * PIECES_MAX],
@@ -144,8 +149,14 @@ impl UringDriver {
 
     pub(super) fn start(&mut self, request: DiskRequest, open: Arc<OpenSegment>) {
         let number = self.free.pop().expect("the limits leave room for every operation");
-        self.operations[number] =
-            Some(DiskOperation { request, open, started_bytes: 0, pieces_in_flight: 0, error: None });
+        self.operations[number] = Some(DiskOperation {
+            request,
+            open,
+            started_bytes: 0,
+            pieces_in_flight: 0,
+            single_blocks_bytes: 0,
+            error: None,
+        });
         for place in number * PIECES_MAX..(number + 1) * PIECES_MAX {
             if !self.start_piece(place) {
                 break;
@@ -166,6 +177,7 @@ impl UringDriver {
             let number = place / PIECES_MAX;
             let operation = self.operations[number].as_mut().expect("a completion belongs to an operation in flight");
             operation.pieces_in_flight -= 1;
+            let outcome = outcome.or_else(|error| operation.go_on_after(error, &self.pieces[place], self.block_bytes));
             operation.error = operation.error.take().or(outcome.err());
             if self.start_piece(place) {
                 ring_of(&self.reactor).submit();
@@ -188,6 +200,7 @@ impl UringDriver {
             DiskRequest::Write(write) => {
                 self.transfers.first_bytes(operation.open.file.file_offset(write.offset + begin as u64), left_bytes)
             }
+            DiskRequest::Read(_) if begin < operation.single_blocks_bytes => self.block_bytes.min(left_bytes),
             // No commit waits for a read, so a worker may split it.
             DiskRequest::Read(_) => left_bytes,
         };
@@ -232,7 +245,8 @@ impl UringDriver {
         let entry = operation.entry(piece.left.clone(), options);
         // SAFETY: the entry names memory of the operation's slice or chunk, and the file of its open segment. Both stay
         // in `operations` until the completions of all pieces are processed; the drop of this disk waits for that, or
-        // leaks them. A slice is never written again. Only this operation has the chunk, and a read is one piece.
+        // leaks them. A slice is never written again. Only this operation has the chunk, and a read has one piece
+        // in flight.
         unsafe { ring_of(&self.reactor).start(entry, place as u32, piece.is_polled) }
     }
 }
@@ -282,6 +296,19 @@ impl DiskPiece {
 }
 
 impl DiskOperation {
+    /// Lets a read continue after a piece that the device has refused: a long piece is repeated block by block, and a
+    /// single block is marked as unreadable. Returns every other error.
+    fn go_on_after(&mut self, error: io::Error, piece: &DiskPiece, block_bytes: usize) -> io::Result<()> {
+        let (DiskRequest::Read(read), true) = (&mut self.request, is_lost_data(&error)) else { return Err(error) };
+        let begin = piece.left.start - piece.left.start % block_bytes;
+        if piece.left.end - begin > block_bytes {
+            (self.started_bytes, self.single_blocks_bytes) = (begin, piece.left.end);
+        } else {
+            unreadable::fill(read.into.spare_mut(begin..piece.left.end));
+        }
+        Ok(())
+    }
+
     /// Returns the entry that transfers these bytes of the operation.
     fn entry(&mut self, bytes: Range<usize>, options: EntryOptions) -> squeue::Entry {
         let EntryOptions { has_buffers, has_files, write_flags } = options;

@@ -5,6 +5,7 @@
 //! Nothing here is awaited. A lane polls, and each poll returns how much it found.
 
 pub mod pool;
+pub(crate) mod unreadable;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -61,7 +62,7 @@ pub struct Full<T>(pub T);
 pub enum DiskEvent {
     /// This write is on stable storage. That says nothing about earlier or later writes, which finish in any order.
     Written(FlushProof),
-    /// A read has finished.
+    /// A read has finished. Sectors that the device refuses to read have other bytes than were written.
     Read {
         /// Token of the read.
         token: u64,
@@ -112,7 +113,7 @@ pub trait SegmentSource {
         alloc::format!("segment {}", segment.0)
     }
 
-    /// Reads from a segment.
+    /// Reads from a segment. Sectors that the device refuses to read are no error, but have other bytes.
     fn read_blocking(&mut self, segment: SegmentId, offset: u64, into: &mut [u8]) -> Result<(), DiskError>;
 }
 

@@ -33,7 +33,7 @@ use super::shard::health::{HealthCheck, Impairment};
 use super::shard::peers::Peers;
 use super::shard::repair::{self, LaneRepairs};
 use super::shard::streams::{self, LaneStreams};
-use super::shard::{Shard, catch_up, engines, founding, heartbeats, position_of};
+use super::shard::{Shard, catch_up, engines, founding, heartbeats, position_of, survey};
 use super::stall::{LATE_MIN, StallDetector};
 use super::{LaneOptions, Observer, Platform};
 use crate::io::{ClientTransport, Clock, DiskError, Parker, PeerTransport, SegmentId};
@@ -99,9 +99,11 @@ impl<P: Platform> Lane<P> {
     ) -> Lane<P> {
         let now = clock.now();
         let numbered = recovered.into_iter().enumerate();
-        let shards: Vec<Shard> = numbered.map(|(position, shard)| Shard::new(position, &options, shard, now)).collect();
+        let mut shards: Vec<Shard> =
+            numbered.map(|(position, shard)| Shard::new(position, &options, shard, now)).collect();
         assert!(shards.is_sorted_by_key(|shard| shard.id), "a lane finds its shards by binary search");
         let mut context = Context::new(now, options, log, observer, shards.len());
+        survey::begin(&mut shards, &mut context);
         shards.iter().for_each(|shard| context.timers.set(shard.position, shard.raft.next_wake()));
         Lane {
             shards,

@@ -122,7 +122,8 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a segment is damaged.
     pub fn is_damaged(&self) -> bool {
-        self.head.is_damaged() || self.repairs.has_damage()
+        let has_lost_entries = self.shard_damage().next().is_some();
+        self.head.is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
     }
 
     /// Returns whether the filesystem has no space for the next segment.

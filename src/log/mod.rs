@@ -28,7 +28,7 @@
 //! ```
 //! Little-endian. `header_crc`, `magic`, `version` and `previous_crc` keep their offsets in every version, and so does
 //! the log id from version 2 on. The headers form a chain by `previous_crc`. `records_crc` binds each header to every
-//! byte of its records. So a batch can follow exactly one other batch. `log/open/recovery.rs` has the decision table
+//! byte of its records. So a batch can follow exactly one other batch. `log/open/cases.rs` has the decision table
 //! for the end of a log.
 //!
 //! *Supersession.* A record whose index is not beyond the shard's last one replaces that entry and all later ones. Only
@@ -38,7 +38,8 @@
 //! entries any more ([`LogOptions::reclaim`]). `log/write/reclaim.rs` has the steps and their order. Needed entries
 //! are written again at the head first: see `log/write/rewrite.rs`.
 //!
-//! *Damage.* A damaged batch gets its bytes back in place: see `log/repair/mod.rs`.
+//! *Damage.* A damaged batch gets its bytes back in place, or its entries are appended again: see
+//! `log/repair/mod.rs`.
 //!
 //! # Memory
 //! The newest batches stay in the chunks in which they were built, in at most half of the pool. Followers that keep up
@@ -79,16 +80,20 @@ pub use self::metrics::{LogMetrics, LogUsage};
 pub use self::open::error::OpenError;
 pub use self::open::gap::Gap;
 use self::open::recovery;
-#[cfg(feature = "node")]
+#[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::open::salvage;
 pub use self::open::verify;
 use self::read::cache::ReadCache;
 use self::read::recent_batches::RecentBatches;
+pub(crate) use self::repair::OVERDUE_TICKS;
 pub use self::repair::RepairNote;
 pub use self::repair::decay;
+use self::repair::doubts::OpenDoubts;
 pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
+pub(crate) use self::shards::chain::ChainMeans;
+pub(crate) use self::shards::sketch::LogSketch;
 use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
@@ -234,6 +239,11 @@ impl LogIdentity {
         is_cluster && (header.node, header.lane) == (self.node, self.lane)
     }
 
+    /// Returns whether a batch has the id of this log, or one of them has no id.
+    fn has_id_of(&self, header: &batch::BatchHeader) -> bool {
+        header.log_id().zip(self.log_id).is_none_or(|(found, own)| found == own)
+    }
+
     /// Returns the owner of another log's batch.
     fn of(&self, header: &batch::BatchHeader) -> LogIdentity {
         let cluster = if header.log_id().is_some() { self.cluster } else { header.owner };
@@ -272,6 +282,7 @@ pub struct Log<D> {
     rewrites: Rewrites,
     indexes: IndexQueue,
     repairs: Repairs,
+    doubts: OpenDoubts,
     events: alloc::collections::VecDeque<DiskEvent>,
     health: Health,
     torn: Option<String>,
@@ -311,11 +322,13 @@ impl<D: Disk> Log<D> {
 
         let recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers)?;
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
-        let recovered_shards = recovery::recovered_shards(&recovered.shards, &proof);
+        let recovered_shards = recovered.shards.logs.iter().map(|log| recovery::recovered_shard(log, &proof)).collect();
 
         let head = WriteHead::new(&disk, &options, &recovered, &disk.segments().map_err(OpenError::Disk)?);
         let mut log = Log {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
+            repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
+            doubts: OpenDoubts::new(&recovered.shards, proof),
             shards: recovered.shards,
             needed: NeededBytes::new(&head.lengths()),
             rewrites: Rewrites::default(),
@@ -330,7 +343,6 @@ impl<D: Disk> Log<D> {
             read_cache: ReadCache::new((pool.chunk_count() / 4).max(1)),
             reclaim: ReclaimProgress::default(),
             indexes: recovered.indexes,
-            repairs: Repairs::new(has_peers, &recovered.damaged),
             events: alloc::collections::VecDeque::new(),
             health: Health::Good,
             torn: recovered.torn,
@@ -338,6 +350,12 @@ impl<D: Disk> Log<D> {
             pool,
         };
         log.await_first_segment()?;
+        for position in 0..log.shards.logs.len() {
+            log.note_lost_entries(position);
+        }
+        if recovered.is_end_doubtful {
+            log.note_doubts();
+        }
         Ok((log, recovered_shards))
     }
 
@@ -383,7 +401,7 @@ impl<D: Disk> Log<D> {
             self.reclaim_chunks();
             self.write_index();
             if self.has_repairs() {
-                self.continue_repairs();
+                fetched |= self.continue_repairs(sink);
             }
         }
         if fetched {
@@ -416,8 +434,8 @@ impl<D: Disk> Log<D> {
                 if self.complete_sweep(token, &bytes) {
                     return true;
                 }
-                for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &self.shards) {
-                    if self.repairs.add_from_read(place) {
+                for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &mut self.shards) {
+                    if place.is_none_or(|place| self.repairs.add_from_read(place)) {
                         sink(LogEvent::Damaged(error));
                     }
                 }

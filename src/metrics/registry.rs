@@ -74,7 +74,7 @@ impl MetricRegistry {
         let verdicts: Vec<_> = self.lanes.iter().map(|lane| lane.metrics.verdict()).collect();
         let repairs = self.lane_counter(
             "plimsoll_log_repairs_total",
-            "Damaged entries and headers that the lane has restored in its log.",
+            "Repairs that the lane has written to its log.",
             LaneMetrics::log_repairs,
         );
         let rewritten = self.lane_counter(

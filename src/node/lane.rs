@@ -245,7 +245,7 @@ impl LaneBuilder {
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
-        let scrubber = Scrubber::start(reader, log_options, &self.config.log);
+        let scrubber = Scrubber::start(reader, log_options, &self.config.log, lane.durable_write());
         Ok(self.serve(&mut lane, &registry, &scrubber, metrics_writer))
     }
 

@@ -118,7 +118,7 @@ impl Raft {
     pub(super) fn on_pre_vote(&mut self, now: Time, from: NodeId, term: Term, last: EntryId, effects: &mut Effects) {
         let can_vote = self.leader.is_none() && self.vote.candidate.is_none_or(|candidate| candidate == from);
         let is_term_valid = term > self.vote.term || (term == self.vote.term && can_vote);
-        let granted = is_term_valid && last >= self.log.last() && !self.is_leader_alive(now);
+        let granted = is_term_valid && last >= self.last_promised() && !self.is_leader_alive(now);
         // A stalled disk cannot make the vote durable. The candidate would run for election again and again in vain.
         let granted = granted && self.fitness != Fitness::Stalled;
         let reply = if granted { term } else { self.vote_durable.get().term };
@@ -191,7 +191,7 @@ impl Raft {
         let same = term == self.vote.term;
         if same && self.vote.candidate == Some(from) {
             self.is_grant_pending = true;
-        } else if same && self.vote.candidate.is_none() && self.leader.is_none() && last >= self.log.last() {
+        } else if same && self.vote.candidate.is_none() && self.leader.is_none() && last >= self.last_promised() {
             self.become_follower(now, term, None, effects);
             self.set_vote(Vote { term, candidate: Some(from) }, effects);
             self.is_grant_pending = true;

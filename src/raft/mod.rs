@@ -16,7 +16,8 @@
 //!
 //! # Where to read
 //! `election`, `follower` and `replication` (the leader) hold one role each. They use `progress` (the leader's view of
-//! one follower), `suspicion`, `membership`, `changes`, `read_index`, `transfer`, `local_log`, `terms` and `quorum`.
+//! one follower), `suspicion`, `membership`, `changes`, `read_index`, `transfer`, `recovery`, `local_log`, `terms` and
+//! `quorum`.
 //!
 //! *Sources.* Log matching, leader completeness and state-machine safety: Ongaro and Ousterhout, "In Search of an
 //! Understandable Consensus Algorithm" (2014). Pre-vote, check-quorum, transfer and read index: Ongaro's thesis.
@@ -35,6 +36,7 @@ mod membership;
 mod progress;
 mod quorum;
 mod read_index;
+mod recovery;
 mod replication;
 mod rest;
 mod suspicion;
@@ -143,6 +145,8 @@ pub struct Raft {
     election_at: Time,
     /// The time before which this node starts no election of its own accord.
     abstains_until: Time,
+    /// The node votes as if its log reached this entry, and starts no election before it does.
+    floor: EntryId,
     suspicion: Option<LostLeader>,
     state: RoleState,
     fitness: Fitness,
@@ -203,6 +207,7 @@ impl Raft {
             last_append: (Term(0), now),
             election_at: now,
             abstains_until: Time(0),
+            floor: EntryId::default(),
             suspicion: None,
             state: RoleState::Follower(Follower::new(recovered.committed)),
             fitness: Fitness::Fit,

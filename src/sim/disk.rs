@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::plan::DiskPlan;
 use super::rot::RotState;
+use super::sectors::SectorState;
 use super::trace::TraceEvent;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
@@ -60,6 +61,8 @@ pub(super) struct DiskState {
     pub(super) no_space_next: bool,
     pub(super) corrupted: bool,
     pub(super) rot: RotState,
+    pub(super) sectors: SectorState,
+    tracks_sectors: bool,
     /// Whether a log is being opened. It waits for segments while the simulated time stands still.
     opening: bool,
     block_bytes: usize,
@@ -86,6 +89,8 @@ impl DiskState {
             no_space_next: false,
             corrupted: false,
             rot: RotState::default(),
+            sectors: SectorState::default(),
+            tracks_sectors: false,
             opening: false,
             block_bytes,
             segment_bytes,
@@ -114,7 +119,7 @@ impl DiskState {
         })
     }
 
-    fn read_into(&self, segment: u64, offset: u64, into: &mut [u8]) {
+    pub(super) fn read_into(&self, segment: u64, offset: u64, into: &mut [u8]) {
         let held = self.segments.get(&segment).map_or(&[][..], |bytes| bytes);
         let from = (offset as usize).min(held.len());
         let until = (offset as usize + into.len()).min(held.len());
@@ -122,7 +127,7 @@ impl DiskState {
         into[until - from..].fill(0);
     }
 
-    fn write_at(&mut self, segment: u64, offset: usize, bytes: &[u8]) {
+    pub(super) fn write_at(&mut self, segment: u64, offset: usize, bytes: &[u8]) {
         let held = self.segment_mut(segment);
         held.resize(held.len().max(offset), 0);
         let (replaced, added) = bytes.split_at(bytes.len().min(held.len() - offset));
@@ -139,6 +144,7 @@ impl DiskState {
 
     fn remove(&mut self, segment: SegmentId) -> Option<Vec<u8>> {
         self.rot.forget_segment(segment.0);
+        self.sectors.forget_segment(segment.0);
         self.recent_writes.retain(|&(written, ..)| written != segment.0);
         self.last_entry.take_if(|(written, _)| *written == segment.0);
         self.segments.remove(&segment.0)
@@ -152,6 +158,10 @@ impl DiskState {
             let kept_ppm = if kept_ppm > 1_000_000 { random.between(0, 1_000_000) as u32 } else { kept_ppm };
             match op {
                 DiskOp::Write(write) => {
+                    self.note_sectors(&write);
+                    if self.tracks_sectors && write.sequence.0 < u64::MAX {
+                        self.rot.finish_write(&write);
+                    }
                     for at in (0..write.bytes.len()).step_by(SECTOR_BYTES) {
                         if random.chance(kept_ppm) {
                             let offset = write.offset as usize + at;
@@ -203,6 +213,14 @@ impl DiskState {
         Some((segment, offset))
     }
 
+    /// Notes the records of a batch that is about to reach the disk, or may do so in a crash.
+    fn note_sectors(&mut self, write: &DiskWrite) {
+        if self.tracks_sectors && write.sequence.0 < u64::MAX - 1 {
+            let held = self.segments.get(&write.segment.0).and_then(|bytes| bytes.get(write.offset as usize..));
+            self.sectors.note_write(write, held.unwrap_or_default());
+        }
+    }
+
     /// Notes a completed write if it is a batch that begins with an entry.
     fn note_entry(&mut self, write: &DiskWrite) {
         let first = record::decode_header(&write.bytes[BATCH_HEADER_BYTES..]);
@@ -228,6 +246,14 @@ impl DiskState {
 
     pub(super) fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()
+    }
+
+    /// Forgets the batches after the last batch that a start has found.
+    pub(super) fn cut_off(&mut self, last: u64) {
+        if self.tracks_sectors {
+            self.sectors.cut_off(last);
+            self.rot.cut_off(last);
+        }
     }
 
     /// While a log is opened, segments are created at once.
@@ -262,6 +288,7 @@ impl Environment {
             && plan.rots
         {
             state.disk.rot.start_write(write);
+            state.disk.tracks_sectors = plan.loses_sectors;
         }
         state.disk.in_flight.push((number, op));
         self.record_hash(number << 8 ^ took);
@@ -308,6 +335,7 @@ impl Environment {
                 DiskEvent::SegmentDelayed { segment, error }
             }
             DiskOp::Write(write) => {
+                disk.note_sectors(&write);
                 disk.write_at(write.segment.0, write.offset as usize, &write.bytes);
                 disk.recent_writes.push((write.segment.0, write.offset, write.bytes.len()));
                 disk.note_entry(&write);

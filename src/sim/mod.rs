@@ -4,7 +4,7 @@
 //! - `simulator` runs the nodes in virtual time, and `phases` is the course of a run.
 //! - `net`, `datagrams`, `disk`, `clock` and `client_transport` replace the machine of a lane, and `faults` breaks
 //!   them.
-//! - `rot` flips bits on all disks, and checks their repair.
+//! - `rot` flips bits on all disks, `sectors` destroys whole sectors, and both check the repair.
 //! - `quiet` keeps a shard from being released, so that logs rewrite its entries.
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
 //! - `takeover` runs the production takeover, with an engine beside every node.
@@ -49,6 +49,7 @@ mod producer;
 mod proofs;
 mod quiet;
 mod rot;
+mod sectors;
 mod simulator;
 mod stores;
 mod takeover;

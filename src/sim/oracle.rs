@@ -82,6 +82,8 @@ struct ObservedShard {
     members: Index,
     /// The highest term that the node has sent, over all restarts.
     announced_term: Term,
+    /// Whether the node has started, and the shard takes no part yet.
+    is_suspended: bool,
 }
 
 /// A linearizable read that returned everything up to `index`.
@@ -124,6 +126,12 @@ pub struct RunCounts {
     pub rollbacks: u64,
     /// Bits that were flipped in batches, in runs that must repair them.
     pub flips: u64,
+    /// Ranges of sectors that disks have lost, in runs that must repair them.
+    pub lost_ranges: u64,
+    /// Starts at which a shard had to ask its peers.
+    pub surveys: u64,
+    /// Disks that were salvaged and compared.
+    pub salvages: u64,
     /// Repairs that logs have written.
     pub repairs: u64,
     /// Lanes that stopped because their disk failed or their log did not open.
@@ -283,6 +291,31 @@ impl Oracle {
         self.checkpoints[node].fill(Index::ZERO);
     }
 
+    /// Notes that a shard of a node that has started takes no part yet. In doubt, it may lack its last entries and
+    /// a term that no peer has heard of.
+    pub(super) fn on_suspended(
+        &mut self,
+        node: usize,
+        shard: ShardId,
+        is_in_doubt: bool,
+        is_lost: impl Fn(EntryId) -> bool,
+    ) {
+        let seen = &mut self.observed[node][shard.0 as usize];
+        (seen.is_suspended, seen.commit) = (true, Index::ZERO);
+        if is_in_doubt {
+            (seen.durable, seen.members, seen.announced_term) = (EntryId::default(), Index::ZERO, Term(0));
+        }
+        // The term of an uncommitted entry may be lost with its only copy.
+        if seen.durable.index.0 > self.shards[shard.0 as usize].len() as u64 && is_lost(seen.durable) {
+            seen.durable = EntryId::default();
+        }
+        self.counts.surveys += 1;
+    }
+
+    pub(super) fn is_suspended(&self, node: usize, shard: ShardId) -> bool {
+        self.observed[node][shard.0 as usize].is_suspended
+    }
+
     /// Checks the state of a node that has started from its disk.
     pub(super) fn on_started(
         &mut self,
@@ -294,9 +327,11 @@ impl Oracle {
         let shard = status.shard;
         let seen = &mut self.observed[node][shard.0 as usize];
         let (durable, sent_term, known_members) = (seen.durable, seen.announced_term, seen.members);
-        (seen.commit, seen.before_first) = (before, before);
+        // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms.
+        let is_superseded = seen.is_suspended && term_at(before).is_some_and(|term| term > durable.term);
+        (seen.commit, seen.before_first, seen.is_suspended) = (before, before, false);
         (seen.role, seen.term) = (status.role, status.term);
-        if durable.index > before && term_at(durable.index) != Some(durable.term) {
+        if durable.index > before && !is_superseded && term_at(durable.index) != Some(durable.term) {
             let last = status.last;
             self.fail(format!("shard {shard}: node {} had {durable} durable, and restarted with {last}", node + 1));
         } else if status.term < sent_term {

@@ -142,6 +142,8 @@ pub struct Plan {
     pub changes_members: bool,
     /// Whether bits flip on all disks, and must be repaired.
     pub rots: bool,
+    /// Whether these disks lose whole sectors instead of bits.
+    pub loses_sectors: bool,
     /// A bit mask of the faults that happen, by [`Fault`].
     pub faults: u32,
     /// The mean time between two faults.
@@ -289,6 +291,7 @@ impl Plan {
             misconfigured: None,
             changes_members: false,
             rots: false,
+            loses_sectors: false,
             faults: draw_faults(random),
             fault_gap_ns: random.between(1, 12) * election_ns / 2,
             leader_fault_ppm: if random.chance(250_000) { random.between(100_000, 700_000) as u32 } else { 0 },
@@ -393,6 +396,7 @@ impl Plan {
             self.misconfigured = None;
             self.disk.corrupted_max = 0;
             self.disk.evict_ppm = *random.pick(&[0, 1_000, 10_000, 100_000]);
+            self.loses_sectors = self.nodes > 1 && !self.has_older_release() && random.chance(700_000);
         }
     }
 

@@ -48,7 +48,7 @@ impl Simulator {
     fn check_damage_is_noticed(&mut self, node: usize, state: &str) {
         let place = {
             let disk = &self.env.borrow().nodes[node].disk;
-            disk.last_entry().filter(|_| !disk.corrupted)
+            disk.last_entry().filter(|_| !disk.corrupted && !disk.has_losses())
         };
         let Some(place) = place else { return };
         let options = self.log_options(node);

@@ -10,7 +10,7 @@ use super::environment::{Environment, SimEvent};
 use super::proofs::POOL;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
-use crate::io::{DiskWrite, SegmentId};
+use crate::io::DiskWrite;
 use crate::log::decay::scrub;
 use crate::log::record::{self, RecordHeader};
 use crate::log::verify::{LogEnd, verify};
@@ -32,14 +32,14 @@ pub(super) struct RotState {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct WrittenBatch {
-    sequence: u64,
+pub(super) struct WrittenBatch {
+    pub(super) sequence: u64,
     /// The last batch that this batch proves.
     durable: u64,
-    segment: u64,
-    offset: usize,
+    pub(super) segment: u64,
+    pub(super) offset: usize,
     /// Length of the header and the records.
-    len_bytes: usize,
+    pub(super) len_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,12 @@ struct BitFlip {
 impl RotState {
     /// Forgets the batches that a crash has orphaned, because a write with their sequence starts.
     pub(super) fn start_write(&mut self, write: &DiskWrite) {
-        self.batches.retain(|batch| batch.sequence < write.sequence.0);
+        self.cut_off(write.sequence.0 - 1);
+    }
+
+    /// Forgets the batches after this sequence.
+    pub(super) fn cut_off(&mut self, last: u64) {
+        self.batches.retain(|batch| batch.sequence <= last);
     }
 
     pub(super) fn finish_write(&mut self, write: &DiskWrite) {
@@ -77,7 +82,7 @@ impl RotState {
     }
 
     /// Returns the batches with a proof that no crash can take.
-    fn proven(&self) -> Vec<WrittenBatch> {
+    pub(super) fn proven(&self) -> Vec<WrittenBatch> {
         let durable = self.batches.iter().map(|batch| batch.durable).max().unwrap_or(0);
         let proofs = self.batches.iter().filter(|batch| batch.sequence <= durable);
         let proven = proofs.map(|batch| batch.durable).max().unwrap_or(0);
@@ -124,7 +129,7 @@ impl Environment {
 }
 
 impl Simulator {
-    /// Flips a bit on some node or scrubs its log, and schedules the next such event.
+    /// Damages the disk of some node or scrubs its log, and schedules the next such event.
     pub(super) fn rot(&mut self) {
         let shared = self.env.clone();
         let mut env = shared.borrow_mut();
@@ -146,6 +151,11 @@ impl Simulator {
                 drop(env);
                 self.scrub(node);
             }
+            2 if self.plan.loses_sectors && env.random.chance(200_000) && env.nodes[node].disk.has_losses() => {
+                drop(env);
+                self.check_salvage(node);
+            }
+            _ if self.plan.loses_sectors => self.lose_sectors(&mut env, node),
             _ => self.flip(&mut env, node),
         }
     }
@@ -179,21 +189,28 @@ impl Simulator {
     }
 
     /// Returns whether a node runs, and has the entry in the durable part of its log.
-    fn holds(&self, node: usize, (shard, id): (ShardId, EntryId)) -> bool {
+    pub(super) fn holds(&self, node: usize, (shard, id): (ShardId, EntryId)) -> bool {
         let Some(lane) = &self.lanes[node] else { return false };
         let first = lane.before(shard).map_or(Index::ZERO, |before| before.index.next());
         let durable = lane.status(shard).map_or(Index::ZERO, |status| status.durable);
         (first..=durable).contains(&id.index) && lane.term_at(shard, id.index) == Some(id.term)
     }
 
+    /// Returns whether a node runs, and its log begins after the entry.
+    pub(super) fn has_dropped(&self, node: usize, (shard, id): (ShardId, EntryId)) -> bool {
+        self.lanes[node].as_ref().and_then(|lane| lane.before(shard)).is_some_and(|before| before.index >= id.index)
+    }
+
     /// Lets the production scrubber read the log of a running node.
     fn scrub(&mut self, node: usize) {
         let options = self.log_options(node);
-        let is_damaged = self.env.borrow().flips(node).next().is_some();
+        let is_damaged =
+            self.env.borrow().flips(node).next().is_some() || self.env.borrow().nodes[node].disk.has_losses();
         let Some(lane) = self.lanes[node].as_mut().filter(|_| is_damaged) else { return };
         let mut disk = SimDisk { env: self.env.clone(), node };
-        let mut report = |segment, offsets| lane.repair(segment, offsets);
-        let found = POOL.with(|pool| scrub(&mut disk, pool, &options, SegmentId(0), &mut |_| true, Some(&mut report)));
+        let durable = lane.durable_write();
+        let mut report = |damage| lane.repair(damage);
+        let found = POOL.with(|pool| scrub(&mut disk, pool, &options, durable, &mut |_| true, &mut report));
         let env = &mut *self.env.borrow_mut();
         if found.is_err() {
             env.oracle.fail(format!("node {} cannot scrub its log: {found:?}", node + 1));
@@ -206,13 +223,10 @@ impl Simulator {
         let shared = self.env.clone();
         let env = &mut *shared.borrow_mut();
         let is_whole = |other: usize, entry| self.holds(other, entry) && !env.is_damaged(other, entry);
-        let is_dropped = |other: usize, (shard, id): (ShardId, EntryId)| {
-            self.lanes[other].as_ref().and_then(|lane| lane.before(shard)).is_some_and(|it| it.index >= id.index)
-        };
         let is_last = |entry| {
             let mut nodes = 0..self.plan.nodes;
             self.holds(node, entry)
-                && nodes.clone().any(|other| is_dropped(other, entry))
+                && nodes.clone().any(|other| self.has_dropped(other, entry))
                 && !nodes.any(|other| is_whole(other, entry))
         };
         let last: Vec<BitFlip> = env.flips(node).filter(|flip| flip.entry.is_some_and(is_last)).cloned().collect();
@@ -221,12 +235,12 @@ impl Simulator {
             let mask = disk.bytes(batch.segment)[batch.offset + at] ^ original;
             disk.flip_bits((batch.segment, (batch.offset + at) as u64), mask);
             if let Some(lane) = &mut self.lanes[node] {
-                lane.repair(batch.segment as u32, batch.offset as u32..(batch.offset + batch.len_bytes) as u32);
+                lane.repair_batch(batch.segment as u32, batch.offset as u32..(batch.offset + batch.len_bytes) as u32);
             }
         }
     }
 
-    /// Scrubs all logs. Checks that every flipped bit is then restored, and that nothing else has changed.
+    /// Scrubs all logs. Checks that every flipped bit is then restored, and that no log lacks anything.
     pub(super) fn check_repairs(&mut self) {
         let nodes = 0..self.plan.nodes;
         if !self.plan.rots || self.env.borrow().oracle.violation.is_some() {
@@ -242,6 +256,9 @@ impl Simulator {
             }
         }
         for node in nodes {
+            if self.plan.loses_sectors {
+                self.check_salvage(node);
+            }
             let options = self.log_options(node);
             let report = POOL.with(|pool| verify(&mut SimDisk { env: self.env.clone(), node }, pool, &options));
             let end = report.map(|report| report.end);

@@ -114,6 +114,9 @@ impl Observer for SimObserver {
 
     fn log_repair(&mut self, note: &RepairNote) {
         let mut env = self.env.borrow_mut();
+        if env.trace.is_verbose() {
+            println!("node {}: {note:?}", self.node + 1);
+        }
         env.oracle.counts.repairs += u64::from(matches!(note, RepairNote::Repaired(_)));
         if let RepairNote::Failed(what) = note
             && !env.nodes[self.node].disk.corrupted
@@ -296,7 +299,10 @@ impl Simulator {
     fn observe(&mut self, node: usize) {
         let Some(lane) = &self.lanes[node] else { return };
         let env = &mut *self.env.borrow_mut();
-        for shard in (0..self.plan.shards).map(ShardId) {
+        for shard in (0..self.plan.shards).map(ShardId).filter(|shard| !lane.is_suspended(*shard)) {
+            if env.oracle.is_suspended(node, shard) {
+                check_started(env, node, lane, shard);
+            }
             let status = lane.status(shard).expect("the shard lives in the lane");
             let before = lane.before(shard).expect("the shard lives in the lane").index;
             let members = lane.members_index(shard).expect("the shard lives in the lane");
@@ -386,6 +392,7 @@ impl Simulator {
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
             Ok(mut opened) => {
+                self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.durable_write());
                 if node == 0 && self.plan.stores.as_ref().is_some_and(|stores| stores.has_earlier_indexes) {
                     opened.0.write_earlier_indexes();
                 }
@@ -481,10 +488,12 @@ impl Simulator {
         let env = &mut *self.env.borrow_mut();
         env.check_states_after_start(node, &lane);
         for shard in (0..plan.shards).map(ShardId) {
-            let status = lane.status(shard).expect("the shard lives in the lane");
-            let before = lane.before(shard).expect("the shard lives in the lane").index;
-            let members = lane.members_index(shard).expect("the shard lives in the lane");
-            env.oracle.on_started(node, &status, (before, members), |index| lane.term_at(shard, index));
+            if lane.is_suspended(shard) {
+                let is_lost = |id| env.nodes[node].disk.is_whole((shard, Some(id)), u64::MAX) == Some(false);
+                env.oracle.on_suspended(node, shard, lane.log().is_in_doubt(shard), is_lost);
+            } else {
+                check_started(env, node, &lane, shard);
+            }
         }
         env.nodes[node].up = true;
         env.open_lifelines(node);
@@ -492,6 +501,13 @@ impl Simulator {
         env.wake(node, env.now_ns);
         self.lanes[node] = Some(lane);
     }
+}
+
+fn check_started(env: &mut Environment, node: usize, lane: &Lane<SimPlatform>, shard: ShardId) {
+    let status = lane.status(shard).expect("the shard lives in the lane");
+    let before = lane.before(shard).expect("the shard lives in the lane").index;
+    let members = lane.members_index(shard).expect("the shard lives in the lane");
+    env.oracle.on_started(node, &status, (before, members), |index| lane.term_at(shard, index));
 }
 
 impl Drop for Simulator {

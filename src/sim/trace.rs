@@ -21,6 +21,7 @@ pub(super) enum TraceEvent {
     Stopped { why: &'static str },
     FaultInjected { fault: Fault },
     Flipped { segment: u64, offset: usize },
+    SectorsLost { segment: u64, offset: usize, len_bytes: usize, with: &'static str },
     Phase { name: &'static str },
     Engine { event: EngineEvent },
     Mishap { name: &'static str },
@@ -34,6 +35,10 @@ pub(super) struct Trace {
 impl Trace {
     pub(super) fn new(nodes: usize, verbose: bool) -> Trace {
         Trace { nodes: vec![VecDeque::with_capacity(EVENTS_PER_NODE); nodes], verbose }
+    }
+
+    pub(super) fn is_verbose(&self) -> bool {
+        self.verbose
     }
 
     pub(super) fn add(&mut self, now_ns: u64, node: usize, note: TraceEvent) {
@@ -67,6 +72,9 @@ fn format_line(now_ns: u64, node: usize, note: &TraceEvent) -> String {
         TraceEvent::Started { generation } => format!("started, generation {generation}"),
         TraceEvent::Stopped { why } => format!("stopped: {why}"),
         TraceEvent::FaultInjected { fault } => format!("fault injected: {fault:?}"),
+        TraceEvent::SectorsLost { segment, offset, len_bytes, with } => {
+            format!("{len_bytes} bytes of segment {segment} from byte {offset} on are replaced by {with}")
+        }
         TraceEvent::Flipped { segment, offset } => format!("a bit flips in segment {segment} at byte {offset}"),
         TraceEvent::Engine { event } => event.to_string(),
         TraceEvent::Mishap { name } => format!("the engine {name}"),

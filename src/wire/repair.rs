@@ -1,14 +1,16 @@
-//! A request for the copy of a damaged entry, and the answer. A peer without a whole copy does not answer.
+//! A request for the copy of a damaged entry, or for the sketch of a shard's log, and the answers. A peer without a
+//! whole copy does not answer.
 //!
 //! ```text
-//! row  0 kind      u8   1 request, 2 copy
+//! row  0 kind      u8   1 request, 2 copy, 3 survey, 4 sketch
 //!      1 reserved       0
-//!      4 shard     u32  1: of the entry
-//!      8 term      u64  1: of the entry
-//!     16 index     u64  1: of the entry
+//!      4 shard     u32  1, 3, 4
+//!      8 term      u64  1: of the entry; 3, 4: the round
+//!     16 index     u64  1: of the entry; 3: the first entry of interest
 //!     24 reserved       0
 //! ```
-//! The body of a copy is the entry as a record. A peer gets this frame only if it speaks wire version 4.
+//! The body of a copy is the entry as a record. `log/shards/sketch.rs` has the body of a sketch. A peer gets kinds 1
+//! and 2 only if it speaks wire version 4, and kind 3 only with version 5.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -19,6 +21,8 @@ use crate::types::{EntryId, Index, ShardId, Term};
 
 const REQUEST: u8 = 1;
 const COPY: u8 = 2;
+const SURVEY: u8 = 3;
+const SKETCH: u8 = 4;
 
 #[derive(Clone, Copy, Default, Pod, Zeroable)]
 #[repr(C)]
@@ -38,12 +42,19 @@ pub(crate) enum RepairMessage<'a> {
     Request(ShardId, EntryId),
     /// An entry as a record. Its checksums are not yet verified.
     Copy(&'a [u8]),
+    /// The sender's log has a hole. It asks for the sketch of the shard from an entry on.
+    Survey { shard: ShardId, round: u64, from: Index },
+    /// The answer to a survey. The body is not yet decoded.
+    Sketch { shard: ShardId, round: u64, body: &'a [u8] },
 }
 
 impl<'a> RepairMessage<'a> {
     /// Returns the header and the table of the frame, and its body.
     pub(crate) fn encode(&self) -> (FrameBuilder, &'a [u8]) {
-        let body = if let RepairMessage::Copy(record) = *self { record } else { &[] };
+        let body = match *self {
+            RepairMessage::Copy(body) | RepairMessage::Sketch { body, .. } => body,
+            RepairMessage::Request(..) | RepairMessage::Survey { .. } => &[],
+        };
         let mut head = FrameBuilder::new(FrameKind::Repair);
         head.push(&self.row(), body.len());
         (head, body)
@@ -55,6 +66,12 @@ impl<'a> RepairMessage<'a> {
                 RepairRow { kind: REQUEST, shard: shard.0, term: term.0, index: index.0, ..RepairRow::default() }
             }
             RepairMessage::Copy(_) => RepairRow { kind: COPY, ..RepairRow::default() },
+            RepairMessage::Survey { shard, round, from } => {
+                RepairRow { kind: SURVEY, shard: shard.0, term: round, index: from.0, ..RepairRow::default() }
+            }
+            RepairMessage::Sketch { shard, round, .. } => {
+                RepairRow { kind: SKETCH, shard: shard.0, term: round, ..RepairRow::default() }
+            }
         })
     }
 
@@ -70,6 +87,10 @@ impl<'a> RepairMessage<'a> {
                 RepairMessage::Request(frame::check_shard(row.shard)?, EntryId { term, index })
             }
             (COPY, RECORD_HEADER_BYTES..=ENTRY_BYTES_MAX) => RepairMessage::Copy(body),
+            (SURVEY, 0) => {
+                RepairMessage::Survey { shard: frame::check_shard(row.shard)?, round: row.term, from: Index(row.index) }
+            }
+            (SKETCH, 1..) => RepairMessage::Sketch { shard: frame::check_shard(row.shard)?, round: row.term, body },
             _ => return Err(DecodeError::Field("message kind")),
         };
         if message.row() == *bytes { Ok(message) } else { Err(DecodeError::Field("reserved")) }
@@ -83,7 +104,9 @@ mod tests {
     #[test]
     fn messages_decode_as_encoded_and_other_shapes_are_rejected() {
         let request = RepairMessage::Request(ShardId(3), EntryId { term: Term(4), index: Index(5) });
-        for message in [request, RepairMessage::Copy(&[7; 72])] {
+        let survey = RepairMessage::Survey { shard: ShardId(3), round: 9, from: Index(2) };
+        let sketch = RepairMessage::Sketch { shard: ShardId(3), round: 9, body: &[7; 400] };
+        for message in [request, RepairMessage::Copy(&[7; 72]), survey, sketch] {
             let (mut head, body) = message.encode();
             assert_eq!(RepairMessage::decode(&[head.finish(), body].concat()), Ok(message));
         }

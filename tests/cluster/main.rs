@@ -32,6 +32,7 @@ mod power_cut;
 mod proxy;
 mod records;
 mod repair;
+mod sectors;
 mod security;
 mod shards;
 mod space;

@@ -85,13 +85,18 @@ fn await_records(cluster: &Cluster, records: &str) {
     wait_for("node 1 has all records", || run(cluster, ONE, &["read", "--node", "1"], "").stdout == records.as_bytes());
 }
 
-/// Restores a cluster of one node, and returns its records.
-fn records_in(backup: &Path, name: &str) -> String {
+/// Restores a cluster of one node, and starts it.
+fn restored_from(backup: &Path, name: &str) -> Cluster {
     let mut restored = cluster(name, &shape(1));
     assert_done(&run(&restored, ONE, &["restore", text(backup)], ""));
     restored.start_all().unwrap();
     restored.await_leaders().unwrap();
-    printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 0)
+    restored
+}
+
+/// Restores a cluster of one node, and returns its records.
+fn records_in(backup: &Path, name: &str) -> String {
+    printed(&run(&restored_from(backup, name), ONE, &["read", "--timeout", "60"], ""), 0)
 }
 
 #[test]
@@ -179,10 +184,11 @@ fn uncertain_entries_are_named_by_backup_and_stale_read() {
 }
 
 #[test]
-fn damage_after_a_clean_stop_prevents_the_start_and_earlier_records_are_saved() {
+fn damage_after_a_clean_stop_prevents_the_start_and_a_restore_shows_the_loss() {
     let mut cluster = started("rot", &shape(1));
-    append(&cluster, ONE, "sound\n");
-    append(&cluster, ONE, "precious\n");
+    for record in ["sound\n", "precious\n", "later\n"] {
+        append(&cluster, ONE, record);
+    }
     stop_cleanly(&mut cluster, ONE);
     erase(&cluster, ONE, "precious", 0, 1);
     cluster.start(ONE).unwrap();
@@ -191,8 +197,11 @@ fn damage_after_a_clean_stop_prevents_the_start_and_earlier_records_are_saved() 
 
     let backup = cluster.directory().join("backup");
     let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
-    assert!(said.contains("DAMAGED: lane 0, segment 0"), "{said}");
-    assert_eq!(records_in(&backup, "after-rot"), "sound\n");
+    assert!(said.contains("entries 3 to 3 of shard 0 are lost"), "{said}");
+    let restored = restored_from(&backup, "after-rot");
+    let said = printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 2);
+    assert!(said.starts_with("sound\n") && said.contains("lost"), "{said}");
+    assert_eq!(printed(&run(&restored, ONE, &["read", "--from", "4", "--timeout", "60"], ""), 0), "later\n");
 }
 
 #[test]

@@ -58,3 +58,9 @@ fn demo_flips_bits_and_reports_their_repair() {
     let result = demo(&["--flips", "4", "--seconds", "1"]);
     assert!(result["flips"].as_u64() > Some(0) && result["repairs"] == result["flips"], "{result}");
 }
+
+#[test]
+fn demo_destroys_sectors_and_reports_their_repair() {
+    let result = demo(&["--sectors", "6", "--seconds", "1"]);
+    assert!(result["sectors"].as_u64() > Some(0) && result["repairs"] == result["sectors"], "{result}");
+}

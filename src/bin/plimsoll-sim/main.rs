@@ -48,6 +48,9 @@ struct Arguments {
     /// Runs only the seeds whose engines use the takeover
     #[arg(long)]
     takeovers: bool,
+    /// Runs only the seeds whose disks lose sectors
+    #[arg(long)]
+    sectors: bool,
     /// Runs only the seeds with key-value stores
     #[arg(long)]
     stores: bool,
@@ -113,6 +116,9 @@ impl Totals {
         all.disk_stops += one.disk_stops;
         all.rollbacks += one.rollbacks;
         all.flips += one.flips;
+        all.lost_ranges += one.lost_ranges;
+        all.surveys += one.surveys;
+        all.salvages += one.salvages;
         all.repairs += one.repairs;
         all.changes += one.changes;
         all.refused += one.refused;
@@ -184,6 +190,9 @@ impl Totals {
             ("states that another copy finished", counts.finished_states, seconds / 1000),
             ("parts of copies that stored at once", counts.contested_parts, seconds / 500),
             ("deletions in full logs", counts.shrinks, seconds / 1000),
+            ("lost ranges of sectors", counts.lost_ranges, seconds / 10),
+            ("starts of shards with a hole", counts.surveys, seconds / 100),
+            ("salvaged disks", counts.salvages, seconds / 100),
             ("fetched checkpoints", counts.fetched, seconds / 10_000),
         ];
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
@@ -217,6 +226,7 @@ impl Totals {
             replacements,
             ..
         } = self.counts;
+        let RunCounts { lost_ranges, surveys, salvages, .. } = self.counts;
         let simulated_s = self.simulated_ns as f64 / 1e9;
         let ratio = simulated_s / took.as_secs_f64();
         let hash = format!("{:016x}", self.hash);
@@ -232,6 +242,7 @@ impl Totals {
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
                 "passes": passes, "confirmed": confirmed, "states": states, "abandoned_states": abandoned_states,
                 "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
+                "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
             });
             println!("{all}");
@@ -245,7 +256,8 @@ impl Totals {
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
                  {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads; \
                  logs dropped entries {drops} times and began again {restarts} times, \
-                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs; \
+                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
+                 {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
                  {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
                  {contested_parts} contested parts, {shrinks} deletions in full logs; hash {hash}",
                 self.seeds,
@@ -326,6 +338,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
     let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
     let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
+    let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -339,8 +352,9 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let too_little =
-        totals.insufficient_activity().filter(|_| totals.violations == 0 && !arguments.takeovers && !arguments.stores);
+    let too_little = totals
+        .insufficient_activity()
+        .filter(|_| totals.violations == 0 && !(arguments.takeovers || arguments.stores || arguments.sectors));
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
     }

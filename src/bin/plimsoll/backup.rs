@@ -94,6 +94,11 @@ fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, C
     let source = BackupSource { cluster, node: config.node_id(), streams, checkpoints, first_reserved };
     let backup = backup::write(&source, directory).map_err(CommandError)?;
     print_line(&format!("backed up {} in {:.1?}", describe(&backup), begun.elapsed()));
+    if config.log.reclaim == Reclaim::Oldest {
+        for (shard, content) in backup.shard.iter().enumerate().filter(|(_, content)| content.first > 1) {
+            print_line(&format!("shard {shard} begins with entry {}: the log drops its oldest entries", content.first));
+        }
+    }
     Ok(CommandResult::Passed)
 }
 
@@ -183,8 +188,8 @@ fn print_stopped(backup: &Backup, stopped: &StoppedNode) {
     }
     if has_omitted {
         print_line(
-            "Entries are left out with --committed-only, or if they follow an epoch whose end this node lacks in another \
-             stream. They may have been acknowledged.",
+            "Entries are left out with --committed-only, or if they follow a lost entry of their stream, or an epoch \
+             whose end this node lacks in another stream. They may have been acknowledged.",
         );
     }
     for what in &stopped.torn {

@@ -68,8 +68,8 @@ fn print_report(place: &Path, lane: LaneId, report: &LogReport) {
         LogEnd::Missing(gap) => format!("INCOMPLETE: {gap}"),
         LogEnd::Corrupt { what } => {
             format!(
-                "CORRUPT: {what}. A node with peers repairs flipped bits when it starts; otherwise it does not start. \
-                 Keep the disk: it holds acknowledged records. `plimsoll backup --from` saves those before the damage"
+                "CORRUPT: {what}. A node with peers repairs that when it starts; a node without peers may not start. \
+                 Keep the disk: it holds acknowledged records. `plimsoll backup --from` saves all that are left"
             )
         }
         LogEnd::Foreign { what } => format!("FOREIGN: {what}"),

@@ -2,6 +2,7 @@
 
 use super::DeviceContents;
 use super::superblock::{DecodedSuperblock, EDGE_BYTES, META_BLOCK, Superblock};
+use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 
 /// Signature: name of the format, offset from the beginning of the device, and bytes.
 type Signature = (&'static str, usize, &'static [u8]);
@@ -29,6 +30,19 @@ pub(super) fn formatted_bytes(head: &[u8]) -> Option<u64> {
         DecodedSuperblock::Good(superblock) => Some(superblock.device_bytes).filter(|bytes| *bytes >= 2 * EDGE_BYTES),
         _ => None,
     }
+}
+
+/// Like [`inspect`], for a device that may have refused sectors. They count as zeros if a superblock identifies a log.
+/// Returns `None` otherwise, because they may hold anything.
+pub(super) fn inspect_readable(head: &mut [u8], tail: &mut [u8]) -> Option<DeviceContents> {
+    let mut is_whole = true;
+    for sector in head.chunks_mut(SECTOR_BYTES).chain(tail.chunks_mut(SECTOR_BYTES)) {
+        if is_unreadable(sector) {
+            sector.fill(0);
+            is_whole = false;
+        }
+    }
+    Some(inspect(head, tail)).filter(|contents| is_whole || matches!(contents, DeviceContents::Log(_)))
 }
 
 /// Identifies a device's contents. `tail` are the last [`EDGE_BYTES`] that the device had when it was formatted.

@@ -41,7 +41,7 @@ use self::superblock::{EDGE_BYTES, META_BLOCK};
 pub use self::superblock::{LogOwner, Superblock};
 use self::table::SegmentTable;
 use super::await_writers::{LOCK_RETRY, LOCK_TIMEOUT};
-use super::direct_io::{AlignedBuffer, SegmentFile, disk_error, disk_failure};
+use super::direct_io::{AlignedBuffer, SegmentFile, disk_error, disk_failure, read_what_is_left};
 use super::geometry::{self, DeviceGeometry};
 use super::lane_write::{self, LaneWrite, LaneWriteOptions, TrialArea};
 use super::write_latency::{WriteLatency, measure_rewrites};
@@ -180,15 +180,15 @@ impl ClaimedDevice {
     fn read_contents(&self) -> io::Result<DeviceContents> {
         let mut head = AlignedBuffer::zeroed(EDGE_BYTES as usize);
         let mut tail = AlignedBuffer::zeroed(EDGE_BYTES as usize);
-        self.file.read_exact_at(head.bytes(), 0)?;
+        read_what_is_left(&self.file, head.bytes(), 0, self.block_bytes)?;
         // The second superblock is at the end that the device had when it was formatted. If the device has grown, old
         // data may follow. If it has shrunk, `open` returns an error.
         let formatted_bytes = inspect::formatted_bytes(head.bytes()).unwrap_or(self.device_bytes);
         if formatted_bytes <= self.device_bytes {
             let end = Superblock::second_at(formatted_bytes) + META_BLOCK;
-            self.file.read_exact_at(tail.bytes(), end - EDGE_BYTES)?;
+            read_what_is_left(&self.file, tail.bytes(), end - EDGE_BYTES, self.block_bytes)?;
         }
-        Ok(inspect::inspect(head.bytes(), tail.bytes()))
+        inspect::inspect_readable(head.bytes(), tail.bytes()).ok_or_else(|| io::Error::from_raw_os_error(libc::EIO))
     }
 
     /// Returns the path, as it was given.
@@ -295,7 +295,7 @@ impl ClaimedDevice {
         let mut expected = vec![0; META_BLOCK as usize];
         superblock.encode(&mut expected);
         for at in [0, Superblock::second_at(superblock.device_bytes)] {
-            self.file.read_exact_at(block.bytes(), at)?;
+            read_what_is_left(&self.file, block.bytes(), at, self.block_bytes)?;
             if block.bytes() != expected {
                 return Ok(false);
             }

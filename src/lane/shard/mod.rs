@@ -27,6 +27,7 @@ pub(super) mod repair;
 pub(super) mod report;
 pub(super) mod reserved;
 pub(super) mod streams;
+pub(super) mod survey;
 pub(super) mod watchers;
 
 use alloc::collections::VecDeque;
@@ -61,6 +62,8 @@ pub(super) struct Shard {
     pub(super) position: usize,
     pub(super) raft: Raft,
     pub(super) rest: Rest,
+    /// Whether the shard takes no message of the protocol: see [`self::survey`].
+    pub(super) is_suspended: bool,
     /// Submits that wait for a quorum, ascending by index.
     pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,
     /// Submits that wait for this node's own disk, ascending by index.
@@ -127,6 +130,7 @@ impl Shard {
             position,
             raft,
             rest: Rest::default(),
+            is_suspended: false,
             awaiting_commit: VecDeque::with_capacity(1024),
             awaiting_durable: VecDeque::new(),
             durable: last.get().index,
@@ -313,7 +317,8 @@ impl Shard {
         if let Some(id) = cx.effects.noop.take() {
             // By committing its first entry, a leader commits those of earlier terms.
             let session = self::founding::number_of_noop(cx.options.seed, self.id, id);
-            cx.log.append(NewEntry { session, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
+            let serial = cx.log.last(self.id).term.0;
+            cx.log.append(NewEntry { session, serial, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
         }
         debug_assert_eq!(self.raft.last(), cx.log.last(self.id), "shard {}: protocol and log end alike", self.id);
         self.send_messages(cx, &[]);

@@ -66,6 +66,9 @@ impl Peers {
         let Some(at) = position_of(shards, id) else {
             return cx.observer.malformed_frame(from, &format_args!("shard {id} does not live in this lane"));
         };
+        if shards[at].is_suspended {
+            return;
+        }
         // A node that has lost its log and joins with another directory keeps none of the promises of the former one.
         let members = shards[at].raft.members();
         let is_known = members.stores.of(from) == cx.connected_peers.last_tag(from);
@@ -138,7 +141,7 @@ fn on_other_frame<P: Platform>(
     } else if let Ok(note) = FoundingNote::decode(bytes) {
         founding::on_note(cx, from, note);
     } else if let Ok(message) = RepairMessage::decode(bytes) {
-        repair::on_message(cx, from, message);
+        repair::on_message(shards, cx, from, message);
     } else if let Ok(message) = wire::relay::decode(bytes) {
         crate::lane::relay::on_message(cx, from, message);
     } else {

@@ -2,21 +2,22 @@
 //! peers, and gives up a leadership that needs an entry which no peer supplies.
 //!
 //! Every peer is asked, whether it leads or follows. Entries with the same shard, term and index are equal, so a copy
-//! need not be committed. Without damage on any node, a turn pays four comparisons for this module.
+//! need not be committed. Without damage on any node, a turn pays a few comparisons for this module.
 //!
 //! A node that cannot scan one stream sees no further end of an epoch. It therefore gives up all its streams.
 
 use alloc::vec::Vec;
-use core::ops::Range;
 
 use super::health::{HealthCheck, Impairment};
 use super::reads::LogRead;
-use super::{Shard, position_of};
+use super::survey::{self, Surveys};
+use super::{Shard, catch_up, position_of};
 use crate::io::{ClientTransport, PeerTransport};
 use crate::lane::context::Context;
 use crate::lane::{Lane, Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
-use crate::log::ShardDamage;
+use crate::log::decay::FoundDamage;
+use crate::log::{LogEvent, OVERDUE_TICKS, ShardDamage};
 use crate::raft::{Fitness, Input, Role, Span};
 use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId, Time};
 use crate::wire::client::{BusyReason, Outcome};
@@ -24,9 +25,6 @@ use crate::wire::repair::RepairMessage;
 
 /// Number of ticks in an election timeout. Each tick repeats requests that have no answer.
 const TICKS_PER_TIMEOUT: u32 = 2;
-
-/// Ticks after which a repair is overdue. Clients then read from other nodes, and another node should lead.
-const OVERDUE_TICKS: u32 = 3;
 
 /// Ticks after which a client that cannot read from another node gets an error, if all members are connected.
 const ATTACHED_TICKS: u32 = 10;
@@ -53,6 +51,7 @@ pub(crate) struct LaneRepairs {
     impaired: Vec<ImpairedShard>,
     /// Whether the scan of a stream of this lane waits for an overdue entry.
     has_stuck_scan: bool,
+    pub(crate) surveys: Surveys,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -68,16 +67,31 @@ struct ImpairedShard {
 impl LaneRepairs {
     /// Returns when the lane must run for its repairs, even if nothing arrives.
     pub(crate) fn next_wake<P: Platform>(cx: &Context<P>) -> Time {
-        if cx.log.has_repairs() || !cx.repairs.impaired.is_empty() { cx.repairs.next_tick } else { Time::NEVER }
+        if cx.repairs.surveys.can_send() {
+            return cx.now;
+        }
+        if LaneRepairs::needs_ticks(cx) { cx.repairs.next_tick } else { Time::NEVER }
+    }
+
+    #[inline]
+    fn needs_ticks<P: Platform>(cx: &Context<P>) -> bool {
+        cx.log.has_repairs() || !cx.repairs.impaired.is_empty() || cx.repairs.surveys.is_open()
     }
 }
 
 /// Handles a peer's message.
 #[cold]
-pub(crate) fn on_message<P: Platform>(cx: &mut Context<P>, from: NodeId, message: RepairMessage<'_>) {
+pub(crate) fn on_message<P: Platform>(
+    shards: &mut [Shard],
+    cx: &mut Context<P>,
+    from: NodeId,
+    message: RepairMessage<'_>,
+) {
     let requests = &mut cx.repairs.requests;
     match message {
         RepairMessage::Copy(record) => cx.log.offer_copy(from, record),
+        RepairMessage::Survey { shard, round, from: first } => survey::on_question(cx, (from, shard, round, first)),
+        RepairMessage::Sketch { shard, round, body } => survey::on_answer(shards, cx, (from, shard, round), body),
         RepairMessage::Request(shard, id) => {
             if requests.len() < REQUESTS_MAX && !requests.contains(&(from, shard, id)) {
                 requests.push((from, shard, id));
@@ -97,10 +111,15 @@ pub(crate) fn poll<P: Platform>(
     if !cx.repairs.requests.is_empty() {
         answer_requests(shards, cx, link);
     }
-    if cx.log.has_repairs() || !cx.repairs.impaired.is_empty() || is_any_scan_stuck(cx) {
-        if cx.now >= cx.repairs.next_tick {
-            tick(shards, cx, health.impairment().map_or(Fitness::Fit, Impairment::fitness));
-        }
+    let has_repairs = LaneRepairs::needs_ticks(cx) || is_any_scan_stuck(cx);
+    if has_repairs && cx.now >= cx.repairs.next_tick {
+        tick(shards, cx, health.impairment().map_or(Fitness::Fit, Impairment::fitness));
+    }
+    // Surveys go first, because requests that no peer answers can use up the room of a link.
+    if cx.repairs.surveys.has_due() {
+        survey::send_due(shards, cx, link);
+    }
+    if has_repairs {
         request_copies(cx, link);
     }
 }
@@ -129,6 +148,7 @@ fn request_copies<P: Platform>(cx: &mut Context<P>, link: &mut P::PeerTransport)
         // The founding's frame is of the same wire version.
         let peers = cx.observer.with_founding(|state| state.recipients).unwrap_or_default();
         for peer in peers.iter() {
+            // A later tick repeats the request.
             send(link, peer, RepairMessage::Request(shard, id));
         }
     }
@@ -147,16 +167,16 @@ fn answer_requests<P: Platform>(shards: &[Shard], cx: &mut Context<P>, link: &mu
         }
         let mut pieces = Vec::new();
         log.pieces(shard, id.index, 1, &mut pieces);
-        send(link, peer, RepairMessage::Copy(pieces[0]));
-        false
+        !send(link, peer, RepairMessage::Copy(pieces[0]))
     });
 }
 
-fn send(link: &mut impl PeerTransport, to: NodeId, message: RepairMessage<'_>) {
+/// Returns whether the link has taken the message.
+pub(super) fn send(link: &mut impl PeerTransport, to: NodeId, message: RepairMessage<'_>) -> bool {
     let (mut head, body) = message.encode();
-    // A later tick repeats the request.
-    let _ = if body.is_empty() { link.send(to, &[head.finish()]) } else { link.send(to, &[head.finish(), body]) };
+    let sent = if body.is_empty() { link.send(to, &[head.finish()]) } else { link.send(to, &[head.finish(), body]) };
     link.flush();
+    sent.is_ok()
 }
 
 /// Reports each shard with an overdue entry as impaired, and gives up a leadership that needs it.
@@ -164,8 +184,17 @@ fn send(link: &mut impl PeerTransport, to: NodeId, message: RepairMessage<'_>) {
 fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, lane_fitness: Fitness) {
     let interval = cx.options.election_timeout / TICKS_PER_TIMEOUT;
     cx.repairs.next_tick = cx.now.plus(interval);
-    cx.log.tick_repairs();
+    let mut has_fetched = false;
+    cx.log.tick_repairs(&mut |event| match event {
+        LogEvent::Repair(note) => cx.observer.log_repair(&note),
+        _ => has_fetched = true,
+    });
+    if has_fetched {
+        cx.active.insert_all();
+        catch_up::on_fetched(cx);
+    }
     let overdue: Vec<ShardDamage> = cx.log.shard_damage().filter(|damage| damage.ticks >= OVERDUE_TICKS).collect();
+    survey::tick(shards, cx, &overdue);
     let before = core::mem::take(&mut cx.repairs.impaired);
     for impaired in &before {
         shards[impaired.position].raft.set_fitness(lane_fitness);
@@ -256,14 +285,26 @@ impl Shard {
 }
 
 impl<P: Platform> Lane<P> {
-    /// Repairs the batch at these offsets of a segment, which the scrubber has found damaged.
-    pub(crate) fn repair(&mut self, segment: u32, batch: Range<u32>) {
+    /// Repairs damage that the scrubber has found.
+    pub(crate) fn repair(&mut self, damage: FoundDamage) {
+        self.context.log.repair_found(damage);
+    }
+
+    /// Repairs the batch at these offsets of a segment, if it is damaged.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn repair_batch(&mut self, segment: u32, batch: core::ops::Range<u32>) {
         self.context.log.repair(segment, batch);
     }
 
-    /// Notes damage at this position of the log that cannot be repaired.
-    pub(crate) fn note_irreparable(&mut self, segment: u32, offset: u32) {
-        self.context.log.note_irreparable(segment, offset);
+    /// Returns the sequence up to which the log is durable.
+    pub(crate) fn durable_write(&self) -> u64 {
+        self.context.log.durable_write()
+    }
+
+    /// Returns whether a shard takes no message of the protocol, because the log has a hole.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {
+        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].is_suspended)
     }
 
     /// Returns the number of repairs that the log has written since the lane started.

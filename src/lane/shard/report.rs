@@ -6,7 +6,7 @@ use super::Shard;
 use crate::lane::context::Context;
 use crate::lane::{Lane, Observer, Platform};
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::NoRoom;
+use crate::log::{NoRoom, Reclaim};
 use crate::raft::{Fitness, Raft};
 use crate::types::{Index, NodeId, NodeSet};
 use crate::wire::client::{HealthReport, ShardStatus, Symptom};
@@ -98,6 +98,8 @@ impl Shard {
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
         report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
         report.note(Symptom::AcceptsShrinks, true);
+        let is_kept = cx.log.needs_release(self.id) || cx.log.holds_state(self.id);
+        report.note(Symptom::DropsOldest, cx.log.reclaim() == Reclaim::Oldest && !is_kept);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
         report.gateway = cx.relay.report(self.id);
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());

@@ -96,7 +96,8 @@ fn engine_is_sent_to_the_checkpoint_that_covers_an_irreparable_entry() {
     bench.transport.0.borrow_mut().attached.push(BOB);
     let damaged = Outcome::Busy(BusyReason::Damaged);
     let compacted = Outcome::Compacted { first: Index(3) };
-    for (client, saved, outcome) in [(BOB, 1, damaged), (BOB, 2, compacted), (ALICE, 2, damaged)] {
+    for (client, saved, outcome) in [(BOB, 1, damaged), (ALICE, 1, damaged), (BOB, 2, compacted), (ALICE, 2, compacted)]
+    {
         table.set_saved([(ShardId(0), Index(saved))].into_iter());
         let read = Request::Read { request: 2, shard: ShardId(0), from: Index(2), bytes_max: 4096, wait: true };
         bench.send(client, &[read]);

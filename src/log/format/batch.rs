@@ -117,6 +117,12 @@ impl BatchHeader {
         bytemuck::pod_read_unaligned(&block[..HEADER_BYTES])
     }
 
+    /// Returns the header at the front of `bytes` if its checksum matches, whatever log and place it names.
+    pub(in crate::log) fn sealed(bytes: &[u8]) -> Option<BatchHeader> {
+        let header = BatchHeader::read(bytes.get(..HEADER_BYTES)?);
+        (header.magic == MAGIC && header.seal().header_crc == header.header_crc).then_some(header)
+    }
+
     pub(in crate::log) fn decode(block: &[u8], identity: &LogIdentity, segment: u64, offset: u64) -> DecodedHeader {
         let header = BatchHeader::read(block);
         if header.magic != MAGIC || header.seal().header_crc != header.header_crc {

@@ -14,7 +14,8 @@
 //!     payload of its base
 //! ```
 //! An index describes its segment as it was when the log moved on to the next one. If later records replace entries of
-//! a segment that has no index yet, it gets none. Otherwise the records in between would not fit the rest.
+//! a segment that has no index yet, it gets none. Otherwise the records in between would not fit the rest. A segment
+//! with [patches](crate::log::shards::patches) gets none either, because an index cannot describe them.
 
 use alloc::collections::VecDeque;
 use alloc::vec;
@@ -200,13 +201,21 @@ impl<D: Disk> Log<D> {
         let is_in_memory = self.recent.oldest_segment().is_some_and(|oldest| oldest <= segment);
         let is_waiting = self.indexes.in_flight.is_some() || self.head.durable < self.indexes.newest_state;
         // Records come first: they have their next chunk. The smallest pool has no other chunk than the one for reads.
-        if is_in_memory || is_waiting || !self.retry_queue.is_empty() || self.spare_chunk.is_none() {
+        if is_in_memory
+            || is_waiting
+            || self.doubts.has_any()
+            || !self.retry_queue.is_empty()
+            || self.spare_chunk.is_none()
+        {
             return;
         }
         if self.pool.available() == 0 && (!self.read_cache.evict() || self.pool.available() == 0) {
             return;
         }
         let span = self.indexes.full.pop_front().expect("it was just found");
+        if self.shards.logs.iter().any(|log| log.has_repairs_in(segment)) {
+            return;
+        }
         let offset = index_offset(self.disk.segment_bytes());
         let end = u64::from(span.last.offset) + span.last.span_bytes() as u64;
         let Some(mut chunk) = self.pool.acquire().filter(|_| end <= offset) else { return };
@@ -288,7 +297,7 @@ fn encode(span: &SegmentSpan, shards: &Shards, is_earlier: bool, into: &mut [u8]
 
 /// Whether recovery uses the indexes of release 6ba5879. They do not say which entries are parts of a stored state,
 /// although a later leader may have sent such parts.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(in crate::log) struct IndexTrust {
     pub(in crate::log) accepts_earlier: bool,
     /// Whether recovery has read a segment instead of such an index.
@@ -334,7 +343,18 @@ impl SegmentIndex {
         disk.read_blocking(SegmentId(segment), begin, &mut block)?;
         let at = header.last.offset as usize % BLOCK_BYTES_MAX;
         let is_there = block.get(at..at + size_of::<BatchHeader>()) == Some(bytemuck::bytes_of(&header.last));
-        Ok(is_there.then_some(index))
+        Ok((is_there || index.is_followed(disk)?).then_some(index))
+    }
+
+    /// Returns whether the first batch of the next segment names the last batch of this index, which is damaged.
+    fn is_followed(&self, disk: &mut impl SegmentSource) -> Result<bool, DiskError> {
+        let next = SegmentId(u64::from(self.header.segment) + 1);
+        if !disk.segments()?.contains(&next) {
+            return Ok(false);
+        }
+        let mut block = vec![0; BLOCK_BYTES_MAX];
+        disk.read_blocking(next, 0, &mut block)?;
+        Ok(BatchHeader::sealed(&block).is_some_and(|first| first.follows(&self.header.last)))
     }
 
     fn has_whole_rows(&self) -> bool {
@@ -509,6 +529,11 @@ impl<D: SegmentSource> Scanner<'_, D> {
         let is_ours = self.identity.owns(&header.last)
             && (self.identity.log_id.is_none() || header.last.log_id() == self.identity.log_id);
         if !continues || !is_ours || !index.has_shards_of(shards) {
+            return Ok(false);
+        }
+        // Only the votes in the segment can end a doubt.
+        if shards.logs.iter().any(|log| log.is_in_doubt) {
+            self.without_index = Some(segment);
             return Ok(false);
         }
         index.replay(ClusterId(self.identity.cluster), shards)?;

@@ -3,5 +3,6 @@
 pub mod assemble;
 pub(super) mod batch;
 pub(super) mod index;
+pub(super) mod loose;
 pub(super) mod members;
 pub mod record;

@@ -21,7 +21,10 @@
 //! none), and `index` is 0. `timestamp` is an index that is certainly committed, or 0. A control record describes an
 //! engine's stream; `watermark/control.rs` shows its fields.
 //!
-//! A vote with bit 3 in its flags is a *marker*: the next `session` records are rewritten entries of its shard.
+//! A no-op is the first entry of its term. `serial` holds the term of the entry before it, or 0 if that is not stated.
+//!
+//! A vote with bit 3 in its flags is a *marker*: the next `session` records are rewritten entries of its shard. Any
+//! other vote may say how the shard's log ends there: see `LogTail`.
 //!
 //! A base says where a shard's log begins, and is outside the shard's order, too. `term` and `serial` hold term and
 //! index of the entry before the first one, `session` holds the cluster, and `index` is 0. `epoch` is 1 if all earlier
@@ -38,7 +41,7 @@ use bytemuck::{Pod, Zeroable};
 
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::log::record::*;
-use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
 use crate::types::{
     ClusterId, EntryId, Index, Members, NodeId, ShardId, SharedBytes, Term, Vote, crc32c, crc32c_append,
@@ -99,6 +102,10 @@ pub const FLAG_CONTINUES: u8 = 2;
 /// needs, from this part on.
 pub(crate) const STATE_SESSION: u64 = u64::from_le_bytes(*b"\0PLSTATE");
 
+/// The session of the entries that stand in for lost entries in a backup. Each is an empty data entry with
+/// [`FLAG_MORE`]. Its `serial` is the last index of the lost range.
+const LOST_SESSION: u64 = u64::from_le_bytes(*b"\0PL_LOST");
+
 /// Length of the part that begins a stored state. All other parts are longer.
 pub(crate) const STATE_MARKER_BYTES: usize = 32;
 
@@ -107,6 +114,17 @@ const FLAG_MEMBERS: u8 = 4;
 
 /// Flag: this vote is followed by rewritten entries of its shard. Its `session` is their number.
 const FLAG_MARKER: u8 = 8;
+
+/// The end of a shard's log as a vote states it, in `epoch` and `session`. A start needs it only after a hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::log) enum LogTail {
+    /// `epoch` is 0, as in all votes of release 89933f13 and earlier ones.
+    Unstated,
+    /// `epoch` is 1: the node may have lost entries or a vote of the shard.
+    InDoubt,
+    /// The last entry. `session` is its index, and `epoch` is 2 plus the distance from its term to the vote's.
+    At(EntryId),
+}
 
 /// Reason why bytes are not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -137,6 +155,17 @@ pub struct RecordRef<'a> {
 /// Returns the length in bytes of a record with this payload, padding included.
 pub const fn span_bytes(payload_bytes: usize) -> usize {
     (crate::limits::RECORD_HEADER_BYTES + payload_bytes).next_multiple_of(crate::limits::RECORD_ALIGN_BYTES)
+}
+
+/// Encodes the base of a shard as a record, without members. Empty if the log is whole.
+#[cfg(feature = "node")]
+pub(crate) fn encode_base(cluster: ClusterId, shard: ShardId, before: EntryId, state: &[u8]) -> alloc::vec::Vec<u8> {
+    if before == EntryId::default() {
+        return alloc::vec::Vec::new();
+    }
+    let mut base = alloc::vec![0; span_bytes(state.len())];
+    encode(RecordHeader::base(cluster, shard, before, false, state), state, &mut base);
+    base
 }
 
 /// Computes the CRC32C of a payload.
@@ -376,6 +405,51 @@ impl RecordHeader {
         }
     }
 
+    /// Encodes a vote with an index that is certainly committed, and with the end of the shard's log.
+    pub(in crate::log) fn vote_with_tail(shard: ShardId, vote: Vote, committed: Index, tail: LogTail) -> RecordHeader {
+        let (epoch, session) = match tail {
+            LogTail::Unstated => (0, 0),
+            LogTail::InDoubt => (1, 0),
+            LogTail::At(last) => {
+                let distance = vote.term.0.checked_sub(last.term.0).and_then(|it| u32::try_from(it + 2).ok());
+                distance.map_or((0, 0), |epoch| (epoch, last.index.0))
+            }
+        };
+        RecordHeader { epoch, session, timestamp: committed.0, ..RecordHeader::vote(shard, vote) }
+    }
+
+    /// Decodes the end of the shard's log. Meaningful only for [`RecordKind::Vote`].
+    pub(in crate::log) fn tail(&self) -> LogTail {
+        match (self.epoch, self.term.checked_sub(u64::from(self.epoch.saturating_sub(2)))) {
+            (1, _) => LogTail::InDoubt,
+            (2.., Some(term)) if self.session <= INDEX_MAX && (term == 0) == (self.session == 0) => {
+                LogTail::At(EntryId { term: Term(term), index: Index(self.session) })
+            }
+            _ => LogTail::Unstated,
+        }
+    }
+
+    /// Encodes the stand-in for an entry that is lost, like all entries up to `through`.
+    #[cfg(any(feature = "node", feature = "sim"))]
+    pub(crate) fn stand_in(shard: ShardId, id: EntryId, through: Index) -> RecordHeader {
+        RecordHeader {
+            shard: shard.0,
+            term: id.term.0,
+            index: id.index.0,
+            session: LOST_SESSION,
+            serial: through.0,
+            kind: RecordKind::Data as u8,
+            flags: FLAG_MORE,
+            payload_crc: payload_crc(&[]),
+            ..RecordHeader::default()
+        }
+    }
+
+    /// Returns the last index of the lost range, if this entry stands in for a lost entry.
+    pub(crate) fn lost_through(&self) -> Option<Index> {
+        (self.session == LOST_SESSION && self.flags == FLAG_MORE && self.len_bytes == 0).then_some(Index(self.serial))
+    }
+
     /// Encodes a copy of a vote that announces this many rewritten entries.
     pub(in crate::log) fn marker(shard: ShardId, vote: Vote, committed: Index, entries: u64) -> RecordHeader {
         RecordHeader { flags: FLAG_MARKER, session: entries, timestamp: committed.0, ..RecordHeader::vote(shard, vote) }
@@ -421,6 +495,14 @@ impl RecordHeader {
     /// Returns whether the payload of this base begins with members.
     pub(in crate::log) fn has_members(&self) -> bool {
         self.flags & FLAG_MEMBERS != 0
+    }
+
+    /// Returns the entry before this entry, if the header tells it.
+    pub(in crate::log) fn predecessor(&self) -> Option<EntryId> {
+        let term = if self.kind() == Some(RecordKind::Noop) { self.serial } else { self.term };
+        // A stand-in may be in the place of a no-op.
+        let is_known = self.index > 1 && (1..=self.term).contains(&term) && self.session != LOST_SESSION;
+        is_known.then(|| EntryId { term: Term(term), index: Index(self.index - 1) })
     }
 
     fn check(&self) -> Result<(), RecordError> {

@@ -1,27 +1,45 @@
-//! Segments that are missing before an existing one.
+//! Segments that are missing: before an existing one, or at the end.
 //!
 //! A disk creates segments one after another, and each is durable before the next is begun. The oldest segment is
 //! overwritten only after a durable batch has named a later one as the log's first. No crash leaves a gap, so a gap
 //! means that an existing segment was lost. It may have held acknowledged records.
+//!
+//! The next segment must exist before a segment gets an index, and before entries use the room that is kept at its end.
 
 use alloc::string::String;
+use core::fmt;
 
 use crate::io::{DiskError, SegmentId, SegmentSource};
+use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::format::batch::{BatchHeader, WHOLE_LOG};
+use crate::log::shards::Shards;
+use crate::log::write::head::vote_reserve_bytes;
 
-/// First missing segment of a log, and the next existing one.
+/// Bytes that release 55a4f9f keeps free at the end of its last segment.
+const FIRST_RESERVE_BYTES: u64 = 512 << 10;
+
+/// First missing segment of a log, and an existing one that shows it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "segment {} of the log is missing ({location}), although segment {} exists. Put it back, because it may hold \
-     acknowledged records. Without it this node does not start; the other members continue",
-    .segment.0, .next.0
-)]
 pub struct Gap {
     /// The missing segment.
     pub segment: SegmentId,
     /// Expected location of the missing segment.
     pub location: String,
-    /// First segment after the gap.
+    /// First segment after the gap. If the newest segments are missing: the last existing one, which is full.
     pub next: SegmentId,
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Gap { segment, location, next } = self;
+        let state = if next > segment { "exists" } else { "is full" };
+        write!(
+            f,
+            "segment {} of the log is missing ({location}), although segment {} {state}. Put it back, because it may \
+             hold acknowledged records. Without it this node does not start; the other members continue",
+            segment.0, next.0
+        )
+    }
 }
 
 impl Gap {
@@ -31,5 +49,23 @@ impl Gap {
         let begin = segments.first().map_or(0, |segment| segment.0.min(u64::from(first)));
         let found = (begin..).map(SegmentId).zip(segments).find(|(expected, found)| expected != found);
         Ok(found.map(|(segment, next)| Gap { segment, location: disk.location_of(segment), next }))
+    }
+
+    /// Returns the segment after that of the last batch, if it is missing although it has existed.
+    pub(in crate::log) fn find_after(
+        disk: &impl SegmentSource,
+        last: &BatchHeader,
+        has_index: bool,
+        shards: &Shards,
+    ) -> Result<Option<Gap>, DiskError> {
+        let kept_bytes = vote_reserve_bytes(disk.segment_bytes());
+        let kept_bytes = if last.version > WHOLE_LOG { kept_bytes } else { kept_bytes.min(FIRST_RESERVE_BYTES) };
+        // Rewritten entries and no-ops may use the kept room. A no-op is alone in its extent, and has no payload.
+        let ordered = shards.logs.iter().flat_map(|log| log.extents_in(last.segment)).filter(|it| !it.is_rewritten);
+        let mut ends = ordered.filter(|it| it.len_bytes as usize > RECORD_HEADER_BYTES).map(|it| it.end_offset());
+        let is_full = has_index || ends.any(|end| u64::from(end) > disk.segment_bytes() - kept_bytes);
+        let (next, segment) = (SegmentId(last.segment.into()), SegmentId(u64::from(last.segment) + 1));
+        let is_missing = is_full && disk.segments()?.last() == Some(&next);
+        Ok(is_missing.then(|| Gap { segment, location: disk.location_of(segment), next }))
     }
 }

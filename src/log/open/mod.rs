@@ -1,9 +1,14 @@
 //! Reads a log from its disk: to open it, to verify it, or to save its entries.
 
+pub(super) mod bridge;
+mod cases;
 pub(super) mod error;
 pub(super) mod gap;
 pub(super) mod recovery;
-#[cfg(feature = "node")]
+mod replay;
+#[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) mod salvage;
 pub(super) mod scan;
 pub mod verify;
+
+pub(super) use self::replay::describe_end;

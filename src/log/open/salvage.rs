@@ -1,18 +1,25 @@
-//! Reads the entries of a stopped node's log, up to its end or its first damage. Changes nothing.
+//! Reads every entry that a stopped node's log still has. Changes nothing.
 //!
-//! The first pass replays the log like an opening does. The second pass returns the entries that were not superseded.
+//! It replays the log like the start of a node with peers, and links each shard from its own fragments. It then reads
+//! each extent. A damaged entry comes from a patch, an earlier copy or a loose entry, or else it is lost.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
+use crate::log::format::index::IndexTrust;
+use crate::log::open::cases::EndKind;
 use crate::log::open::gap::Gap;
-use crate::log::open::recovery::{self, EndKind};
-use crate::log::open::scan::{ScanStep, Scanner, describe_position};
+use crate::log::open::recovery::finish_replay;
+use crate::log::open::replay::LogReplay;
+use crate::log::open::scan::{Scanner, describe_position};
+use crate::log::read::search::read_region;
 use crate::log::record::{self, RecordHeader};
-use crate::log::shards::disk_extent::read_entries;
+use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
+use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
 use crate::log::{LogIdentity, LogOptions};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term};
@@ -20,143 +27,187 @@ use crate::types::{ClusterId, EntryId, Index, ShardId, Term};
 /// The readable part of a log.
 pub(crate) struct SalvagedLog<D> {
     disk: D,
-    pool: BufferPool,
     identity: LogIdentity,
     shards: Shards,
-    batches: u64,
-    pub(crate) end: SalvagedEnd,
-}
-
-/// The reason why nothing more was read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SalvagedEnd {
-    Clean,
-    /// The last write is incomplete, as after a crash.
-    Torn(String),
-    /// Data that had been durable is not readable.
-    Damaged(String),
+    /// For each shard, the highest index that the node knew to be committed. It may lack that entry.
+    claimed: Vec<Index>,
+    /// For each shard, the entries that a hole may have replaced.
+    uncertain: Vec<Vec<Range<u64>>>,
+    /// The last write, if a crash has left it incomplete.
+    pub(crate) torn: Option<String>,
+    /// Descriptions of the damage that the scan has met.
+    pub(crate) damage: Vec<String>,
+    /// Whether the log may go on after everything that was read.
+    is_cut_short: bool,
 }
 
 /// The entries of one shard in a [`SalvagedLog`].
 pub(crate) struct SalvagedShard {
     pub(crate) shard: ShardId,
     /// The entry before the first one.
-    pub(crate) before: Index,
-    /// The base as a record, without members. Empty if the log is whole.
-    pub(crate) base: Vec<u8>,
-    /// The last entry that the node knew to be committed.
+    pub(crate) before: EntryId,
+    /// The state in the shard's base.
+    pub(crate) state: Vec<u8>,
+    /// The last entry that the cluster has released.
+    pub(crate) released: Index,
+    /// The last of these entries that the node knew to be committed.
     pub(crate) committed: Index,
-    pub(crate) last: Index,
+    /// The highest index that the node knew to be committed. Damage may have taken the entries after `last`.
+    pub(crate) claimed: Index,
+    /// Entries of which the lost part of the log may have held replacements.
+    pub(crate) uncertain: Vec<Range<u64>>,
+    pub(crate) last: EntryId,
+    /// Whether damage may have taken further entries.
+    pub(crate) is_in_doubt: bool,
+}
+
+/// An entry of a [`SalvagedLog`], or several lost ones.
+pub(crate) enum SalvagedEntry<'a> {
+    /// The header and the bytes of an entry.
+    Whole(&'a RecordHeader, &'a [u8]),
+    /// The term and the indexes of lost entries.
+    Lost(Term, Range<u64>),
 }
 
 impl<D: SegmentSource> SalvagedLog<D> {
     /// Reads the whole log. Fails if it is not the log that `options` describe, or if no batch is readable.
-    pub(crate) fn read(mut disk: D, pool: BufferPool, options: &LogOptions) -> Result<SalvagedLog<D>, String> {
+    pub(crate) fn read(mut disk: D, pool: &BufferPool, options: &LogOptions) -> Result<SalvagedLog<D>, String> {
         let identity = options.identity();
         let memory = pool.acquire().expect("reading needs a free chunk");
-        let mut scanner = Scanner::new(&mut disk, memory, identity).map_err(|error| error.to_string())?;
-        let mut shards = Shards::new(&options.shards);
-        shards.begins_late = scanner.next.segment > 0;
-        let mut batches = 0;
-        let mut end = loop {
-            match scanner.step() {
-                Ok(ScanStep::Batch(batch)) => {
-                    batches += 1;
-                    let replayed = recovery::replay(&mut shards, identity.cluster, &batch.header, batch.records);
-                    replayed.map_err(|error| error.to_string())?;
-                }
-                Ok(ScanStep::End(at, evidence)) => {
-                    let what = format!("{}: {}", describe_position(at), recovery::describe_end(&evidence));
-                    break match recovery::decide(&evidence) {
-                        EndKind::Clean => SalvagedEnd::Clean,
-                        EndKind::Torn => SalvagedEnd::Torn(what),
-                        EndKind::Corrupt => SalvagedEnd::Damaged(what),
-                        EndKind::Foreign | EndKind::Version => return Err(what),
-                    };
-                }
-                Err(error) => break SalvagedEnd::Damaged(error.to_string()),
-            }
-        };
-        // Batches behind damage may have let further segments go.
-        let is_damaged = matches!(end, SalvagedEnd::Damaged(_));
-        let begins_with = if is_damaged { u32::MAX } else { scanner.previous.map_or(0, |last| last.first_segment()) };
-        drop(scanner);
-        for log in &mut shards.logs {
-            // Copies that are missing may lie behind the damage. The shard then begins with its ordered part.
-            if let (Err(what), false) = (log.join_copies(), is_damaged) {
-                end = SalvagedEnd::Damaged(what);
-            }
+        let scanner = Scanner::new(&mut disk, memory, identity).map_err(|error| error.to_string())?;
+        let trust = IndexTrust { accepts_earlier: true, has_passed_over: false };
+        let mut replay = LogReplay::new(scanner, Shards::new(&options.shards), Some(trust));
+        let end = replay.run(true, &mut |_, _| {}).map_err(|error| error.to_string())?;
+        let is_damaged = matches!(end.kind, EndKind::Corrupt | EndKind::Doubtful);
+        if matches!(end.kind, EndKind::Foreign | EndKind::Version) {
+            return Err(end.describe());
+        } else if is_damaged && replay.scanner.previous.is_none() {
+            return Err(format!("the log's first batch is unreadable: {}", end.describe()));
         }
-        if let Some(gap) = Gap::find(&disk, begins_with).map_err(|error| error.to_string())? {
-            end = SalvagedEnd::Damaged(format!("segment {} is missing ({})", gap.segment.0, gap.location));
+        let gap = replay.find_gap().map_err(|error| error.to_string())?;
+        let passed = replay.damage.iter().map(|(at, what)| format!("{}: {what}", describe_position(*at)));
+        let missing = gap.as_ref().map(|gap| format!("segment {} is missing ({})", gap.segment.0, gap.location));
+        let damage = passed.chain(is_damaged.then(|| end.describe())).chain(missing).collect();
+        let is_cut_short = is_damaged || gap.as_ref().is_some_and(|Gap { segment, next, .. }| segment > next);
+        let (identity, begins_with) = (replay.scanner.identity, replay.last().first_segment());
+        let mut shards = replay.shards;
+        drop(replay.scanner);
+        if let Some(gap) = gap.filter(|_| shards.holes.is_empty()) {
+            shards.add_unseen_hole(gap.segment.0 as u32, disk.segment_bytes());
         }
-        match end {
-            SalvagedEnd::Damaged(what) if batches == 0 => Err(format!("the log's first batch is unreadable: {what}")),
-            _ => Ok(SalvagedLog { disk, pool, identity, shards, batches, end }),
-        }
+        let claimed = shards.logs.iter().map(|log| log.fragments.as_ref().map_or(Index::ZERO, |it| it.claimed_commit));
+        let claimed = claimed.collect();
+        let cluster = ClusterId(identity.cluster);
+        finish_replay(&mut shards, cluster, begins_with).map_err(|error| error.to_string())?;
+        let uncertain = (0..shards.logs.len()).map(|position| shards.link_by_guess(position, cluster)).collect();
+        let torn = (end.kind == EndKind::Torn).then(|| end.describe());
+        Ok(SalvagedLog { disk, identity, shards, claimed, uncertain, torn, damage, is_cut_short })
     }
 
     /// Describes the shards, ascending.
     pub(crate) fn shards(&self) -> impl Iterator<Item = SalvagedShard> {
-        self.shards.logs.iter().map(|log| SalvagedShard {
+        self.shards.logs.iter().enumerate().map(|(position, log)| SalvagedShard {
             shard: log.shard,
-            before: log.before.index,
-            base: encode_base(ClusterId(self.identity.cluster), log),
+            before: log.before,
+            state: log.base_state().to_vec(),
+            released: log.retention.released.min(log.last.index),
             committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
-            last: log.last.index,
+            claimed: self.claimed[position],
+            uncertain: self.uncertain[position].clone(),
+            last: log.last,
+            is_in_doubt: log.is_in_doubt || self.is_cut_short,
         })
     }
 
-    /// Passes the header and the bytes of each entry to `visit`, in the order of its shard.
+    /// Passes all entries to `visit`, in the order of their shard.
     pub(crate) fn each_entry(
         &mut self,
-        mut visit: impl FnMut(&RecordHeader, &[u8]) -> Result<(), String>,
+        mut visit: impl FnMut(ShardId, SalvagedEntry<'_>) -> Result<(), String>,
     ) -> Result<(), String> {
+        // Shards share regions, so reading them in the order of the log reads each region about once.
+        let mut extents: Vec<(Option<LogPosition>, &ShardLog, &DiskExtent)> = Vec::new();
         for log in &self.shards.logs {
-            for extent in log.split_extents().0 {
-                let entries = read_entries(&mut self.disk, &self.identity, (log.shard, Index::ZERO), extent)?;
-                let mut rest = &entries[..];
-                while let Ok((header, span_bytes)) = record::decode_header(rest) {
-                    visit(&header, &rest[..span_bytes])?;
-                    rest = &rest[span_bytes..];
-                }
-            }
+            extents.extend(log.disk_extents.iter().map(|it| ((!it.is_rewritten).then_some(it.place), log, it)));
         }
-        let memory = self.pool.acquire().expect("reading needs a free chunk");
-        let mut scanner = Scanner::new(&mut self.disk, memory, self.identity).map_err(|error| error.to_string())?;
-        let mut visited: Vec<Index> = self.shards.logs.iter().map(ShardLog::rewritten_through).collect();
-        for _ in 0..self.batches {
-            let ScanStep::Batch(batch) = scanner.step().map_err(|error| error.to_string())? else {
-                return Err("the log has changed between two reads; check the disk, and try again".into());
-            };
-            let mut rest = batch.records;
-            while let Ok((header, span_bytes)) = record::decode_header(rest) {
-                let position = self.shards.position_of(ShardId(header.shard));
-                let (log, id) = (&self.shards.logs[position], header.id());
-                // Entries with the same index and term are equal, so any copy of the next entry will do.
-                let is_next = header.is_entry() && id.index == visited[position].next() && id.index <= log.last.index;
-                if is_next && log.term_of(id.index) == id.term {
-                    visited[position] = id.index;
-                    visit(&header, &rest[..span_bytes])?;
+        extents.sort_by_key(|(place, ..)| *place);
+        let mut reader =
+            ExtentReader { disk: &mut self.disk, identity: &self.identity, begin: None, bytes: Vec::new() };
+        for (_, log, extent) in extents {
+            let mut next = extent.first;
+            for (header, bytes) in reader.entries_of(log, extent)? {
+                if header.index > next {
+                    visit(log.shard, SalvagedEntry::Lost(Term(extent.term), next..header.index))?;
                 }
-                rest = &rest[span_bytes..];
+                visit(log.shard, SalvagedEntry::Whole(&header, &bytes))?;
+                next = header.index + 1;
+            }
+            if next < extent.end() {
+                visit(log.shard, SalvagedEntry::Lost(Term(extent.term), next..extent.end()))?;
             }
         }
         Ok(())
     }
 }
 
-fn encode_base(cluster: ClusterId, log: &ShardLog) -> Vec<u8> {
-    let mut before = log.before;
-    if before == EntryId::default() {
-        return Vec::new();
+/// Reads extents, and keeps the last region.
+struct ExtentReader<'a, D> {
+    disk: &'a mut D,
+    identity: &'a LogIdentity,
+    begin: Option<LogPosition>,
+    bytes: Vec<u8>,
+}
+
+impl<D: SegmentSource> ExtentReader<'_, D> {
+    /// Returns the entries of an extent that are whole anywhere on the disk, ascending.
+    fn entries_of(&mut self, log: &ShardLog, extent: &DiskExtent) -> Result<Vec<(RecordHeader, Vec<u8>)>, String> {
+        let mut entries = Vec::new();
+        let mut loose = self.read(log.shard, extent, &mut entries)?;
+        let part = |other: &DiskExtent| other.part(extent.term, &extent.indexes());
+        if entries.len() < extent.count as usize {
+            for patch in log.patches.extents.iter().rev().filter_map(part) {
+                loose.append(&mut self.read(log.shard, &patch, &mut entries)?);
+            }
+            for source in loose.iter().chain(&log.patches.loose).filter_map(part) {
+                self.read(log.shard, &source, &mut entries)?;
+            }
+            // The sort is stable, so the best source of an entry stays.
+            entries.sort_by_key(|(header, _)| header.index);
+            entries.dedup_by_key(|(header, _)| header.index);
+        }
+        Ok(entries)
     }
-    if before.term == Term(0) {
-        // The base lies behind the damage. Any term up to the first entry's keeps the log in order.
-        before.term = log.terms().first().map_or(Term(1), |first| first.term);
+
+    /// Adds the whole entries of an extent to `entries`. Returns the loose entries in its damaged batches.
+    fn read(
+        &mut self,
+        shard: ShardId,
+        extent: &DiskExtent,
+        entries: &mut Vec<(RecordHeader, Vec<u8>)>,
+    ) -> Result<Vec<DiskExtent>, String> {
+        if extent.is_lost() {
+            return Ok(Vec::new());
+        }
+        let end = extent.place.plus(extent.len_bytes as usize);
+        let begin = match self.begin.filter(|begin| *begin <= extent.place && end <= begin.plus(self.bytes.len())) {
+            Some(begin) => begin,
+            None => {
+                // The next extents of other shards begin a little later.
+                let left_bytes = self.disk.segment_bytes() as u32 - extent.place.offset;
+                let wider = DiskExtent { len_bytes: (2 * extent.len_bytes).min(left_bytes), ..*extent };
+                let (begin, bytes) = read_region(self.disk, &wider).map_err(|error| error.to_string())?;
+                (self.begin, self.bytes) = (Some(begin), bytes);
+                begin
+            }
+        };
+        let region = ReadRegion { begin, bytes: &self.bytes };
+        let found = region.find(self.identity, shard, core::slice::from_ref(extent));
+        for piece in &found.extents {
+            let mut rest = &region.bytes_from(piece.place)[..piece.len_bytes as usize];
+            while let Ok((header, span_bytes)) = record::decode_header(rest) {
+                entries.push((header, rest[..span_bytes].to_vec()));
+                rest = &rest[span_bytes..];
+            }
+        }
+        Ok(found.loose)
     }
-    let state = log.base_state();
-    let mut base = alloc::vec![0; record::span_bytes(state.len())];
-    record::encode(RecordHeader::base(cluster, log.shard, before, false, state), state, &mut base);
-    base
 }

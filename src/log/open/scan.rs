@@ -5,11 +5,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::io::pool::Chunk;
+use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::log::LogIdentity;
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, VERSION};
 use crate::log::format::index::SegmentIndex;
 use crate::log::record::RecordError;
+use crate::log::shards::memory_extent::LogPosition;
 
 /// Length of one read from the disk, unless a batch is longer.
 const READ_BYTES: u64 = 1 << 20;
@@ -18,6 +20,19 @@ const READ_BYTES: u64 = 1 << 20;
 pub(in crate::log) struct ScanPosition {
     pub(in crate::log) segment: u64,
     pub(in crate::log) offset: u64,
+}
+
+impl ScanPosition {
+    /// Returns the earliest position of the batch after this one.
+    pub(in crate::log) fn after(header: &BatchHeader) -> ScanPosition {
+        ScanPosition { segment: header.segment.into(), offset: u64::from(header.offset) + header.span_bytes() as u64 }
+    }
+}
+
+impl From<ScanPosition> for LogPosition {
+    fn from(at: ScanPosition) -> LogPosition {
+        LogPosition { segment: at.segment as u32, offset: at.offset as u32 }
+    }
 }
 
 /// State of the position where the next batch should be.
@@ -33,6 +48,8 @@ pub(in crate::log) enum BatchStatus {
     Stale,
     /// The next batch's header, followed by damaged records.
     Torn { span_bytes: usize, why: RecordError },
+    /// Sectors that the device refuses to read. `is_long`: they begin the log, or fill [`READ_BYTES`].
+    Unreadable { is_long: bool },
     /// A valid header of this log that does not follow the last good batch.
     Orphaned,
     /// A valid header of another log.
@@ -111,6 +128,7 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
                 BatchStatus::Torn { .. } => self.header_at(here)?,
                 _ => None,
             };
+            let status = self.check_readable(here, status)?;
             let proof = self.find_proof(here, torn)?;
             return Ok(ScanStep::End(here, Evidence { status, first: self.previous.is_none(), proof }));
         };
@@ -151,8 +169,7 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
 
     /// Continues after this batch.
     pub(in crate::log) fn skip_to(&mut self, last: BatchHeader) {
-        let offset = u64::from(last.offset) + last.span_bytes() as u64;
-        self.next = ScanPosition { segment: u64::from(last.segment), offset };
+        self.next = ScanPosition::after(&last);
         self.previous = Some(last);
         self.identity.log_id = last.log_id();
         self.incarnation_max = self.incarnation_max.max(last.incarnation);
@@ -211,35 +228,60 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         }
     }
 
+    /// Returns another status than `found` if the device refuses sectors of the batch at `here`.
+    fn check_readable(&mut self, here: ScanPosition, found: BatchStatus) -> Result<BatchStatus, DiskError> {
+        let span_bytes = match found {
+            BatchStatus::Torn { span_bytes, .. } => span_bytes,
+            BatchStatus::Garbage | BatchStatus::Stale => SECTOR_BYTES,
+            _ => return Ok(found),
+        };
+        let left_bytes = self.disk.segment_bytes() - here.offset;
+        let len_bytes = left_bytes.min(span_bytes as u64 + READ_BYTES) as usize;
+        let is_first = self.previous.is_none();
+        let bytes = self.bytes(here.segment, here.offset, len_bytes)?;
+        let Some(first) = bytes[..span_bytes].chunks(SECTOR_BYTES).position(is_unreadable) else { return Ok(found) };
+        let refused = bytes.chunks(SECTOR_BYTES).skip(first).take_while(|sector| is_unreadable(sector)).count();
+        Ok(BatchStatus::Unreadable { is_long: is_first || (refused * SECTOR_BYTES) as u64 >= READ_BYTES })
+    }
+
     /// Searches every block from `from` on for a whole batch whose header says that the next batch was durable. `torn`
     /// is the header at `from`, if only its records are damaged.
-    fn find_proof(&mut self, from: ScanPosition, torn: Option<BatchHeader>) -> Result<Option<ScanPosition>, DiskError> {
+    fn find_proof(
+        &mut self,
+        mut from: ScanPosition,
+        torn: Option<BatchHeader>,
+    ) -> Result<Option<ScanPosition>, DiskError> {
         let previous = self.previous.unwrap_or_default();
+        while let Some(header) = self.next_whole_batch(from)? {
+            if header.proves_successor_of(&previous) && torn.is_none_or(|torn| !torn.may_carry(&header)) {
+                return Ok(Some(ScanPosition { segment: header.segment.into(), offset: header.offset.into() }));
+            }
+            from = ScanPosition::after(&header);
+        }
+        Ok(None)
+    }
+
+    /// Searches every block from `from` on for a whole batch of this log.
+    pub(in crate::log) fn next_whole_batch(&mut self, from: ScanPosition) -> Result<Option<BatchHeader>, DiskError> {
         let size = self.disk.segment_bytes();
         let identity = self.identity;
-        let behind = |segment: &&u64| **segment >= from.segment;
-        let segments = self.segments.iter().filter(behind).copied().collect::<Vec<_>>();
-        for segment in segments {
-            let mut offset = if segment == from.segment { from.offset } else { 0 };
-            while offset + BLOCK_BYTES_MIN as u64 <= size {
+        for at in self.segments.partition_point(|segment| *segment < from.segment)..self.segments.len() {
+            let segment = self.segments[at];
+            let first = if segment == from.segment { from.offset } else { 0 };
+            for offset in (first..size).step_by(BLOCK_BYTES_MIN) {
                 let block = self.bytes(segment, offset, BLOCK_BYTES_MIN)?;
                 let header = match BatchHeader::decode(block, &identity, segment, offset) {
                     DecodedHeader::Ours(header) if header.log_id() >= identity.log_id => header,
-                    _ => {
-                        offset += BLOCK_BYTES_MIN as u64;
-                        continue;
-                    }
+                    _ => continue,
                 };
                 self.incarnation_max = self.incarnation_max.max(header.incarnation);
-                let span_bytes = header.span_bytes();
-                let whole = offset + span_bytes as u64 <= size && {
-                    let batch = self.bytes(segment, offset, span_bytes)?;
-                    header.check_records(&batch[HEADER_BYTES..HEADER_BYTES + header.len_bytes as usize]).is_ok()
-                };
-                if whole && header.proves_successor_of(&previous) && torn.is_none_or(|torn| !torn.may_carry(&header)) {
-                    return Ok(Some(ScanPosition { segment, offset }));
+                if offset + header.span_bytes() as u64 > size {
+                    continue;
                 }
-                offset += if whole { span_bytes } else { BLOCK_BYTES_MIN } as u64;
+                let batch = self.bytes(segment, offset, header.span_bytes())?;
+                if header.check_records(&batch[HEADER_BYTES..HEADER_BYTES + header.len_bytes as usize]).is_ok() {
+                    return Ok(Some(header));
+                }
             }
         }
         Ok(None)

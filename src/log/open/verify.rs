@@ -7,12 +7,15 @@ use alloc::vec::Vec;
 
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentSource};
+use crate::log::open::cases::EndKind;
 use crate::log::open::gap::Gap;
-use crate::log::open::recovery::{self, EndKind};
-use crate::log::open::scan::{BatchStatus, Evidence, ScanPosition, ScanStep, Scanner};
+use crate::log::open::recovery;
+use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
+use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
+use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{LogOptions, format::batch, record};
-use crate::types::{EntryId, Index, ShardId, Vote};
+use crate::log::{LogOptions, OpenError, record};
+use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Way in which a log ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub enum LogEnd {
         /// Description of the damage.
         what: String,
     },
-    /// Data that had been durable is not readable. The log does not open.
+    /// Data that had been durable is not readable, and the log has no copy of it. It opens only on a node with peers.
     Corrupt {
         /// Description of the damage.
         what: String,
@@ -80,7 +83,7 @@ pub struct LogReport {
     pub bytes: u64,
     /// Shards with records, ascending.
     pub shards: Vec<ShardReport>,
-    /// Segment in which the log ends.
+    /// Segment in which the log ends. In a corrupt log: the segment of the first damage.
     pub end_segment: u64,
     /// Offset in that segment.
     pub end_offset: u64,
@@ -95,57 +98,81 @@ pub struct LogReport {
 pub fn verify<D: SegmentSource>(disk: &mut D, pool: &BufferPool, options: &LogOptions) -> Result<LogReport, DiskError> {
     let segments = disk.segments()?.len() as u64;
     let memory = pool.acquire().expect("verifying needs a free chunk");
-    let mut scanner = Scanner::new(disk, memory, options.identity())?;
     let mut shards = Shards::new(&[]);
-    shards.begins_late = scanner.next.segment > 0;
-    let mut tally = ReportBuilder { cluster: options.cluster.0, counts: BTreeMap::new(), shards };
-    let mut report = LogReport {
-        segments,
-        batches: 0,
-        records: 0,
-        bytes: 0,
-        shards: Vec::new(),
-        end_segment: 0,
-        end_offset: 0,
-        end: LogEnd::Clean,
+    shards.adds_shards = true;
+    let mut replay = LogReplay::new(Scanner::new(disk, memory, options.identity())?, shards, None);
+    let mut counts = RecordCounts::default();
+    let replayed = replay.run(true, &mut |header, records| counts.add(header.span_bytes(), records));
+    let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end)) {
+        Ok(found) => found,
+        Err(OpenError::Disk(error)) => return Err(error),
+        Err(error) => (replay.scanner.next, LogEnd::Corrupt { what: format!("{error}") }),
     };
-    let (at, end) = loop {
-        match scanner.step()? {
-            ScanStep::Batch(batch) => {
-                report.batches += 1;
-                report.bytes += batch.header.span_bytes() as u64;
-                report.records += tally.count(batch.records);
-                if let Err(what) = tally.replay(&batch.header, batch.records) {
-                    let at = ScanPosition {
-                        segment: u64::from(batch.header.segment),
-                        offset: u64::from(batch.header.offset),
-                    };
-                    break (at, LogEnd::Corrupt { what });
-                }
-            }
-            ScanStep::End(at, evidence) => break (at, end_of(&evidence)),
-        }
-    };
-    let begins_with = scanner.previous.map_or(0, |last| last.first_segment());
-    (report.end_segment, report.end_offset, report.end) = (at.segment, at.offset, end);
-    if let Some(gap) = Gap::find(disk, begins_with)? {
-        report.end = LogEnd::Missing(gap);
-    } else if let Err(error) = recovery::finish_replay(&mut tally.shards, begins_with) {
-        report.end = LogEnd::Corrupt { what: format!("{error}") };
-    }
-    report.shards = tally.into_reports();
-    Ok(report)
+    let RecordCounts { batches, records, bytes, shards: mut written } = counts;
+    let shards = replay.shards.logs.iter().filter_map(|log| Some(report_of(log, &written.remove(&log.shard.0)?)));
+    let shards = shards.collect();
+    Ok(LogReport { segments, batches, records, bytes, shards, end_segment: at.segment, end_offset: at.offset, end })
 }
 
-fn end_of(evidence: &Evidence) -> LogEnd {
-    let what = recovery::describe_end(evidence);
-    match (recovery::decide(evidence), evidence.status) {
+/// Joins the parts of each shard's log. Returns where and how the log ends.
+fn judge<D: SegmentSource>(
+    replay: &mut LogReplay<'_, D>,
+    end: &ReplayEnd,
+) -> Result<(ScanPosition, LogEnd), OpenError> {
+    if let Some(gap) = replay.find_gap()? {
+        return Ok((end.at, LogEnd::Missing(gap)));
+    }
+    let (cluster, begins_with) = (ClusterId(replay.scanner.identity.cluster), replay.last().first_segment());
+    recovery::finish_replay(&mut replay.shards, cluster, begins_with)?;
+    let mut losses = Vec::new();
+    for position in 0..replay.shards.logs.len() {
+        replay.shards.link_by_guess(position, cluster);
+        losses.extend(describe_losses(&replay.shards.logs[position]));
+    }
+    let has_damaged_batch = replay.mended.iter().any(|batch| {
+        let begin = BatchRange::new(&batch.header).begin;
+        let is_read = |&(at, header): &(usize, record::RecordHeader)| {
+            let log = &replay.shards.logs[replay.shards.position_of(ShardId(header.shard))];
+            let extent = log.holds(header.id()).then(|| log.on_disk_from(header.id().index)[0]);
+            extent.is_some_and(|it| it.place <= begin.plus(at)) && log.patches.find(header.id()).is_none()
+        };
+        batch.damaged.is_empty() || batch.damaged.iter().any(is_read)
+    });
+    if let Some((at, first)) = replay.damage.first().filter(|_| has_damaged_batch || !losses.is_empty()) {
+        let more = replay.damage.len() - 1;
+        losses.insert(0, if more == 0 { first.clone() } else { format!("{first}; {more} more places are damaged") });
+        return Ok((*at, LogEnd::Corrupt { what: join_some(&losses) }));
+    }
+    let what = describe_end(&end.evidence);
+    let kind = match (end.kind, end.evidence.status) {
         (EndKind::Clean, _) => LogEnd::Clean,
         (EndKind::Torn, _) => LogEnd::Torn { what },
         (EndKind::Foreign, _) => LogEnd::Foreign { what },
         (EndKind::Version, BatchStatus::Version(found)) => LogEnd::Version { found },
-        (EndKind::Corrupt | EndKind::Version, _) => LogEnd::Corrupt { what },
+        (EndKind::Doubtful | EndKind::Damaged | EndKind::Corrupt | EndKind::Version, _) => LogEnd::Corrupt { what },
+    };
+    Ok((end.at, kind))
+}
+
+/// Describes what holes have taken of a shard for good.
+fn describe_losses(log: &ShardLog) -> Vec<String> {
+    let mut losses = Vec::new();
+    for lost in log.disk_extents.iter().filter(|extent| extent.is_lost()) {
+        for indexes in log.patches.missing(lost.term, lost.indexes()) {
+            losses.push(format!("entries {} to {} of shard {} are lost", indexes.start, indexes.end - 1, log.shard));
+        }
     }
+    if log.is_in_doubt {
+        losses.push(format!("shard {} may have lost entries after {}, or a vote", log.shard, log.last.index));
+    }
+    losses
+}
+
+/// Joins the first parts of a description, and counts the rest.
+fn join_some(parts: &[String]) -> String {
+    const SHOWN: usize = 8;
+    let shown = parts[..parts.len().min(SHOWN)].join("; ");
+    if parts.len() > SHOWN { format!("{shown}; and {} more", parts.len() - SHOWN) } else { shown }
 }
 
 #[derive(Default)]
@@ -155,19 +182,22 @@ struct ShardCounts {
     payload_bytes: u64,
 }
 
-struct ReportBuilder {
-    cluster: u64,
-    counts: BTreeMap<u32, ShardCounts>,
-    shards: Shards,
+#[derive(Default)]
+struct RecordCounts {
+    batches: u64,
+    records: u64,
+    bytes: u64,
+    shards: BTreeMap<u32, ShardCounts>,
 }
 
-impl ReportBuilder {
-    /// Counts a batch's records, which must be valid, and returns their number.
-    fn count(&mut self, records: &[u8]) -> u64 {
-        let mut count = 0;
+impl RecordCounts {
+    /// Counts a whole batch and its records.
+    fn add(&mut self, span_bytes: usize, records: &[u8]) {
+        self.batches += 1;
+        self.bytes += span_bytes as u64;
         for record in record::records(records).flatten() {
-            count += 1;
-            let counts = self.counts.entry(record.header.shard).or_default();
+            self.records += 1;
+            let counts = self.shards.entry(record.header.shard).or_default();
             counts.payload_bytes += record.payload.len() as u64;
             match record.header.kind() {
                 Some(record::RecordKind::Vote) => counts.votes_written += 1,
@@ -175,36 +205,19 @@ impl ReportBuilder {
                 _ => counts.entries_written += 1,
             }
         }
-        count
     }
+}
 
-    /// Replays the batch like an opening does.
-    fn replay(&mut self, header: &batch::BatchHeader, records: &[u8]) -> Result<(), String> {
-        let shards = &mut self.shards;
-        for record in record::records(records).flatten() {
-            let shard = ShardId(record.header.shard);
-            if let Err(position) = shards.logs.binary_search_by_key(&shard, |log| log.shard) {
-                shards.logs.insert(position, ShardLog::new(shard));
-            }
-        }
-        recovery::replay(shards, self.cluster, header, records).map_err(|error| format!("{error}"))
-    }
-
-    fn into_reports(mut self) -> Vec<ShardReport> {
-        let report = |log: ShardLog| {
-            let counts = self.counts.remove(&log.shard.0).unwrap_or_default();
-            ShardReport {
-                shard: log.shard,
-                entries: log.last.index.0 - log.before.index.0,
-                first: log.before.index.next(),
-                entries_written: counts.entries_written,
-                last: log.last,
-                terms: log.terms(),
-                vote: log.vote,
-                votes_written: counts.votes_written,
-                payload_bytes: counts.payload_bytes,
-            }
-        };
-        self.shards.logs.into_iter().map(report).collect()
+fn report_of(log: &ShardLog, counts: &ShardCounts) -> ShardReport {
+    ShardReport {
+        shard: log.shard,
+        entries: log.last.index.0 - log.before.index.0,
+        first: log.before.index.next(),
+        entries_written: counts.entries_written,
+        last: log.last,
+        terms: log.terms(),
+        vote: log.vote,
+        votes_written: counts.votes_written,
+        payload_bytes: counts.payload_bytes,
     }
 }

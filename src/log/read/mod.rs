@@ -2,6 +2,7 @@
 
 pub(super) mod cache;
 pub(super) mod recent_batches;
+pub(super) mod search;
 
 use alloc::vec::Vec;
 
@@ -46,10 +47,10 @@ impl<D: Disk> Log<D> {
         if let Some(index) = missing
             && log.term_of(index) == term
         {
-            if !self.read_cache.damaged.contains(log, index) {
+            if !self.read_cache.damaged.contains(log, position, index) {
                 self.fetch(position, index);
             } else if count == 0 {
-                self.read_cache.damaged.need(log, index);
+                self.read_cache.damaged.need(log, position, index);
             }
         }
         if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
@@ -58,7 +59,7 @@ impl<D: Disk> Log<D> {
     /// Returns whether a read of this entry from the disk has found damage that is not repaired yet.
     pub fn is_unreadable(&self, shard: ShardId, index: Index) -> bool {
         let position = self.shards.position_of(shard);
-        self.read_cache.damaged.contains(&self.shards.logs[position], index)
+        self.read_cache.damaged.contains(&self.shards.logs[position], position, index)
     }
 
     /// Appends the bytes of `count` entries from `from` on to `pieces`.
@@ -175,19 +176,20 @@ impl<D: Disk> Log<D> {
         self.recent.get(extent.place, len_bytes).expect("an extent is in memory until its batch is evicted")
     }
 
-    /// Reads the shard's last record that is not released, or its first part. Blocks, so call it only before the first
-    /// append. Returns `None` if there is no such record, or if it is unreadable.
+    /// Reads the shard's last whole record that is not released, or its first part. Blocks, so call it only before the
+    /// first append. Returns `None` if there is no such record.
     #[cfg(feature = "node")]
     pub(crate) fn read_last_record(&mut self, shard: ShardId) -> Option<Vec<u8>> {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         let first = log.retention.released.max(log.before.index).next();
         let extents = if first <= log.retention.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
         for extent in extents.iter().rev().skip_while(|extent| extent.first > log.retention.last_data.0) {
-            let identity = &self.head.identity;
-            let entries =
-                crate::log::shards::disk_extent::read_entries(&mut self.disk, identity, (shard, first), extent).ok()?;
-            if let Some(last) = record::records(&entries).flatten().filter(|entry| entry.header.begins_record()).last()
-            {
+            let (begin, bytes) = search::read_region(&mut self.disk, extent).ok()?;
+            let region = crate::log::shards::disk_extent::ReadRegion { begin, bytes: &bytes };
+            let found = region.find(&self.head.identity, shard, &[extent.starting_at(first.0)]);
+            let pieces = found.extents.iter().map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]);
+            let entries = pieces.flat_map(record::records).flatten();
+            if let Some(last) = entries.filter(|entry| entry.header.begins_record()).last() {
                 return Some(last.payload.to_vec());
             }
         }

@@ -1,6 +1,7 @@
 //! The newest batches, which stay in memory for followers that keep up.
 
 use alloc::collections::VecDeque;
+use core::ops::Range;
 
 use crate::io::pool::Slice;
 use crate::log::shards::disk_extent::BatchRange;
@@ -43,6 +44,17 @@ impl RecentBatches {
     /// Returns where the oldest batch begins.
     pub(in crate::log) fn oldest_place(&self) -> Option<LogPosition> {
         self.batches.front().map(|batch| batch.range.begin)
+    }
+
+    /// Returns the position and the bytes of each durable batch that overlaps these positions.
+    pub(in crate::log) fn overlapping(
+        &self,
+        places: Range<LogPosition>,
+        durable: u64,
+    ) -> impl Iterator<Item = (LogPosition, &Slice)> {
+        let overlaps = move |batch: &&RecentBatch| batch.range.begin < places.end && batch.range.end > places.start;
+        let batches = self.batches.iter().take_while(move |batch| batch.sequence <= durable);
+        batches.filter(overlaps).map(|batch| (batch.range.begin, &batch.bytes))
     }
 
     /// Returns the bytes at `place` if their batch is in memory.

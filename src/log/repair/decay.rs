@@ -6,9 +6,11 @@ use core::ops::Range;
 
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentId, SegmentSource};
-use crate::log::open::recovery::describe_end;
-use crate::log::open::scan::{BatchStatus, Evidence, Scanner};
-use crate::log::{LogOptions, repair::mend};
+use crate::log::LogOptions;
+use crate::log::open::describe_end;
+use crate::log::open::scan::{BatchStatus, Evidence, ScanPosition, Scanner};
+use crate::log::shards::disk_extent::BatchRange;
+use crate::log::shards::memory_extent::LogPosition;
 
 /// Damage in a full segment, which nobody writes any more.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,32 +41,12 @@ pub fn find_decay<S: SegmentSource>(
     from: SegmentId,
     pause: &mut dyn FnMut(usize) -> bool,
 ) -> Result<Option<Decay>, DiskError> {
-    scrub(source, pool, options, from, pause, None)
-}
-
-/// Like [`find_decay`], but passes segment and offsets of each batch that a repair may restore to `repair`, and
-/// continues behind that batch. That includes the segment that is being written, and writes in flight.
-pub(crate) fn scrub<S: SegmentSource>(
-    source: &mut S,
-    pool: &BufferPool,
-    options: &LogOptions,
-    from: SegmentId,
-    pause: &mut dyn FnMut(usize) -> bool,
-    mut repair: Option<&mut dyn FnMut(u32, Range<u32>)>,
-) -> Result<Option<Decay>, DiskError> {
     let memory = pool.acquire().expect("the search needs a free chunk");
     let mut scanner = Scanner::new(source, memory, options.identity())?;
     let Some(first) = scanner.segments.iter().copied().find(|segment| *segment >= from.0) else { return Ok(None) };
     scanner.next.segment = first;
     loop {
-        let mut found = scanner.find_batch();
-        if let Some(repair) = &mut repair
-            && matches!(found, Ok(status) if !matches!(status, BatchStatus::Good(_)))
-            && let Ok(Some(header)) = scanner.next_header()
-        {
-            repair(header.segment, mend::offsets(&header));
-            found = Ok(BatchStatus::Good(header));
-        }
+        let found = scanner.find_batch();
         let at = scanner.next;
         let what = match found {
             Ok(BatchStatus::Good(header)) => {
@@ -89,5 +71,71 @@ pub(crate) fn scrub<S: SegmentSource>(
         let segment = SegmentId(segment);
         let what = format!("{} is damaged at byte {offset}: {what}", scanner.disk.location_of(segment));
         return Ok(Some(Decay { segment, offset, what }));
+    }
+}
+
+/// Damage that the scrubber has found in durable batches.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundDamage {
+    pub(super) places: Range<LogPosition>,
+    /// Whether the positions are those of one batch whose header is readable.
+    pub(super) is_batch: bool,
+}
+
+/// Reads a log that is in use once, and passes all its damage to `report`. It ends with the batch `durable`, which must
+/// be durable at the call, so a write in flight is never taken for damage. `pause` is called as by [`find_decay`].
+///
+/// # Errors
+/// If a segment that still exists cannot be opened, or the list of segments cannot be read.
+pub(crate) fn scrub<S: SegmentSource>(
+    source: &mut S,
+    pool: &BufferPool,
+    options: &LogOptions,
+    durable: u64,
+    pause: &mut dyn FnMut(usize) -> bool,
+    report: &mut dyn FnMut(FoundDamage),
+) -> Result<(), DiskError> {
+    let memory = pool.acquire().expect("the search needs a free chunk");
+    let mut scanner = Scanner::new(source, memory, options.identity())?;
+    while scanner.previous.map_or(0, |previous| previous.sequence) < durable {
+        let at = scanner.next;
+        let step = scanner.scrub_next();
+        // The log may have overwritten the segment meanwhile.
+        if !matches!(step, Ok((_, None))) && scanner.skip_overwritten(at)? {
+            continue;
+        }
+        let (len_bytes, damage) = step?;
+        let is_last = damage.as_ref().is_some_and(|damage| damage.places.end == LogPosition::MAX);
+        damage.into_iter().for_each(&mut *report);
+        if is_last || !pause(len_bytes) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl<D: SegmentSource> Scanner<'_, D> {
+    /// Passes the next batch, which was durable, or the hole in its place. Returns the length in bytes, and the damage.
+    fn scrub_next(&mut self) -> Result<(usize, Option<FoundDamage>), DiskError> {
+        if let BatchStatus::Good(header) = self.find_batch()? {
+            self.skip_to(header);
+            return Ok((header.span_bytes(), None));
+        }
+        if let Some(header) = self.next_header()? {
+            let BatchRange { begin, end } = BatchRange::new(&header);
+            self.skip_to(header);
+            return Ok((header.span_bytes(), Some(FoundDamage { places: begin..end, is_batch: true })));
+        }
+        let begin = self.next.into();
+        let end = self.bridge_hole()?.unwrap_or(LogPosition::MAX);
+        Ok((0, Some(FoundDamage { places: begin..end, is_batch: false })))
+    }
+
+    /// Continues with the log's first segment if the segment of this position is gone. Returns whether it is.
+    fn skip_overwritten(&mut self, at: ScanPosition) -> Result<bool, DiskError> {
+        self.segments = self.disk.segments()?.into_iter().map(|segment| segment.0).collect();
+        let Some(&segment) = self.segments.first().filter(|first| **first > at.segment) else { return Ok(false) };
+        (self.next, self.previous) = (ScanPosition { segment, offset: 0 }, None);
+        Ok(true)
     }
 }

@@ -140,19 +140,6 @@ pub(in crate::log) fn mend_batch(header: BatchHeader, bytes: &mut [u8]) -> Optio
     (digest == header.records_crc).then_some(mended)
 }
 
-/// Returns the offset of the first record of a batch whose header is destroyed, and the header of the record before it.
-pub(in crate::log) fn first_lost_record(bytes: &mut [u8]) -> Option<(usize, RecordHeader)> {
-    let mut previous = None;
-    let mut at = HEADER_BYTES;
-    loop {
-        let rest = &mut bytes[at..];
-        let decoded = correct_header(rest.first_chunk_mut()?).and_then(|_| record::decode_header(rest).ok());
-        let Some((record, span_bytes)) = decoded else { return Some((at, previous?)) };
-        previous = Some(record);
-        at += span_bytes;
-    }
-}
-
 /// Decodes the records of a mended batch. Their payloads are not checked.
 pub(in crate::log) fn unchecked_records(mut rest: &[u8]) -> impl Iterator<Item = Result<RecordRef<'_>, RecordError>> {
     core::iter::from_fn(move || {

@@ -1,4 +1,5 @@
-//! Repairs damaged batches in place, so that the log has the same bytes as before the damage.
+//! Repairs of damage. This module restores a damaged batch in place, so that the log has the same bytes as before.
+//! Where its headers are destroyed, [`holes`] and [`patch`] take over.
 //!
 //! A start, a read or the scrubber reports a position. The repair then takes these steps, one batch at a time:
 //! 1. Read the disk around the position, and find the batch there.
@@ -7,15 +8,16 @@
 //!    holds the payload's checksum. When a copy arrives, the repair begins again with step 1.
 //! 4. Write the blocks that have changed.
 //!
-//! If a lost block has destroyed headers of records, the repair guesses that they continue the entry before them, and
-//! requests these entries. It writes them only if the batch's checksum confirms the guess.
-//!
 //! The log knows all its entries meanwhile, so the node votes and acknowledges as if nothing were damaged. A write
 //! changes only damaged bytes, so a crash at any point leaves no more damage than before.
 
 pub mod decay;
+pub(super) mod doubts;
+mod holes;
 pub(super) mod mend;
+mod patch;
 pub(super) mod unreadable;
+mod window;
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -23,15 +25,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use self::holes::LogHole;
 use self::mend::MendedBatch;
+use self::patch::PatchProgress;
+use self::window::RepairWindow;
 use crate::io::pool::Chunk;
 use crate::io::{Disk, DiskRead, DiskWrite, Full, SegmentId};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
-use crate::log::open::scan::ScanPosition;
 use crate::log::record::{self, RecordHeader};
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{Log, LogEvent, LogIdentity, Reclaim};
+use crate::log::{Log, LogEvent};
 use crate::types::{EntryId, NodeId, ShardId, WriteSequence};
 
 /// Sequence of the writes of a repair. No batch reaches it.
@@ -52,10 +56,8 @@ const RELAPSES_MAX: u32 = 8;
 /// Maximum number of requests that one tick repeats. Each answer can take a megabyte of the link.
 const REPEATS_PER_TICK: usize = 4;
 
-/// Maximum number of guessed entries in a batch. Each costs a round trip, and a wrong guess shows only at the end.
-const GUESSES_MAX: usize = 256;
-
-const HEADERS_DESTROYED: &str = "its headers are destroyed";
+/// Ticks without progress after which a repair is overdue.
+pub(crate) const OVERDUE_TICKS: u32 = 3;
 
 const _: () = assert!(2 * BATCH_BYTES_MAX <= CHUNK_BYTES, "a chunk holds every batch that can cover a position");
 
@@ -69,6 +71,8 @@ pub enum RepairNote {
     Repaired(String),
     /// The damage cannot be repaired.
     Failed(String),
+    /// No peer has sent a copy of damaged entries so far.
+    Waiting(String),
 }
 
 /// The repairs of a log.
@@ -77,6 +81,8 @@ pub(in crate::log) struct Repairs {
     /// Whether other nodes may have copies of entries.
     has_peers: bool,
     jobs: Vec<RepairJob>,
+    holes: Vec<LogHole>,
+    patching: PatchProgress,
     io: RepairIo,
     /// Position in the list of all wanted entries at which the next tick repeats requests.
     next_repeat: usize,
@@ -94,6 +100,8 @@ struct RepairJob {
     wanted: Vec<WantedEntry>,
     /// Whether the damage is certain and was reported. The scrubber also finds writes in flight.
     is_reported: bool,
+    /// Whether the log reads the damaged entries from another place.
+    is_unused: bool,
     relapses: u32,
 }
 
@@ -101,19 +109,15 @@ struct RepairJob {
 enum RepairStage {
     /// The batch must be read.
     Due,
-    /// Copies of entries are missing.
-    Waiting,
+    /// Copies of entries have been missing for this many ticks.
+    Waiting(u32),
     /// The batch has been whole for this many ticks.
     Done(u32),
-    /// The damage stays until its segment is overwritten.
-    Failed,
 }
 
 #[derive(Debug)]
 struct WantedEntry {
     header: RecordHeader,
-    /// Whether the header is destroyed, so that `header` has only the shard, term and index of a guess.
-    is_guess: bool,
     place: LogPosition,
     is_requested: bool,
     /// The sender and the payload.
@@ -128,32 +132,30 @@ enum RepairIo {
     Writing(RepairWrites),
 }
 
-/// The part of a segment that a repair reads.
-#[derive(Clone, Copy, Debug)]
-struct RepairWindow {
-    place: LogPosition,
-    /// Offset of the batch, if it is known.
-    batch: Option<u32>,
-    begin: u32,
-    len_bytes: usize,
-    /// The last batch that was durable when the read began.
-    durable: u64,
-}
-
 #[derive(Debug)]
 struct RepairWrites {
     place: LogPosition,
-    batch: BatchHeader,
+    /// The positions that the writes leave with whole headers.
+    whole: Range<LogPosition>,
     queued: VecDeque<DiskWrite>,
     is_in_flight: bool,
     /// Descriptions of what the writes restore.
     restored: Vec<String>,
 }
 
+impl RepairWrites {
+    /// Creates the writes of batches that are still in memory. No read has used their place on the disk.
+    fn from_memory(place: LogPosition, queued: VecDeque<DiskWrite>) -> RepairWrites {
+        let restored = alloc::vec![format!("{} batches, from memory", queued.len())];
+        RepairWrites { place, whole: place..place, queued, is_in_flight: false, restored }
+    }
+}
+
 impl Repairs {
-    /// Creates the repairs of a log, in which the opening has found damaged batches at these positions.
-    pub(in crate::log) fn new(has_peers: bool, damaged: &[LogPosition]) -> Repairs {
-        Repairs { has_peers, jobs: damaged.iter().copied().map(RepairJob::new).collect(), ..Repairs::default() }
+    /// Creates the repairs of a log, in which the opening has found these damaged batches and holes.
+    pub(in crate::log) fn new(has_peers: bool, damaged: &[LogPosition], holes: &[Range<LogPosition>]) -> Repairs {
+        let jobs = damaged.iter().copied().map(RepairJob::new).collect();
+        Repairs { has_peers, jobs, holes: holes.iter().cloned().map(LogHole::bridged).collect(), ..Repairs::default() }
     }
 
     /// Starts a repair at this position, or repeats it.
@@ -164,15 +166,14 @@ impl Repairs {
         }
         let job = &mut self.jobs[at];
         job.relapses += u32::from(matches!(job.stage, RepairStage::Done(_)));
-        if job.stage != RepairStage::Failed {
-            job.stage = RepairStage::Due;
-        }
+        job.stage = RepairStage::Due;
         job
     }
 
     /// Starts a repair of damage that a read has found. Returns whether the damage is new.
     pub(in crate::log) fn add_from_read(&mut self, place: LogPosition) -> bool {
-        !core::mem::replace(&mut self.add(place).is_reported, true)
+        let is_in_hole = self.holes.iter().any(|hole| hole.contains(place));
+        !is_in_hole && !core::mem::replace(&mut self.add(place).is_reported, true)
     }
 
     /// Returns whether a read or a write of a repair uses this segment.
@@ -187,7 +188,20 @@ impl Repairs {
 
     /// Returns whether the log has damage that is not repaired yet.
     pub(in crate::log) fn has_damage(&self) -> bool {
-        matches!(self.io, RepairIo::Writing(_)) || self.jobs.iter().any(|job| job.is_reported)
+        matches!(self.io, RepairIo::Writing(_))
+            || self.jobs.iter().any(|job| job.is_reported)
+            || self.holes.iter().any(LogHole::is_damage)
+            || !self.patching.is_idle()
+    }
+
+    /// Returns whether a batch may be restored in place at any moment.
+    fn is_mending(&self) -> bool {
+        !matches!(self.io, RepairIo::Idle) || self.jobs.iter().any(|job| job.stage == RepairStage::Due)
+    }
+
+    /// Returns whether a batch waits for the payload of this entry.
+    fn wants_payload(&self, header: &RecordHeader) -> bool {
+        self.jobs.iter().flat_map(|job| &job.wanted).any(|wanted| wanted.header == *header)
     }
 
     fn wanted_mut(&mut self) -> impl Iterator<Item = &mut WantedEntry> {
@@ -197,41 +211,23 @@ impl Repairs {
 
 impl RepairJob {
     fn new(place: LogPosition) -> RepairJob {
-        RepairJob { place, batch: None, stage: RepairStage::Due, wanted: Vec::new(), is_reported: false, relapses: 0 }
-    }
-}
-
-impl WantedEntry {
-    fn new(header: RecordHeader, place: LogPosition, is_guess: bool) -> WantedEntry {
-        WantedEntry { header, is_guess, place, is_requested: false, copy: None }
-    }
-
-    fn accepts(&self, copy: &RecordHeader) -> bool {
-        let is_guessed = self.is_guess && (copy.shard, copy.id()) == (self.header.shard, self.header.id());
-        self.copy.is_none() && (is_guessed || *copy == self.header)
-    }
-}
-
-impl RepairWindow {
-    /// Returns the batch that holds the position, or that follows the gap with the position.
-    fn find_batch(&self, bytes: &[u8], identity: &LogIdentity) -> Option<BatchHeader> {
-        let mut previous = None;
-        let place = self.batch.unwrap_or(self.place.offset);
-        let first = self.batch.unwrap_or(self.begin);
-        for offset in (first..=place.next_multiple_of(BLOCK_BYTES_MAX as u32)).step_by(BLOCK_BYTES_MIN) {
-            let rest = bytes.get((offset - self.begin) as usize..)?;
-            let at = ScanPosition { segment: self.place.segment.into(), offset: offset.into() };
-            let Some(header) = mend::decode_header(rest, identity, at) else { continue };
-            if mend::is_overwritten(&header, rest, identity) {
-                continue;
-            }
-            if offset as usize + mend::record_end(&header) <= place as usize {
-                previous = Some(header);
-            } else if offset <= place || previous.is_some_and(|previous| header.follows(&previous)) {
-                return Some(header);
-            }
+        RepairJob {
+            place,
+            batch: None,
+            stage: RepairStage::Due,
+            wanted: Vec::new(),
+            is_reported: false,
+            is_unused: false,
+            relapses: 0,
         }
-        None
+    }
+
+    /// Returns the positions of the batch, or those of the damaged block if the batch is unknown.
+    fn places(&self) -> Range<LogPosition> {
+        let block = self.place.offset - self.place.offset % BLOCK_BYTES_MAX as u32;
+        let offsets = self.batch.clone().unwrap_or(block..block + BLOCK_BYTES_MAX as u32);
+        let start = offsets.start.min(self.place.offset);
+        LogPosition { offset: start, ..self.place }..LogPosition { offset: offsets.end, ..self.place }
     }
 }
 
@@ -249,16 +245,12 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Notes damage that cannot be repaired, without reading it again.
-    pub(crate) fn note_irreparable(&mut self, segment: u32, offset: u32) {
-        let job = self.repairs.add(LogPosition { segment, offset });
-        (job.stage, job.is_reported) = (RepairStage::Failed, true);
-        self.overwrite_if_released(segment);
-    }
-
     /// Returns whether [`Log::tick_repairs`] has work.
+    #[inline]
     pub(crate) fn has_repairs(&self) -> bool {
-        !self.repairs.jobs.is_empty() || !matches!(self.repairs.io, RepairIo::Idle)
+        let Repairs { jobs, holes, patching, io, .. } = &self.repairs;
+        let is_idle = jobs.is_empty() && matches!(io, RepairIo::Idle) && patching.is_idle();
+        !is_idle || !self.read_cache.damaged.is_empty() || holes.iter().any(LogHole::is_open)
     }
 
     /// Returns the number of repairs that were written since the log was opened.
@@ -267,20 +259,32 @@ impl<D: Disk> Log<D> {
     }
 
     /// Lets time pass for the repairs. Call it at equal intervals. Requests without an answer become due again.
-    pub(crate) fn tick_repairs(&mut self) {
+    pub(crate) fn tick_repairs(&mut self, sink: &mut impl FnMut(LogEvent)) {
         let first = self.head.first;
-        self.read_cache.damaged.tick(first);
+        self.read_cache.damaged.tick(&self.shards.logs);
+        self.repairs.holes.retain(|hole| u64::from(hole.segment()) >= first);
+        self.tick_patches(sink);
         let mut jobs = core::mem::take(&mut self.repairs.jobs);
         for job in &mut jobs {
             match &mut job.stage {
                 RepairStage::Done(ticks) => *ticks += 1,
-                RepairStage::Waiting if job.wanted.iter().any(|wanted| self.is_void(&wanted.header)) => {
+                RepairStage::Waiting(_) if job.wanted.iter().any(|wanted| self.is_void(&wanted.header)) => {
                     job.stage = RepairStage::Due;
                 }
-                _ => {}
+                // The check needs the extents of a linked shard.
+                RepairStage::Waiting(_) if self.doubts.has_unlinked() => {}
+                RepairStage::Waiting(ticks) if *ticks > OVERDUE_TICKS && self.reads_elsewhere(&job.wanted) => {
+                    (job.stage, job.is_unused) = (RepairStage::Due, true);
+                }
+                RepairStage::Waiting(ticks) => *ticks += 1,
+                RepairStage::Due => {}
             }
         }
         jobs.retain(|job| u64::from(job.place.segment) >= first && job.stage != RepairStage::Done(REMEMBERED_TICKS));
+        // The log must learn which entries an overdue batch lacks, so that it can drop the unneeded ones.
+        for job in jobs.iter().filter(|job| job.stage == RepairStage::Waiting(OVERDUE_TICKS)) {
+            self.repairs.holes.push(LogHole::check_of(job.places()));
+        }
         let repairs = &mut self.repairs;
         repairs.jobs = jobs;
         let skipped = if repairs.next_repeat < repairs.wanted_mut().count() { repairs.next_repeat } else { 0 };
@@ -292,21 +296,33 @@ impl<D: Disk> Log<D> {
 
     /// Returns an entry to request from the peers now.
     pub(crate) fn next_wanted(&mut self) -> Option<(ShardId, EntryId)> {
-        let wanted = self.repairs.wanted_mut().find(|wanted| !wanted.is_requested)?;
+        let Some(wanted) = self.repairs.wanted_mut().find(|wanted| !wanted.is_requested) else {
+            return self.next_lost_entry();
+        };
         wanted.is_requested = true;
         Some((ShardId(wanted.header.shard), wanted.header.id()))
     }
 
     /// Takes a peer's copy of an entry, if it is whole and a repair waits for it.
     pub(crate) fn offer_copy(&mut self, from: NodeId, bytes: &[u8]) {
-        let Ok((copy, _)) = record::decode(bytes) else { return };
+        let Ok((copy, span_bytes)) = record::decode(bytes) else { return };
         for job in &mut self.repairs.jobs {
-            for wanted in job.wanted.iter_mut().filter(|wanted| wanted.accepts(&copy.header)) {
-                wanted.header = copy.header;
+            for wanted in job.wanted.iter_mut().filter(|wanted| wanted.copy.is_none() && wanted.header == copy.header) {
                 wanted.copy = Some((from, copy.payload.to_vec()));
                 job.stage = RepairStage::Due;
             }
         }
+        self.receive_copy(from, &copy, &bytes[..span_bytes]);
+    }
+
+    /// Returns whether the log has all these entries, and the check of their batch has found none of them unreadable.
+    fn reads_elsewhere(&self, wanted: &[WantedEntry]) -> bool {
+        let is_readable = |WantedEntry { header, .. }: &WantedEntry| {
+            let (shard, id) = (ShardId(header.shard), header.id());
+            self.shards.find(shard).is_some_and(|at| self.shards.logs[at].holds(id))
+                && !self.is_unreadable(shard, id.index)
+        };
+        !self.repairs.holes.iter().any(LogHole::is_open) && wanted.iter().all(is_readable)
     }
 
     /// Returns whether an entry on the disk can never count again: it was dropped, or other entries have committed.
@@ -323,16 +339,16 @@ impl<D: Disk> Log<D> {
         term > id.term || committed == id.index && term != id.term
     }
 
-    /// Overwrites a segment with irreparable damage early, if only entries that nobody wants are lost by that.
-    fn overwrite_if_released(&mut self, segment: u32) {
-        if self.head.reclaim == Reclaim::Saved && !self.shards.logs.iter().any(|log| log.retention.needs_release()) {
-            self.overwrite_damaged(SegmentId(segment.into()));
-        }
+    /// Takes the next steps of all repairs. Returns whether entries have become readable.
+    #[cold]
+    pub(in crate::log) fn continue_repairs(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
+        self.continue_holes(sink);
+        self.continue_batch();
+        self.continue_patches(sink)
     }
 
     /// Starts the next read or write of a repair. Records come first: it takes no memory or write that they wait for.
-    #[cold]
-    pub(in crate::log) fn continue_repairs(&mut self) {
+    fn continue_batch(&mut self) {
         match &mut self.repairs.io {
             RepairIo::Idle => self.start_repair_read(),
             RepairIo::Writing(writes) if !writes.is_in_flight && self.retry_queue.is_empty() => {
@@ -380,25 +396,27 @@ impl<D: Disk> Log<D> {
         let bytes = chunk.spare_mut(0..window.len_bytes);
         let found = window.find_batch(bytes, &self.head.identity);
         let Some(header) = found.filter(|header| self.is_in_chain(header, window.durable)) else {
-            // The scrubber also reports writes in flight, and batches that a crash has torn.
+            // A start also reports batches that a crash has torn.
             if job.is_reported {
-                job.stage = self.give_up(&mut job, HEADERS_DESTROYED, sink);
-                self.repairs.jobs.push(job);
+                self.add_hole(job.places(), true);
             }
             return false;
         };
         let is_other = job.batch.replace(mend::offsets(&header)).is_some_and(|read| read != mend::offsets(&header));
         let begin = (header.offset - window.begin) as usize;
-        let result = match bytes.get(begin..begin + mend::record_end(&header)) {
+        let stage = match bytes.get(begin..begin + mend::record_end(&header)) {
             // A new batch has replaced the torn batch that the scrubber had seen.
-            None if is_other => Ok(RepairStage::Due),
-            None => Err(HEADERS_DESTROYED),
-            Some(_) if job.relapses > RELAPSES_MAX => Err("the damage returns after each repair"),
-            Some(_) => self.restore_batch(&mut job, (&window, header), chunk, sink),
+            None if is_other => Some(RepairStage::Due),
+            Some(_) if job.relapses <= RELAPSES_MAX => self.restore_batch(&mut job, (&window, header), chunk, sink),
+            _ => None,
         };
-        job.stage = result.unwrap_or_else(|why| self.give_up(&mut job, why, sink));
-        if job.stage != RepairStage::Due {
-            job.is_reported = job.stage != RepairStage::Done(0);
+        let Some(stage) = stage else {
+            self.add_hole(job.places(), job.is_reported);
+            return self.finish_repair_writes(sink);
+        };
+        job.stage = stage;
+        if stage != RepairStage::Due {
+            job.is_reported = stage != RepairStage::Done(0);
         }
         self.repairs.jobs.push(job);
         self.finish_repair_writes(sink)
@@ -411,69 +429,31 @@ impl<D: Disk> Log<D> {
     }
 
     /// Restores a batch in the chunk as far as possible, and queues the writes. Returns the next stage of the repair,
-    /// or the reason why there is none.
+    /// or `None` if the batch stays damaged.
     fn restore_batch(
         &mut self,
         job: &mut RepairJob,
         (window, header): (&RepairWindow, BatchHeader),
         mut chunk: Chunk,
         sink: &mut impl FnMut(LogEvent),
-    ) -> Result<RepairStage, &'static str> {
+    ) -> Option<RepairStage> {
         let begin = (header.offset - window.begin) as usize;
         let bytes = chunk.spare_mut(begin..begin + mend::record_end(&header));
         let before = bytes.to_vec();
         let mut restored = Vec::new();
-        let mut mended = mend::mend_batch(header, bytes);
-        if mended.is_none() {
-            if !core::mem::replace(&mut job.is_reported, true) {
-                sink(LogEvent::Repair(RepairNote::Found(format!("{}: headers", self.describe_damage(job.place)))));
-            }
-            if !self.place_guesses(job, &header, bytes, &mut restored).ok_or(HEADERS_DESTROYED)? {
-                return Ok(RepairStage::Waiting);
-            }
-            mended = mend::mend_batch(header, bytes);
-        }
-        let is_repairable = self.restore_payloads(job, &mended.ok_or(HEADERS_DESTROYED)?, bytes, &mut restored, sink);
+        let mended = mend::mend_batch(header, bytes)?;
+        let is_repairable = self.restore_payloads(job, &mended, bytes, &mut restored, sink);
         let queued = self.changed_blocks(window, &header, &before, chunk);
-        let writes = RepairWrites { place: job.place, batch: header, queued, is_in_flight: false, restored };
-        self.repairs.io = RepairIo::Writing(writes);
-        if !is_repairable {
-            return Err("no other node has a copy");
+        let first = LogPosition { segment: header.segment, offset: header.offset };
+        let whole = job.place.min(first)..first.plus(mend::record_end(&header));
+        self.repairs.io =
+            RepairIo::Writing(RepairWrites { place: job.place, whole, queued, is_in_flight: false, restored });
+        job.is_reported |= !is_repairable;
+        if !is_repairable && !self.repairs.has_peers {
+            let what = format!("{}, and cannot be repaired: no other node has a copy", self.describe_damage(job.place));
+            sink(LogEvent::Repair(RepairNote::Failed(what)));
         }
-        Ok(if job.wanted.is_empty() { RepairStage::Done(0) } else { RepairStage::Waiting })
-    }
-
-    /// Replaces each record with a destroyed header by the entry that continues the record before it, in memory.
-    /// Returns false if a copy is still wanted for that, and `None` if the log has no entry that fits.
-    fn place_guesses(
-        &self,
-        job: &mut RepairJob,
-        batch: &BatchHeader,
-        bytes: &mut [u8],
-        restored: &mut Vec<String>,
-    ) -> Option<bool> {
-        while let Some((at, previous)) = mend::first_lost_record(bytes) {
-            let log = &self.shards.logs[self.shards.find(ShardId(previous.shard))?];
-            let index = previous.id().index.next();
-            if !self.repairs.has_peers || !previous.is_entry() || index <= log.before.index || index > log.last.index {
-                return None;
-            }
-            let (shard, term) = (previous.shard, log.term_of(index).0);
-            let guess = RecordHeader { shard, term, index: index.0, ..RecordHeader::default() };
-            let mut known = job.wanted.iter().filter(|it| (it.header.shard, it.header.id()) == (shard, guess.id()));
-            let Some(wanted) = known.next() else {
-                if job.wanted.len() >= GUESSES_MAX {
-                    return None;
-                }
-                let place = LogPosition { segment: batch.segment, offset: batch.offset }.plus(at);
-                job.wanted.push(WantedEntry::new(guess, place, true));
-                return Some(false);
-            };
-            let Some((from, payload)) = &wanted.copy else { return Some(false) };
-            record::encode(wanted.header, payload, bytes.get_mut(at..at + record::span_bytes(payload.len()))?);
-            restored.push(format!("{}, from node {from}", describe(&wanted.header)));
-        }
-        Some(true)
+        is_repairable.then_some(if job.wanted.is_empty() { RepairStage::Done(0) } else { RepairStage::Waiting(0) })
     }
 
     /// Restores the damaged payloads for which there is a source, and lists the others as wanted. Describes what the
@@ -499,16 +479,15 @@ impl<D: Disk> Log<D> {
         for &(at, header) in &mended.damaged {
             let payload = record::payload_mut(&mut bytes[at..], header.len_bytes as usize);
             let copy = earlier.iter().filter(|wanted| wanted.header == header).find_map(|wanted| wanted.copy.as_ref());
-            let is_void = header.is_entry() && self.is_void(&header);
+            let is_void = header.is_entry() && (job.is_unused || self.is_void(&header));
             if let Some((from, copy)) = copy {
                 payload.copy_from_slice(copy);
                 restored.push(format!("{}, from node {from}", describe(&header)));
             } else if is_void && mend::correct_payload(payload, header.payload_crc) {
-                restored.push(format!("{}, which the log has dropped, by its checksum", describe(&header)));
+                restored.push(format!("{}, which the log no longer reads there, by its checksum", describe(&header)));
             } else {
                 is_repairable &= self.repairs.has_peers && header.is_entry() && !is_void;
-                // An entry that nobody can supply stays in the list, so that reads do not try it again.
-                job.wanted.push(WantedEntry::new(header, begin.plus(at), false));
+                job.wanted.push(WantedEntry { header, place: begin.plus(at), is_requested: false, copy: None });
             }
         }
         is_repairable
@@ -545,13 +524,6 @@ impl<D: Disk> Log<D> {
         writes.collect()
     }
 
-    fn give_up(&mut self, job: &mut RepairJob, why: &str, sink: &mut impl FnMut(LogEvent)) -> RepairStage {
-        let what = format!("{}, and cannot be repaired: {why}", self.describe_damage(job.place));
-        sink(LogEvent::Repair(RepairNote::Failed(what)));
-        self.overwrite_if_released(job.place.segment);
-        RepairStage::Failed
-    }
-
     /// Notes that a write of a repair is durable. Returns whether entries may have become readable.
     #[cold]
     pub(in crate::log) fn repair_written(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
@@ -567,22 +539,22 @@ impl<D: Disk> Log<D> {
             return false;
         }
         let RepairIo::Writing(writes) = core::mem::take(&mut self.repairs.io) else { return false };
-        let RepairWrites { place, batch, restored, .. } = writes;
-        let begin = LogPosition { segment: batch.segment, offset: batch.offset };
+        let RepairWrites { place, whole, restored, .. } = writes;
         for what in restored {
             self.repairs.written += 1;
-            let location = self.disk.location_of(SegmentId(batch.segment.into()));
-            sink(LogEvent::Repair(RepairNote::Repaired(format!("{location} at byte {}: {what}", batch.offset))));
+            let location = self.disk.location_of(SegmentId(place.segment.into()));
+            sink(LogEvent::Repair(RepairNote::Repaired(format!("{location} at byte {}: {what}", whole.start.offset))));
         }
-        let whole = place.min(begin)..begin.plus(mend::record_end(&batch));
         if self.repairs.jobs.iter().any(|job| job.place == place && job.stage == RepairStage::Done(0)) {
             // Other repairs of this batch may wait for a copy that no peer has any more.
             let others = self.repairs.jobs.iter_mut().filter(|job| whole.contains(&job.place));
-            others.filter(|job| job.stage == RepairStage::Waiting).for_each(|job| job.stage = RepairStage::Due);
+            others
+                .filter(|job| matches!(job.stage, RepairStage::Waiting(_)))
+                .for_each(|job| job.stage = RepairStage::Due);
         }
         let job = self.repairs.jobs.iter().find(|job| job.place == place);
-        let wanted = job.map_or(&[][..], |job| &job.wanted);
-        self.read_cache.damaged.forget(whole, |at| wanted.iter().any(|wanted| wanted.place == at));
+        let is_wanted = |at| job.is_none_or(|job| job.wanted.iter().any(|wanted| wanted.place == at));
+        self.read_cache.damaged.forget(whole, is_wanted);
         true
     }
 

@@ -1,36 +1,42 @@
-//! Entries that reads have found damaged. The log does not read them again before their repair.
+//! Entries that the disk has lost or damaged. The log does not read them again before their repair.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::io::Disk;
 use crate::log::Log;
+use crate::log::read::search::DamagedEntries;
 use crate::log::record::RecordHeader;
 use crate::log::shards::ShardLog;
-use crate::log::shards::disk_extent::{CorruptEntry, DiskExtent};
+use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::patches::subtract;
 use crate::types::{Index, ShardId};
 
 /// Consecutive entries of one disk extent that cannot be read.
-#[derive(Debug)]
-struct DamagedRead {
-    shard: usize,
+#[derive(Clone, Debug)]
+pub(super) struct DamagedRead {
+    pub(super) shard: usize,
     /// Position of the disk extent.
     extent: LogPosition,
-    indexes: Range<u64>,
+    pub(super) term: u64,
+    pub(super) indexes: Range<u64>,
     /// Position of the damage.
-    place: LogPosition,
+    pub(super) place: LogPosition,
     /// The entry's header, if only its payload is damaged.
-    header: Option<RecordHeader>,
-    /// Number of ticks since the read.
-    ticks: u32,
-    /// Value of `ticks` when a caller last waited for one of the entries.
-    needed_at: Option<u32>,
+    pub(super) header: Option<RecordHeader>,
+    /// The entries from this index on were requested in the current pass. Requests descend, because a peer may have
+    /// dropped the first entries.
+    pub(super) requested_from: u64,
+    /// Number of ticks since the read, or since the last copy of one of the entries has arrived.
+    pub(super) ticks: u32,
+    /// Number of ticks since a caller last waited for one of the entries.
+    unneeded_ticks: u32,
 }
 
-/// All entries that reads have found damaged.
+/// All entries that cannot be read.
 #[derive(Debug, Default)]
-pub(in crate::log) struct DamagedReads(Vec<DamagedRead>);
+pub(in crate::log) struct DamagedReads(pub(super) Vec<DamagedRead>);
 
 /// Consecutive unreadable entries of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,53 +44,116 @@ pub(crate) struct ShardDamage {
     pub(crate) shard: ShardId,
     /// The first of them.
     pub(crate) first: Index,
-    /// Number of calls of [`Log::tick_repairs`] since a read has found the damage.
+    /// Number of calls of [`Log::tick_repairs`] in which their repair has made no progress.
     pub(crate) ticks: u32,
     /// Whether a caller has waited for one of the entries lately.
     pub(crate) is_needed: bool,
 }
 
+impl DamagedRead {
+    /// Returns the entries that the shard still has in the same disk extent.
+    pub(super) fn held(&self, log: &ShardLog) -> Range<u64> {
+        let first = self.indexes.start.max(log.before.index.next().0);
+        let is_in_log = first < self.indexes.end && first <= log.last.index.0;
+        let extent = if is_in_log { log.on_disk_from(Index(first)).first() } else { None };
+        let part = extent.filter(|it| it.place == self.extent).and_then(|it| it.part(self.term, &self.indexes));
+        part.map_or(0..0, |part| part.indexes())
+    }
+}
+
 impl DamagedReads {
-    /// Adds damage that a read of these disk extents has found. Without headers, the rest of its extent is unreadable.
-    pub(in crate::log) fn add(&mut self, shard: usize, extents: &[DiskExtent], damage: &CorruptEntry) {
-        let CorruptEntry { entry, place, header, .. } = *damage;
-        let extent = extents.iter().find(|extent| extent.contains(entry)).expect("a read searches its extents");
-        let indexes = entry.index.0..if header.is_some() { entry.index.0 + 1 } else { extent.end() };
-        if !self.0.iter().any(|known| (known.extent, &known.indexes) == (extent.place, &indexes)) {
-            let extent = extent.place;
-            self.0.push(DamagedRead { shard, extent, indexes, place, header, ticks: 0, needed_at: None });
+    /// Adds damage that a read of these disk extents, or of a patch, has found. Returns whether any of it is new.
+    pub(in crate::log) fn add(
+        &mut self,
+        shard: usize,
+        log: &ShardLog,
+        read: &[DiskExtent],
+        damage: &DamagedEntries,
+    ) -> bool {
+        let DamagedEntries { term, indexes, place, header, .. } = damage;
+        let count = self.0.len();
+        for source in read.iter().filter_map(|extent| extent.part(*term, indexes)) {
+            // Only the newest patch of an entry is read.
+            let is_source = |patch: &DiskExtent| patch.place == source.place && !source.is_lost();
+            let patch = log.patches.extents.iter().position(is_source);
+            let newer = &log.patches.extents[patch.map_or(0, |at| at + 1)..];
+            let covered = newer.iter().filter_map(|patch| patch.part(*term, indexes)).map(|part| part.indexes());
+            let parts = subtract(source.indexes(), covered.collect());
+            for extent in log.disk_extents.iter().filter(|extent| patch.is_some() || extent.place == source.place) {
+                for part in parts.iter().filter_map(|part| extent.part(*term, part)) {
+                    self.insert(shard, &part, *place, *header);
+                }
+            }
+        }
+        self.0.len() > count
+    }
+
+    /// Adds the entries of a lost extent that have no patch.
+    pub(in crate::log) fn add_lost(&mut self, shard: usize, log: &ShardLog, extent: &DiskExtent) {
+        let uncovered = log.patches.uncovered(extent.term, extent.indexes());
+        for part in uncovered.iter().filter_map(|indexes| extent.part(extent.term, indexes)) {
+            self.insert(shard, &part, extent.place, None);
+        }
+    }
+
+    /// Adds the entries of a part of a disk extent, as far as they are not known.
+    fn insert(&mut self, shard: usize, part: &DiskExtent, place: LogPosition, header: Option<RecordHeader>) {
+        let (extent, term) = (part.place, part.term);
+        let known = self.0.iter().filter(|known| (known.shard, known.extent, known.term) == (shard, extent, term));
+        for indexes in subtract(part.indexes(), known.map(|known| known.indexes.clone()).collect()) {
+            let (requested_from, ticks, unneeded_ticks) = (indexes.end, 0, u32::MAX);
+            let read =
+                DamagedRead { shard, extent, term, indexes, place, header, requested_from, ticks, unneeded_ticks };
+            self.0.push(read);
+        }
+    }
+
+    /// Forgets the damage of the entries that this patch has.
+    pub(super) fn remove(&mut self, shard: usize, patch: &DiskExtent) {
+        let is_hit = |read: &mut DamagedRead| read.shard == shard && patch.part(read.term, &read.indexes).is_some();
+        let hit: Vec<DamagedRead> = self.0.extract_if(.., is_hit).collect();
+        for read in hit {
+            for indexes in subtract(read.indexes.clone(), alloc::vec![patch.indexes()]) {
+                let requested_from = read.requested_from.clamp(indexes.start, indexes.end);
+                self.0.push(DamagedRead { indexes, requested_from, ticks: 0, ..read.clone() });
+            }
         }
     }
 
     /// Returns the position of the damage that this entry has, in the list.
-    fn find(&self, log: &ShardLog, index: Index) -> Option<usize> {
-        self.0.iter().position(|read| {
-            read.indexes.contains(&index.0) && log.on_disk_from(index).first().is_some_and(|it| it.place == read.extent)
-        })
+    fn find(&self, log: &ShardLog, shard: usize, index: Index) -> Option<usize> {
+        let has = |read: &DamagedRead| read.indexes.contains(&index.0) && read.held(log).contains(&index.0);
+        self.0.iter().position(|read| read.shard == shard && has(read))
     }
 
-    pub(in crate::log) fn contains(&self, log: &ShardLog, index: Index) -> bool {
-        self.find(log, index).is_some()
+    pub(in crate::log) fn contains(&self, log: &ShardLog, shard: usize, index: Index) -> bool {
+        self.find(log, shard, index).is_some()
     }
 
     /// Notes that a caller waits for this entry, if it is damaged.
-    pub(in crate::log) fn need(&mut self, log: &ShardLog, index: Index) {
-        if let Some(at) = self.find(log, index) {
-            self.0[at].needed_at = Some(self.0[at].ticks);
+    pub(in crate::log) fn need(&mut self, log: &ShardLog, shard: usize, index: Index) {
+        if let Some(at) = self.find(log, shard, index) {
+            self.0[at].unneeded_ticks = 0;
         }
+    }
+
+    pub(in crate::log) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Forgets the damage in a range whose headers are whole, except in the records whose payload is still wanted.
-    pub(in crate::log) fn forget(&mut self, range: Range<LogPosition>, is_wanted: impl Fn(LogPosition) -> bool) {
+    pub(super) fn forget(&mut self, range: Range<LogPosition>, is_wanted: impl Fn(LogPosition) -> bool) {
         self.0.retain(|read| !range.contains(&read.place) || read.header.is_some() && is_wanted(read.place));
     }
 
-    /// Counts a tick, and forgets the damage before the log's first segment.
-    pub(in crate::log) fn tick(&mut self, first_segment: u64) {
-        self.0.retain(|read| u64::from(read.place.segment) >= first_segment);
-        for read in &mut self.0 {
+    /// Counts a tick, and forgets the entries that have left the log.
+    pub(super) fn tick(&mut self, logs: &[ShardLog]) {
+        self.0.retain_mut(|read| {
+            read.indexes = read.held(&logs[read.shard]);
             read.ticks = read.ticks.saturating_add(1);
-        }
+            read.unneeded_ticks = read.unneeded_ticks.saturating_add(1);
+            !read.indexes.is_empty()
+        });
     }
 }
 
@@ -100,19 +169,17 @@ impl<D: Disk> Log<D> {
     }
 
     fn damaged_read(&self, shard: ShardId, index: Index) -> Option<&DamagedRead> {
+        let position = self.shards.position_of(shard);
         let damaged = &self.read_cache.damaged;
-        let at = damaged.find(&self.shards.logs[self.shards.position_of(shard)], index)?;
-        Some(&damaged.0[at])
+        Some(&damaged.0[damaged.find(&self.shards.logs[position], position, index)?])
     }
 
     /// Returns each range of unreadable entries that a shard still has.
     pub(crate) fn shard_damage(&self) -> impl Iterator<Item = ShardDamage> {
         self.read_cache.damaged.0.iter().filter_map(|read| {
             let log = &self.shards.logs[read.shard];
-            let first = Index(read.indexes.start).max(log.before.index.next());
-            let is_held = first <= log.last.index && self.read_cache.damaged.contains(log, first);
-            let is_needed = read.needed_at.is_some_and(|at| read.ticks - at <= 2);
-            is_held.then_some(ShardDamage { shard: log.shard, first, ticks: read.ticks, is_needed })
+            let first = Index(read.held(log).next()?);
+            Some(ShardDamage { shard: log.shard, first, ticks: read.ticks, is_needed: read.unneeded_ticks <= 2 })
         })
     }
 }

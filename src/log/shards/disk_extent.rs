@@ -5,16 +5,14 @@
 //! shard with equal term and index are equal: a term has one leader, which appends each index once. If a later leader
 //! sends a superseded entry again, the region may hold it twice, and either copy will do.
 
-use alloc::vec::Vec;
-use core::fmt;
 use core::num::NonZeroU32;
+use core::ops::Range;
 
-use crate::limits::ENTRY_BYTES_MAX;
+use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES};
-use crate::log::record::{self, RecordError, RecordHeader};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::{FETCH_BYTES, LogIdentity};
-use crate::types::{EntryId, Index, ShardId, Term};
+use crate::types::{EntryId, Index, Term};
 
 /// Range of a batch in its segment.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +68,37 @@ impl DiskExtent {
         }
     }
 
+    /// Creates the extent of entries that a hole at this position has taken. Its region is empty.
+    pub(in crate::log) fn lost(term: u64, indexes: Range<u64>, place: LogPosition) -> DiskExtent {
+        let count = (indexes.end - indexes.start) as u32;
+        DiskExtent {
+            first: indexes.start,
+            term,
+            place,
+            count,
+            len_bytes: 0,
+            batch_bytes: 0,
+            next_batch: None,
+            entry_bytes: count.saturating_mul(RECORD_HEADER_BYTES as u32),
+            is_rewritten: false,
+        }
+    }
+
+    /// Returns whether a hole has taken the entries.
+    pub(in crate::log) fn is_lost(&self) -> bool {
+        self.len_bytes == 0
+    }
+
+    pub(in crate::log) fn indexes(&self) -> Range<u64> {
+        self.first..self.end()
+    }
+
+    /// Returns the part of the extent with these entries, if there is one. The region stays.
+    pub(in crate::log) fn part(&self, term: u64, indexes: &Range<u64>) -> Option<DiskExtent> {
+        let (first, end) = (self.first.max(indexes.start), self.end().min(indexes.end));
+        (self.term == term && first < end).then(|| self.starting_at(first).with_count((end - first) as u32))
+    }
+
     /// Returns the extent without the entries before `first`, which must not be after its last entry. The region stays.
     pub(in crate::log) fn starting_at(self, first: u64) -> DiskExtent {
         let first = first.max(self.first);
@@ -89,6 +118,7 @@ impl DiskExtent {
     /// Adds a memory extent from this batch if it continues this extent within the limit. Returns whether it did.
     pub(in crate::log) fn try_append(&mut self, batch: &BatchRange, extent: &MemoryExtent) -> bool {
         let follows = !self.is_rewritten
+            && !self.is_lost()
             && extent.term == self.term
             && extent.first == self.end()
             && extent.place.segment == self.place.segment
@@ -123,99 +153,7 @@ pub(in crate::log) struct ReadRegion<'a> {
     pub(in crate::log) bytes: &'a [u8],
 }
 
-/// Reads the whole entries of an extent from `wanted` on, blocking. Fails if one of them is damaged.
-#[cfg(feature = "node")]
-pub(in crate::log) fn read_entries(
-    disk: &mut impl crate::io::SegmentSource,
-    identity: &LogIdentity,
-    (shard, wanted): (ShardId, Index),
-    extent: &DiskExtent,
-) -> Result<Vec<u8>, alloc::string::String> {
-    let block = disk.block_bytes() as u32;
-    let begin = LogPosition { offset: extent.place.offset - extent.place.offset % block, ..extent.place };
-    let segment = crate::io::SegmentId(begin.segment.into());
-    let mut bytes = alloc::vec![0; (extent.end_offset() - begin.offset).next_multiple_of(block) as usize];
-    disk.read_blocking(segment, begin.offset.into(), &mut bytes).map_err(|error| alloc::format!("{error}"))?;
-    let region = ReadRegion { begin, bytes: &bytes };
-    let (found, damage) = region.find(identity, (shard, wanted), &[extent.starting_at(wanted.0)]);
-    if let Some(damage) = damage.first() {
-        return Err(alloc::format!("{}: entry {} of shard {shard}: {damage}", disk.location_of(segment), damage.entry));
-    }
-    Ok(found.iter().flat_map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]).copied().collect())
-}
-
-/// Error: the region does not hold an entry that was written there.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::log) struct CorruptEntry {
-    /// First missing or damaged entry.
-    pub(in crate::log) entry: EntryId,
-    pub(in crate::log) place: LogPosition,
-    /// The entry's header, if only its payload is damaged.
-    pub(in crate::log) header: Option<RecordHeader>,
-    cause: CorruptionCause,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum CorruptionCause {
-    /// There is no batch where the next one must begin.
-    NoBatch,
-    Record(RecordError),
-}
-
-impl fmt::Display for CorruptEntry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.cause {
-            CorruptionCause::NoBatch => write!(f, "the batch that was written there is missing"),
-            CorruptionCause::Record(malformed) => write!(f, "{malformed}"),
-        }
-    }
-}
-
-impl ReadRegion<'_> {
-    /// Finds the entries of consecutive disk extents of one shard, whose regions are parts of this one. Checks every
-    /// byte of these entries, and only the headers of the records in between. Returns the whole entries around the
-    /// entry `wanted`, without a gap, and the damage that it has met.
-    pub(in crate::log) fn find(
-        &self,
-        identity: &LogIdentity,
-        (shard, wanted): (ShardId, Index),
-        disk_extents: &[DiskExtent],
-    ) -> (Vec<MemoryExtent>, Vec<CorruptEntry>) {
-        let entry = EntryId::default();
-        let mut search = EntrySearch { shard, wanted, entry, end: 0, extents: Vec::new(), damage: Vec::new() };
-        let searched = disk_extents.iter().try_for_each(|extent| self.search_extent(identity, extent, &mut search));
-        search.damage.extend(searched.err());
-        (search.extents, search.damage)
-    }
-
-    fn search_extent(
-        &self,
-        identity: &LogIdentity,
-        disk_extent: &DiskExtent,
-        search: &mut EntrySearch,
-    ) -> Result<(), CorruptEntry> {
-        search.entry = EntryId { term: Term(disk_extent.term), index: Index(disk_extent.first) };
-        search.end = disk_extent.end();
-        search.search_batch(self, disk_extent.place, disk_extent.place.plus(disk_extent.batch_bytes as usize))?;
-        let mut end = LogPosition { offset: disk_extent.next_batch.map_or(0, NonZeroU32::get), ..disk_extent.place };
-        let mut previous = None;
-        while search.is_incomplete() {
-            let Some(header) = self.find_batch(identity, end, previous) else {
-                return Err(CorruptEntry {
-                    entry: search.entry,
-                    place: end,
-                    header: None,
-                    cause: CorruptionCause::NoBatch,
-                });
-            };
-            let batch = BatchRange::new(&header);
-            search.search_batch(self, batch.begin.plus(HEADER_BYTES), batch.end)?;
-            end = batch.begin.plus(header.span_bytes());
-            previous = Some(header);
-        }
-        Ok(())
-    }
-
+impl<'a> ReadRegion<'a> {
     /// Returns the batch after `previous`, which ended at `end`. Without `previous`, the batch must begin at `end`.
     pub(in crate::log) fn find_batch(
         &self,
@@ -226,79 +164,40 @@ impl ReadRegion<'_> {
         let elsewhere = previous.into_iter().flat_map(|_| batch::later_beginnings(u64::from(end.offset)));
         let places = core::iter::once(u64::from(end.offset)).chain(elsewhere);
         let successors = places.filter_map(|offset| {
-            let block = self.bytes_from(LogPosition { offset: u32::try_from(offset).ok()?, ..end });
-            let block = block.get(..BLOCK_BYTES_MIN).unwrap_or(block);
-            if block.len() < HEADER_BYTES {
-                return None;
-            }
-            let DecodedHeader::Ours(header) = BatchHeader::decode(block, identity, u64::from(end.segment), offset)
-            else {
-                return None;
-            };
+            let header = self.own_header(identity, LogPosition { offset: u32::try_from(offset).ok()?, ..end })?;
             previous.is_none_or(|previous| header.follows(&previous)).then_some(header)
         });
         // The header of a torn batch stays if its replacement begins at a larger block.
         successors.max_by_key(|header| header.incarnation)
     }
 
+    /// Returns the header at this position, if it is of this log and names the position.
+    pub(in crate::log) fn own_header(&self, identity: &LogIdentity, place: LogPosition) -> Option<BatchHeader> {
+        let block = self.bytes_from(place);
+        let block = block.get(..BLOCK_BYTES_MIN).unwrap_or(block);
+        if block.len() < HEADER_BYTES || !place.offset.is_multiple_of(BLOCK_BYTES_MIN as u32) {
+            return None;
+        }
+        match BatchHeader::decode(block, identity, place.segment.into(), place.offset.into()) {
+            DecodedHeader::Ours(header) => Some(header),
+            _ => None,
+        }
+    }
+
+    /// Returns the first header of this log after this position.
+    pub(in crate::log) fn header_after(&self, identity: &LogIdentity, place: LogPosition) -> Option<BatchHeader> {
+        let first = (place.offset + 1).next_multiple_of(BLOCK_BYTES_MIN as u32);
+        let offsets = (first..self.end().offset).step_by(BLOCK_BYTES_MIN);
+        offsets.into_iter().find_map(|offset| self.own_header(identity, LogPosition { offset, ..place }))
+    }
+
+    pub(in crate::log) fn end(&self) -> LogPosition {
+        self.begin.plus(self.bytes.len())
+    }
+
     /// Returns the region's bytes from `place` on, or nothing if `place` is outside.
-    pub(in crate::log) fn bytes_from(&self, place: LogPosition) -> &[u8] {
+    pub(in crate::log) fn bytes_from(&self, place: LogPosition) -> &'a [u8] {
         let at = place.offset.checked_sub(self.begin.offset);
         at.and_then(|at| self.bytes.get(at as usize..)).unwrap_or_default()
-    }
-}
-
-/// Search for consecutive entries of one shard in a region.
-struct EntrySearch {
-    shard: ShardId,
-    /// The search passes over damaged payloads before this entry.
-    wanted: Index,
-    /// Next entry to find.
-    entry: EntryId,
-    /// Index after the last entry to find.
-    end: u64,
-    extents: Vec<MemoryExtent>,
-    damage: Vec<CorruptEntry>,
-}
-
-impl EntrySearch {
-    fn is_incomplete(&self) -> bool {
-        self.entry.index.0 < self.end
-    }
-
-    /// Searches the records of one batch. The region may end within the batch, but not before the last entry to find.
-    fn search_batch(
-        &mut self,
-        region: &ReadRegion<'_>,
-        begin: LogPosition,
-        end: LogPosition,
-    ) -> Result<(), CorruptEntry> {
-        let mut place = begin;
-        while place < end && self.is_incomplete() {
-            let entry = self.entry;
-            let malformed =
-                |malformed| CorruptEntry { entry, place, header: None, cause: CorruptionCause::Record(malformed) };
-            let bytes = region.bytes_from(place);
-            let (header, span_bytes) = record::decode_header(bytes).map_err(malformed)?;
-            if header.shard == self.shard.0 && header.id() == entry {
-                if let Err(error) = record::decode(bytes) {
-                    let damage = CorruptEntry { header: Some(header), ..malformed(error) };
-                    if entry.index >= self.wanted {
-                        return Err(damage);
-                    }
-                    self.damage.push(damage);
-                    self.extents.clear();
-                } else if !self
-                    .extents
-                    .last_mut()
-                    .is_some_and(|extent| extent.try_append(entry, place, span_bytes as u32))
-                {
-                    self.extents.push(MemoryExtent::new(entry, place, span_bytes as u32));
-                }
-                self.entry.index = entry.index.next();
-            }
-            place = place.plus(span_bytes);
-        }
-        Ok(())
     }
 }

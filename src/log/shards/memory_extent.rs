@@ -15,6 +15,8 @@ pub(in crate::log) struct LogPosition {
 }
 
 impl LogPosition {
+    pub(in crate::log) const MAX: LogPosition = LogPosition { segment: u32::MAX, offset: u32::MAX };
+
     pub(in crate::log) fn plus(self, bytes: usize) -> LogPosition {
         LogPosition { offset: self.offset + bytes as u32, ..self }
     }

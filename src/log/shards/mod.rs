@@ -1,23 +1,31 @@
 //! Index of the entries' positions. For entries in memory, a shard has memory extents. For others, it has disk extents
 //! of up to a megabyte. Memory extents are merged into disk extents when their batch leaves memory.
 
+pub(super) mod chain;
 pub(super) mod disk_extent;
+mod fragments;
+mod link;
 pub(super) mod memory_extent;
 pub(super) mod non_records;
+pub(super) mod patches;
 pub(super) mod rewritten;
+pub(super) mod sketch;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::limits::SHARDS_MAX;
 use crate::log::OpenError;
 use crate::log::format::members::{BaseContent, MembersHistory};
-use crate::log::record::{self, RecordHeader};
+use crate::log::record::{self, LogTail, RecordHeader};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
+use crate::log::shards::fragments::ShardFragments;
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::non_records::NonRecords;
+use crate::log::shards::patches::ShardPatches;
 use crate::log::shards::rewritten::ReplayedCopies;
 use crate::log::space::retention::ShardRetention;
 use crate::log::write::needed::ShardNeed;
@@ -52,6 +60,11 @@ pub(in crate::log) struct ShardLog {
     pub(in crate::log) newest_base: EntryId,
     /// Rewritten entries that recovery has read. They join the others at its end.
     pub(in crate::log) copies: Option<Box<ReplayedCopies>>,
+    pub(in crate::log) patches: ShardPatches,
+    /// The parts of the shard's log, if recovery has met a hole and not linked them yet.
+    pub(in crate::log) fragments: Option<Box<ShardFragments>>,
+    /// Whether a hole may have taken the shard's last entries or its last vote.
+    pub(in crate::log) is_in_doubt: bool,
     /// The last entry when entries were last truncated. The disk keeps those until other entries replace them.
     pub(in crate::log) truncated_after: Option<EntryId>,
     /// The last segment that has lost entries of the ordered part, because they were dropped or rewritten.
@@ -83,6 +96,9 @@ impl ShardLog {
             base: Vec::new(),
             newest_base: EntryId::default(),
             copies: None,
+            patches: ShardPatches::default(),
+            fragments: None,
+            is_in_doubt: false,
             truncated_after: None,
             shed_segment: None,
             need: ShardNeed::default(),
@@ -95,6 +111,21 @@ impl ShardLog {
     /// Returns whether this entry can come next: consecutive, and not of an earlier term.
     pub(in crate::log) fn follows(&self, id: EntryId) -> bool {
         id.index == self.last.index.next() && id.term >= self.last.term && id.term > Term(0)
+    }
+
+    /// Returns whether the log has this entry.
+    pub(in crate::log) fn holds(&self, id: EntryId) -> bool {
+        id.index > self.before.index && id.index <= self.last.index && self.term_of(id.index) == id.term
+    }
+
+    /// Returns the shard's vote as a record, with its commit index and the end of its log.
+    pub(in crate::log) fn vote_record(&self) -> RecordHeader {
+        let tail = match (self.is_in_doubt, self.is_unlinked()) {
+            (true, _) => LogTail::InDoubt,
+            (false, true) => LogTail::Unstated,
+            (false, false) => LogTail::At(self.last),
+        };
+        RecordHeader::vote_with_tail(self.shard, self.vote, self.committed, tail)
     }
 
     /// Adds an entry in memory. Returns whether a new extent begins with it.
@@ -220,6 +251,7 @@ impl ShardLog {
         self.newest_base = base;
         if is_restart {
             self.restart_after(base);
+            self.attach();
             return true;
         }
         if base.index < self.before.index {
@@ -309,6 +341,7 @@ impl ShardLog {
         self.replace_extents(Index::ZERO, before.index, []);
         self.members.drop_through(before.index);
         self.non_records.drop_through(before.index);
+        self.patches.drop_through(before.index);
         self.before = before;
     }
 
@@ -435,6 +468,10 @@ pub(in crate::log) struct Shards {
     /// First segment of which recovery has replaced entries, and whether a base has replaced a shard's whole log.
     pub(in crate::log) replaced_from: Option<u32>,
     pub(in crate::log) is_restarted: bool,
+    /// The holes that recovery has met, ascending. Each lies in one segment.
+    pub(in crate::log) holes: Vec<Range<LogPosition>>,
+    /// Whether recovery adds the shards that it meets.
+    pub(in crate::log) adds_shards: bool,
 }
 
 impl Shards {
@@ -446,6 +483,8 @@ impl Shards {
             begins_late: false,
             replaced_from: None,
             is_restarted: false,
+            holes: Vec::new(),
+            adds_shards: false,
         }
     }
 
@@ -458,6 +497,9 @@ impl Shards {
         place: LogPosition,
     ) -> Result<(), OpenError> {
         let log = &mut self.logs[shard];
+        if !self.holes.is_empty() {
+            log.prepare_after_hole(id);
+        }
         let previous = id.index.previous();
         let is_confirmed = log.before.term > Term(0);
         if self.begins_late && (previous > log.last.index || previous < log.before.index && !is_confirmed) {
@@ -500,6 +542,21 @@ impl Shards {
 
     pub(in crate::log) fn find(&self, shard: ShardId) -> Option<usize> {
         self.logs.binary_search_by_key(&shard, |log| log.shard).ok()
+    }
+
+    /// Returns the position of a shard that recovery has met.
+    pub(in crate::log) fn find_or_add(&mut self, shard: ShardId) -> Option<usize> {
+        match self.logs.binary_search_by_key(&shard, |log| log.shard) {
+            Ok(position) => Some(position),
+            Err(position) if self.adds_shards => {
+                self.logs.insert(position, ShardLog::new(shard));
+                if !self.holes.is_empty() {
+                    self.logs[position].detach();
+                }
+                Some(position)
+            }
+            Err(_) => None,
+        }
     }
 
     pub(in crate::log) fn position_of(&self, shard: ShardId) -> usize {

@@ -47,6 +47,11 @@ impl NonRecords {
         }
     }
 
+    /// Returns the first and last entry of each run, as far as it lies from `first` to `last`.
+    pub(in crate::log) fn between(&self, first: Index, last: Index) -> impl Iterator<Item = (Index, Index)> {
+        self.0.iter().map(move |run| (run.first.max(first), run.last.min(last))).filter(|(first, last)| first <= last)
+    }
+
     /// Returns the last entry up to `through` that may be a record.
     pub(in crate::log) fn last_record(&self, through: Index) -> Index {
         let run = self.0.get(self.0.partition_point(|run| run.last < through));

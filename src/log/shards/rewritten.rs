@@ -6,7 +6,8 @@
 //!
 //! Only committed entries are rewritten, and no record ever supersedes those. A copy is therefore a fact that holds
 //! wherever it stands in the log. Recovery replays all other records as if the copies did not exist, and collects the
-//! copies beside them. At its end it takes the newest copy of each entry after the shard's last base.
+//! copies beside them. At its end it takes the newest copy of each entry after the shard's last base. Copies
+//! that do not continue the base are [patches](super::patches).
 
 use alloc::format;
 use alloc::string::String;
@@ -23,12 +24,12 @@ use crate::types::{EntryId, Index};
 /// The copies of a shard that recovery has read, and what their entries say.
 #[derive(Debug, Default)]
 pub(in crate::log) struct ReplayedCopies {
-    extents: Vec<DiskExtent>,
+    pub(super) extents: Vec<DiskExtent>,
     pub(in crate::log) members: Vec<NamedMembers>,
     /// First and last index of runs without a record.
-    non_records: Vec<(Index, Index)>,
-    last_data: Index,
-    last_state: Index,
+    pub(super) non_records: Vec<(Index, Index)>,
+    pub(super) last_data: Index,
+    pub(super) last_state: Index,
 }
 
 /// Adds a copy to the last extent if it follows directly, or else to a new extent.
@@ -86,8 +87,14 @@ impl ReplayedCopies {
         }
     }
 
-    /// Returns the newest copy of each entry after `base`, up to the first entry without a copy.
-    fn newest_after(&mut self, base: Index) -> Vec<DiskExtent> {
+    /// Returns the last entry with a copy.
+    pub(super) fn highest(&self) -> Option<EntryId> {
+        self.extents.iter().map(DiskExtent::last).max()
+    }
+
+    /// Returns the newest copy of each entry after `base`, up to the first entry without a copy. Passes over such
+    /// entries as long as further copies begin before `gaps_end`.
+    pub(super) fn newest_after(&mut self, base: Index, gaps_end: Index) -> Vec<DiskExtent> {
         self.extents.sort_unstable_by_key(|extent| extent.first);
         let mut rest = self.extents.iter().peekable();
         let mut candidates: Vec<&DiskExtent> = Vec::new();
@@ -96,7 +103,11 @@ impl ReplayedCopies {
         loop {
             candidates.extend(core::iter::from_fn(|| rest.next_if(|extent| extent.first <= next)));
             candidates.retain(|extent| extent.end() > next);
-            let Some(newest) = candidates.iter().max_by_key(|extent| extent.place) else { return chosen };
+            let Some(newest) = candidates.iter().max_by_key(|extent| extent.place) else {
+                let Some(later) = rest.peek().filter(|later| later.first < gaps_end.0) else { return chosen };
+                next = later.first;
+                continue;
+            };
             chosen.push(newest.starting_at(next));
             next = newest.end();
         }
@@ -152,19 +163,21 @@ impl ShardLog {
         assert!(first <= self.rewritten_through().next(), "shard {}: the rewritten part has no gap", self.shard);
         assert!(self.on_disk_from(first)[0].first == copy.first, "shard {}: a copy begins an extent", self.shard);
         self.replace_extents(first.previous(), copy.last().index, [copy]);
+        self.patches.remove(&copy);
     }
 
     /// Ends the recovery of the shard: puts its copies in front of its ordered part. Fails if entries are missing.
     pub(in crate::log) fn join_copies(&mut self) -> Result<(), String> {
         let Some(mut copies) = self.copies.take() else { return Ok(()) };
         let (shard, base) = (self.shard, self.newest_base);
-        let chosen = copies.newest_after(base.index);
+        let chosen = copies.newest_after(base.index, Index::ZERO);
         let end = chosen.last().map_or(base, DiskExtent::last);
         let highest = copies.extents.iter().map(|extent| extent.last().index).max().unwrap_or_default();
         if self.before.index > end.index || highest > end.index.max(self.last.index) {
             return Err(format!("shard {shard} has no entry {}, but later ones", end.index.next()));
         }
         if chosen.is_empty() {
+            self.add_patches(&copies.extents);
             return Ok(());
         }
         let is_held = (self.before.index.next()..=self.last.index).contains(&end.index);
@@ -179,6 +192,7 @@ impl ShardLog {
             self.last = end;
         }
         self.committed = self.committed.max(end.index);
+        self.add_patches(&copies.extents);
         self.retention.last_data = self.retention.last_data.max(copies.last_data);
         self.retention.last_state = self.retention.last_state.max(copies.last_state);
         self.non_records.merge(copies.non_records);

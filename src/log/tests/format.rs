@@ -6,6 +6,7 @@
 use super::*;
 
 const V1: &[u8] = include_bytes!("../../../tests/formats/v1/segment-0.bin");
+const V1_WITH_TAILS: &[u8] = include_bytes!("../../../tests/formats/v1-tails/segment-0.bin");
 const V2: &[u8] = include_bytes!("../../../tests/formats/v2/segment-0.bin");
 
 fn image(bytes: &[u8]) -> Image {
@@ -59,9 +60,14 @@ fn check_sample(version: &str, written: &[u8], expected: &[u8]) {
 }
 
 #[test]
-fn a_file_of_version_1_opens() {
+fn files_of_version_1_open() {
+    check_version_1(V1);
+    check_version_1(V1_WITH_TAILS);
+}
+
+fn check_version_1(file: &[u8]) {
     let pool = BufferPool::new(4);
-    let (mut log, shards) = open(image(V1), &pool).unwrap();
+    let (mut log, shards) = open(image(file), &pool).unwrap();
     let summary = |shard: &RecoveredShard| (*shard.vote.get(), *shard.last.get(), shard.terms.clone());
     let none = Vote { term: Term(4), candidate: None };
     assert_eq!(summary(&shards[0]), (none, id(3, 4), vec![id(1, 1), id(3, 3)]));
@@ -94,8 +100,24 @@ fn a_file_of_version_2_opens() {
 
 #[test]
 fn the_same_is_written_as_in_released_versions() {
-    check_sample("v1", &write_sample(), V1);
+    check_sample("v1-tails", &write_sample(), V1_WITH_TAILS);
     check_sample("v2", &write_circular_sample(), V2);
+}
+
+/// Earlier releases write these fields of a vote as zero, and do not read them.
+#[test]
+fn stated_tails_change_only_two_fields_of_a_vote() {
+    let records = |file: &[u8]| -> Vec<(usize, RecordHeader, Vec<u8>)> {
+        let file = &image(file).0[&0];
+        let found = (0..file.len()).step_by(8).filter_map(|at| Some((at, record::decode(&file[at..]).ok()?.0)));
+        let without_tail = |header: RecordHeader| match header.kind() {
+            Some(RecordKind::Vote) => RecordHeader { epoch: 0, session: 0, header_crc: 0, ..header },
+            _ => header,
+        };
+        found.map(|(at, record)| (at, without_tail(record.header), record.payload.to_vec())).collect()
+    };
+    assert_eq!(records(V1).len(), 8);
+    assert_eq!(records(V1_WITH_TAILS), records(V1));
 }
 
 /// The files are the segments 3 to 6 of a log that has rewritten entries. One of these segments has them in its index.

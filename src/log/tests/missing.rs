@@ -54,3 +54,16 @@ fn a_log_says_at_opening_that_it_cut_off_a_write() {
     assert_eq!(shards[0].last.get().index, Index(2));
     assert!(log.torn_write().unwrap().starts_with("segment 0 at byte "), "{:?}", log.torn_write());
 }
+
+#[test]
+fn a_log_without_its_newest_segments_is_not_whole() {
+    let pool = BufferPool::new(4);
+    let whole = filled(&pool, 4);
+    for kept in 1..=3 {
+        let mut image = whole.clone();
+        image.0.retain(|segment, _| *segment < kept);
+        let report = verify(&mut MemDisk::with(image.clone(), 512, SEGMENT_BYTES), &pool, &options()).unwrap();
+        assert!(matches!(&report.end, LogEnd::Missing(gap) if gap.segment.0 == kept), "{kept}: {report:?}");
+        assert!(matches!(open(image, &pool), Err(OpenError::Missing(_))), "{kept}");
+    }
+}

@@ -5,6 +5,7 @@ mod crash;
 mod decay;
 pub(crate) mod disk;
 mod format;
+mod holes;
 mod indexes;
 mod laps;
 mod missing;

@@ -6,7 +6,10 @@ use crate::log::format::index::index_offset;
 
 const PEER: NodeId = NodeId(3);
 
-fn open_with_peers(image: Image, pool: &BufferPool) -> Result<(Log<MemDisk>, Vec<RecoveredShard>), OpenError> {
+pub(super) fn open_with_peers(
+    image: Image,
+    pool: &BufferPool,
+) -> Result<(Log<MemDisk>, Vec<RecoveredShard>), OpenError> {
     Log::open_as(MemDisk::with(image, 512, SEGMENT_BYTES), pool.clone(), options(), true)
 }
 
@@ -20,7 +23,7 @@ fn copy_of(image: &Image, shard: ShardId, id: EntryId) -> Option<&[u8]> {
 }
 
 /// Lets the log repair itself with the entries of `peer`. Returns its notes.
-fn repair(log: &mut Log<MemDisk>, peer: &Image) -> Vec<RepairNote> {
+pub(super) fn repair(log: &mut Log<MemDisk>, peer: &Image) -> Vec<RepairNote> {
     let mut notes = Vec::new();
     for _ in 0..20 {
         for event in poll(log) {
@@ -31,6 +34,7 @@ fn repair(log: &mut Log<MemDisk>, peer: &Image) -> Vec<RepairNote> {
         while let Some((shard, id)) = log.next_wanted() {
             log.offer_copy(PEER, copy_of(peer, shard, id).unwrap_or_default());
         }
+        log.submit();
     }
     notes
 }
@@ -90,7 +94,7 @@ fn damaged_entry_hides_no_other_and_takes_only_an_equal_copy() {
     assert_eq!(repair(&mut log, &Image::default()), []);
     assert!(log.is_unreadable(shard, Index(3)));
 
-    log.tick_repairs();
+    log.tick_repairs(&mut |_| {});
     let what = "segment 0 at byte 1024: entry 3 of shard 1, from node 3";
     assert_eq!(repair(&mut log, &whole), [RepairNote::Repaired(what.into())]);
     assert_eq!(read_all(&mut log, 1, 1 << 20).len(), 5);
@@ -127,45 +131,6 @@ fn damaged_index_is_rebuilt_at_the_start() {
     let mut log = open_with_peers(image, &pool).unwrap().0;
     repair(&mut log, &whole);
     assert!(log.disk().image.0[&0] == whole.0[&0]);
-}
-
-#[test]
-fn log_with_a_lost_block_does_not_open_because_it_may_have_held_a_vote() {
-    let pool = BufferPool::new(4);
-    let mut image = mixed_image(&pool);
-    image.0.get_mut(&0).unwrap()[1024..1536].fill(0);
-    assert!(matches!(open_with_peers(image, &pool), Err(OpenError::Corrupt { segment: 0, offset: 1024, .. })));
-}
-
-/// Returns an image whose first batch has twelve entries, which go to these shards in turn.
-fn image_with_long_batch(shards: &[u32], pool: &BufferPool) -> Image {
-    let mut log = empty(pool);
-    for (number, shard) in (0..12).zip(shards.iter().cycle()) {
-        append(&mut log, *shard, 1, &[number; 200]);
-    }
-    submit_and_poll(&mut log);
-    log.write_proof().unwrap();
-    poll(&mut log);
-    log.disk().image.clone()
-}
-
-#[test]
-fn lost_block_within_a_batch_is_written_only_if_the_checksum_confirms_it() {
-    let pool = BufferPool::new(4);
-    for shards in [&[1][..], &[1, 4]] {
-        let whole = image_with_long_batch(shards, &pool);
-        for block in 1..7 {
-            let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
-            log.disk_mut().image.0.get_mut(&0).unwrap()[block * 512..][..512].fill(0);
-            let damaged = log.disk().image.clone();
-            log.repair(0, 0..64 + 12 * 264);
-            let notes = repair(&mut log, &whole);
-            // Entries of two shards in turn contradict the guess. The last block holds no header.
-            let is_restored = shards.len() == 1 || block == 6;
-            assert_eq!(log.is_damaged(), !is_restored, "block {block}: {notes:?}");
-            assert!(log.disk().image.0[&0] == if is_restored { &whole } else { &damaged }.0[&0], "block {block}");
-        }
-    }
 }
 
 #[test]

@@ -246,12 +246,14 @@ fn lower_capacity_is_reached_although_the_oldest_segment_is_needed() {
 #[cfg(feature = "node")]
 #[test]
 fn stopped_log_yields_its_rewritten_entries_in_order() {
+    use crate::log::salvage::{SalvagedEntry, SalvagedLog};
     let (log, entries) = sample();
     let disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
-    let mut salvaged = crate::log::salvage::SalvagedLog::read(disk, BufferPool::new(1), &options()).unwrap();
+    let mut salvaged = SalvagedLog::read(disk, &BufferPool::new(1), &options()).unwrap();
     let mut found = Vec::new();
-    let visit = |header: &record::RecordHeader, bytes: &[u8]| {
-        if header.shard == QUIET.0 {
+    let visit = |shard, entry: SalvagedEntry<'_>| {
+        let SalvagedEntry::Whole(header, bytes) = entry else { panic!("shard {shard} has lost entries") };
+        if shard == QUIET {
             found.push((header.term, record::decode(bytes).unwrap().0.payload.to_vec()));
         }
         Ok(())

@@ -331,8 +331,6 @@ fn corruption_without_peers_makes_only_its_entry_unreadable() {
     assert_eq!(what, "segment 0 is damaged at byte 64, and cannot be repaired: no other node has a copy");
 
     assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
-    assert_eq!(log.span(ShardId(1), Index(2), 1 << 20), Span::Fetching);
-    assert_eq!(poll(&mut log), [PollEvent::Fetched]);
     assert!(matches!(log.span(ShardId(1), Index(2), 1 << 20), Span::Ready { count: 3, .. }));
     assert!(log.is_damaged() && log.is_unreadable(ShardId(1), Index(1)));
 }

@@ -269,8 +269,7 @@ impl<D: Disk> Log<D> {
     fn encode_vote(&mut self, position: usize, place: LogPosition) {
         let log = &mut self.shards.logs[position];
         (log.vote_segment, log.noted_commit) = (place.segment, log.committed);
-        let mut header = record::RecordHeader::vote(log.shard, log.vote);
-        header.timestamp = log.committed.0;
+        let header = log.vote_record();
         self.indexes.newest_state = self.open_batch.as_ref().map_or(0, |open| open.sequence);
         record::encode(header, &[], self.batch_bytes_mut(place, RECORD_HEADER_BYTES));
         self.digest_record(place);

@@ -364,7 +364,7 @@ impl WriteHead {
 
     /// Returns the bytes kept free at a segment's end until the next segment exists.
     pub(in crate::log) fn reserve_bytes(&self) -> u64 {
-        VOTE_RESERVE_BYTES.min(self.segment_bytes / 4) + self.copy_reserve_bytes
+        vote_reserve_bytes(self.segment_bytes) + self.copy_reserve_bytes
     }
 
     /// Returns the part of [`WriteHead::reserve_bytes`] that rewritten entries leave free.
@@ -395,6 +395,11 @@ impl WriteHead {
         let is_last = u64::from(segment) + 1 >= self.end_max();
         if is_last || self.is_out_of_segments() { NoRoom::Full } else { NoRoom::Busy }
     }
+}
+
+/// Returns the bytes that are kept for votes and no-ops at the end of the last segment.
+pub(in crate::log) fn vote_reserve_bytes(segment_bytes: u64) -> u64 {
+    VOTE_RESERVE_BYTES.min(segment_bytes / 4)
 }
 
 /// Returns an upper bound of [`WriteHead::followers_bytes`]. It allows 1 MiB for the copies of votes and bases.

@@ -8,6 +8,7 @@
 use crate::io::Disk;
 use crate::limits::{BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::record;
+use crate::log::shards::ShardLog;
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom};
 
@@ -22,17 +23,27 @@ impl<D: Disk> Log<D> {
         self.head.sequence
     }
 
+    /// Returns the sequence up to which all batches are durable.
+    pub(crate) fn durable_write(&self) -> u64 {
+        self.head.durable
+    }
+
     /// Starts to write a proof if the log lacks one, or if more is committed than the disk says.
     ///
     /// # Errors
     /// [`NoRoom::Busy`] while writes are in flight. [`NoRoom::Full`] if even the room for votes is used up.
     pub(crate) fn write_proof(&mut self) -> Result<(), NoRoom> {
+        self.write_proof_of(|log| log.committed > log.noted_commit)
+    }
+
+    /// Starts to write a proof with the votes of the shards that are due.
+    fn write_proof_of(&mut self, is_due: impl Fn(&ShardLog) -> bool) -> Result<(), NoRoom> {
         if !self.is_flushed() {
             return Err(NoRoom::Busy);
         }
         for position in 0..self.shards.logs.len() {
             let log = &self.shards.logs[position];
-            if log.committed > log.noted_commit && self.room_for_copy_of_vote(Priority::Normal).is_ok() {
+            if is_due(log) && self.room_for_copy_of_vote(Priority::Normal).is_ok() {
                 self.append_redundant_vote(position, Priority::Normal);
             }
         }
@@ -47,16 +58,18 @@ impl<D: Disk> Log<D> {
 
     /// Like [`Log::write_proof`], for a log that closes. The proof gets a block of 4 KiB to itself, so that the loss of
     /// one block cannot take both a batch and its proof. Idle logs omit that gap, which would waste most of a slow log.
+    /// The proof has the vote of every shard, so that a hole before it leaves the next start in no doubt.
     pub(crate) fn write_last_proof(&mut self) -> Result<(), NoRoom> {
         let next = self.head.next;
-        if self.is_flushed() && self.head.sequence > 0 {
+        let has_batches = self.head.sequence > 0;
+        if self.is_flushed() && has_batches {
             self.head.next.offset = next.offset.next_multiple_of(BLOCK_BYTES_MAX as u32);
             match self.room_for_copy_of_vote(Priority::Normal) {
                 Ok(()) => self.head.proof = 0,
                 Err(_) => self.head.next = next,
             }
         }
-        self.write_proof()
+        self.write_proof_of(|_| has_batches)
     }
 
     fn room_for_copy_of_vote(&self, priority: Priority) -> Result<(), NoRoom> {
@@ -69,8 +82,7 @@ impl<D: Disk> Log<D> {
         let Some(place) = self.allocate(RECORD_HEADER_BYTES, priority, "a proof") else { return };
         let log = &mut self.shards.logs[position];
         log.noted_commit = log.committed;
-        let header =
-            record::RecordHeader { timestamp: log.committed.0, ..record::RecordHeader::vote(log.shard, log.vote) };
+        let header = log.vote_record();
         record::encode(header, &[], self.batch_bytes_mut(place, RECORD_HEADER_BYTES));
         self.digest_record(place);
     }

@@ -101,9 +101,11 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) {
-        if !matches!(self.health, Health::Good) {
+        // A shard that is not linked yet may need any segment.
+        if !matches!(self.health, Health::Good) || self.doubts.has_unlinked() {
             return;
         }
+        self.drop_unreadable(state_of, sink);
         self.update_needed();
         self.head.discard_unused(&mut self.disk);
         let head = &self.head;
@@ -198,6 +200,7 @@ impl<D: Disk> Log<D> {
             }
             self.reclaim.next_copy += 1;
             let log = &mut self.shards.logs[position];
+            log.patches.retain(|patch| patch.place.segment > oldest);
             if let Some(before) = log.drop_segment(oldest) {
                 let droppable = log.retention.droppable();
                 assert!(before.index <= droppable, "shard {}: dropping {before}, needed after {droppable}", log.shard);

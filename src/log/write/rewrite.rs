@@ -83,12 +83,12 @@ struct SegmentRewrite {
     spare_bytes: u64,
 }
 
-/// Consecutive entries of one shard in [`SegmentRewrite::staged`].
+/// Consecutive copies of one shard that wait for their write.
 #[derive(Debug)]
-struct StagedRun {
-    shard: usize,
-    count: u64,
-    last: Index,
+pub(in crate::log) struct StagedRun {
+    pub(in crate::log) shard: usize,
+    pub(in crate::log) count: u64,
+    pub(in crate::log) last: Index,
 }
 
 /// Result of a step of a rewrite.
@@ -150,7 +150,7 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
-        if !matches!(self.health, Health::Good) || !self.rewrites.written.is_empty() {
+        if !matches!(self.health, Health::Good) || !self.rewrites.written.is_empty() || self.doubts.has_unlinked() {
             return false;
         }
         if !self.is_usage_known() {
@@ -224,7 +224,7 @@ impl<D: Disk> Log<D> {
         bytes + bytes / 64 + bytes.min(self.write_bytes() as u64) + 2 * self.head.block as u64
     }
 
-    fn write_bytes(&self) -> usize {
+    pub(in crate::log) fn write_bytes(&self) -> usize {
         WRITE_BYTES.min(self.head.segment_bytes / 16) as usize
     }
 
@@ -317,27 +317,8 @@ impl<D: Disk> Log<D> {
         if let Err(no_room) = self.find_placement(len_bytes, Priority::Rewrite) {
             return Step::of(no_room);
         }
-        let Some(begin) = self.allocate(len_bytes, Priority::Rewrite, "rewritten entries") else {
-            return Step::Blocked;
-        };
-        self.head.require_version(REWRITTEN_LOG);
-        self.batch_bytes_mut(begin, len_bytes).copy_from_slice(&job.staged);
-        let mut at = 0;
-        for StagedRun { shard, count, .. } in job.runs.drain(..) {
-            let log = &self.shards.logs[shard];
-            let marker = RecordHeader::marker(log.shard, log.vote, log.committed, count);
-            record::encode(marker, &[], self.batch_bytes_mut(begin.plus(at), RECORD_HEADER_BYTES));
-            self.digest_record(begin.plus(at));
-            at += RECORD_HEADER_BYTES;
-            let mut extents = Vec::new();
-            for _ in 0..count {
-                let (header, span_bytes) = record::decode_header(&job.staged[at..]).expect("a read has checked it");
-                push_copy(&mut extents, header.id(), begin.plus(at), span_bytes as u32);
-                self.digest_record(begin.plus(at));
-                at += span_bytes;
-            }
-            self.rewrites.written.extend(extents.into_iter().map(|extent| (shard, extent)));
-        }
+        self.rewrites.written = self.append_runs(&job.staged, &job.runs);
+        job.runs.clear();
         job.staged.clear();
         job.is_staged = false;
         self.needed.spend((len_bytes + self.head.block) as u64);
@@ -346,6 +327,32 @@ impl<D: Disk> Log<D> {
         rewrites.total_bytes += len_bytes as u64;
         rewrites.kept_bytes = rewrites.kept_bytes.saturating_sub(len_bytes as u64).max(1);
         Step::Wait
+    }
+
+    /// Appends runs of copies. In `staged`, room for a marker precedes each run. The caller has checked that they fit.
+    /// Returns the extents of the copies, each with the position of its shard.
+    pub(in crate::log) fn append_runs(&mut self, staged: &[u8], runs: &[StagedRun]) -> Vec<(usize, DiskExtent)> {
+        let mut written = Vec::new();
+        let Some(begin) = self.allocate(staged.len(), Priority::Rewrite, "rewritten entries") else { return written };
+        self.head.require_version(REWRITTEN_LOG);
+        self.batch_bytes_mut(begin, staged.len()).copy_from_slice(staged);
+        let mut at = 0;
+        for &StagedRun { shard, count, .. } in runs {
+            let log = &self.shards.logs[shard];
+            let marker = RecordHeader::marker(log.shard, log.vote, log.committed, count);
+            record::encode(marker, &[], self.batch_bytes_mut(begin.plus(at), RECORD_HEADER_BYTES));
+            self.digest_record(begin.plus(at));
+            at += RECORD_HEADER_BYTES;
+            let mut extents = Vec::new();
+            for _ in 0..count {
+                let (header, span_bytes) = record::decode_header(&staged[at..]).expect("a read has checked it");
+                push_copy(&mut extents, header.id(), begin.plus(at), span_bytes as u32);
+                self.digest_record(begin.plus(at));
+                at += span_bytes;
+            }
+            written.extend(extents.into_iter().map(|extent| (shard, extent)));
+        }
+        written
     }
 
     /// Reads entries from their copies from now on, if those have become durable.

@@ -247,6 +247,10 @@ impl Observer for LaneObserver {
                 log(Level::Warning, format_args!("lane {lane}: {what}. The node repairs it. Check the disk"));
             }
             RepairNote::Repaired(what) => log_info(format_args!("lane {lane}: repaired {what}")),
+            RepairNote::Waiting(what) => {
+                let advice = "The node keeps asking. Check that all members run";
+                log(Level::Warning, format_args!("lane {lane}: {what}. {advice}"));
+            }
             RepairNote::Failed(what) => {
                 let advice = "Check the disk, and replace it if the entries are needed";
                 log(Level::Error, format_args!("lane {lane}: {what}. {advice}"));

@@ -4,6 +4,7 @@ pub(super) mod devices;
 mod files;
 pub(super) mod founding;
 pub(super) mod identity;
+mod losses;
 pub(crate) mod mako_runs;
 pub(super) mod reservation;
 pub(super) mod running;

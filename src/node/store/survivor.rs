@@ -7,13 +7,14 @@ use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use super::losses::ShardPlan;
 use super::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
 use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::io::pool::BufferPool;
-use crate::log::salvage::{SalvagedEnd, SalvagedLog, SalvagedShard};
-use crate::log::{LogOptions, Reclaim, record};
+use crate::log::salvage::{SalvagedEntry, SalvagedLog};
+use crate::log::{LogOptions, Reclaim};
 use crate::types::{Index, LaneId, ShardId};
 
 /// Options of [`back_up`].
@@ -34,7 +35,7 @@ pub fn is_stopped(config: &Config) -> bool {
 /// Writes a backup of a stopped node to `directory`, which must be empty or missing. `config` may be that of any node
 /// of the cluster if `options` name the places. Changes nothing there, and keeps the node from starting meanwhile.
 ///
-/// A damaged log is copied up to the damage: see [`StoppedNode::damage`].
+/// The backup of a damaged log has every entry that is left. [`StoppedNode::damage`] names the others.
 ///
 /// # Errors
 /// If the node runs, a lane's log is missing or belongs to another cluster, no checkpoint fits the log, or a file
@@ -44,40 +45,89 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let mut output = BackupOutput::create(directory)?;
     let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
     let mut logs = read_logs(config, logs, &mut report)?;
-    let mut shards: Vec<SalvagedShard> = logs.iter().flat_map(SalvagedLog::shards).collect();
-    shards.sort_unstable_by_key(|shard| shard.shard);
-    report.shard = shards.iter().map(report_of).collect();
-
-    let mut ends: Vec<Index> =
-        shards.iter().map(|it| if options.committed_only { it.committed } else { it.last }).collect();
-    let streams = &shards[..if config.engine.streams { config.first_reserved_shard().0 as usize } else { 0 }];
-    cut_epochs(&mut logs, streams, &mut ends)?;
-    let checkpoint = if config.engine.streams && config.log.reclaim == Reclaim::Saved {
-        let store = data_dir.as_ref().map(StoppedDirectory::checkpoints);
-        choose_checkpoint(config, store.as_ref(), (streams, &ends), &mut report)?
-    } else {
-        None
+    let mut shards = plan_shards(config, options, &mut logs)?;
+    let stream_count = if config.engine.streams { config.first_reserved_shard().0 as usize } else { 0 };
+    let needs_checkpoint = config.engine.streams && config.log.reclaim == Reclaim::Saved;
+    let store = data_dir.as_ref().map(StoppedDirectory::checkpoints);
+    // A stream that ends earlier may need an older checkpoint, which covers fewer lost entries.
+    let checkpoint = loop {
+        let streams = &mut shards[..stream_count];
+        cut_epochs(&mut logs, streams)?;
+        let chosen = needs_checkpoint.then(|| choose_checkpoint(config, store.as_ref(), streams, &mut report));
+        let checkpoint = chosen.transpose()?.flatten();
+        let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
+        if streams.iter_mut().map(|it| it.end_stream_at_loss(covered(it.found.shard))).filter(|cut| *cut).count() == 0 {
+            break checkpoint;
+        }
     };
-    for shard in &shards {
-        output.add_shard(shard.before, &shard.base)?;
-    }
-    for log in &mut logs {
-        log.each_entry(|header, bytes| {
-            let (shard, index) = (header.shard as usize, Index(header.index));
-            if index == shards[shard].last {
-                report.shard[shard].held_term = header.term;
-            }
-            if index <= ends[shard] { output.append(ShardId(header.shard), bytes, index) } else { Ok(()) }
-        })?;
-    }
+    let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
+    report_losses(&logs, &shards, covered, &mut report);
+    report.shard = shards.iter().map(report_of).collect();
+    copy_entries(&mut logs, &shards, &mut output)?;
     let backup = Backup::without_shards(config.cluster_id(), config.engine.streams, checkpoint.is_some());
     Ok((output.finish(backup, checkpoint.as_ref(), Some(&report))?, report))
 }
 
-/// Returns the report of a shard, with the term of its base. The shard's last entry replaces that term.
-fn report_of(shard: &SalvagedShard) -> StoppedShard {
-    let held_term = record::decode(&shard.base).map_or(0, |(base, _)| base.header.as_base().term.0);
-    StoppedShard { committed: shard.committed.0, held: shard.last.0, held_term }
+/// Reads all entries once, to find the lost ones. Returns the plan of each shard, from shard 0 on.
+fn plan_shards(
+    config: &Config,
+    options: &SurvivorOptions,
+    logs: &mut [SalvagedLog<ReadOnlyDisk>],
+) -> Result<Vec<ShardPlan>, String> {
+    let found = logs.iter().flat_map(SalvagedLog::shards);
+    let mut shards: Vec<ShardPlan> = found.map(|it| ShardPlan::new(it, config, options.committed_only)).collect();
+    shards.sort_unstable_by_key(|shard| shard.found.shard);
+    for log in logs {
+        log.each_entry(|shard, entry| {
+            if let SalvagedEntry::Lost(term, indexes) = entry {
+                shards[shard.0 as usize].add_loss(term, indexes);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(shards)
+}
+
+fn copy_entries(
+    logs: &mut [SalvagedLog<ReadOnlyDisk>],
+    shards: &[ShardPlan],
+    output: &mut BackupOutput,
+) -> Result<(), String> {
+    for shard in shards {
+        output.add_shard(shard.before.index, &shard.base())?;
+    }
+    for log in logs {
+        log.each_entry(|shard, entry| {
+            let plan = &shards[shard.0 as usize];
+            match entry {
+                SalvagedEntry::Whole(header, bytes) if plan.has(header.index) => {
+                    output.append(shard, bytes, Index(header.index))
+                }
+                SalvagedEntry::Whole(..) => Ok(()),
+                SalvagedEntry::Lost(term, indexes) => plan.write_stand_ins(term, indexes, output),
+            }
+        })?;
+    }
+    shards.iter().try_for_each(|shard| shard.write_lost_end(output))
+}
+
+/// Names the damage and every range of needed entries that it has taken. Damage that has taken none is no news.
+fn report_losses(
+    logs: &[SalvagedLog<ReadOnlyDisk>],
+    shards: &[ShardPlan],
+    covered: impl Fn(ShardId) -> Index,
+    report: &mut StoppedNode,
+) {
+    let mut losses: Vec<String> = shards.iter().flat_map(|it| it.describe_losses(covered(it.found.shard))).collect();
+    for (lane, log) in logs.iter().enumerate().filter(|_| !losses.is_empty()) {
+        report.damage.extend(log.damage.iter().map(|what| format!("lane {lane}, {what}")));
+    }
+    report.damage.append(&mut losses);
+}
+
+fn report_of(shard: &ShardPlan) -> StoppedShard {
+    let last = shard.found.last;
+    StoppedShard { committed: shard.found.committed.0, held: last.index.0, held_term: last.term.0 }
 }
 
 /// Opens the data directory, if one is given, and the log of every lane.
@@ -125,58 +175,47 @@ fn read_logs(
     for log in logs {
         let lane = log.lane;
         let options = LogOptions { shards: config.shards_of(lane).collect(), ..log.options() };
-        let log = SalvagedLog::read(log.disk, pool.clone(), &options).map_err(|what| format!("lane {lane}: {what}"))?;
-        match &log.end {
-            SalvagedEnd::Clean => {}
-            SalvagedEnd::Torn(what) => report.torn.push(format!("lane {lane}, {what}")),
-            SalvagedEnd::Damaged(what) => {
-                report.damage.push(format!(
-                    "lane {lane}, {what}. The backup lacks this lane's entries from there on, and any old entries that \
-                     the log had rewritten there; prefer the backup of another node"
-                ));
-            }
-        }
+        let log = SalvagedLog::read(log.disk, &pool, &options).map_err(|what| format!("lane {lane}: {what}"))?;
+        report.torn.extend(log.torn.iter().map(|what| format!("lane {lane}, {what}")));
         salvaged.push(log);
     }
     Ok(salvaged)
 }
 
 /// Lowers the ends of the streams to one consistent moment.
-fn cut_epochs(
-    logs: &mut [SalvagedLog<ReadOnlyDisk>],
-    streams: &[SalvagedShard],
-    ends: &mut [Index],
-) -> Result<(), String> {
+fn cut_epochs(logs: &mut [SalvagedLog<ReadOnlyDisk>], streams: &mut [ShardPlan]) -> Result<(), String> {
     if streams.len() < 2 {
         return Ok(());
     }
     let mut cut = EpochCut::default();
-    for stream in streams {
-        cut.add_stream(&stream.base)?;
+    for stream in &*streams {
+        cut.add_stream(&stream.base())?;
     }
     for log in logs {
-        log.each_entry(|header, _| {
-            if Index(header.index) <= ends[header.shard as usize] {
+        log.each_entry(|shard, entry| {
+            if let SalvagedEntry::Whole(header, _) = entry
+                && streams.get(shard.0 as usize).is_some_and(|stream| stream.has(header.index))
+            {
                 cut.apply(header);
             }
             Ok(())
         })?;
     }
-    for (end, limit) in ends.iter_mut().zip(cut.ends()) {
-        *end = limit.unwrap_or(*end);
+    for (stream, limit) in streams.iter_mut().zip(cut.ends()) {
+        stream.end = limit.unwrap_or(stream.end);
     }
     Ok(())
 }
 
-/// Returns the newest sound checkpoint that covers all dropped entries, and none after `ends`. A checkpoint that was
+/// Returns the newest sound checkpoint that covers all dropped entries, and none after the ends. A checkpoint that was
 /// fetched from a peer may be ahead of the log.
 fn choose_checkpoint(
     config: &Config,
     store: Option<&CheckpointStore>,
-    (streams, ends): (&[SalvagedShard], &[Index]),
+    streams: &[ShardPlan],
     report: &mut StoppedNode,
 ) -> Result<Option<Checkpoint>, String> {
-    let dropped = streams.iter().map(|stream| backup::last_dropped(&stream.base, stream.shard));
+    let dropped = streams.iter().map(|stream| backup::last_dropped(&stream.base(), stream.found.shard));
     let dropped = dropped.collect::<Result<Vec<Index>, String>>()?;
     let paths = store.map_or(Ok(Vec::new()), CheckpointStore::finished).map_err(|error| error.to_string())?;
     let mut problems = Vec::new();
@@ -185,13 +224,16 @@ fn choose_checkpoint(
             Ok(checkpoint) => checkpoint,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 problems.push(error.to_string());
-                report.damage.push(format!("{error}. The backup does not use this checkpoint"));
+                let what = format!("{error}. The backup does not use this checkpoint");
+                if !report.damage.contains(&what) {
+                    report.damage.push(what);
+                }
                 continue;
             }
             Err(error) => return Err(error.to_string()),
         };
         let manifest = checkpoint.manifest();
-        let is_ahead = manifest.covered.iter().zip(ends).any(|(covered, end)| covered > end);
+        let is_ahead = manifest.covered.iter().zip(streams).any(|(covered, stream)| *covered > stream.end);
         if manifest.cluster == config.cluster_id() && !is_ahead && manifest.first_uncovered(&dropped).is_none() {
             return Ok(Some(checkpoint));
         }

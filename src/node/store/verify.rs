@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,8 +12,9 @@ use super::identity::lost_log;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::{cluster_id, lane_directory, parse};
 use crate::disk::device::{ClaimedDevice, DeviceContents, LaneRegion};
-use crate::disk::{parse_segment_name, segment_path};
+use crate::disk::{parse_segment_name, read_what_is_left, segment_path};
 use crate::io::pool::BufferPool;
+use crate::io::unreadable::SECTOR_BYTES;
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::verify::verify;
@@ -238,6 +238,6 @@ impl SegmentSource for ReadOnlyDisk {
             let what = format!("the file has {found_bytes} bytes, a segment of this log has {segment_bytes}");
             return Err(failed(io::Error::other(what)));
         }
-        file.read_exact_at(into, offset).map_err(failed)
+        read_what_is_left(&file, into, offset, SECTOR_BYTES).map_err(failed)
     }
 }

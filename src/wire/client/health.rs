@@ -48,6 +48,8 @@ pub(crate) enum Symptom {
     AcceptsShrinks = 19,
     /// The shard is reserved for the node's Kafka gateway.
     ServesKafka = 21,
+    /// The node drops the oldest entries of the shard without a release.
+    DropsOldest = 22,
 }
 
 /// Observations of one node about a shard. They contain no judgement.

@@ -1,34 +1,25 @@
 //! Flips bits in the logs of running nodes, and watches the files until the nodes have restored them.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use plimsoll::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
+use plimsoll::limits::{BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
 use plimsoll::local::Cluster;
 use plimsoll::local::program::{CommandError, Interrupt};
-use plimsoll::log::record;
-use plimsoll::node::Config;
 use plimsoll::types::NodeId;
 use plimsoll::types::random::Random;
 
 use super::progress::ProgressPrinter;
+use super::windows::{LaneLogs, MISSES_MAX, read_byte};
 
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// Maximum time of the last repairs before the demo fails.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Draws without a result after which the logs count as too short for more flips.
-const MISSES_MAX: u32 = 100;
-
-/// Length of the part of a segment in which a bit is drawn. It holds a batch and the headers that prove it.
-const WINDOW_BYTES: usize = 2 * BATCH_BYTES_MAX;
 
 /// The result of the flips.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,8 +37,7 @@ pub(super) struct BitFlips {
 }
 
 struct Flipper {
-    /// The directory of each lane of each node.
-    logs: Vec<(NodeId, PathBuf)>,
+    logs: LaneLogs,
     random: Random,
     /// Flips that are not restored yet.
     open: Vec<FlippedByte>,
@@ -67,23 +57,13 @@ struct FlippedByte {
     at: Instant,
 }
 
-/// Lets a node look for damage all the time.
-pub(super) fn scrub_continuously(config: &mut Config) {
-    config.log.scrub_interval_s = Some(1);
-    config.log.scrub_mib_per_s = Some(256);
-}
-
 impl BitFlips {
     /// Starts to flip `count` bits at equal intervals of `duration`.
     pub(super) fn start(cluster: &Cluster, count: u32, duration: Duration, seed: u64) -> BitFlips {
-        let mut logs = Vec::new();
-        for node in cluster.ids() {
-            logs.extend(cluster.lane_directories(node).into_iter().map(|directory| (node, directory)));
-        }
         let (load, load_ended) = channel();
         let (sender, lines) = channel();
         let flipper = Flipper {
-            logs,
+            logs: LaneLogs::of(cluster),
             random: Random::new(seed),
             open: Vec::new(),
             blocks: BTreeSet::new(),
@@ -149,18 +129,10 @@ impl Flipper {
 
     /// Flips a bit of an entry in a random part of a log. Returns false if that part has no suitable entry.
     fn flip(&mut self) -> io::Result<bool> {
-        let (node, directory) = self.random.pick(&self.logs).clone();
-        let files = std::fs::read_dir(directory)?.filter_map(|file| Some(file.ok()?.path()));
-        let segments: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
-        if segments.is_empty() {
-            return Ok(false);
-        }
-        let path = self.random.pick(&segments).clone();
-        let file = open_direct(&path)?;
-        let begin = self.random.below(file.metadata()?.len() / WINDOW_BYTES as u64) * WINDOW_BYTES as u64;
         let mut memory = Vec::new();
-        let window = read_aligned(&file, begin, WINDOW_BYTES, &mut memory)?;
-        let entries = proven_entries(window);
+        let Some(window) = self.logs.draw(&mut self.random, &mut memory)? else { return Ok(false) };
+        let (node, path, begin) = (window.node, window.path.clone(), window.begin);
+        let entries: Vec<_> = window.proven_batches().into_iter().flat_map(|batch| batch.entries).collect();
         if entries.is_empty() {
             return Ok(false);
         }
@@ -171,9 +143,9 @@ impl Flipper {
         if !self.entries.insert((header.shard, header.index)) || !self.blocks.insert((path.clone(), block_offset)) {
             return Ok(false);
         }
-        let original = window[at];
-        window[at] ^= 1 << self.random.below(8);
-        file.write_all_at(&window[block_at..block_at + BLOCK_BYTES_MAX], block_offset)?;
+        let original = window.bytes[at];
+        window.bytes[at] ^= 1 << self.random.below(8);
+        window.write_block(block_at)?;
         let what = format!("entry {} of shard {}", header.index, header.shard);
         let _ = self.lines.send(format!("flipped a bit of {what} in the log of node {node}"));
         self.open.push(FlippedByte { node, path, offset: begin + at as u64, original, what, at: Instant::now() });
@@ -184,11 +156,8 @@ impl Flipper {
     /// Reports the flips that were restored. Returns whether there were any.
     fn watch(&mut self) -> io::Result<bool> {
         let before = self.counts.repaired;
-        let mut memory = Vec::new();
         for flip in std::mem::take(&mut self.open) {
-            let within = flip.offset % BLOCK_BYTES_MAX as u64;
-            let block = read_aligned(&open_direct(&flip.path)?, flip.offset - within, BLOCK_BYTES_MAX, &mut memory)?;
-            if block[within as usize] == flip.original {
+            if read_byte(&flip.path, flip.offset)? == flip.original {
                 let seconds = flip.at.elapsed().as_secs_f64();
                 let _ = self.lines.send(format!("node {} repaired {} after {seconds:.3} s", flip.node, flip.what));
                 self.counts.repaired += 1;
@@ -198,40 +167,4 @@ impl Flipper {
         }
         Ok(self.counts.repaired > before)
     }
-}
-
-/// Returns position and header of each entry whose blocks a later batch proves to be durable: see `docs/log-format.md`.
-fn proven_entries(window: &[u8]) -> Vec<(usize, record::RecordHeader)> {
-    let field = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| window[at + byte]));
-    let batches: Vec<usize> = (0..window.len()).step_by(512).filter(|at| window[at + 4..at + 8] == *b"PLMB").collect();
-    let durable = batches.iter().map(|at| field(at + 32)).max().unwrap_or(0);
-    let proven: Vec<usize> = batches.into_iter().take_while(|at| field(at + 24) <= durable).collect();
-    let end = proven.last().map_or(0, |last| last / BLOCK_BYTES_MAX * BLOCK_BYTES_MAX);
-    let mut entries = Vec::new();
-    for batch_at in proven {
-        let mut at = batch_at + RECORD_HEADER_BYTES;
-        while let Some(Ok((found, span_bytes))) = window.get(at..end).map(record::decode) {
-            if found.header.is_entry() {
-                entries.push((at, found.header));
-            }
-            at += span_bytes;
-        }
-    }
-    entries
-}
-
-/// Opens a segment past the page cache, as its node does. Writing a cached page could undo a write of the node.
-fn open_direct(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true);
-    let direct = options.clone().custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed()).open(path);
-    direct.or_else(|_| options.open(path))
-}
-
-fn read_aligned<'a>(file: &File, offset: u64, len_bytes: usize, memory: &'a mut Vec<u8>) -> io::Result<&'a mut [u8]> {
-    memory.resize(len_bytes + BLOCK_BYTES_MAX, 0);
-    let skipped = memory.as_ptr().align_offset(BLOCK_BYTES_MAX);
-    let bytes = &mut memory[skipped..skipped + len_bytes];
-    file.read_exact_at(bytes, offset)?;
-    Ok(bytes)
 }

@@ -6,6 +6,8 @@ mod kills;
 mod laps;
 mod load;
 mod progress;
+mod sectors;
+mod windows;
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,8 +22,9 @@ use self::check::Findings;
 use self::flips::{BitFlips, FlipCounts};
 use self::kills::LeaderKills;
 use self::laps::LapCounts;
-use self::load::{Load, Totals};
+use self::load::Load;
 use self::progress::ProgressPrinter;
+use self::sectors::{LostSectors, SectorCounts};
 use crate::source::{NUMBER_BYTES, RecordSource};
 use plimsoll::local::program::{
     CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line, quantiles_header, quantiles_json,
@@ -47,6 +50,9 @@ pub(crate) struct Arguments {
     /// Bits to flip in the logs of the running nodes, up to 1000. The nodes repair them from each other
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "laps", value_parser = clap::value_parser!(u32).range(0..=1000))]
     flips: u32,
+    /// Sectors of 4 KiB to destroy in the logs of the running nodes, up to 1000. The nodes repair them from each other
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["laps", "flips"], value_parser = clap::value_parser!(u32).range(0..=1000))]
+    sectors: u32,
     /// Run an engine that fills the logs this many times, from 3 to 1000. It saves checkpoints, so that old records can
     /// be overwritten. A node is away for two laps and begins again with a checkpoint
     #[arg(long, value_name = "N", conflicts_with_all = ["input", "seconds", "outstanding"], value_parser = clap::value_parser!(u32).range(3..=1000))]
@@ -73,30 +79,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     };
     let printer = ProgressPrinter::new(arguments.json, source.count());
     let mut options = ClusterOptions { segment_mib: 16, capacity_mib: 1 << 18, ..ClusterOptions::default() };
-    if arguments.flips > 0 {
+    if arguments.flips + arguments.sectors > 0 {
         if arguments.cluster.nodes < 2 {
-            return Err(CommandError::new("--flips needs a second copy to repair from; raise --nodes"));
+            let flag = if arguments.flips > 0 { "--flips" } else { "--sectors" };
+            return Err(CommandError::new(format!("{flag} needs a second copy to repair from; raise --nodes")));
         }
-        options.tune = flips::scrub_continuously;
+        options.tune = windows::scrub_continuously;
     }
     let mut cluster = arguments.cluster.start("demo", options)?;
     printer.print(&format!("started {} nodes in {}", arguments.cluster.nodes, cluster.directory().display()));
     let outcome = run_load(arguments, &source, &printer, &mut cluster, &interrupt);
-    let (totals, kills, flips, findings) = outcome.map_err(|CommandError(what)| {
+    let report = outcome.map_err(|CommandError(what)| {
         if interrupt.is_set() { CommandError(what) } else { CommandError(format!("{what}{}", cluster.all_log_tails())) }
     })?;
     printer.finish();
-    let report = Report {
-        submitted: totals.submitted,
-        acknowledged: totals.acknowledged,
-        unknown: totals.unknown,
-        resubmitted: totals.resubmitted,
-        latencies: totals.latencies,
-        failovers_ms: kills.failovers_ms(),
-        findings,
-        laps: None,
-        flips,
-    };
     report.print(arguments.json);
     Ok(report.result())
 }
@@ -115,22 +111,27 @@ struct Report {
     findings: Findings,
     laps: Option<LapCounts>,
     flips: Option<FlipCounts>,
+    sectors: Option<SectorCounts>,
 }
 
-fn run_load<'a>(
+fn run_load(
     arguments: &Arguments,
     source: &RecordSource,
-    printer: &'a ProgressPrinter,
+    printer: &ProgressPrinter,
     cluster: &mut Cluster,
     interrupt: &Interrupt,
-) -> Result<(Totals, LeaderKills<'a>, Option<FlipCounts>, Findings), CommandError> {
+) -> Result<Report, CommandError> {
     let mut load = Load::open(cluster.client_options(), source, arguments.outstanding, printer)?;
     let mut kills = LeaderKills::plan(arguments.kills, cluster, printer)?;
     load.await_leaders(interrupt, cluster)?;
     printer.print("every shard has a leader");
     let duration = Duration::from_secs(arguments.seconds);
     let flips = (arguments.flips > 0).then(|| BitFlips::start(cluster, arguments.flips, duration, seed()));
+    let mut sectors = (arguments.sectors > 0).then(|| LostSectors::start(cluster, arguments.sectors, duration, seed()));
     while !load.is_done() {
+        if let Some(sectors) = &mut sectors {
+            sectors.print(cluster, printer);
+        }
         if let Some(flips) = &flips {
             flips.print(printer);
         }
@@ -143,50 +144,93 @@ fn run_load<'a>(
     }
     kills.finish(&mut load, cluster, interrupt)?;
     let flips = flips.map(|flips| flips.finish(cluster, printer, interrupt)).transpose()?;
+    sectors.as_mut().map(|sectors| sectors.end(cluster, printer)).transpose()?;
     let totals = load.totals();
     printer
         .print(&format!("submitted {}, acknowledged {}; reading all replicas", totals.submitted, totals.acknowledged));
     let findings = check::check_replicas(&load, source, cluster, interrupt, printer)?;
-    Ok((totals, kills, flips, findings))
+    Ok(Report {
+        submitted: totals.submitted,
+        acknowledged: totals.acknowledged,
+        unknown: totals.unknown,
+        resubmitted: totals.resubmitted,
+        latencies: totals.latencies,
+        failovers_ms: kills.failovers_ms(),
+        findings,
+        laps: None,
+        flips,
+        sectors: sectors.map(|sectors| sectors.verify(cluster, printer, interrupt)).transpose()?,
+    })
 }
 
 impl Report {
     /// Judges the run. An unknown outcome fails it, because that record may be missing.
     fn result(&self) -> CommandResult {
-        let is_repaired = self.flips.is_none_or(|counts| counts.repaired == counts.flipped);
+        let is_repaired = self.flips.is_none_or(|counts| counts.repaired == counts.flipped)
+            && self.sectors.is_none_or(|counts| counts.repaired == counts.destroyed);
         let is_whole = self.findings.is_clean() && self.unknown == 0;
         if is_whole && is_repaired { CommandResult::Passed } else { CommandResult::Failed }
     }
 
-    fn print(&self, as_json: bool) {
-        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, laps, flips } =
-            self;
-        if as_json {
-            let mut result = json!({
-                "submitted": submitted,
-                "acknowledged": acknowledged,
-                "unknown": unknown,
-                "resubmitted": resubmitted,
-                "lost": findings.lost,
-                "duplicated": findings.duplicated,
-                "reordered": findings.reordered,
-                "replicas_identical": findings.replicas_identical,
-                "kills": failovers_ms.len(),
-                "failover_ms": failovers_ms,
-                "commit_us": quantiles_json(latencies),
-            });
-            if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = laps {
-                result["laps"] = json!((laps * 10.0).round() / 10.0);
-                result["log_mib"] = json!(log_mib);
-                result["checkpoints"] = json!(checkpoints);
-                result["installs"] = json!(installs);
-            }
-            if let Some(FlipCounts { flipped, repaired }) = flips {
-                result["flips"] = json!(flipped);
-                result["repairs"] = json!(repaired);
-            }
-            return print_line(&result.to_string());
+    fn to_json(&self) -> serde_json::Value {
+        let Report {
+            submitted,
+            acknowledged,
+            unknown,
+            resubmitted,
+            latencies,
+            failovers_ms,
+            findings,
+            laps,
+            flips,
+            ..
+        } = self;
+        let mut result = json!({
+            "submitted": submitted,
+            "acknowledged": acknowledged,
+            "unknown": unknown,
+            "resubmitted": resubmitted,
+            "lost": findings.lost,
+            "duplicated": findings.duplicated,
+            "reordered": findings.reordered,
+            "replicas_identical": findings.replicas_identical,
+            "kills": failovers_ms.len(),
+            "failover_ms": failovers_ms,
+            "commit_us": quantiles_json(latencies),
+        });
+        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = laps {
+            result["laps"] = json!((laps * 10.0).round() / 10.0);
+            result["log_mib"] = json!(log_mib);
+            result["checkpoints"] = json!(checkpoints);
+            result["installs"] = json!(installs);
         }
+        if let Some(FlipCounts { flipped, repaired }) = flips {
+            result["flips"] = json!(flipped);
+            result["repairs"] = json!(repaired);
+        }
+        if let Some(SectorCounts { destroyed, repaired }) = self.sectors {
+            result["sectors"] = json!(destroyed);
+            result["repairs"] = json!(repaired);
+        }
+        result
+    }
+
+    fn print(&self, as_json: bool) {
+        if as_json {
+            return print_line(&self.to_json().to_string());
+        }
+        let Report {
+            submitted,
+            acknowledged,
+            unknown,
+            resubmitted,
+            latencies,
+            failovers_ms,
+            findings,
+            laps,
+            flips,
+            ..
+        } = self;
         print_line("");
         print_line(&quantiles_header("microseconds"));
         print_line(&quantiles_row("commit", latencies));
@@ -204,6 +248,9 @@ impl Report {
         }
         if let Some(FlipCounts { flipped, repaired }) = flips {
             print_line(&format!("flipped {flipped} bits in the logs, {repaired} repaired"));
+        }
+        if let Some(SectorCounts { destroyed, repaired }) = self.sectors {
+            print_line(&format!("destroyed {destroyed} sectors in the logs, {repaired} repaired"));
         }
         print_line(&format!(
             "lost {}, duplicated {}, reordered {}, replicas {}",
@@ -236,6 +283,7 @@ mod tests {
             findings: Findings { replicas_identical: true, ..Findings::default() },
             laps: None,
             flips: None,
+            sectors: None,
         };
         assert!(matches!(report.result(), CommandResult::Passed));
         report.acknowledged = 1;

@@ -6,12 +6,14 @@ mod sweep;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use self::crowd::{Crowd, ReadGrant};
 use self::sweep::Sweeps;
 use crate::io::pool::{BufferPool, Slice};
-use crate::io::{Disk, DiskError, DiskRead, Full, SegmentId};
+use crate::io::{Disk, DiskError, DiskRead, SegmentId};
 use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
+use crate::log::read::search::DamageCause;
 use crate::log::repair::unreadable::DamagedReads;
 use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
@@ -30,6 +32,8 @@ struct InFlightRead {
     len_bytes: usize,
     /// Disk extents in the region when the read began. Their entries are still there if they are superseded meanwhile.
     disk_extents: Vec<DiskExtent>,
+    /// The hole from which the read keeps the whole entries as [`ReadCache::left_over`].
+    hole: Option<Range<LogPosition>>,
 }
 
 /// Region in memory, and the entries that were found in it.
@@ -70,6 +74,8 @@ pub(in crate::log) struct ReadCache {
     /// Shard that was rejected first, and the turn of its last attempt. It goes before the others.
     waiting: Option<(usize, u64)>,
     pub(in crate::log) damaged: DamagedReads,
+    /// Whole entries that checks have found in holes, as records.
+    pub(in crate::log) left_over: Vec<u8>,
 }
 
 impl ReadCache {
@@ -86,6 +92,7 @@ impl ReadCache {
             has_rejected: false,
             waiting: None,
             damaged: DamagedReads::default(),
+            left_over: Vec::new(),
         }
     }
 
@@ -99,6 +106,11 @@ impl ReadCache {
     /// Returns the token of the oldest read in flight.
     pub(in crate::log) fn oldest(&self) -> Option<u64> {
         self.in_flight.iter().map(|fetching| fetching.token).min()
+    }
+
+    /// Returns the token of the last read that has started.
+    pub(in crate::log) fn last_token(&self) -> u64 {
+        self.next_token - 1
     }
 
     /// Returns whether a read of this segment is in flight.
@@ -145,26 +157,43 @@ impl ReadCache {
 
     /// Starts to read the disk extents from the one with `index` on, unless it is being read or there is no room.
     fn start(&mut self, disk: &mut impl Disk, pool: &BufferPool, shard: usize, log: &ShardLog, index: Index) {
-        let on_disk = log.on_disk_from(index);
         let id = EntryId { term: log.term_of(index), index };
+        let on_disk = log.patches.find(id).map_or(log.on_disk_from(index), core::slice::from_ref);
         let is_reading = |fetching: &InFlightRead| {
             fetching.shard == shard && fetching.disk_extents.iter().any(|extent| extent.contains(id))
         };
         if self.in_flight.iter().any(is_reading) {
             return;
         }
-        if !self.may_start(shard) {
+        if let Some(lost) = on_disk.first().filter(|extent| extent.is_lost()) {
+            self.damaged.add_lost(shard, log, lost);
+            self.has_rejected = true;
             return;
+        }
+        self.start_extents(disk, pool, (shard, index), on_disk);
+    }
+
+    /// Starts to read the first of these extents, and the next ones that lie close to it. Returns whether it did.
+    fn start_extents(
+        &mut self,
+        disk: &mut impl Disk,
+        pool: &BufferPool,
+        (shard, index): (usize, Index),
+        on_disk: &[DiskExtent],
+    ) -> bool {
+        if !self.may_start(shard) {
+            return false;
         }
         let Some(into) = pool.acquire() else {
             self.reject(shard);
-            return;
+            return false;
         };
         let block = disk.block_bytes() as u32;
         let place = on_disk.first().expect("entries in memory are not fetched").place;
         let begin = LogPosition { offset: place.offset - place.offset % block, ..place };
         let fits_read = |extent: &DiskExtent| {
-            extent.place.segment == begin.segment && extent.end_offset() <= begin.offset + FETCH_BYTES
+            let is_near = extent.place.segment == begin.segment && extent.end_offset() <= begin.offset + FETCH_BYTES;
+            is_near && !extent.is_lost()
         };
         // A rewritten extent can lie behind its successor.
         let more = on_disk.windows(2).take_while(|pair| pair[0].place < pair[1].place && fits_read(&pair[1])).count();
@@ -174,14 +203,14 @@ impl ReadCache {
         let token = self.next_token;
         let segment = SegmentId(u64::from(begin.segment));
         let read = DiskRead { token, segment, offset: u64::from(begin.offset), len_bytes, into };
-        match disk.read(read) {
-            Ok(()) => {
-                self.next_token += 1;
-                let disk_extents = disk_extents.to_vec();
-                self.in_flight.push(InFlightRead { token, shard, index, begin, len_bytes, disk_extents });
-            }
-            Err(Full(_)) => self.reject(shard),
+        if disk.read(read).is_err() {
+            self.reject(shard);
+            return false;
         }
+        self.next_token += 1;
+        let disk_extents = disk_extents.to_vec();
+        self.in_flight.push(InFlightRead { token, shard, index, begin, len_bytes, disk_extents, hole: None });
+        true
     }
 
     /// Returns whether a read for this shard may start now. It needs room, and no other shard may have waited longer.
@@ -231,35 +260,67 @@ impl ReadCache {
         self.cached.clear();
     }
 
-    /// Finds the entries of a finished read in `bytes`. Returns the position and a description of each damage.
+    /// Finds the entries of a finished read in `bytes`. Returns a description of each new damage, and its position if
+    /// that is known.
     pub(in crate::log) fn complete(
         &mut self,
         token: u64,
         bytes: Slice,
         identity: &LogIdentity,
-        shards: &Shards,
-    ) -> Vec<(LogPosition, DiskError)> {
+        shards: &mut Shards,
+    ) -> Vec<(Option<LogPosition>, DiskError)> {
         let position = self.in_flight.iter().position(|fetching| fetching.token == token);
-        let InFlightRead { shard, index, begin, disk_extents, .. } =
+        let InFlightRead { shard, index, begin, disk_extents, hole, .. } =
             self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
-        let of = shards.logs[shard].shard;
-        let (extents, damage) = ReadRegion { begin, bytes: &bytes }.find(identity, (of, index), &disk_extents);
+        let log = &mut shards.logs[shard];
+        let found = ReadRegion { begin, bytes: &bytes }.find(identity, log.shard, &disk_extents);
         let mut errors = Vec::new();
-        for decay in damage {
-            self.damaged.add(shard, &disk_extents, &decay);
+        for damage in &found.damage {
+            if !self.damaged.add(shard, log, &disk_extents, damage) {
+                continue;
+            }
             let error = DiskError {
                 operation: format!("read {} bytes of the log", bytes.len()),
-                location: format!("segment {} at byte {}", decay.place.segment, decay.place.offset),
-                cause: format!("shard {of} is damaged from entry {} on: {decay}", decay.entry.index),
+                location: format!("segment {} at byte {}", damage.place.segment, damage.place.offset),
+                cause: format!(
+                    "shard {} is damaged from entry {} on: {}",
+                    log.shard, damage.indexes.start, damage.cause
+                ),
                 no_space: false,
             };
-            errors.push((decay.place, error));
+            errors.push(((!matches!(damage.cause, DamageCause::Displaced)).then_some(damage.place), error));
         }
+        if !errors.is_empty() {
+            log.patches.loose.extend_from_slice(&found.loose);
+        }
+        let is_in_hole = |extent: &&MemoryExtent| hole.as_ref().is_some_and(|hole| hole.contains(&extent.place));
+        for extent in found.extents.iter().filter(is_in_hole) {
+            let at = (extent.place.offset - begin.offset) as usize;
+            self.left_over.extend_from_slice(&bytes[at..at + extent.len_bytes as usize]);
+        }
+        let extents = if found.damage.is_empty() { found.extents } else { found.run_around(index.0).to_vec() };
         if !extents.is_empty() {
             let extents = BTreeMap::from([(shard, extents)]);
             self.cached.push_back(CachedRead { begin, bytes, extents, turn: self.turn });
         }
         errors
+    }
+
+    /// Starts to read one disk extent of a shard only to find its damage, although its entries may be cached. Returns
+    /// whether the read has started.
+    pub(in crate::log) fn check(
+        &mut self,
+        disk: &mut impl Disk,
+        pool: &BufferPool,
+        shard: usize,
+        extent: &DiskExtent,
+        hole: Option<Range<LogPosition>>,
+    ) -> bool {
+        let has_started = self.start_extents(disk, pool, (shard, Index(extent.first)), core::slice::from_ref(extent));
+        if let Some(read) = self.in_flight.last_mut().filter(|_| has_started) {
+            read.hole = hole;
+        }
+        has_started
     }
 
     pub(in crate::log) fn len_bytes(&self, token: u64) -> usize {

@@ -138,7 +138,8 @@ impl<D: Disk> Log<D> {
         let id = EntryId { term: Term(extent.term), index };
         let cache = &mut self.read_cache;
         let token = cache.next_token;
-        if extent.is_rewritten || cache.sweeps.missed.contains(&(position, id)) {
+        let is_elsewhere = extent.is_rewritten || extent.is_lost() || log.patches.find(id).is_some();
+        if is_elsewhere || cache.sweeps.missed.contains(&(position, id)) {
             cache.start(&mut self.disk, &self.pool, position, log, index);
         } else if cache.sweeps.in_flight.is_none() && cache.may_start(position) {
             self.start_sweep(position, id, &extent, wanted_bytes);
@@ -174,6 +175,7 @@ impl<D: Disk> Log<D> {
         }
         cache.next_token += 1;
         cache.in_flight.push(InFlightRead {
+            hole: None,
             token,
             shard,
             index: id.index,

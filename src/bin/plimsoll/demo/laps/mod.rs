@@ -225,6 +225,7 @@ impl Demo<'_> {
             failovers_ms: self.failovers.iter().map(|time| (time.as_secs_f64() * 1e4).round() / 10.0).collect(),
             laps: Some(counts),
             flips: None,
+            sectors: None,
         }
     }
 }

@@ -1,0 +1,78 @@
+//! Finds where a log goes on after a hole, and the entries that are left in the hole. Batches name their own place, so
+//! that needs nothing of the lost batches.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use crate::io::{DiskError, SegmentSource};
+use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
+use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
+use crate::log::open::scan::{ScanPosition, Scanner};
+use crate::log::record::RecordRef;
+use crate::log::shards::disk_extent::{BatchRange, ReadRegion};
+use crate::log::shards::memory_extent::LogPosition;
+
+impl<D: SegmentSource> Scanner<'_, D> {
+    /// Continues with the first whole batch of the log after the next batch, which is lost. Returns its position, or
+    /// `None` if there is no such batch.
+    pub(in crate::log) fn bridge_hole(&mut self) -> Result<Option<LogPosition>, DiskError> {
+        let previous = self.previous.unwrap_or_default();
+        let mut from = self.next;
+        while let Some(header) = self.next_whole_batch(from)? {
+            from = ScanPosition::after(&header);
+            let is_later = header.sequence > previous.sequence + 1 && header.incarnation >= previous.incarnation;
+            if is_later && !self.is_orphan(&header)? {
+                // The scan needs only these fields of the last lost batch.
+                let (sequence, header_crc) = (header.sequence - 1, header.previous_crc);
+                self.previous = Some(BatchHeader { sequence, header_crc, ..header });
+                self.next = ScanPosition { segment: header.segment.into(), offset: header.offset.into() };
+                return Ok(Some(BatchRange::new(&header).begin));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether a start has cut this batch off, so that a later process has used its sequence again.
+    fn is_orphan(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
+        let mut from = ScanPosition::after(header);
+        while let Some(later) = self.next_whole_batch(from)? {
+            if later.incarnation > header.incarnation {
+                return Ok(later.sequence <= header.sequence);
+            }
+            if later.incarnation == header.incarnation && later.durable >= header.sequence {
+                break;
+            }
+            from = ScanPosition::after(&later);
+        }
+        Ok(false)
+    }
+
+    /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`.
+    pub(in crate::log) fn each_loose_entry(
+        &mut self,
+        places: &Range<LogPosition>,
+        mut visit: impl FnMut(LogPosition, RecordRef<'_>),
+    ) -> Result<(), DiskError> {
+        let (identity, segment_bytes) = (self.identity, self.disk.segment_bytes() as usize);
+        if !self.segments.contains(&places.start.segment.into()) {
+            return Ok(());
+        }
+        for offset in (places.start.offset..places.end.offset).step_by(BATCH_BYTES_MAX) {
+            let begin = LogPosition { offset, ..places.start };
+            let end = begin.plus(BATCH_BYTES_MAX).min(places.end);
+            let reach = (end.offset as usize + ENTRY_BYTES_MAX + BLOCK_BYTES_MIN).min(segment_bytes);
+            let bytes = self.bytes(begin.segment.into(), offset.into(), reach - offset as usize)?;
+            ReadRegion { begin, bytes }.each_loose_entry(&identity, begin..end, &mut visit);
+        }
+        Ok(())
+    }
+}
+
+/// Splits positions at the ends of segments.
+pub(in crate::log) fn split_by_segment(places: Range<LogPosition>, segment_bytes: u64) -> Vec<Range<LogPosition>> {
+    let parts = (places.start.segment..=places.end.segment).map(|segment| {
+        let (begin, end) = (LogPosition { segment, offset: 0 }, LogPosition { segment, offset: segment_bytes as u32 });
+        places.start.max(begin)..places.end.min(end)
+    });
+    parts.filter(|part| !part.is_empty()).collect()
+}

@@ -1,0 +1,129 @@
+//! The shards that a start has left unlinked or in doubt ([`crate::log::shards::fragments`]). The lane asks its peers
+//! about them.
+//!
+//! While a shard is unlinked, the log overwrites no segment. While a shard is in doubt, its votes say so and the log
+//! writes no index, so the doubt outlasts a restart.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::io::Disk;
+use crate::log::open::recovery::recovered_shard;
+use crate::log::shards::Shards;
+use crate::log::shards::chain::{ChainMeans, TermChain};
+use crate::log::shards::sketch::LogSketch;
+use crate::log::write::head::Priority;
+use crate::log::{Log, RecoveredShard};
+use crate::types::{ClusterId, EntryId, FlushProof, Index, ShardId};
+
+/// The number of such shards.
+#[derive(Debug)]
+pub(in crate::log) struct OpenDoubts {
+    unlinked: usize,
+    in_doubt: usize,
+    /// The proof that everything was durable that the start has read.
+    proof: FlushProof,
+}
+
+impl OpenDoubts {
+    pub(in crate::log) fn new(shards: &Shards, proof: FlushProof) -> OpenDoubts {
+        let unlinked = shards.logs.iter().filter(|log| log.is_unlinked()).count();
+        OpenDoubts { unlinked, in_doubt: shards.logs.iter().filter(|log| log.is_in_doubt).count(), proof }
+    }
+
+    pub(in crate::log) fn has_unlinked(&self) -> bool {
+        self.unlinked > 0
+    }
+
+    pub(in crate::log) fn has_any(&self) -> bool {
+        self.unlinked + self.in_doubt > 0
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Returns whether a start has not found the terms of all entries of the shard. Its log is empty meanwhile.
+    pub(crate) fn is_unlinked(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].is_unlinked()
+    }
+
+    /// Returns whether the shard may have lost its last entries or its last vote.
+    pub(crate) fn is_in_doubt(&self, shard: ShardId) -> bool {
+        self.shards.logs[self.shards.position_of(shard)].is_in_doubt
+    }
+
+    /// Describes the first hole that the start has met, if the log has not made it good.
+    pub(crate) fn describe_hole(&self) -> Option<String> {
+        let hole =
+            self.shards.holes.first().filter(|_| self.doubts.has_any() || !self.read_cache.damaged.is_empty())?;
+        Some(format!("{}: {} bytes are lost", self.describe_damage(hole.start), hole.end.offset - hole.start.offset))
+    }
+
+    /// Describes the shard. Its last entry is the entry before an uncommitted entry that no peer sends.
+    pub(crate) fn sketch(&self, shard: ShardId, overdue_ticks: u32) -> LogSketch {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let mut sketch = log.sketch();
+        let overdue = self.shard_damage().filter(|damage| damage.shard == shard && damage.ticks >= overdue_ticks);
+        if let Some(first) = overdue.map(|damage| damage.first).filter(|first| *first > log.committed).min() {
+            let index = first.previous();
+            sketch.last =
+                if index > log.before.index { EntryId { term: log.term_of(index), index } } else { log.before };
+        }
+        sketch
+    }
+
+    /// Returns the index from which on an unlinked shard needs the sketches of its peers.
+    pub(crate) fn unlinked_from(&self, shard: ShardId) -> Option<Index> {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        log.is_unlinked().then_some(log.newest_base.index)
+    }
+
+    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
+    pub(crate) fn find_chain(&self, shard: ShardId, peers: &[&LogSketch], means: ChainMeans) -> Option<TermChain> {
+        self.shards.find_chain(self.shards.position_of(shard), peers, means)
+    }
+
+    /// Builds the log of an unlinked shard, and returns its state. If the chain begins with a peer's base, the caller
+    /// must have checked that base and [`Log::room_for_base`].
+    pub(crate) fn link(&mut self, shard: ShardId, chain: &TermChain, peers: &[&LogSketch]) -> RecoveredShard {
+        let position = self.shards.position_of(shard);
+        let has_new_base = chain.before != self.shards.logs[position].newest_base;
+        self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
+        self.doubts.unlinked -= 1;
+        self.shards.is_restarted = false;
+        self.indexes.note_restarted(self.head.sequence);
+        let log = &self.shards.logs[position];
+        if has_new_base {
+            let state = log.base_state().to_vec();
+            self.append_base(position, &state, if log.last == log.before { Priority::High } else { Priority::Copy });
+        }
+        self.note_lost_entries(position);
+        self.update_state_room(position);
+        self.needed.count_soon();
+        recovered_shard(&self.shards.logs[position], &self.doubts.proof)
+    }
+
+    /// Starts the repair of the shard's lost extents.
+    pub(in crate::log) fn note_lost_entries(&mut self, position: usize) {
+        let log = &self.shards.logs[position];
+        let lost: Vec<_> = log.disk_extents.iter().filter(|extent| extent.is_lost()).collect();
+        for extent in lost {
+            self.read_cache.damaged.add_lost(position, log, extent);
+        }
+    }
+
+    /// Ends the doubt of a shard that has everything again which it may have lost. The caller must have checked
+    /// [`Log::room_for_vote`].
+    pub(crate) fn end_doubt(&mut self, shard: ShardId) {
+        let position = self.shards.position_of(shard);
+        self.doubts.in_doubt -= usize::from(core::mem::take(&mut self.shards.logs[position].is_in_doubt));
+        self.append_vote_again(position, Priority::High);
+    }
+
+    /// Writes the doubt of all shards down, because the next write destroys the reason for it.
+    pub(in crate::log) fn note_doubts(&mut self) {
+        for position in 0..self.shards.logs.len() {
+            self.append_vote_again(position, Priority::High);
+        }
+    }
+}

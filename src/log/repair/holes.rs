@@ -1,0 +1,237 @@
+//! Makes good what a *hole* has taken: a part of a segment whose batches cannot be restored from their own bytes.
+//!
+//! 1. Write the batches again that are still in memory.
+//! 2. Read every disk extent that reaches into the hole. [`super::patch`] repairs the entries that turn out lost, and
+//!    copies the others out of the hole, because a start may not find them there.
+//! 3. Append each shard's vote and base again, because the hole may have held them. The vote also says how the shard's
+//!    log ends, so the next start is in no doubt.
+//!
+//! The hole stays on the disk until its segment is overwritten.
+
+use alloc::format;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::decay::FoundDamage;
+use super::{REPAIR_WRITE, RepairIo, RepairNote, RepairWrites};
+use crate::io::{Disk, DiskWrite, SegmentId};
+use crate::log::open::bridge::split_by_segment;
+use crate::log::shards::ShardLog;
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::memory_extent::LogPosition;
+use crate::log::write::head::Priority;
+use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
+use crate::log::{Log, LogEvent};
+use crate::types::Index;
+
+/// Maximum number of holes at which the log works at a time. The scrubber's next pass finds the rest again.
+const OPEN_HOLES_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct LogHole {
+    /// Positions in one segment.
+    places: Range<LogPosition>,
+    stage: HoleStage,
+    /// Whether the log has made the hole good before. It then only reads the extents again.
+    is_known: bool,
+    /// Whether this is no hole, but a batch whose extents are read once.
+    is_check: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HoleStage {
+    /// Step 1. `is_reported`: the operator has learnt of the damage.
+    New {
+        is_reported: bool,
+    },
+    /// Step 2, from this shard on. The extents up to this position were read, the last with this token.
+    Checking {
+        shard: usize,
+        after: Option<(LogPosition, u64)>,
+        token: u64,
+    },
+    /// Step 3, from this shard on.
+    Restating(usize),
+    /// The votes and bases are in the batches up to this sequence.
+    Writing(u64),
+    Done,
+}
+
+const FIRST_CHECK: HoleStage = HoleStage::Checking { shard: 0, after: None, token: 0 };
+
+impl LogHole {
+    /// Creates a hole that a start has bridged.
+    pub(super) fn bridged(places: Range<LogPosition>) -> LogHole {
+        LogHole { places, stage: HoleStage::Done, is_known: true, is_check: false }
+    }
+
+    /// Creates the task of reading the extents in a batch.
+    pub(super) fn check_of(places: Range<LogPosition>) -> LogHole {
+        LogHole { places, stage: FIRST_CHECK, is_known: true, is_check: true }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.stage != HoleStage::Done
+    }
+
+    /// Returns whether the hole may have taken something that is not made good.
+    pub(super) fn is_damage(&self) -> bool {
+        self.is_open() && !self.is_known
+    }
+
+    pub(super) fn contains(&self, place: LogPosition) -> bool {
+        !self.is_check && self.places.contains(&place)
+    }
+
+    pub(super) fn segment(&self) -> u32 {
+        self.places.start.segment
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Repairs damage that the scrubber has found.
+    pub(crate) fn repair_found(&mut self, FoundDamage { places, is_batch }: FoundDamage) {
+        let is_in_memory = self.recent.overlapping(places.clone(), self.head.durable).next().is_some();
+        if is_batch && !is_in_memory && !self.repairs.holes.iter().any(|hole| hole.contains(places.start)) {
+            return self.repair(places.start.segment, places.start.offset..places.end.offset);
+        }
+        let first = LogPosition { segment: self.head.first as u32, offset: 0 };
+        for part in split_by_segment(places.start.max(first)..places.end.min(self.head.next), self.head.segment_bytes) {
+            self.add_hole(part, false);
+        }
+    }
+
+    /// Starts to make a hole good. `is_reported`: the operator has learnt of it.
+    pub(super) fn add_hole(&mut self, places: Range<LogPosition>, is_reported: bool) {
+        let holes = &mut self.repairs.holes;
+        if places.is_empty() || holes.iter().filter(|hole| hole.is_open()).count() >= OPEN_HOLES_MAX {
+            return;
+        }
+        match holes.iter_mut().find(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
+            Some(known) if known.is_open() => {}
+            Some(known) => (known.stage, known.is_known) = (FIRST_CHECK, true),
+            None => {
+                holes.push(LogHole { places, stage: HoleStage::New { is_reported }, is_known: false, is_check: false })
+            }
+        }
+    }
+
+    /// Takes the next step at the first open hole.
+    pub(super) fn continue_holes(&mut self, sink: &mut impl FnMut(LogEvent)) {
+        let Some(at) = self.repairs.holes.iter().position(LogHole::is_open) else { return };
+        let LogHole { places, stage, is_known, .. } = &self.repairs.holes[at];
+        let (places, is_known) = (places.clone(), *is_known);
+        if u64::from(places.start.segment) < self.head.first {
+            self.repairs.holes.remove(at);
+            return;
+        }
+        self.repairs.holes[at].stage = match *stage {
+            stage @ HoleStage::New { .. } if !matches!(self.repairs.io, RepairIo::Idle) => stage,
+            HoleStage::New { is_reported } => {
+                if !is_reported {
+                    let what = format!("{}: {} bytes are lost", self.describe_damage(places.start), len_of(&places));
+                    sink(LogEvent::Repair(RepairNote::Found(what)));
+                }
+                if self.write_from_memory(&places) {
+                    self.repairs.holes.remove(at);
+                    return;
+                }
+                FIRST_CHECK
+            }
+            stage @ HoleStage::Checking { token, .. } if self.read_cache.oldest().is_some_and(|it| it <= token) => {
+                stage
+            }
+            HoleStage::Checking { shard, after, token } => {
+                match self.check_next(&places, is_known, (shard, after), token) {
+                    HoleStage::Done if !is_known => HoleStage::Restating(0),
+                    stage => stage,
+                }
+            }
+            HoleStage::Restating(shard) => self.restate(places.start.segment, shard),
+            stage @ HoleStage::Writing(sequence) if self.head.durable < sequence => stage,
+            HoleStage::Writing(_) | HoleStage::Done => {
+                let location = self.disk.location_of(SegmentId(places.start.segment.into()));
+                let what = format!("{location} at byte {}: the votes and bases", places.start.offset);
+                self.repairs.written += 1;
+                sink(LogEvent::Repair(RepairNote::Repaired(what)));
+                HoleStage::Done
+            }
+        };
+        self.repairs.holes.retain(|hole| hole.is_open() || !hole.is_check);
+    }
+
+    /// Starts to write the batches in a hole again that are still in memory. Returns whether that closes the hole.
+    fn write_from_memory(&mut self, places: &Range<LogPosition>) -> bool {
+        let segment = SegmentId(places.start.segment.into());
+        let batches = self.recent.overlapping(places.clone(), self.head.durable);
+        let queued: Vec<DiskWrite> = batches
+            .map(|(at, bytes)| DiskWrite {
+                sequence: REPAIR_WRITE,
+                segment,
+                offset: at.offset.into(),
+                bytes: bytes.clone(),
+            })
+            .collect();
+        if !queued.is_empty() {
+            self.repairs.io = RepairIo::Writing(RepairWrites::from_memory(places.start, queued.into()));
+        }
+        self.recent.oldest_place().is_some_and(|oldest| oldest <= places.start)
+    }
+
+    /// Starts to read the next extent that reaches into the hole. Returns the next stage.
+    fn check_next(
+        &mut self,
+        places: &Range<LogPosition>,
+        is_known: bool,
+        (mut shard, mut after): (usize, Option<(LogPosition, u64)>),
+        token: u64,
+    ) -> HoleStage {
+        self.copy_left_over();
+        while let Some(log) = self.shards.logs.get(shard) {
+            let unread = extents_in(log, places).filter(|extent| Some((extent.place, extent.first)) > after);
+            let Some(extent) = unread.min_by_key(|extent| (extent.place, extent.first)) else {
+                (shard, after) = (shard + 1, None);
+                continue;
+            };
+            let hole = (!is_known).then(|| places.clone());
+            if self.spare_chunk.is_none() || !self.read_cache.check(&mut self.disk, &self.pool, shard, extent, hole) {
+                return HoleStage::Checking { shard, after, token };
+            }
+            let after = Some((extent.place, extent.first));
+            return HoleStage::Checking { shard, after, token: self.read_cache.last_token() };
+        }
+        HoleStage::Done
+    }
+
+    /// Appends the votes of some shards from `first` on, and their bases if the segment has them. Returns the next
+    /// stage.
+    fn restate(&mut self, segment: u32, first: usize) -> HoleStage {
+        let end = self.shards.logs.len().min(first + COPIES_PER_TURN);
+        for position in first..end {
+            let log = &self.shards.logs[position];
+            let state = log.base_state().to_vec();
+            if log.is_unlinked() || self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
+                return HoleStage::Restating(position);
+            }
+            if log.before.index > Index::ZERO && log.base_segment <= segment {
+                self.append_base(position, &state, Priority::Copy);
+            }
+            self.append_vote_again(position, Priority::Copy);
+        }
+        if end < self.shards.logs.len() {
+            HoleStage::Restating(end)
+        } else {
+            HoleStage::Writing(self.indexes.newest_state)
+        }
+    }
+}
+
+/// Returns the shard's disk extents and patches whose regions overlap these positions.
+fn extents_in<'a>(log: &'a ShardLog, places: &'a Range<LogPosition>) -> impl Iterator<Item = &'a DiskExtent> {
+    let all = log.extents_in(places.start.segment).chain(&log.patches.extents).filter(|extent| !extent.is_lost());
+    all.filter(|extent| extent.place < places.end && extent.place.plus(extent.len_bytes as usize) > places.start)
+}
+
+fn len_of(places: &Range<LogPosition>) -> u32 {
+    places.end.offset - places.start.offset
+}

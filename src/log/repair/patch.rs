@@ -1,0 +1,292 @@
+//! Repairs entries whose place on the disk is beyond repair. The log requests them from its peers by term and index,
+//! and appends the copies as [patches](crate::log::shards::patches).
+//!
+//! If no peer sends a copy in time, the log falls back on entries that are left in the damaged batches. It drops the
+//! entries that nobody needs, and keeps asking for the rest.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::unreadable::DamagedRead;
+use super::{OVERDUE_TICKS, RepairNote};
+use crate::io::Disk;
+use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::write::head::Priority;
+use crate::log::write::reclaim::COPY_BYTES;
+use crate::log::write::rewrite::StagedRun;
+use crate::log::{Log, LogEvent, NamedMembers, Reclaim};
+use crate::types::{EntryId, Index, NodeId, ShardId, Term};
+
+/// Maximum number of requests without an answer: for one range of entries, and for all.
+const RANGE_REQUESTS_MAX: usize = 8;
+const REQUESTS_MAX: usize = 32;
+
+/// Ticks without progress after which the operator learns that no peer sends a copy.
+const WARNING_TICKS: u32 = 10;
+
+/// The copies that a log has requested or is writing.
+#[derive(Debug, Default)]
+pub(super) struct PatchProgress {
+    /// Requests without an answer, each with the position of its shard.
+    requested: Vec<(usize, EntryId)>,
+    received: Vec<ReceivedCopy>,
+    /// Patches that are not durable yet, each with the position of its shard, and the batch that has them.
+    written: Vec<(usize, DiskExtent)>,
+    written_in: u64,
+    /// Patches that the operator has not learnt of, and the node that has sent the last copy.
+    unreported: Vec<(usize, DiskExtent)>,
+    sender: Option<NodeId>,
+    /// Whether overdue entries wait to be dropped.
+    has_overdue: bool,
+}
+
+#[derive(Debug)]
+struct ReceivedCopy {
+    shard: usize,
+    header: RecordHeader,
+    bytes: Vec<u8>,
+}
+
+impl PatchProgress {
+    pub(super) fn is_idle(&self) -> bool {
+        self.received.is_empty() && self.written.is_empty() && self.unreported.is_empty()
+    }
+
+    fn has(&self, shard: usize, id: EntryId) -> bool {
+        self.requested.contains(&(shard, id))
+            || self.received.iter().any(|copy| (copy.shard, copy.header.id()) == (shard, id))
+            || self.written.iter().any(|(of, patch)| *of == shard && patch.contains(id))
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Returns an unreadable entry to request from the peers now.
+    pub(super) fn next_lost_entry(&mut self) -> Option<(ShardId, EntryId)> {
+        let write_bytes = self.write_bytes();
+        let repairs = &mut self.repairs;
+        let received_bytes: usize = repairs.patching.received.iter().map(|copy| copy.bytes.len()).sum();
+        if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
+            return None;
+        }
+        for read in &mut self.read_cache.damaged.0 {
+            let log = &self.shards.logs[read.shard];
+            let held = read.held(log);
+            let is_own = |(shard, id): &&(usize, EntryId)| *shard == read.shard && held.contains(&id.index.0);
+            if repairs.patching.requested.iter().filter(is_own).count() >= RANGE_REQUESTS_MAX
+                || read.header.is_some_and(|header| repairs.wants_payload(&header))
+            {
+                continue;
+            }
+            while read.requested_from.min(held.end) > held.start {
+                read.requested_from = read.requested_from.min(held.end) - 1;
+                let id = EntryId { term: Term(read.term), index: Index(read.requested_from) };
+                if !repairs.patching.has(read.shard, id) {
+                    repairs.patching.requested.push((read.shard, id));
+                    return Some((log.shard, id));
+                }
+            }
+        }
+        None
+    }
+
+    /// Keeps a peer's copy for the next patch, if the entry is unreadable.
+    pub(super) fn receive_copy(&mut self, from: NodeId, copy: &RecordRef<'_>, bytes: &[u8]) {
+        let header = copy.header;
+        let Some(shard) = self.shards.find(ShardId(header.shard)) else { return };
+        let patching = &mut self.repairs.patching;
+        patching.requested.retain(|request| *request != (shard, header.id()));
+        let log = &self.shards.logs[shard];
+        let is_lost = log.holds(header.id()) && self.read_cache.damaged.contains(log, shard, header.id().index);
+        let is_new = is_lost && !patching.has(shard, header.id());
+        let is_equal = || self.unreadable_header(log.shard, header.id().index).is_none_or(|own| own == header);
+        if is_new && is_equal() && !self.repairs.wants_payload(&header) {
+            self.repairs.patching.received.push(ReceivedCopy { shard, header, bytes: bytes.to_vec() });
+            self.repairs.patching.sender = Some(from);
+        }
+    }
+
+    /// Keeps the entries that are left in a hole for the next patch.
+    pub(super) fn copy_left_over(&mut self) {
+        let records = core::mem::take(&mut self.read_cache.left_over);
+        let mut rest = &records[..];
+        while let Ok((RecordRef { header, .. }, span_bytes)) = record::decode(rest) {
+            let shard = self.shards.position_of(ShardId(header.shard));
+            if !self.repairs.patching.has(shard, header.id()) {
+                self.repairs.patching.received.push(ReceivedCopy { shard, header, bytes: rest[..span_bytes].to_vec() });
+            }
+            rest = &rest[span_bytes..];
+        }
+    }
+
+    /// Reads from the patches that have become durable, and appends the next ones. Returns whether entries have become
+    /// readable.
+    pub(super) fn continue_patches(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
+        let patching = &mut self.repairs.patching;
+        let has_news = !patching.written.is_empty() && self.head.durable >= patching.written_in;
+        if has_news {
+            for (shard, patch) in core::mem::take(&mut patching.written) {
+                self.adopt_patch(shard, patch);
+                self.repairs.patching.unreported.push((shard, patch));
+            }
+        }
+        if self.repairs.patching.written.is_empty() && !self.repairs.patching.received.is_empty() {
+            self.append_patches();
+        }
+        if has_news && self.read_cache.damaged.is_empty() {
+            self.report_patches(sink);
+        }
+        has_news
+    }
+
+    fn adopt_patch(&mut self, shard: usize, patch: DiskExtent) {
+        self.read_cache.damaged.remove(shard, &patch);
+        self.shards.logs[shard].add_patch(patch);
+        self.needed.count_soon();
+    }
+
+    /// Appends one write of the received copies, if it fits.
+    fn append_patches(&mut self) {
+        let mut received = core::mem::take(&mut self.repairs.patching.received);
+        received.retain(|copy| self.shards.logs[copy.shard].holds(copy.header.id()));
+        received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
+        let mut staged = Vec::new();
+        let mut runs: Vec<StagedRun> = Vec::new();
+        let mut count = 0;
+        for ReceivedCopy { shard, header, bytes } in &received {
+            if count > 0 && staged.len() + RECORD_HEADER_BYTES + bytes.len() > self.write_bytes() {
+                break;
+            }
+            let last = Index(header.index);
+            match runs.last_mut().filter(|run| (run.shard, run.last.next()) == (*shard, last)) {
+                Some(run) => (run.count, run.last) = (run.count + 1, last),
+                None => {
+                    staged.resize(staged.len() + RECORD_HEADER_BYTES, 0);
+                    runs.push(StagedRun { shard: *shard, count: 1, last });
+                }
+            }
+            staged.extend_from_slice(bytes);
+            count += 1;
+        }
+        if count > 0 && self.find_placement(staged.len(), Priority::Rewrite).is_ok() {
+            self.repairs.patching.written = self.append_runs(&staged, &runs);
+            self.repairs.patching.written_in = self.head.sequence + 1;
+            for copy in received.drain(..count).filter(|copy| copy.header.kind() == Some(RecordKind::Members)) {
+                let members = bytemuck::pod_read_unaligned(&copy.bytes[RECORD_HEADER_BYTES..]);
+                self.shards.logs[copy.shard].members.insert(NamedMembers { index: copy.header.index, members });
+            }
+        }
+        self.repairs.patching.received = received;
+    }
+
+    /// Reports the patches since the last report, joined to ranges.
+    fn report_patches(&mut self, sink: &mut impl FnMut(LogEvent)) {
+        let patching = &mut self.repairs.patching;
+        let source = patching.sender.map_or_else(|| "the rest of their batch".into(), |node| format!("node {node}"));
+        let mut patches = core::mem::take(&mut patching.unreported);
+        patches.sort_unstable_by_key(|(shard, patch)| (*shard, patch.first));
+        for range in patches.chunk_by(|earlier, later| (earlier.0, earlier.1.end()) == (later.0, later.1.first)) {
+            let (shard, first) = (self.shards.logs[range[0].0].shard, range[0].1.first);
+            let entries = describe_entries(shard, first, range[range.len() - 1].1.end());
+            self.repairs.written += 1;
+            sink(LogEvent::Repair(RepairNote::Repaired(format!("{entries}, from {source}"))));
+        }
+    }
+
+    /// Repeats the requests without an answer, and gives up waiting for the overdue entries.
+    pub(super) fn tick_patches(&mut self, sink: &mut impl FnMut(LogEvent)) {
+        let has_peers = self.repairs.has_peers;
+        self.repairs.patching.requested.clear();
+        self.report_patches(sink);
+        let reads = &mut self.read_cache.damaged.0;
+        // Ranges that no peer has must not keep the others from being requested.
+        let turns = (REQUESTS_MAX / RANGE_REQUESTS_MAX).min(reads.len());
+        reads.rotate_left(turns);
+        for read in reads.iter_mut().filter(|read| read.requested_from <= read.indexes.start) {
+            read.requested_from = read.indexes.end;
+        }
+        let is_overdue = |read: &&DamagedRead| read.ticks + 1 >= OVERDUE_TICKS || !has_peers;
+        let overdue: Vec<DamagedRead> = reads.iter().filter(is_overdue).cloned().collect();
+        self.repairs.patching.has_overdue = !overdue.is_empty();
+        for read in overdue {
+            let loose = &mut self.shards.logs[read.shard].patches.loose;
+            let found: Vec<DiskExtent> = loose.iter().filter_map(|it| it.part(read.term, &read.indexes)).collect();
+            loose.retain(|it| !found.iter().any(|part| part.indexes() == it.indexes() && part.place == it.place));
+            for patch in &found {
+                self.adopt_patch(read.shard, *patch);
+                sink(LogEvent::Fetched);
+            }
+            if found.is_empty() && read.ticks == WARNING_TICKS && (has_peers || read.header.is_none()) {
+                let entries =
+                    describe_entries(self.shards.logs[read.shard].shard, read.indexes.start, read.indexes.end);
+                let damage = self.describe_damage(read.place);
+                sink(LogEvent::Repair(RepairNote::Waiting(format!("{damage}, and no other node has sent {entries}"))));
+            }
+        }
+    }
+
+    /// Lets each shard begin after its overdue entries that nobody needs. They would hold up a follower that catches
+    /// up. With [`Reclaim::Oldest`] the entries before them may still have readers, so they stay.
+    #[inline]
+    pub(in crate::log) fn drop_unreadable(
+        &mut self,
+        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) {
+        if !core::mem::take(&mut self.repairs.patching.has_overdue) {
+            return;
+        }
+        for at in 0..self.read_cache.damaged.0.len() {
+            let read = &self.read_cache.damaged.0[at];
+            let (position, log) = (read.shard, &self.shards.logs[read.shard]);
+            let unneeded = match self.head.reclaim {
+                Reclaim::Saved => log.retention.droppable(),
+                Reclaim::Oldest => log.retention.droppable().min(log.retention.released),
+            };
+            let Some(through) = read.held(log).take_while(|index| *index <= unneeded.0).last() else { continue };
+            let mut state = Vec::new();
+            state_of(log.shard, &mut state);
+            if read.ticks < OVERDUE_TICKS || self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
+                continue;
+            }
+            let before = EntryId { term: Term(read.term), index: Index(through) };
+            sink(LogEvent::Dropped(log.shard, before));
+            self.begin_after(position, before, &state, Priority::Rewrite);
+        }
+    }
+
+    /// Drops the shard's entries up to a peer's base, which the caller has checked. The log must have that entry
+    /// committed and durable, and room for the base.
+    pub(crate) fn adopt_base(&mut self, shard: ShardId, before: EntryId, base: &[u8]) {
+        let content = self.check_base(base, shard, before).expect("the caller has checked the base");
+        let position = self.shards.position_of(shard);
+        if self.shards.logs[position].on_disk_from(before.index).is_empty() {
+            self.recent.evict_durable(self.head.durable, &mut self.shards);
+        }
+        let log = &mut self.shards.logs[position];
+        log.committed = log.committed.max(before.index);
+        self.begin_after(position, before, content.state, Priority::Copy);
+    }
+
+    /// Drops the shard's entries up to `before`, all of which are only on the disk, and appends its base.
+    fn begin_after(&mut self, position: usize, before: EntryId, state: &[u8], priority: Priority) {
+        let log = &mut self.shards.logs[position];
+        log.drop_through(before);
+        if let Some(segment) = log.shed_segment {
+            self.indexes.forget_through(segment);
+        }
+        self.append_base(position, state, priority);
+        self.update_state_room(position);
+        self.reclaim.search_again();
+    }
+}
+
+fn describe_entries(shard: ShardId, first: u64, end: u64) -> String {
+    if end - first == 1 {
+        format!("entry {first} of shard {shard}")
+    } else {
+        format!("entries {first} to {} of shard {shard}", end - 1)
+    }
+}

@@ -1,0 +1,208 @@
+//! Builds the log of an unlinked shard from its [fragments](super::fragments) and the terms of its entries.
+//!
+//! The entries that no fragment has get a lost extent at the position of their hole. The log then holds them like any
+//! other unreadable entries, and repairs them.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::chain::{ChainMeans, ChainSearch, TermChain};
+use super::disk_extent::DiskExtent;
+use super::fragments::{LogFragment, ShardFragments};
+use super::memory_extent::LogPosition;
+use super::patches::subtract;
+use super::sketch::{BASE, LOOSE, LogSketch};
+use super::{ShardLog, Shards};
+use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::BaseContent;
+use crate::log::record;
+use crate::types::{ClusterId, EntryId, Index};
+
+/// Maximum number of terms by which a loose entry may be ahead of every node.
+const LOST_TERMS_MAX: u64 = 1024;
+
+impl Shards {
+    /// Ends the scan of a log with holes. Links the shards that need no peer for that.
+    pub(in crate::log) fn link_alone(&mut self, cluster: ClusterId) {
+        for position in 0..self.logs.len() {
+            self.logs[position].unlink();
+            if let Some(chain) = self.find_chain(position, &[], ChainMeans::Entries) {
+                self.link(position, cluster, &chain, &[]);
+            }
+        }
+    }
+
+    /// Links a shard without any peer, if it is unlinked. Returns the entries that a hole may have replaced.
+    pub(in crate::log) fn link_by_guess(&mut self, position: usize, cluster: ClusterId) -> Vec<Range<u64>> {
+        let Some(chain) = self.find_chain(position, &[], ChainMeans::All) else { return Vec::new() };
+        self.link(position, cluster, &chain, &[]);
+        chain.uncertain
+    }
+
+    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
+    ///
+    /// A shard in doubt may have its last entries only as loose entries or patches, and they may be their last copies.
+    /// The chain then ends with the highest of them that needs no guess. That takes all means.
+    pub(in crate::log) fn find_chain(
+        &self,
+        position: usize,
+        peers: &[&LogSketch],
+        means: ChainMeans,
+    ) -> Option<TermChain> {
+        let log = &self.logs[position];
+        let fragments = log.fragments.as_ref()?;
+        let own = log.sketch();
+        let sketches: Vec<&LogSketch> = peers.iter().copied().chain([&own]).collect();
+        let hole_bytes: u64 = self.holes.iter().map(|hole| u64::from(hole.end.offset - hole.start.offset)).sum();
+        let lost_max = (hole_bytes / RECORD_HEADER_BYTES as u64).min(u32::MAX.into());
+        let search = ChainSearch {
+            sketches: &sketches,
+            before: log.newest_base,
+            committed: fragments.committed,
+            lost_max,
+            means,
+        };
+        let firm = search.ending_with(fragments.last)?;
+
+        let others = log.patches.extents.iter().chain(&log.patches.loose).map(DiskExtent::last);
+        let mut later: Vec<EntryId> = others.filter(|id| log.is_in_doubt && *id > firm.last()).collect();
+        if !later.is_empty() && means != ChainMeans::All {
+            return None;
+        }
+        // A leader may yet append other entries in the place of entries that it does not have.
+        let term_max = sketches.iter().map(|sketch| sketch.term.0).max().unwrap_or(0) + LOST_TERMS_MAX;
+        let holds = |sketch: &LogSketch, id| sketch.runs.iter().any(|run| run.contains(id) && !run.has(LOOSE | BASE));
+        later.retain(|id| id.term.0 <= term_max && peers.iter().all(|peer| !peer.is_leader || holds(peer, *id)));
+        later.sort_unstable();
+        let committed = firm.id_at(fragments.committed.min(firm.last().index));
+        let is_sound = |chain: &TermChain| {
+            let keeps_committed = committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
+            // Without peers nothing is gained by leaving entries out.
+            let may_guess = (firm.is_guessed || peers.is_empty()) && chain.before == firm.before;
+            keeps_committed && (!chain.is_guessed || may_guess && chain.contains(firm.last()))
+        };
+        Some(later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).unwrap_or(firm))
+    }
+
+    /// Builds the log of an unlinked shard. `peers` are those with which the chain was found; a base that it takes from
+    /// them must have been checked.
+    pub(in crate::log) fn link(
+        &mut self,
+        position: usize,
+        cluster: ClusterId,
+        chain: &TermChain,
+        peers: &[&LogSketch],
+    ) {
+        let log = &mut self.logs[position];
+        let own = log.sketch();
+        let mut fragments = *log.fragments.take().expect("the shard is unlinked");
+        let base = match chain.base_of {
+            Some(number) => peers.get(number).map_or(&own.base, |peer| &peer.base),
+            None => &own.base,
+        };
+        if chain.before.index > Index::ZERO {
+            let content = record::decode(base).and_then(|(base, _)| base.base_content());
+            let content = content.unwrap_or(BaseContent { members: None, state: &[] });
+            log.members.set_beginning(chain.before.index, content.members);
+            log.set_base(cluster, chain.before, content.state);
+        }
+        log.restart_after(chain.before);
+        log.newest_base = chain.before;
+        for members in peers.iter().copied().chain([&own]).flat_map(|sketch| &sketch.members) {
+            let id = EntryId { term: crate::types::Term(members.term), index: Index(members.named.index) };
+            if id.index > chain.before.index && chain.contains(id) {
+                log.members.insert(members.named);
+            }
+        }
+
+        let found =
+            |fragments: &[LogFragment]| fragments.iter().flat_map(|it| &it.extents).map(entry_count).sum::<u64>();
+        let count = found(&fragments.ordered);
+        log.disk_extents = fill_gaps(choose_extents(&mut fragments, chain), chain, &self.holes);
+        // An index of the present segments would omit entries that are on the disk.
+        self.is_restarted |= found(&fragments.ordered) < count || chain.base_of.is_some();
+        log.last = chain.last();
+        log.vote.term = log.vote.term.max(log.last.term);
+        log.committed = fragments.committed.clamp(chain.before.index, log.last.index);
+        log.retention.released = fragments.released;
+        log.add_patches(&fragments.copies.extents);
+        log.patches.drop_through(chain.before.index);
+        let last_state = peers.iter().map(|peer| peer.last_state).fold(own.last_state, Index::max);
+        log.restore_retention(fragments, last_state);
+    }
+}
+
+/// Returns the number of entries that an extent has on the disk.
+fn entry_count(extent: &DiskExtent) -> u64 {
+    if extent.is_lost() { 0 } else { extent.count.into() }
+}
+
+/// Leaves only the entries of the chain in the fragments, each in one of them. Returns the copies that come before
+/// them, followed by their extents.
+fn choose_extents(fragments: &mut ShardFragments, chain: &TermChain) -> Vec<DiskExtent> {
+    let mut end = chain.last().index.next().0;
+    for fragment in fragments.ordered.iter_mut().rev() {
+        let extents = fragment.extents.iter().filter(|extent| !extent.is_lost());
+        let parts = extents.flat_map(|extent| {
+            let runs = chain.runs.iter().filter(|run| run.term == extent.term);
+            let (first, last) =
+                runs.fold((u64::MAX, 0), |(first, last), run| (run.first.min(first), run.last.max(last)));
+            extent.part(extent.term, &(first..end.min(last + 1)))
+        });
+        fragment.extents = parts.collect();
+        end = fragment.extents.first().map_or(end, |first| first.first);
+    }
+    let mut extents = fragments.copies.newest_after(chain.before.index, Index(end));
+    extents.retain(|copy| chain.contains(copy.last()));
+    let rewritten = extents.last().map_or(0, DiskExtent::end);
+    for fragment in &mut fragments.ordered {
+        fragment.extents = fragment.extents.iter().filter_map(|it| it.part(it.term, &(rewritten..u64::MAX))).collect();
+        extents.extend_from_slice(&fragment.extents);
+    }
+    extents
+}
+
+/// Adds lost extents for the entries of the chain that no extent has.
+fn fill_gaps(mut extents: Vec<DiskExtent>, chain: &TermChain, holes: &[Range<LogPosition>]) -> Vec<DiskExtent> {
+    let mut lost = Vec::new();
+    for run in &chain.runs {
+        for gap in subtract(run.indexes(), extents.iter().map(DiskExtent::indexes).collect()) {
+            let (earlier, later) = extents.split_at(extents.partition_point(|extent| extent.first < gap.start));
+            // The ordered part ascends by position. A lost extent must not outlast its hole, or the next start would
+            // find a gap without a cause.
+            let after = earlier.last().filter(|it| !it.is_rewritten).map(|it| it.place);
+            let hole = holes.iter().map(|hole| hole.start).find(|start| Some(*start) > after).or(after);
+            let before = later.first().filter(|it| !it.is_rewritten).map(|it| it.place);
+            let place = hole.into_iter().chain(before).min().expect("a log without a hole has no gap");
+            let is_rewritten = later.first().is_some_and(|it| it.is_rewritten);
+            lost.push(DiskExtent { is_rewritten, ..DiskExtent::lost(run.term, gap, place) });
+        }
+    }
+    extents.append(&mut lost);
+    extents.sort_unstable_by_key(|extent| extent.first);
+    extents
+}
+
+impl ShardLog {
+    /// Restores the facts about the content of the entries. A lost entry counts as a record, and as a part of a stored
+    /// state unless it comes after `last_state`.
+    fn restore_retention(&mut self, fragments: ShardFragments, last_state: Index) {
+        let ShardFragments { ordered, copies, .. } = fragments;
+        let (mut data, mut state, mut non_records) = (copies.last_data, copies.last_state, copies.non_records);
+        for fragment in &ordered {
+            let (Some(first), Some(last)) = (fragment.extents.first(), fragment.extents.last()) else { continue };
+            let (first, last) = (Index(first.first), last.last().index);
+            data = data.max(fragment.last_data.min(last));
+            state = state.max(fragment.last_state.min(last));
+            non_records.extend(fragment.non_records.between(first, last));
+        }
+        for lost in self.disk_extents.iter().filter(|extent| extent.is_lost()) {
+            data = data.max(lost.last().index);
+            if last_state.0 >= lost.first {
+                state = state.max(last_state.min(lost.last().index));
+            }
+        }
+        (self.retention.last_data, self.retention.last_state) = (data.min(self.last.index), state.min(self.last.index));
+        self.non_records.merge(non_records);
+    }
+}

@@ -1,0 +1,114 @@
+//! Other places of entries that are damaged where their disk extent says.
+//!
+//! A *patch* is a copy of such entries, which the log has appended behind a marker like a rewritten entry. It changes
+//! only where the entries are read. They stay in their disk extent, and leave the log or are rewritten with its
+//! segment.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use crate::log::shards::ShardLog;
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::types::{EntryId, Index};
+
+/// The patches of a shard.
+#[derive(Clone, Debug, Default)]
+pub(in crate::log) struct ShardPatches {
+    /// The patches, oldest first.
+    pub(in crate::log) extents: Vec<DiskExtent>,
+    /// Entries that are left in damaged batches. They become patches if no peer sends a copy.
+    pub(in crate::log) loose: Vec<DiskExtent>,
+}
+
+impl ShardPatches {
+    /// Returns the newest patch with this entry.
+    pub(in crate::log) fn find(&self, id: EntryId) -> Option<&DiskExtent> {
+        self.extents.iter().rfind(|patch| patch.contains(id))
+    }
+
+    /// Returns the parts of these entries that no patch has.
+    pub(in crate::log) fn uncovered(&self, term: u64, indexes: Range<u64>) -> Vec<Range<u64>> {
+        let covered = self.extents.iter().filter_map(|patch| patch.part(term, &indexes));
+        subtract(indexes.clone(), covered.map(|part| part.indexes()).collect())
+    }
+
+    /// Returns the parts of these entries that neither a patch nor a loose entry has.
+    pub(in crate::log) fn missing(&self, term: u64, indexes: Range<u64>) -> Vec<Range<u64>> {
+        let found = self.extents.iter().chain(&self.loose).filter_map(|extent| extent.part(term, &indexes));
+        subtract(indexes.clone(), found.map(|part| part.indexes()).collect())
+    }
+
+    /// Forgets the patches of entries up to `before`.
+    pub(in crate::log) fn drop_through(&mut self, before: Index) {
+        self.retain(|patch| patch.last().index > before);
+    }
+
+    /// Forgets the patches of entries that have a newer copy.
+    pub(super) fn remove(&mut self, copy: &DiskExtent) {
+        for patch in core::mem::take(&mut self.extents) {
+            let rest = subtract(patch.indexes(), alloc::vec![copy.indexes()]);
+            self.extents.extend(rest.iter().filter_map(|indexes| patch.part(patch.term, indexes)));
+        }
+    }
+
+    pub(in crate::log) fn retain(&mut self, is_kept: impl Fn(&DiskExtent) -> bool) {
+        self.extents.retain(&is_kept);
+        self.loose.retain(&is_kept);
+    }
+}
+
+impl ShardLog {
+    /// Reads entries from this patch from now on.
+    pub(in crate::log) fn add_patch(&mut self, patch: DiskExtent) {
+        // Nothing is known of the length of lost entries until they come back.
+        for lost in self.disk_extents.iter_mut().filter(|extent| extent.is_lost()) {
+            let part = patch.part(lost.term, &lost.indexes());
+            lost.entry_bytes = lost.entry_bytes.saturating_add(part.map_or(0, |part| part.entry_bytes));
+        }
+        self.need.invalidate();
+        self.patches.extents.push(patch);
+    }
+
+    /// Adds those of the copies as patches that are newer than the extent of one of their entries.
+    pub(super) fn add_patches(&mut self, copies: &[DiskExtent]) {
+        for copy in copies {
+            let later = &self.disk_extents[self.disk_extents.partition_point(|extent| extent.end() <= copy.first)..];
+            let mut overlapping = later.iter().take_while(|extent| extent.first < copy.end());
+            if overlapping.any(|extent| extent.is_lost() || extent.place < copy.place) {
+                self.add_patch(*copy);
+            }
+        }
+        self.patches.extents.sort_by_key(|patch| patch.place);
+    }
+
+    /// Returns whether this segment has patches or lost extents of the shard.
+    pub(in crate::log) fn has_repairs_in(&self, segment: u32) -> bool {
+        let is_patched = self.patches.extents.iter().any(|patch| patch.place.segment == segment);
+        is_patched || self.extents_in(segment).any(DiskExtent::is_lost)
+    }
+}
+
+/// Returns the parts of a range that none of the others has, ascending.
+pub(in crate::log) fn subtract(range: Range<u64>, mut others: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    others.sort_unstable_by_key(|other| other.start);
+    let mut parts = Vec::new();
+    let mut next = range.start;
+    for other in others {
+        parts.push(next..other.start.min(range.end));
+        next = next.max(other.end);
+    }
+    parts.push(next..range.end);
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subtraction_leaves_what_no_range_has() {
+        assert_eq!(subtract(3..20, alloc::vec![12..14, 0..5, 8..13, 30..40]), [5..8, 14..20]);
+        assert!(subtract(3..20, alloc::vec![0..10, 10..20]).is_empty());
+    }
+}

@@ -1,0 +1,193 @@
+//! A *sketch* of a shard's log: the terms of its entries and the members that they name, without any payload. A node
+//! with a hole gets the sketches of its peers.
+//!
+//! ```text
+//! | head | runs, 32 B each | members, each with its term | the base as a record, or nothing |
+//! ```
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytemuck::{Pod, Zeroable};
+
+use crate::limits::{INDEX_MAX, TERM_MAX};
+use crate::log::NamedMembers;
+use crate::types::{EntryId, Index, Term};
+
+/// Bits in [`TermRun::flags`]. `CONTINUES`: the previous run of the sketch has the entry before this run.
+pub(in crate::log) const CONTINUES: u64 = 1;
+pub(in crate::log) const COMMITTED: u64 = 2;
+/// The run is the entry after which the log begins.
+pub(in crate::log) const BASE: u64 = 4;
+/// The entries are [loose](crate::log::format::loose).
+pub(in crate::log) const LOOSE: u64 = 8;
+/// The run is one of a pair that only says which entry comes before another one. The node may have neither.
+pub(in crate::log) const NAMED: u64 = 16;
+
+/// Bits in [`SketchHead::flags`].
+const IS_LINKED: u32 = 1;
+const IS_LEADER: u32 = 2;
+
+/// Maximum number of runs, and of members, in an encoded sketch. It keeps the newest.
+const ROWS_MAX: usize = 4096;
+
+/// Consecutive entries of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(in crate::log) struct TermRun {
+    pub(in crate::log) term: u64,
+    pub(in crate::log) first: u64,
+    pub(in crate::log) last: u64,
+    pub(in crate::log) flags: u64,
+}
+
+/// Members, and the term and index of the entry that names them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(in crate::log) struct TermMembers {
+    pub(in crate::log) term: u64,
+    pub(in crate::log) named: NamedMembers,
+}
+
+#[derive(Clone, Copy, Pod, Zeroable)]
+#[repr(C)]
+struct SketchHead {
+    term: u64,
+    last_term: u64,
+    last_index: u64,
+    last_state: u64,
+    runs: u16,
+    members: u16,
+    flags: u32,
+    in_force: NamedMembers,
+}
+
+/// The knowledge of one node about a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogSketch {
+    /// The node's term.
+    pub(crate) term: Term,
+    /// Its last entry.
+    pub(crate) last: EntryId,
+    /// Whether its log has no gap, so that `last` is final.
+    pub(crate) is_linked: bool,
+    pub(crate) is_leader: bool,
+    /// The members that its log names last. The index is 0 if it names none.
+    pub(crate) in_force: NamedMembers,
+    pub(crate) base: Vec<u8>,
+    /// The last part of a stored state, or a later entry.
+    pub(in crate::log) last_state: Index,
+    pub(in crate::log) runs: Vec<TermRun>,
+    pub(in crate::log) members: Vec<TermMembers>,
+}
+
+impl TermRun {
+    pub(in crate::log) fn of(id: EntryId, flags: u64) -> TermRun {
+        TermRun { term: id.term.0, first: id.index.0, last: id.index.0, flags }
+    }
+
+    pub(in crate::log) fn has(&self, flag: u64) -> bool {
+        self.flags & flag != 0
+    }
+
+    pub(in crate::log) fn indexes(&self) -> Range<u64> {
+        self.first..self.last + 1
+    }
+
+    pub(in crate::log) fn contains(&self, id: EntryId) -> bool {
+        self.term == id.term.0 && self.indexes().contains(&id.index.0)
+    }
+
+    pub(in crate::log) fn id_at(&self, index: u64) -> EntryId {
+        EntryId { term: Term(self.term), index: Index(index) }
+    }
+}
+
+impl LogSketch {
+    /// Adds entries that are committed up to `committed`, and joins them with the previous run if possible.
+    pub(in crate::log) fn push(&mut self, term: u64, indexes: Range<u64>, committed: Index, mut flags: u64) {
+        let middle = committed.next().0.clamp(indexes.start, indexes.end);
+        for (part, flag) in [(indexes.start..middle, COMMITTED), (middle..indexes.end, 0)] {
+            if part.is_empty() {
+                continue;
+            }
+            let run = TermRun { term, first: part.start, last: part.end - 1, flags: flags | flag };
+            let is_alike = |last: &TermRun| last.term == term && last.flags | CONTINUES == run.flags | CONTINUES;
+            match self.runs.last_mut() {
+                Some(last) if is_alike(last) && last.last + 1 == run.first => last.last = run.last,
+                _ => self.runs.push(run),
+            }
+            flags |= CONTINUES;
+        }
+    }
+
+    /// Returns the entry after which the node's log begins, unless it is whole.
+    pub(crate) fn before(&self) -> Option<EntryId> {
+        self.runs.iter().find(|run| run.has(BASE)).map(|run| run.id_at(run.last))
+    }
+
+    /// Leaves out everything about the entries before this index.
+    pub(crate) fn keep_from(&mut self, from: Index) {
+        let mut is_previous_kept = false;
+        self.runs.retain_mut(|run| {
+            if !core::mem::replace(&mut is_previous_kept, run.last >= from.0) {
+                run.flags &= !CONTINUES;
+            }
+            is_previous_kept
+        });
+        self.members.retain(|members| members.named.index >= from.0);
+        if self.before().is_none() {
+            self.base.clear();
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let members = &self.members[self.members.len().saturating_sub(ROWS_MAX)..];
+        let mut runs = self.runs[self.runs.len().saturating_sub(ROWS_MAX)..].to_vec();
+        if let Some(first) = runs.first_mut() {
+            first.flags &= !CONTINUES;
+        }
+        let head = SketchHead {
+            term: self.term.0,
+            last_term: self.last.term.0,
+            last_index: self.last.index.0,
+            last_state: self.last_state.0,
+            runs: runs.len() as u16,
+            members: members.len() as u16,
+            flags: if self.is_linked { IS_LINKED } else { 0 } | if self.is_leader { IS_LEADER } else { 0 },
+            in_force: self.in_force,
+        };
+        [bytemuck::bytes_of(&head), bytemuck::cast_slice(&runs), bytemuck::cast_slice(members), &self.base].concat()
+    }
+
+    /// Decodes a peer's sketch, and checks everything but its base.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<LogSketch> {
+        let (head, rest) = bytes.split_at_checked(size_of::<SketchHead>())?;
+        let head: SketchHead = bytemuck::pod_read_unaligned(head);
+        let (runs, rest) = rest.split_at_checked(usize::from(head.runs) * size_of::<TermRun>())?;
+        let (members, base) = rest.split_at_checked(usize::from(head.members) * size_of::<TermMembers>())?;
+        let sketch = LogSketch {
+            term: Term(head.term),
+            last: EntryId { term: Term(head.last_term), index: Index(head.last_index) },
+            is_linked: head.flags & IS_LINKED != 0,
+            is_leader: head.flags & IS_LEADER != 0,
+            in_force: head.in_force,
+            base: base.to_vec(),
+            last_state: Index(head.last_state),
+            runs: runs.chunks_exact(size_of::<TermRun>()).map(bytemuck::pod_read_unaligned).collect(),
+            members: members.chunks_exact(size_of::<TermMembers>()).map(bytemuck::pod_read_unaligned).collect(),
+        };
+        sketch.is_valid().then_some(sketch)
+    }
+
+    fn is_valid(&self) -> bool {
+        let is_bounded = |run: &TermRun| (1..=TERM_MAX).contains(&run.term) && 0 < run.first && run.first <= run.last;
+        let continues = |pair: &[TermRun]| pair[0].last + 1 == pair[1].first && pair[0].term <= pair[1].term;
+        self.term.0 <= TERM_MAX
+            && self.last.term <= self.term
+            && self.runs.iter().all(|run| is_bounded(run) && run.last <= INDEX_MAX)
+            && self.runs.first().is_none_or(|first| !first.has(CONTINUES))
+            && self.runs.windows(2).all(|pair| !pair[1].has(CONTINUES) || continues(pair))
+            && self.members.iter().all(|members| members.named.members.is_valid())
+    }
+}

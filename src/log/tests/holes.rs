@@ -1,0 +1,242 @@
+//! Logs that have lost whole blocks, with the headers in them.
+
+use super::repair::{open_with_peers, repair};
+use super::*;
+use crate::io::unreadable;
+use crate::log::decay::scrub;
+use crate::log::shards::chain::ChainMeans;
+use crate::log::verify::{LogEnd, verify};
+
+const BLOCK: usize = 4096;
+const SHARDS: [ShardId; 3] = [ShardId(1), ShardId(4), ShardId(7)];
+
+/// The ways in which a disk loses a block.
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    Zeros,
+    Noise,
+    Misplaced,
+    Refused,
+}
+
+const LOSSES: [Loss; 4] = [Loss::Zeros, Loss::Noise, Loss::Misplaced, Loss::Refused];
+
+/// Returns a closed log of two segments and a half. Two shards share its batches, and their terms change.
+fn sample(pool: &BufferPool) -> Image {
+    let mut log = empty(pool);
+    for number in 0..150 {
+        let term = 1 + number / 40;
+        if number % 40 == 0 {
+            log.append_vote(SHARDS[0], vote(term, 2));
+            log.append_vote(SHARDS[1], vote(term, 3));
+            for shard in &SHARDS[..2] {
+                let first = new_entry(shard.0, id(term, log.last(*shard).index.0 + 1), b"");
+                log.append(NewEntry { kind: RecordKind::Noop, serial: term - 1, ..first }, b"");
+            }
+        }
+        append(&mut log, 1, term, format_payload(number).as_bytes());
+        append_durably(&mut log, 4, term, b"short");
+    }
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    close(log)
+}
+
+/// Returns the segment and the offset of each block with entries.
+fn used_blocks(image: &Image) -> Vec<(u64, usize)> {
+    let has_entry = |block: &[u8]| block.windows(5).any(|bytes| bytes == b"short");
+    let blocks = image.0.iter().flat_map(|(number, bytes)| (0..bytes.len()).step_by(BLOCK).map(|at| (*number, at)));
+    blocks.filter(|(number, at)| has_entry(&image.0[number][*at..at + BLOCK])).collect()
+}
+
+fn lose(image: &mut Image, (segment, at): (u64, usize), loss: Loss) {
+    let other = image.0[&1][if at == BLOCK { 0 } else { BLOCK }..][..BLOCK].to_vec();
+    let block = &mut image.0.get_mut(&segment).unwrap()[at..at + BLOCK];
+    match loss {
+        Loss::Zeros => block.fill(0),
+        Loss::Noise => block.iter_mut().zip(1_u32..).for_each(|(byte, number)| *byte = (number * number / 7) as u8),
+        Loss::Misplaced => block.copy_from_slice(&other),
+        Loss::Refused => unreadable::fill(block),
+    }
+}
+
+/// Reports all damage to the log as the scrubber does, and lets it fetch its entries from `peer`.
+fn scrub_and_repair(log: &mut Log<MemDisk>, peer: &Image) {
+    let mut disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
+    let durable = log.head.durable;
+    scrub(&mut disk, &BufferPool::new(1), &options(), durable, &mut |_| true, &mut |it| log.repair_found(it)).unwrap();
+    for _ in 0..8 {
+        repair(log, peer);
+        log.tick_repairs(&mut |_| {});
+    }
+}
+
+fn entries_of(log: &mut Log<MemDisk>) -> [Vec<Entry>; 3] {
+    SHARDS.map(|shard| read_all(log, shard.0, 1 << 20))
+}
+
+fn end_of(image: &Image) -> LogEnd {
+    verify(&mut MemDisk::with(image.clone(), 512, SEGMENT_BYTES), &BufferPool::new(1), &options()).unwrap().end
+}
+
+#[test]
+fn block_that_a_running_log_loses_is_repaired_and_the_next_start_needs_no_peer() {
+    let pool = BufferPool::new(12);
+    let whole = sample(&pool);
+    let expected = entries_of(&mut open(whole.clone(), &pool).unwrap().0);
+    for (block, loss) in used_blocks(&whole).into_iter().zip(LOSSES.into_iter().cycle()) {
+        let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+        lose(&mut log.disk_mut().image, block, loss);
+        assert!(matches!(end_of(&log.disk().image), LogEnd::Corrupt { .. }), "{block:?} {loss:?}");
+        scrub_and_repair(&mut log, &whole);
+        assert!(!log.is_damaged(), "{block:?} {loss:?}");
+        assert!(entries_of(&mut log) == expected, "{block:?} {loss:?}");
+
+        let image = close(log);
+        assert_eq!(end_of(&image), LogEnd::Clean, "{block:?} {loss:?}");
+        let (mut log, shards) = open_with_peers(image, &pool).unwrap();
+        assert!(!log.doubts.has_any(), "{block:?} {loss:?}");
+        assert_eq!((*shards[0].vote.get(), *shards[1].vote.get()), (vote(4, 2), vote(4, 3)), "{block:?} {loss:?}");
+        scrub_and_repair(&mut log, &Image::default());
+        assert!(entries_of(&mut log) == expected, "{block:?} {loss:?}");
+    }
+}
+
+#[test]
+fn block_that_a_stopped_log_loses_is_repaired_after_the_start() {
+    let pool = BufferPool::new(12);
+    let whole = sample(&pool);
+    let mut peer = open(whole.clone(), &pool).unwrap().0;
+    let expected = entries_of(&mut peer);
+    let mut linked = 0;
+    for (block, loss) in used_blocks(&whole).into_iter().zip(LOSSES.into_iter().cycle().skip(1)) {
+        let mut image = whole.clone();
+        lose(&mut image, block, loss);
+        let (mut log, shards) = open_with_peers(image, &pool).unwrap();
+        assert_eq!((*shards[0].vote.get(), *shards[1].vote.get()), (vote(4, 2), vote(4, 3)), "{block:?} {loss:?}");
+        for shard in SHARDS {
+            assert!(!log.is_in_doubt(shard), "the last proof says how each shard ends: {block:?} {loss:?}");
+            if log.is_unlinked(shard) {
+                let sketch = peer.sketch(shard, u32::MAX);
+                let chain = log.find_chain(shard, &[&sketch], ChainMeans::Entries).unwrap();
+                log.link(shard, &chain, &[&sketch]);
+                linked += 1;
+            }
+        }
+        scrub_and_repair(&mut log, &whole);
+        assert!(entries_of(&mut log) == expected, "{block:?} {loss:?}");
+        assert_eq!(end_of(&close(log)), LogEnd::Clean, "{block:?} {loss:?}");
+    }
+    assert!(linked > 0, "no shard has needed the sketch of its peer");
+}
+
+/// Returns a log that has crashed. Its third batch is lost, which had a vote of shard 4, and later batches prove it.
+fn without_a_vote(pool: &BufferPool) -> Image {
+    let mut log = empty(pool);
+    for number in 1..=5 {
+        if number == 3 {
+            log.append_vote(SHARDS[1], vote(7, 3));
+        }
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    let mut image = close(log);
+    image.0.get_mut(&0).unwrap()[1024..1536].fill(0);
+    image
+}
+
+#[test]
+fn shard_that_may_have_lost_a_vote_stays_in_doubt_over_restarts() {
+    let pool = BufferPool::new(4);
+    let mut image = without_a_vote(&pool);
+    for _ in 0..2 {
+        let mut log = open_with_peers(image, &pool).unwrap().0;
+        assert!(log.is_in_doubt(SHARDS[1]));
+        log.write_last_proof().unwrap();
+        poll(&mut log);
+        image = close(log);
+    }
+    let mut log = open_with_peers(image, &pool).unwrap().0;
+    log.end_doubt(SHARDS[1]);
+    submit_and_poll(&mut log);
+    let log = open_with_peers(close(log), &pool).unwrap().0;
+    assert!(!log.is_in_doubt(SHARDS[1]) && log.is_in_doubt(SHARDS[2]));
+}
+
+#[test]
+fn log_without_peers_does_not_open_with_a_hole() {
+    let pool = BufferPool::new(4);
+    let image = without_a_vote(&pool);
+    assert!(matches!(open(image, &pool), Err(OpenError::Corrupt { segment: 0, offset: 1024, .. })));
+}
+
+#[test]
+fn refused_block_that_was_never_written_does_not_prevent_the_start() {
+    let pool = BufferPool::new(4);
+    let mut image = image_of(5, &pool);
+    lose_unwritten(&mut image);
+    let (mut log, _) = open(image, &pool).unwrap();
+    assert_eq!(read_all(&mut log, 1, 1 << 20).len(), 5);
+}
+
+fn lose_unwritten(image: &mut Image) {
+    for segment in image.0.values_mut() {
+        unreadable::fill(&mut segment[5 * BLOCK..6 * BLOCK]);
+    }
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn stopped_log_yields_every_entry_outside_a_lost_block_and_names_the_others() {
+    use crate::log::salvage::{SalvagedEntry, SalvagedLog};
+    let pool = BufferPool::new(4);
+    let whole = sample(&pool);
+    for (block, loss) in used_blocks(&whole).into_iter().zip(LOSSES.into_iter().cycle()) {
+        let mut image = whole.clone();
+        lose(&mut image, block, loss);
+        let copies = |image: &Image| -> usize {
+            let places = image.0.values().flat_map(|bytes| (0..bytes.len()).step_by(8).map(|at| &bytes[at..]));
+            places.filter(|bytes| record::decode(bytes).is_ok_and(|(it, _)| it.payload == b"short")).count()
+        };
+        let mut without = whole.clone();
+        lose(&mut without, block, Loss::Zeros);
+        let mut salvaged = SalvagedLog::read(MemDisk::with(image, 512, SEGMENT_BYTES), &pool, &options()).unwrap();
+        let (mut indexes, mut whole_count) = (Vec::new(), 0);
+        let visit = |shard, entry: SalvagedEntry<'_>| {
+            match entry {
+                _ if shard != SHARDS[1] => {}
+                SalvagedEntry::Whole(header, _) => {
+                    indexes.push(header.index);
+                    whole_count += usize::from(header.len_bytes > 0);
+                }
+                SalvagedEntry::Lost(_, lost) => indexes.extend(lost),
+            }
+            Ok(())
+        };
+        salvaged.each_entry(visit).unwrap();
+        assert!(indexes.into_iter().eq(1..=154), "{block:?} {loss:?}");
+        assert_eq!(whole_count, copies(&without), "{block:?} {loss:?}");
+    }
+}
+
+/// The files are a log with a hole in an indexed segment and one in its last segment. Both are patched.
+#[test]
+fn files_with_patched_holes_open() {
+    let pool = BufferPool::new(12);
+    let whole = sample(&pool);
+    let directory = alloc::format!("{}/tests/formats/v3-patched", env!("CARGO_MANIFEST_DIR"));
+    let path = |segment: u64| alloc::format!("{directory}/segment-{segment}.bin");
+    if std::env::var_os("PLIMSOLL_REWRITE_FORMATS").is_some() {
+        let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+        for block in [(0, 3 * BLOCK), (2, BLOCK)] {
+            lose(&mut log.disk_mut().image, block, Loss::Zeros);
+        }
+        scrub_and_repair(&mut log, &whole);
+        std::fs::create_dir_all(&directory).unwrap();
+        close(log).0.iter().for_each(|(segment, bytes)| std::fs::write(path(*segment), bytes).unwrap());
+    }
+    let image = Image((0..=3).map(|segment| (segment, std::fs::read(path(segment)).unwrap())).collect());
+    assert_eq!(end_of(&image), LogEnd::Clean);
+    let (mut log, shards) = open_with_peers(image, &pool).unwrap();
+    assert_eq!((*shards[0].vote.get(), *shards[0].last.get()), (vote(4, 2), id(4, 154)));
+    assert!(entries_of(&mut log) == entries_of(&mut open(whole, &pool).unwrap().0));
+}

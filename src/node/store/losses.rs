@@ -1,0 +1,143 @@
+//! Decides what the backup of a stopped node holds of a shard whose entries are partly lost.
+//!
+//! - The shard begins after the last lost entry that the cluster has released.
+//! - Any other lost entry gets a *stand-in*, at which every reader of the restored cluster gets an error.
+//! - An engine must not apply records after a gap. Its stream ends before a lost entry that no checkpoint covers.
+
+use std::ops::Range;
+
+use crate::backup::BackupOutput;
+use crate::config::Config;
+use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::record::{self, RecordHeader, encode_base};
+use crate::log::salvage::SalvagedShard;
+use crate::types::{ClusterId, EntryId, Index, Term};
+use crate::watermark::StreamBase;
+
+/// The entries of a shard that a backup holds.
+pub(super) struct ShardPlan {
+    pub(super) found: SalvagedShard,
+    /// The entry before the first one.
+    pub(super) before: EntryId,
+    /// The last entry.
+    pub(super) end: Index,
+    /// The lost entries after `before`, ascending.
+    lost: Vec<Range<u64>>,
+    cluster: ClusterId,
+    /// Whether the shard's base needs the state of a stream, as in every shard of a cluster with an engine.
+    has_stream_base: bool,
+    is_stream: bool,
+}
+
+impl ShardPlan {
+    pub(super) fn new(found: SalvagedShard, config: &Config, committed_only: bool) -> ShardPlan {
+        ShardPlan {
+            before: found.before,
+            end: if committed_only { found.committed.min(found.last.index) } else { found.last.index },
+            lost: Vec::new(),
+            cluster: config.cluster_id(),
+            has_stream_base: config.engine.streams,
+            is_stream: config.engine.streams && found.shard < config.first_reserved_shard(),
+            found,
+        }
+    }
+
+    /// Notes the next lost entries.
+    pub(super) fn add_loss(&mut self, term: Term, mut indexes: Range<u64>) {
+        if indexes.start <= self.found.released.0 && !self.has_stream_base {
+            self.before = EntryId { term, index: self.found.released.min(Index(indexes.end - 1)) };
+            indexes.start = self.before.index.next().0;
+        }
+        match self.lost.last_mut() {
+            Some(last) if last.end == indexes.start => last.end = indexes.end,
+            _ => self.lost.extend((!indexes.is_empty()).then_some(indexes)),
+        }
+    }
+
+    /// Ends a stream before its first lost entry after `covered`. Returns whether that has moved its end.
+    pub(super) fn end_stream_at_loss(&mut self, covered: Index) -> bool {
+        let Some(lost) = self.lost.iter().find(|lost| lost.end > covered.next().0) else { return false };
+        let end = Index(lost.start - 1).max(covered);
+        // The stream cannot end before the entries that the state in its base includes.
+        let scanned = StreamBase::decode(&self.found.state).map_or(Index::ZERO, |base| base.scanned);
+        let is_moved = (scanned..self.end).contains(&end);
+        if is_moved {
+            self.end = end;
+        }
+        is_moved
+    }
+
+    pub(super) fn has(&self, index: u64) -> bool {
+        index > self.before.index.0 && index <= self.end.0
+    }
+
+    /// Returns the shard's base as a record. Empty if the shard is whole.
+    pub(super) fn base(&self) -> Vec<u8> {
+        let state = if self.before == self.found.before { &self.found.state[..] } else { &[] };
+        encode_base(self.cluster, self.found.shard, self.before, state)
+    }
+
+    /// Appends a stand-in for each of these lost entries that the backup holds.
+    pub(super) fn write_stand_ins(
+        &self,
+        term: Term,
+        lost: Range<u64>,
+        output: &mut BackupOutput,
+    ) -> Result<(), String> {
+        let through = self.lost.iter().find(|joined| joined.end >= lost.end).map_or(lost.end, |joined| joined.end) - 1;
+        let held = lost.start.max(self.before.index.next().0)..lost.end.min(self.end.next().0);
+        self.append_stand_ins(term, held, Index(through), output)
+    }
+
+    /// Appends stand-ins for the lost entries after the last entry.
+    pub(super) fn write_lost_end(&self, output: &mut BackupOutput) -> Result<(), String> {
+        let lost = self.lost_end();
+        if self.is_stream || lost.is_empty() {
+            return Ok(());
+        }
+        self.append_stand_ins(self.found.last.term.max(Term(1)), lost.clone(), Index(lost.end - 1), output)
+    }
+
+    fn append_stand_ins(
+        &self,
+        term: Term,
+        lost: Range<u64>,
+        through: Index,
+        output: &mut BackupOutput,
+    ) -> Result<(), String> {
+        let mut bytes = [0; RECORD_HEADER_BYTES];
+        for index in lost.map(Index) {
+            record::encode(RecordHeader::stand_in(self.found.shard, EntryId { term, index }, through), &[], &mut bytes);
+            output.append(self.found.shard, &bytes, index)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the entries after the last one that are certainly lost. Every shard with a leader has a first entry.
+    fn lost_end(&self) -> Range<u64> {
+        let last = self.found.claimed.max(Index(self.found.is_in_doubt.into()));
+        self.found.last.index.next().0..last.next().0
+    }
+
+    /// Describes the lost entries that are needed. A checkpoint in the backup covers those up to `covered`.
+    pub(super) fn describe_losses(&self, covered: Index) -> Vec<String> {
+        let shard = self.found.shard;
+        let unneeded = covered.max(self.found.released);
+        let ranges = self.lost.iter().cloned().chain([self.lost_end()]);
+        let needed = ranges.map(|lost| lost.start.max(unneeded.next().0)..lost.end).filter(|lost| !lost.is_empty());
+        let mut losses: Vec<String> = needed
+            .map(|lost| format!("entries {} to {} of shard {shard} are lost", lost.start, lost.end - 1))
+            .collect();
+        for entries in self.found.uncertain.iter().filter(|entries| entries.end > unneeded.next().0) {
+            let (first, last) = (entries.start, entries.end - 1);
+            losses.push(format!(
+                "entries {first} to {last} of shard {shard} may never have committed: a new leader followed"
+            ));
+        }
+        if self.found.is_in_doubt {
+            let last = self.found.claimed.max(self.found.last.index);
+            losses.push(format!("shard {shard} may have had further entries after entry {last}"));
+        }
+        losses
+    }
+}

@@ -1,0 +1,169 @@
+//! Nodes whose disks lose whole sectors.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use plimsoll::config::DevicePaths;
+use plimsoll::disk::segment_path;
+use plimsoll::io::SegmentId;
+use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
+use plimsoll::log::record;
+use plimsoll::log::verify::LogEnd;
+use plimsoll::node::Config;
+use plimsoll::node::verify::{verify_device, verify_directory};
+use plimsoll::types::NodeId;
+
+use crate::ledger::Ledger;
+use crate::loop_device::LoopDevice;
+use crate::survivors::stop_cleanly;
+use crate::{cluster, stable, wait_for_nodes};
+
+const ONE: NodeId = NodeId(1);
+const BLOCK: usize = 4096;
+const RECORDS: usize = 900;
+
+/// Length of the beginning of a segment or a device that holds all records.
+const USED_BYTES: usize = 6 << 20;
+
+/// Starts three nodes that look for damage every second, and commits short records. Node 1 may have a device.
+fn filled(name: &str, device: Option<&Path>) -> (Cluster, Ledger) {
+    fn tune(config: &mut Config) {
+        relax_timeouts(config);
+        (config.log.scrub_interval_s, config.log.scrub_mib_per_s) = (Some(1), Some(64));
+    }
+    let mut cluster = cluster(name, &ClusterOptions { segment_mib: 8, capacity_mib: 32, tune, ..stable() });
+    if let Some(device) = device {
+        cluster.reconfigure(ONE, |config| config.log.device = DevicePaths(vec![device.to_owned()])).unwrap();
+    }
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
+    ledger.load(4, |ledger| ledger.acknowledged.len() >= RECORDS);
+    check(&cluster, &mut ledger);
+    (cluster, ledger)
+}
+
+/// Reads all acknowledged records from every node.
+fn check(cluster: &Cluster, ledger: &mut Ledger) {
+    ledger.await_outcomes();
+    ledger.check(cluster, &cluster.ids());
+}
+
+fn place_of(cluster: &Cluster, node: NodeId) -> PathBuf {
+    let file = || segment_path(&cluster.lane_directories(node)[0], SegmentId(0));
+    cluster.config(node).log.device.0.first().cloned().unwrap_or_else(file)
+}
+
+/// Returns the offset of the block with the first copy of an entry.
+fn block_of(place: &Path, index: u64) -> u64 {
+    let mut bytes = vec![0; USED_BYTES];
+    File::open(place).unwrap().read_exact_at(&mut bytes, 0).unwrap();
+    let is_entry = |at: &usize| record::decode(&bytes[*at..]).is_ok_and(|(it, _)| it.header.index == index);
+    ((0..USED_BYTES).step_by(8).find(is_entry).unwrap() / BLOCK * BLOCK) as u64
+}
+
+fn lose_entry(cluster: &Cluster, node: NodeId, index: u64) {
+    let place = place_of(cluster, node);
+    let file = File::options().write(true).open(&place).unwrap();
+    file.write_all_at(&[0; BLOCK], block_of(&place, index)).unwrap();
+    file.sync_all().unwrap();
+}
+
+/// Waits until a node has reported the repair of an entry, or of batches that it had in memory.
+fn await_repair(cluster: &Cluster, node: NodeId, earlier_bytes: usize) {
+    wait_for_nodes(cluster, "the repair", || {
+        let is_repair = |line: &str| line.contains("repaired entr") || line.ends_with("from memory");
+        cluster.log(node)[earlier_bytes..].lines().any(is_repair)
+    });
+}
+
+/// Restarts each node, and verifies its log while it is stopped.
+fn restart_whole(cluster: &mut Cluster, ledger: &mut Ledger) {
+    for node in cluster.ids() {
+        stop_cleanly(cluster, node);
+        let config = cluster.config(node);
+        let reports =
+            config.log.device.0.first().map_or_else(|| verify_directory(&config.data_dir), |it| verify_device(it));
+        assert_eq!(reports.unwrap()[0].1.end, LogEnd::Clean, "node {node}");
+        cluster.start(node).unwrap();
+        cluster.await_leaders().unwrap();
+    }
+    check(cluster, ledger);
+    cluster.check_running().unwrap();
+}
+
+#[test]
+fn running_nodes_repair_a_lost_sector_each_and_survive_a_rolling_restart() {
+    let (mut cluster, mut ledger) = filled("lost-sectors", None);
+    for node in cluster.ids() {
+        lose_entry(&cluster, node, 200 * u64::from(node.0));
+    }
+    for node in cluster.ids() {
+        await_repair(&cluster, node, 0);
+    }
+    restart_whole(&mut cluster, &mut ledger);
+}
+
+/// No vote follows the holes, so each node asks both others what it may have lost.
+fn crash_and_lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
+    for node in cluster.ids() {
+        cluster.kill(node).unwrap();
+    }
+    for node in cluster.ids() {
+        lose_entry(cluster, node, 200 * u64::from(node.0));
+    }
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    check(cluster, ledger);
+    for node in cluster.ids() {
+        await_repair(cluster, node, 0);
+        wait_for_nodes(cluster, "the doubt ends", || cluster.log(node).contains("the terms and votes of all shards"));
+    }
+    restart_whole(cluster, ledger);
+}
+
+#[test]
+fn crashed_nodes_with_a_lost_sector_each_all_end_whole() {
+    let (mut cluster, mut ledger) = filled("lost-at-start", None);
+    crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+}
+
+#[test]
+fn lost_sector_of_a_raw_device_is_repaired() {
+    let Some(device) = LoopDevice::attach(64, 512) else { return };
+    let (mut cluster, mut ledger) = filled("lost-on-device", Some(device.path()));
+    crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+}
+
+#[test]
+#[ignore = "needs a device under dm-dust: run tests/vm/guest/read-errors.sh"]
+fn read_errors_of_a_device_are_repaired() {
+    let device = PathBuf::from(std::env::var_os("PLIMSOLL_DUST_DEVICE").expect("set PLIMSOLL_DUST_DEVICE"));
+    let refuse = |offset: u64| {
+        let block = (offset / BLOCK as u64).to_string();
+        let status = Command::new("dmsetup").arg("message").arg(&device).args(["0", "addbadblock", &block]).status();
+        assert!(status.unwrap().success());
+    };
+    let (mut cluster, mut ledger) = filled("read-errors", Some(&device));
+    assert!(cluster.log(ONE).contains("io_uring"), "{}", cluster.log(ONE));
+    let blocks = [200, 400, 600].map(|index| block_of(&device, index));
+    // The node has no batch in memory after a restart.
+    restart_whole(&mut cluster, &mut ledger);
+    refuse(blocks[0]);
+    await_repair(&cluster, ONE, 0);
+    check(&cluster, &mut ledger);
+
+    cluster.kill(ONE).unwrap();
+    let earlier_bytes = cluster.log(ONE).len();
+    // The last of these blocks was never written.
+    for offset in [blocks[1], blocks[2], USED_BYTES as u64] {
+        refuse(offset);
+    }
+    cluster.start(ONE).unwrap();
+    await_repair(&cluster, ONE, earlier_bytes);
+    check(&cluster, &mut ledger);
+    restart_whole(&mut cluster, &mut ledger);
+    cluster.log(ONE).lines().filter(|line| line.contains("repair")).for_each(|line| println!("{line}"));
+}
