@@ -35,7 +35,7 @@ use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
 use crate::log::record::{self, RecordHeader};
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{Log, LogEvent};
+use crate::log::{Log, LogEvent, Reclaim};
 use crate::types::{EntryId, NodeId, ShardId, WriteSequence};
 
 /// Sequence of the writes of a repair. No batch reaches it.
@@ -452,8 +452,16 @@ impl<D: Disk> Log<D> {
         if !is_repairable && !self.repairs.has_peers {
             let what = format!("{}, and cannot be repaired: no other node has a copy", self.describe_damage(job.place));
             sink(LogEvent::Repair(RepairNote::Failed(what)));
+            self.overwrite_if_released(job.place.segment);
         }
         is_repairable.then_some(if job.wanted.is_empty() { RepairStage::Done(0) } else { RepairStage::Waiting(0) })
+    }
+
+    /// Overwrites a segment with irreparable damage early, if only entries that nobody wants are lost by that.
+    fn overwrite_if_released(&mut self, segment: u32) {
+        if self.head.reclaim == Reclaim::Saved && !self.shards.logs.iter().any(|log| log.retention.needs_release()) {
+            self.overwrite_damaged(SegmentId(segment.into()));
+        }
     }
 
     /// Restores the damaged payloads for which there is a source, and lists the others as wanted. Describes what the
