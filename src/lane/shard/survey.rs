@@ -46,7 +46,7 @@ const REMINDER_TICKS: u32 = 600;
 /// Ticks without a copy after which an uncommitted entry no longer counts for the floor of a peer.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
 
-/// The surveys of a lane, and those of its peers.
+/// The surveys of a lane, and the questions of its peers.
 #[derive(Default)]
 pub(crate) struct Surveys {
     /// By the position of the shard.

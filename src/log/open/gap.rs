@@ -51,7 +51,7 @@ impl Gap {
         Ok(found.map(|(segment, next)| Gap { segment, location: disk.location_of(segment), next }))
     }
 
-    /// Returns the segment after that of the last batch, if it is missing although it has existed.
+    /// Returns the segment after the last batch's segment, if it is missing although it has existed.
     pub(in crate::log) fn find_after(
         disk: &impl SegmentSource,
         last: &BatchHeader,

@@ -78,7 +78,7 @@ pub fn find_decay<S: SegmentSource>(
 #[derive(Clone, Debug)]
 pub(crate) struct FoundDamage {
     pub(super) places: Range<LogPosition>,
-    /// Whether the positions are those of one batch whose header is readable.
+    /// Whether the positions cover exactly one batch whose header is readable.
     pub(super) is_batch: bool,
 }
 

@@ -222,7 +222,7 @@ impl RepairJob {
         }
     }
 
-    /// Returns the positions of the batch, or those of the damaged block if the batch is unknown.
+    /// Returns the positions of the batch, or of the damaged block if the batch is unknown.
     fn places(&self) -> Range<LogPosition> {
         let block = self.place.offset - self.place.offset % BLOCK_BYTES_MAX as u32;
         let offsets = self.batch.clone().unwrap_or(block..block + BLOCK_BYTES_MAX as u32);

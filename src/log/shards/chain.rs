@@ -59,7 +59,7 @@ impl TermChain {
 /// The inputs of a search.
 #[derive(Clone, Copy)]
 pub(in crate::log) struct ChainSearch<'a> {
-    /// This node's sketch, and those of its peers.
+    /// The sketches of this node and its peers.
     pub(in crate::log) sketches: &'a [&'a LogSketch],
     /// This node's base.
     pub(in crate::log) before: EntryId,

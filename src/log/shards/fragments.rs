@@ -156,7 +156,7 @@ impl ShardLog {
         self.restart_after(if is_base { self.newest_base } else { EntryId { term: Term(0), index: before } });
     }
 
-    /// Notes which entry comes before an entry in or after a hole. `flags` are those of the entry in a sketch.
+    /// Notes which entry comes before an entry in or after a hole. `flags` describe the entry in a sketch.
     pub(in crate::log) fn note_predecessor(&mut self, entry: &RecordHeader, flags: u64) {
         let is_entry = (1..=INDEX_MAX).contains(&entry.index) && entry.term <= TERM_MAX;
         let Some(fragments) = self.fragments.as_mut().filter(|_| is_entry) else { return };

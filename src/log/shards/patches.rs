@@ -69,7 +69,7 @@ impl ShardLog {
         self.patches.extents.push(patch);
     }
 
-    /// Adds those of the copies as patches that are newer than the extent of one of their entries.
+    /// Adds each copy as a patch that is newer than the extent of one of its entries.
     pub(super) fn add_patches(&mut self, copies: &[DiskExtent]) {
         for copy in copies {
             let later = &self.disk_extents[self.disk_extents.partition_point(|extent| extent.end() <= copy.first)..];
