@@ -199,7 +199,7 @@ pub(super) struct Oracle {
     /// Per connection and shard: the last acknowledged request and its index.
     last_in_order: BTreeMap<(ClientId, ShardId), (u64, Index)>,
     /// The last index of each shard that a client has released.
-    released: Vec<Index>,
+    pub(super) released: Vec<Index>,
     /// The last index of each shard that the checkpoint on a node's disk covers.
     pub(super) checkpoints: Vec<Vec<Index>>,
     /// The largest watermark that any node has reported.

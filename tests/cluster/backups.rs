@@ -7,10 +7,10 @@ use plimsoll::client::Client;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
-use plimsoll::types::{LaneId, NodeId};
+use plimsoll::types::{LaneId, NodeId, ShardId};
 
 use crate::ledger::Ledger;
-use crate::{assert_done, binary, cluster, run_documented, small, wait_for};
+use crate::{PATIENCE, assert_done, binary, cluster, run_documented, small, wait_for};
 
 const LONG: usize = 64 << 10;
 
@@ -152,4 +152,37 @@ fn a_restored_node_grows_to_three() {
     ledger.load(16, |ledger| ledger.acknowledged.len() >= 300);
     ledger.await_outcomes();
     assert!(ledger.check(&grown, &ids) >= 300);
+}
+
+#[test]
+fn backups_succeed_beside_a_writer_that_laps_the_log() {
+    let shape =
+        ClusterOptions { nodes: 1, shards: 1, segment_mib: 8, capacity_mib: 32, tune: relax_timeouts, ..small() };
+    let mut cluster = cluster("lapped-backup", &shape);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| LONG);
+    let mut releaser = Client::connect(cluster.client_options()).unwrap();
+    let mut release = |ledger: &Ledger| {
+        if let Some(through) = ledger.acknowledged.values().nth_back(16) {
+            releaser.release(ShardId(0), *through, PATIENCE).unwrap();
+        }
+    };
+    ledger.load(16, |ledger| {
+        release(ledger);
+        ledger.acknowledged.len() >= TWO_LAPS
+    });
+    for number in 0..4 {
+        let directory = cluster.directory().join(format!("backup-{number}"));
+        let (config, before) = (cluster.config_path(NodeId(1)), ledger.acknowledged.values().next_back().unwrap().0);
+        std::thread::scope(|scope| {
+            let backup = scope.spawn(|| plimsoll("backup", &directory, config));
+            ledger.load(16, |ledger| {
+                release(ledger);
+                backup.is_finished()
+            });
+            assert_done(&backup.join().unwrap());
+        });
+        assert!(plimsoll::backup::verify(&directory).unwrap().backup.shard[0].last >= before);
+    }
 }

@@ -18,7 +18,7 @@ use plimsoll::types::NodeId;
 use crate::ledger::Ledger;
 use crate::loop_device::LoopDevice;
 use crate::survivors::stop_cleanly;
-use crate::{cluster, stable, wait_for_nodes};
+use crate::{assert_done, binary, cluster, run_documented, stable, wait_for_nodes};
 
 const ONE: NodeId = NodeId(1);
 const BLOCK: usize = 4096;
@@ -128,6 +128,24 @@ fn crash_and_lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
 fn crashed_nodes_with_a_lost_sector_each_all_end_whole() {
     let (mut cluster, mut ledger) = filled("lost-at-start", None);
     crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+}
+
+#[test]
+fn new_member_gets_all_entries_from_two_nodes_with_a_lost_sector_each() {
+    let (mut cluster, mut ledger) = filled("lost-at-replace", None);
+    let new = NodeId(3);
+    for node in cluster.ids() {
+        stop_cleanly(&mut cluster, node);
+    }
+    std::fs::remove_dir_all(&cluster.config(new).data_dir).unwrap();
+    cluster.reconfigure(new, |config| config.join = true).unwrap();
+    for node in [ONE, NodeId(2)] {
+        lose_entry(&cluster, node, 200 * u64::from(node.0));
+    }
+    cluster.start_all().unwrap();
+    let config = cluster.config_path(ONE);
+    assert_done(&run_documented(binary(), "plimsoll members replace 3", &[("/etc/plimsoll/", config)]));
+    check(&cluster, &mut ledger);
 }
 
 #[test]

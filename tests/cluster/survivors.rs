@@ -19,6 +19,7 @@ use crate::loop_device::LoopDevice;
 use crate::{assert_done, binary, cluster, documented_commands, run_documented, stable, wait_for};
 
 const ONE: NodeId = NodeId(1);
+const BACKUP_WITH_A_LOSS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/backup-2");
 
 fn shape(nodes: u32) -> ClusterOptions {
     ClusterOptions { nodes, segment_mib: 8, capacity_mib: 32, ..stable() }
@@ -198,7 +199,19 @@ fn damage_after_a_clean_stop_prevents_the_start_and_a_restore_shows_the_loss() {
     let backup = cluster.directory().join("backup");
     let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
     assert!(said.contains("entries 3 to 3 of shard 0 are lost"), "{said}");
-    let restored = restored_from(&backup, "after-rot");
+    if std::env::var_os("PLIMSOLL_REWRITE_FORMATS").is_some() {
+        assert!(Command::new("cp").arg("-rT").arg(&backup).arg(BACKUP_WITH_A_LOSS).status().unwrap().success());
+    }
+    assert_third_entry_is_lost(&backup, "after-rot");
+}
+
+#[test]
+fn backup_of_format_2_is_restored() {
+    assert_third_entry_is_lost(Path::new(BACKUP_WITH_A_LOSS), "from-format-2");
+}
+
+fn assert_third_entry_is_lost(backup: &Path, name: &str) {
+    let restored = restored_from(backup, name);
     let said = printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 2);
     assert!(said.starts_with("sound\n") && said.contains("lost"), "{said}");
     assert_eq!(printed(&run(&restored, ONE, &["read", "--from", "4", "--timeout", "60"], ""), 0), "later\n");

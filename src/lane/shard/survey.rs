@@ -345,7 +345,7 @@ impl ShardSurvey {
         };
         shard.raft.set_floor(previous.max(highest));
         if core::mem::take(&mut shard.is_suspended) {
-            let term = self.answers.values().map(|sketch| sketch.term).max().unwrap_or_default();
+            let term = self.answers.values().map(LogSketch::term_max).max().unwrap_or_default();
             shard.raft.forgo_term(term, &mut cx.effects);
             shard.step(cx, Input::Tick, &[]);
         }
@@ -356,6 +356,7 @@ impl Shard {
     fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
+        sketch.is_suspended = self.is_suspended && cx.log.is_in_doubt(self.id);
         if sketch.in_force.index == 0 {
             sketch.in_force.members = cx.options.members;
         }

@@ -24,23 +24,26 @@ struct RecordChain<'a> {
 }
 
 impl<'a> ReadRegion<'a> {
-    /// Passes each whole entry that begins within `places` to `visit`, with its position.
+    /// Passes each whole entry that begins within `places` to `visit`, with its position. Batches of an incarnation
+    /// before `incarnation` do not count: a start has cut them off.
     pub(in crate::log) fn each_loose_entry(
         &self,
         identity: &LogIdentity,
-        places: Range<LogPosition>,
+        (places, incarnation): (Range<LogPosition>, u32),
         mut visit: impl FnMut(LogPosition, RecordRef<'a>),
     ) {
         let mut place = places.start;
         while place < places.end && !self.bytes_from(place).is_empty() {
-            let is_batch = self.own_header(identity, place).is_some();
+            let header = self.own_header(identity, place);
+            let is_batch = header.is_some();
             let begin = if is_batch { place.plus(HEADER_BYTES) } else { place };
             if !is_batch && !may_be_record(self.bytes_from(place)) {
                 place = place.plus(RECORD_ALIGN_BYTES);
                 continue;
             }
             let chain = self.chain_from(begin, places.end);
-            if is_batch || !self.follows_header(begin) && self.ends_like_batch(identity, &chain, places.end) {
+            let is_plausible = || !self.follows_header(begin) && self.ends_like_batch(identity, &chain, places.end);
+            if header.map_or_else(is_plausible, |header| header.incarnation >= incarnation) {
                 for (at, entry) in chain.entries {
                     visit(at, entry);
                 }

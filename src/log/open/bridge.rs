@@ -47,10 +47,20 @@ impl<D: SegmentSource> Scanner<'_, D> {
         Ok(false)
     }
 
-    /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`.
+    /// Returns whether the next whole batch follows another batch in the place of this one. The disk has then gone back
+    /// to a batch that a crash had torn.
+    pub(in crate::log) fn is_replaced(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
+        let next = self.next_whole_batch(ScanPosition::after(header))?;
+        let is_later =
+            |next: &BatchHeader| next.incarnation > header.incarnation && next.sequence == header.sequence + 1;
+        Ok(next.filter(is_later).is_some_and(|next| !next.follows(header)))
+    }
+
+    /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`. `incarnation` is that of
+    /// the batch before the hole.
     pub(in crate::log) fn each_loose_entry(
         &mut self,
-        places: &Range<LogPosition>,
+        (places, incarnation): (&Range<LogPosition>, u32),
         mut visit: impl FnMut(LogPosition, RecordRef<'_>),
     ) -> Result<(), DiskError> {
         let (identity, segment_bytes) = (self.identity, self.disk.segment_bytes() as usize);
@@ -62,7 +72,7 @@ impl<D: SegmentSource> Scanner<'_, D> {
             let end = begin.plus(BATCH_BYTES_MAX).min(places.end);
             let reach = (end.offset as usize + ENTRY_BYTES_MAX + BLOCK_BYTES_MIN).min(segment_bytes);
             let bytes = self.bytes(begin.segment.into(), offset.into(), reach - offset as usize)?;
-            ReadRegion { begin, bytes }.each_loose_entry(&identity, begin..end, &mut visit);
+            ReadRegion { begin, bytes }.each_loose_entry(&identity, (begin..end, incarnation), &mut visit);
         }
         Ok(())
     }

@@ -63,8 +63,20 @@ pub(in crate::log) struct RecoveredLog {
     pub(in crate::log) damaged: Vec<LogPosition>,
 }
 
+impl RecoveredLog {
+    /// Returns whether the log has everything elsewhere that its holes have taken.
+    fn is_whole(&self) -> bool {
+        let lacks_entries = |log: &ShardLog| {
+            let mut lost = log.disk_extents.iter().filter(|extent| extent.is_lost());
+            lost.any(|lost| !log.patches.uncovered(lost.term, lost.indexes()).is_empty())
+        };
+        let is_whole = |log: &ShardLog| !log.is_unlinked() && !log.is_in_doubt && !lacks_entries(log);
+        self.damaged.is_empty() && self.shards.logs.iter().all(is_whole)
+    }
+}
+
 /// Recovers a log. Reads the segments whose indexes do not say where stored states are, and so gives them new indexes.
-/// If such a segment is damaged, its index must do.
+/// If such a segment is damaged, its index must do. A log without peers passes only the holes that it has made good.
 pub(in crate::log) fn recover_all<D: Disk>(
     disk: &mut D,
     pool: &BufferPool,
@@ -74,12 +86,29 @@ pub(in crate::log) fn recover_all<D: Disk>(
     if let Some(gap) = Gap::find(disk, u32::MAX).map_err(OpenError::Disk)? {
         return Err(OpenError::Missing(gap));
     }
+    let recovered = recover_with_indexes(disk, pool, options, has_peers);
+    if !has_peers
+        && matches!(recovered, Err(OpenError::Corrupt { .. }))
+        && let Ok(bridged) = recover_with_indexes(disk, pool, options, true)
+        && bridged.is_whole()
+    {
+        return Ok(bridged);
+    }
+    recovered
+}
+
+fn recover_with_indexes<D: Disk>(
+    disk: &mut D,
+    pool: &BufferPool,
+    options: &LogOptions,
+    passes_damage: bool,
+) -> Result<RecoveredLog, OpenError> {
     let mut trust = IndexTrust::default();
     loop {
         let memory = pool.acquire().expect("chunks are free");
         let scanner = Scanner::new(disk, memory, options.identity()).map_err(OpenError::Disk)?;
         let mut replay = LogReplay::new(scanner, Shards::new(&options.shards), Some(trust));
-        let recovered = recover(&mut replay, has_peers);
+        let recovered = recover(&mut replay, passes_damage);
         if recovered.is_ok() || replay.trust.is_none_or(|trust| !trust.has_passed_over) {
             return recovered;
         }

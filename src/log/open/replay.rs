@@ -114,6 +114,9 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
             return Ok(false);
         }
         let header = batch.header;
+        if self.scanner.is_replaced(&header).map_err(OpenError::Disk)? {
+            return Ok(false);
+        }
         let records = mend::unchecked_records(&bytes[HEADER_BYTES..mend::record_end(&header)]);
         replay_records(&mut self.shards, self.scanner.identity.cluster, &header, records)?;
         let proof = evidence.proof.map(|at| self.scanner.header_at(at)).transpose().map_err(OpenError::Disk)?;
@@ -127,13 +130,13 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
 
     /// Continues after the hole at which the scan stands. Returns false if no batch follows it.
     fn pass_hole(&mut self) -> Result<bool, OpenError> {
-        let begin = self.scanner.next.into();
+        let (begin, incarnation) = (self.scanner.next.into(), self.last().incarnation);
         let Some(end) = self.scanner.bridge_hole().map_err(OpenError::Disk)? else { return Ok(false) };
         self.indexes.note_restarted(self.scanner.previous.map_or(0, |lost| lost.sequence));
         let shards = &mut self.shards;
         for part in split_by_segment(begin..end, self.scanner.disk.segment_bytes()) {
             shards.add_hole(part.clone());
-            let searched = self.scanner.each_loose_entry(&part, |place, entry| {
+            let searched = self.scanner.each_loose_entry((&part, incarnation), |place, entry| {
                 if let Some(position) = shards.find_or_add(ShardId(entry.header.shard)) {
                     shards.logs[position].add_loose(&entry, place);
                 }

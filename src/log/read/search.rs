@@ -176,7 +176,7 @@ impl EntrySearch<'_> {
         if indexes.is_empty() {
             return;
         }
-        self.region.each_loose_entry(self.identity, self.passed..self.region.end(), |at, entry| {
+        self.region.each_loose_entry(self.identity, (self.passed..self.region.end(), 0), |at, entry| {
             let header = entry.header;
             if (header.shard, header.term) == (self.shard.0, term) && indexes.contains(&header.index) {
                 push_copy(&mut self.found.loose, header.id(), at, record::span_bytes(entry.payload.len()) as u32);

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::holes::LogHole;
 use super::unreadable::DamagedRead;
 use super::{OVERDUE_TICKS, RepairNote};
 use crate::io::Disk;
@@ -211,11 +212,11 @@ impl<D: Disk> Log<D> {
         let overdue: Vec<DamagedRead> = reads.iter().filter(is_overdue).cloned().collect();
         self.repairs.patching.has_overdue = !overdue.is_empty();
         for read in overdue {
-            let loose = &mut self.shards.logs[read.shard].patches.loose;
-            let found: Vec<DiskExtent> = loose.iter().filter_map(|it| it.part(read.term, &read.indexes)).collect();
-            loose.retain(|it| !found.iter().any(|part| part.indexes() == it.indexes() && part.place == it.place));
+            let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
             for patch in &found {
                 self.adopt_patch(read.shard, *patch);
+                // The disk may have lost the entries since they were found.
+                self.repairs.holes.push(LogHole::check_of(patch.place..patch.place.plus(RECORD_HEADER_BYTES)));
                 sink(LogEvent::Fetched);
             }
             if found.is_empty() && read.ticks == WARNING_TICKS && (has_peers || read.header.is_none()) {

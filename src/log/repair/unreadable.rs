@@ -23,6 +23,8 @@ pub(super) struct DamagedRead {
     pub(super) indexes: Range<u64>,
     /// Position of the damage.
     pub(super) place: LogPosition,
+    /// Whether the entries have no place on the disk, so that no repair in place brings them back.
+    is_lost: bool,
     /// The entry's header, if only its payload is damaged.
     pub(super) header: Option<RecordHeader>,
     /// The entries from this index on were requested in the current pass. Requests descend, because a peer may have
@@ -73,15 +75,11 @@ impl DamagedReads {
         let DamagedEntries { term, indexes, place, header, .. } = damage;
         let count = self.0.len();
         for source in read.iter().filter_map(|extent| extent.part(*term, indexes)) {
-            // Only the newest patch of an entry is read.
-            let is_source = |patch: &DiskExtent| patch.place == source.place && !source.is_lost();
-            let patch = log.patches.extents.iter().position(is_source);
-            let newer = &log.patches.extents[patch.map_or(0, |at| at + 1)..];
-            let covered = newer.iter().filter_map(|patch| patch.part(*term, indexes)).map(|part| part.indexes());
-            let parts = subtract(source.indexes(), covered.collect());
-            for extent in log.disk_extents.iter().filter(|extent| patch.is_some() || extent.place == source.place) {
+            let is_patch = !source.is_lost() && log.patches.extents.iter().any(|patch| patch.place == source.place);
+            let parts = log.patches.read_from(&source, is_patch);
+            for extent in log.disk_extents.iter().filter(|extent| is_patch || extent.place == source.place) {
                 for part in parts.iter().filter_map(|part| extent.part(*term, part)) {
-                    self.insert(shard, &part, *place, *header);
+                    self.insert(shard, &part, Some(*place), *header);
                 }
             }
         }
@@ -92,19 +90,27 @@ impl DamagedReads {
     pub(in crate::log) fn add_lost(&mut self, shard: usize, log: &ShardLog, extent: &DiskExtent) {
         let uncovered = log.patches.uncovered(extent.term, extent.indexes());
         for part in uncovered.iter().filter_map(|indexes| extent.part(extent.term, indexes)) {
-            self.insert(shard, &part, extent.place, None);
+            self.insert(shard, &part, None, None);
         }
     }
 
-    /// Adds the entries of a part of a disk extent, as far as they are not known.
-    fn insert(&mut self, shard: usize, part: &DiskExtent, place: LogPosition, header: Option<RecordHeader>) {
+    /// Adds the entries of a part of a disk extent, as far as they are not known. A lost extent has no `damage`.
+    fn insert(&mut self, shard: usize, part: &DiskExtent, damage: Option<LogPosition>, header: Option<RecordHeader>) {
         let (extent, term) = (part.place, part.term);
         let known = self.0.iter().filter(|known| (known.shard, known.extent, known.term) == (shard, extent, term));
         for indexes in subtract(part.indexes(), known.map(|known| known.indexes.clone()).collect()) {
-            let (requested_from, ticks, unneeded_ticks) = (indexes.end, 0, u32::MAX);
-            let read =
-                DamagedRead { shard, extent, term, indexes, place, header, requested_from, ticks, unneeded_ticks };
-            self.0.push(read);
+            self.0.push(DamagedRead {
+                shard,
+                extent,
+                term,
+                requested_from: indexes.end,
+                indexes,
+                place: damage.unwrap_or(extent),
+                is_lost: damage.is_none(),
+                header,
+                ticks: 0,
+                unneeded_ticks: u32::MAX,
+            });
         }
     }
 
@@ -143,7 +149,8 @@ impl DamagedReads {
 
     /// Forgets the damage in a range whose headers are whole, except in the records whose payload is still wanted.
     pub(super) fn forget(&mut self, range: Range<LogPosition>, is_wanted: impl Fn(LogPosition) -> bool) {
-        self.0.retain(|read| !range.contains(&read.place) || read.header.is_some() && is_wanted(read.place));
+        let stays = |read: &DamagedRead| read.is_lost || read.header.is_some() && is_wanted(read.place);
+        self.0.retain(|read| !range.contains(&read.place) || stays(read));
     }
 
     /// Counts a tick, and forgets the entries that have left the log.

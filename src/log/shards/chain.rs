@@ -151,6 +151,16 @@ impl ChainSearch<'_> {
         differ && !may_guess && !rivals().any(|run| run.has(COMMITTED))
     }
 
+    /// Returns whether this entry follows an entry in whose place another one has committed.
+    fn is_refuted(&self, id: EntryId) -> bool {
+        let first_of = |id| self.runs().filter(|run| run.contains(id)).map(|run| run.first).min().unwrap_or(id.index.0);
+        let earlier = |id: &EntryId| self.entry_before(EntryId { index: Index(first_of(*id).max(1)), ..*id });
+        let rivals = |id: EntryId| self.runs().filter(move |run| run.has(COMMITTED) && run.term != id.term.0);
+        core::iter::successors(Some(id), earlier)
+            .take_while(|id| id.index > self.before.index)
+            .any(|id| rivals(id).any(|run| run.first <= id.index.0 && first_of(id) <= run.last))
+    }
+
     /// Returns the highest entry that can come before this one. The entries in between get the term of this one.
     fn guess_before(&self, id: EntryId, chain: &mut TermChain) -> EntryId {
         let previous = id.index.previous();
@@ -158,7 +168,8 @@ impl ChainSearch<'_> {
         let end = |run: &TermRun| run.id_at(run.last.min(previous.0));
         // Nothing has replaced a committed entry, so only later entries can beat it.
         let committed = earlier().filter(|run| run.has(COMMITTED)).map(end).max().unwrap_or_default().max(self.before);
-        let mut highest = earlier().map(end).filter(|id| id.index > committed.index).fold(committed, EntryId::max);
+        let later = earlier().map(end).filter(|id| id.index > committed.index && !self.is_refuted(*id));
+        let mut highest = later.fold(committed, EntryId::max);
         if previous.0 - highest.index.0 > self.lost_max {
             highest = EntryId { term: Term(id.term.0), index: Index(previous.0 - self.lost_max) };
             chain.before = highest;
@@ -205,6 +216,18 @@ mod tests {
         let peer = sketch(&[(1, 1, 2, 0), (2, 3, 4, CONTINUES), (3, 5, 5, CONTINUES)]);
         let found = chain(&[&own, &peer], ChainMeans::Entries, id(3, 6)).unwrap();
         assert_eq!((terms(&found), found.is_guessed), (alloc::vec![1, 1, 2, 2, 3, 3], false));
+    }
+
+    #[test]
+    fn guess_passes_over_entries_that_follow_a_replaced_entry() {
+        let own = sketch(&[
+            (2, 1, 2, COMMITTED),
+            (4, 3, 3, CONTINUES),
+            (6, 4, 4, CONTINUES),
+            (5, 3, 3, COMMITTED),
+            (9, 6, 6, 0),
+        ]);
+        assert_eq!(terms(&chain(&[&own], ChainMeans::All, id(9, 6)).unwrap()), [2, 2, 5, 9, 9, 9]);
     }
 
     #[test]

@@ -61,9 +61,9 @@ pub(in crate::log) struct ShardFragments {
 impl Shards {
     /// Notes a hole that recovery has met, in one segment.
     pub(in crate::log) fn add_hole(&mut self, places: Range<LogPosition>) {
+        self.logs.iter_mut().for_each(|log| log.detach(places.end));
         self.holes.push(places);
         self.begins_late = true;
-        self.logs.iter_mut().for_each(ShardLog::detach);
     }
 
     /// Notes a missing segment before the first or after the last batch of the scan.
@@ -74,8 +74,8 @@ impl Shards {
 }
 
 impl ShardLog {
-    pub(super) fn detach(&mut self) {
-        self.is_in_doubt = true;
+    pub(super) fn detach(&mut self, hole_end: LogPosition) {
+        (self.is_in_doubt, self.hole_end) = (true, hole_end);
         self.fragments.get_or_insert_default().is_detached = true;
     }
 

@@ -11,15 +11,12 @@ use super::disk_extent::DiskExtent;
 use super::fragments::{LogFragment, ShardFragments};
 use super::memory_extent::LogPosition;
 use super::patches::subtract;
-use super::sketch::{BASE, LOOSE, LogSketch};
+use super::sketch::{BASE, LOOSE, LOST_TERMS_MAX, LogSketch};
 use super::{ShardLog, Shards};
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::BaseContent;
 use crate::log::record;
 use crate::types::{ClusterId, EntryId, Index};
-
-/// Maximum number of terms by which a loose entry may be ahead of every node.
-const LOST_TERMS_MAX: u64 = 1024;
 
 impl Shards {
     /// Ends the scan of a log with holes. Links the shards that need no peer for that.

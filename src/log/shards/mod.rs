@@ -63,6 +63,9 @@ pub(in crate::log) struct ShardLog {
     pub(in crate::log) patches: ShardPatches,
     /// The parts of the shard's log, if recovery has met a hole and not linked them yet.
     pub(in crate::log) fragments: Option<Box<ShardFragments>>,
+    /// The end of the last hole that recovery has met. No extent reaches across it, because a hole can hold damaged
+    /// copies of later entries.
+    hole_end: LogPosition,
     /// Whether a hole may have taken the shard's last entries or its last vote.
     pub(in crate::log) is_in_doubt: bool,
     /// The last entry when entries were last truncated. The disk keeps those until other entries replace them.
@@ -98,6 +101,7 @@ impl ShardLog {
             copies: None,
             patches: ShardPatches::default(),
             fragments: None,
+            hole_end: LogPosition::default(),
             is_in_doubt: false,
             truncated_after: None,
             shed_segment: None,
@@ -170,7 +174,8 @@ impl ShardLog {
     }
 
     fn push_disk_extent(&mut self, batch: &BatchRange, extent: &MemoryExtent) {
-        if !self.disk_extents.last_mut().is_some_and(|last| last.try_append(batch, extent)) {
+        let last = self.disk_extents.last_mut().filter(|last| last.place >= self.hole_end);
+        if !last.is_some_and(|last| last.try_append(batch, extent)) {
             self.disk_extents.push(DiskExtent::new(batch, extent));
         }
     }
@@ -550,8 +555,8 @@ impl Shards {
             Ok(position) => Some(position),
             Err(position) if self.adds_shards => {
                 self.logs.insert(position, ShardLog::new(shard));
-                if !self.holes.is_empty() {
-                    self.logs[position].detach();
+                if let Some(hole) = self.holes.last() {
+                    self.logs[position].detach(hole.end);
                 }
                 Some(position)
             }

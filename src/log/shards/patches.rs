@@ -32,6 +32,23 @@ impl ShardPatches {
         subtract(indexes.clone(), covered.map(|part| part.indexes()).collect())
     }
 
+    /// Returns the entries of a disk extent or a patch that the log reads there, and not from a newer patch.
+    pub(in crate::log) fn read_from(&self, source: &DiskExtent, is_patch: bool) -> Vec<Range<u64>> {
+        let mut parts = Vec::from_iter((!is_patch).then(|| source.indexes()));
+        for patch in self.extents.iter().filter_map(|patch| patch.part(source.term, &source.indexes())) {
+            parts = parts.into_iter().flat_map(|part| subtract(part, alloc::vec![patch.indexes()])).collect();
+            parts.extend((is_patch && patch.place == source.place).then(|| patch.indexes()));
+        }
+        parts
+    }
+
+    /// Removes these entries from the loose entries, and returns those that were there.
+    pub(in crate::log) fn take_loose(&mut self, term: u64, indexes: &Range<u64>) -> Vec<DiskExtent> {
+        let found: Vec<DiskExtent> = self.loose.extract_if(.., |it| it.part(term, indexes).is_some()).collect();
+        self.loose.extend(found.iter().flat_map(|extent| without(extent, indexes.clone())));
+        found.iter().filter_map(|extent| extent.part(term, indexes)).collect()
+    }
+
     /// Returns the parts of these entries that neither a patch nor a loose entry has.
     pub(in crate::log) fn missing(&self, term: u64, indexes: Range<u64>) -> Vec<Range<u64>> {
         let found = self.extents.iter().chain(&self.loose).filter_map(|extent| extent.part(term, &indexes));
@@ -45,10 +62,7 @@ impl ShardPatches {
 
     /// Forgets the patches of entries that have a newer copy.
     pub(super) fn remove(&mut self, copy: &DiskExtent) {
-        for patch in core::mem::take(&mut self.extents) {
-            let rest = subtract(patch.indexes(), alloc::vec![copy.indexes()]);
-            self.extents.extend(rest.iter().filter_map(|indexes| patch.part(patch.term, indexes)));
-        }
+        self.extents = self.extents.iter().flat_map(|patch| without(patch, copy.indexes())).collect();
     }
 
     pub(in crate::log) fn retain(&mut self, is_kept: impl Fn(&DiskExtent) -> bool) {
@@ -86,6 +100,11 @@ impl ShardLog {
         let is_patched = self.patches.extents.iter().any(|patch| patch.place.segment == segment);
         is_patched || self.extents_in(segment).any(DiskExtent::is_lost)
     }
+}
+
+/// Returns the parts of an extent before and after these indexes.
+fn without(extent: &DiskExtent, indexes: Range<u64>) -> impl Iterator<Item = DiskExtent> {
+    subtract(extent.indexes(), alloc::vec![indexes]).into_iter().filter_map(|rest| extent.part(extent.term, &rest))
 }
 
 /// Returns the parts of a range that none of the others has, ascending.

@@ -27,6 +27,10 @@ pub(in crate::log) const NAMED: u64 = 16;
 /// Bits in [`SketchHead::flags`].
 const IS_LINKED: u32 = 1;
 const IS_LEADER: u32 = 2;
+const IS_SUSPENDED: u32 = 4;
+
+/// Maximum number of terms that can have passed without a trace on any disk.
+pub(super) const LOST_TERMS_MAX: u64 = 1024;
 
 /// Maximum number of runs, and of members, in an encoded sketch. It keeps the newest.
 const ROWS_MAX: usize = 4096;
@@ -72,6 +76,8 @@ pub(crate) struct LogSketch {
     /// Whether its log has no gap, so that `last` is final.
     pub(crate) is_linked: bool,
     pub(crate) is_leader: bool,
+    /// Whether the node may have lost a later term.
+    pub(crate) is_suspended: bool,
     /// The members that its log names last. The index is 0 if it names none.
     pub(crate) in_force: NamedMembers,
     pub(crate) base: Vec<u8>,
@@ -121,6 +127,11 @@ impl LogSketch {
         }
     }
 
+    /// Returns the highest term in which the node may have asked for votes.
+    pub(crate) fn term_max(&self) -> Term {
+        Term(TERM_MAX.min(self.term.0 + if self.is_suspended { LOST_TERMS_MAX } else { 0 }))
+    }
+
     /// Returns the entry after which the node's log begins, unless it is whole.
     pub(crate) fn before(&self) -> Option<EntryId> {
         self.runs.iter().find(|run| run.has(BASE)).map(|run| run.id_at(run.last))
@@ -147,6 +158,7 @@ impl LogSketch {
         if let Some(first) = runs.first_mut() {
             first.flags &= !CONTINUES;
         }
+        let flags = [(self.is_linked, IS_LINKED), (self.is_leader, IS_LEADER), (self.is_suspended, IS_SUSPENDED)];
         let head = SketchHead {
             term: self.term.0,
             last_term: self.last.term.0,
@@ -154,7 +166,7 @@ impl LogSketch {
             last_state: self.last_state.0,
             runs: runs.len() as u16,
             members: members.len() as u16,
-            flags: if self.is_linked { IS_LINKED } else { 0 } | if self.is_leader { IS_LEADER } else { 0 },
+            flags: flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).sum(),
             in_force: self.in_force,
         };
         [bytemuck::bytes_of(&head), bytemuck::cast_slice(&runs), bytemuck::cast_slice(members), &self.base].concat()
@@ -171,6 +183,7 @@ impl LogSketch {
             last: EntryId { term: Term(head.last_term), index: Index(head.last_index) },
             is_linked: head.flags & IS_LINKED != 0,
             is_leader: head.flags & IS_LEADER != 0,
+            is_suspended: head.flags & IS_SUSPENDED != 0,
             in_force: head.in_force,
             base: base.to_vec(),
             last_state: Index(head.last_state),

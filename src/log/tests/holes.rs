@@ -94,7 +94,7 @@ fn block_that_a_running_log_loses_is_repaired_and_the_next_start_needs_no_peer()
 
         let image = close(log);
         assert_eq!(end_of(&image), LogEnd::Clean, "{block:?} {loss:?}");
-        let (mut log, shards) = open_with_peers(image, &pool).unwrap();
+        let (mut log, shards) = open(image, &pool).unwrap();
         assert!(!log.doubts.has_any(), "{block:?} {loss:?}");
         assert_eq!((*shards[0].vote.get(), *shards[1].vote.get()), (vote(4, 2), vote(4, 3)), "{block:?} {loss:?}");
         scrub_and_repair(&mut log, &Image::default());
@@ -128,6 +128,60 @@ fn block_that_a_stopped_log_loses_is_repaired_after_the_start() {
         assert_eq!(end_of(&close(log)), LogEnd::Clean, "{block:?} {loss:?}");
     }
     assert!(linked > 0, "no shard has needed the sketch of its peer");
+}
+
+#[test]
+fn lost_patch_is_repaired_again_although_an_earlier_read_has_seen_it_whole() {
+    let pool = BufferPool::new(12);
+    let mut log = empty(&pool);
+    for _ in 0..24 {
+        append_durably(&mut log, 4, 1, b"short");
+    }
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    let whole = close(log);
+    let reopen = |image| open_with_peers(image, &pool).unwrap().0;
+    let mut log = reopen(whole.clone());
+    log.disk_mut().image.0.get_mut(&0).unwrap()[1024..1536].fill(0);
+    scrub_and_repair(&mut log, &whole);
+    let patch = log.shards.logs[1].patches.extents[0];
+    for _ in 0..4 {
+        append_durably(&mut log, 4, 1, b"later");
+    }
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+
+    let mut log = reopen(close(log));
+    log.shards.logs[1].patches.loose.push(patch);
+    let at = patch.place.offset as usize / 512 * 512;
+    log.disk_mut().image.0.get_mut(&0).unwrap()[at..at + 512].fill(0);
+    scrub_and_repair(&mut log, &Image::default());
+    assert!(log.is_unreadable(SHARDS[1], Index(patch.first)));
+    scrub_and_repair(&mut log, &whole);
+    assert_eq!(read_all(&mut log, 4, 1 << 20).len(), 28);
+}
+
+#[test]
+fn entry_that_is_appended_again_after_a_hole_is_not_read_in_the_hole() {
+    let pool = BufferPool::new(4);
+    let long = [7; 1000];
+    let mut log = empty(&pool);
+    append_durably(&mut log, 4, 1, b"short");
+    append_durably(&mut log, 1, 1, b"short");
+    append_durably(&mut log, 4, 1, &long);
+    for _ in 0..2 {
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    let mut image = close(log);
+    // The hole begins with the second batch, and leaves the header of the long entry.
+    for lost in [512..1024, 1536..2048] {
+        image.0.get_mut(&0).unwrap()[lost].fill(0);
+    }
+    let mut log = open_with_peers(image, &pool).unwrap().0;
+    assert_eq!(log.last(SHARDS[1]), id(1, 1));
+    append_durably(&mut log, 4, 1, &long);
+    let mut log = open_with_peers(close(log), &pool).unwrap().0;
+    assert_eq!(read_all(&mut log, 4, 1 << 20).len(), 2);
 }
 
 /// Returns a log that has crashed. Its third batch is lost, which had a vote of shard 4, and later batches prove it.

@@ -122,9 +122,14 @@ impl StoreProcess {
         if let Some(Outcome::Committed { .. } | Outcome::Accepted) = copy.access.release_reserved(reserved).await {
             self.fail(copy, "its operator releases the reserved shard");
         }
+        let has_writes = self.ledger.acknowledged().values().any(|version| *version > 0);
         let committed = copy.access.confirm().await?;
         let through = Index(committed.0.saturating_sub(copy.access.below(2) * copy.access.below(20)));
         if !copy.release_if_machine(through).await? {
+            let released = copy.access.env.borrow().oracle.released[self.shard.0 as usize];
+            if has_writes && through > released {
+                self.fail(copy, &format!("a release up to entry {through} takes its store for plain records"));
+            }
             copy.access.release(through).await?;
         }
         Ok(())
