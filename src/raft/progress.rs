@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use super::message::Fitness;
 use crate::limits::{APPEND_BYTES_MAX, ENTRY_BYTES_MAX, INFLIGHT_APPENDS_MAX, INFLIGHT_BYTES_MAX};
-use crate::types::{Index, NodeId, Time};
+use crate::types::{EntryId, Index, NodeId, Time};
 
 /// Appends that may be in flight right after a probe.
 const INITIAL_WINDOW: usize = 2;
@@ -179,6 +179,12 @@ impl Progress {
             ProgressState::Probe { .. } => rejected > self.matched && rejected.next() == self.next,
             ProgressState::Replicate => rejected > self.matched && rejected < self.next,
         }
+    }
+
+    /// Returns whether the follower says that it lacks the last entry that it has acknowledged. The rejection is late,
+    /// or the follower has lost sectors, and has restarted without closing its link.
+    pub(super) fn is_reject_of_matched(&self, rejected: Index, hint: EntryId) -> bool {
+        rejected == self.matched && hint.index < rejected
     }
 
     /// Records the rejection of the append after `rejected`. The logs may agree up to `agreed`. If the follower lost

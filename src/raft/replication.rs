@@ -225,6 +225,9 @@ impl Raft {
                 self.contradictions += 1;
                 effects.lost_entries = Some(LostEntries { follower: from, acknowledged, missing: rejected });
             }
+        } else if !is_reordered && follower.is_reject_of_matched(rejected, hint) {
+            leader.reads.round += 1;
+            follower.on_disconnect(now, leader.reads.round);
         }
         self.confirm_reads(effects);
     }

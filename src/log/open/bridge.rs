@@ -32,28 +32,23 @@ impl<D: SegmentSource> Scanner<'_, D> {
         Ok(None)
     }
 
-    /// Returns whether a start has cut this batch off, so that a later process has used its sequence again.
-    fn is_orphan(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
-        let mut from = ScanPosition::after(header);
+    /// Returns whether a start has cut this batch off, so that a later process has used its place or its sequence again.
+    /// A damaged batch is such an orphan if the disk has gone back to an earlier version of its header.
+    pub(in crate::log) fn is_orphan(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
+        let end = ScanPosition::after(header);
+        let mut from =
+            ScanPosition { segment: header.segment.into(), offset: u64::from(header.offset) + BLOCK_BYTES_MIN as u64 };
         while let Some(later) = self.next_whole_batch(from)? {
+            let is_within = u64::from(later.segment) == end.segment && u64::from(later.offset) < end.offset;
             if later.incarnation > header.incarnation {
-                return Ok(later.sequence <= header.sequence);
+                return Ok(is_within || later.sequence <= header.sequence + 1 && !later.follows(header));
             }
-            if later.incarnation == header.incarnation && later.durable >= header.sequence {
+            if later.incarnation == header.incarnation && later.durable >= header.sequence && !is_within {
                 break;
             }
             from = ScanPosition::after(&later);
         }
         Ok(false)
-    }
-
-    /// Returns whether the next whole batch follows another batch in the place of this one. The disk has then gone back
-    /// to a batch that a crash had torn.
-    pub(in crate::log) fn is_replaced(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
-        let next = self.next_whole_batch(ScanPosition::after(header))?;
-        let is_later =
-            |next: &BatchHeader| next.incarnation > header.incarnation && next.sequence == header.sequence + 1;
-        Ok(next.filter(is_later).is_some_and(|next| !next.follows(header)))
     }
 
     /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`. `incarnation` is that of

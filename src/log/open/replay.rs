@@ -114,7 +114,7 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
             return Ok(false);
         }
         let header = batch.header;
-        if self.scanner.is_replaced(&header).map_err(OpenError::Disk)? {
+        if self.scanner.is_orphan(&header).map_err(OpenError::Disk)? {
             return Ok(false);
         }
         let records = mend::unchecked_records(&bytes[HEADER_BYTES..mend::record_end(&header)]);
