@@ -91,8 +91,7 @@ impl LogHole {
 impl<D: Disk> Log<D> {
     /// Repairs damage that the scrubber has found.
     pub(crate) fn repair_found(&mut self, FoundDamage { places, is_batch }: FoundDamage) {
-        let is_in_memory = self.recent.overlapping(places.clone(), self.head.durable).next().is_some();
-        if is_batch && !is_in_memory && !self.repairs.holes.iter().any(|hole| hole.contains(places.start)) {
+        if is_batch && !self.is_recent(&places) && !self.repairs.holes.iter().any(|hole| hole.contains(places.start)) {
             return self.repair(places.start.segment, places.start.offset..places.end.offset);
         }
         let first = LogPosition { segment: self.head.first as u32, offset: 0 };
@@ -103,17 +102,24 @@ impl<D: Disk> Log<D> {
 
     /// Starts to make a hole good. `is_reported`: the operator has learnt of it.
     pub(super) fn add_hole(&mut self, places: Range<LogPosition>, is_reported: bool) {
+        let is_recent = self.is_recent(&places);
         let holes = &mut self.repairs.holes;
         if places.is_empty() || holes.iter().filter(|hole| hole.is_open()).count() >= OPEN_HOLES_MAX {
             return;
         }
-        match holes.iter_mut().find(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
+        match holes.iter_mut().rfind(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
             Some(known) if known.is_open() => {}
-            Some(known) => (known.stage, known.is_known) = (FIRST_CHECK, true),
-            None => {
+            // The check reads no entry that is in memory.
+            Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
+            _ => {
                 holes.push(LogHole { places, stage: HoleStage::New { is_reported }, is_known: false, is_check: false })
             }
         }
+    }
+
+    /// Returns whether a durable batch at these positions is still in memory.
+    fn is_recent(&self, places: &Range<LogPosition>) -> bool {
+        self.recent.overlapping(places.clone(), self.head.durable).next().is_some()
     }
 
     /// Takes the next step at the first open hole.

@@ -162,6 +162,23 @@ fn lost_patch_is_repaired_again_although_an_earlier_read_has_seen_it_whole() {
 }
 
 #[test]
+fn batch_in_memory_is_written_again_if_it_is_lost_within_an_earlier_hole() {
+    let pool = BufferPool::new(12);
+    let whole = image_of(2, &pool);
+    let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+    for _ in 0..12 {
+        append_durably(&mut log, 4, 1, b"short");
+    }
+    // A read knows only the block of the damage, so its hole includes whole batches.
+    log.disk_mut().image.0.get_mut(&0).unwrap()[512..1024].fill(0);
+    log.span(SHARDS[0], Index(2), 1 << 20);
+    repair(&mut log, &whole);
+    log.disk_mut().image.0.get_mut(&0).unwrap()[2048..2560].fill(0);
+    scrub_and_repair(&mut log, &whole);
+    assert_eq!(end_of(&close(log)), LogEnd::Clean);
+}
+
+#[test]
 fn entry_that_is_appended_again_after_a_hole_is_not_read_in_the_hole() {
     let pool = BufferPool::new(4);
     let long = [7; 1000];
