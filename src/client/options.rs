@@ -88,8 +88,8 @@ pub enum ClientError {
 
 /// Returns the message of [`ClientError::Malformed`] after the node's number.
 fn describe_malformed(what: &str) -> String {
-    // An older node is sound.
-    if what.ends_with("upgrade it") {
+    // An older node is sound, and so is one that says which entries a restore has lost.
+    if what.ends_with("upgrade it") || what.contains("read on from entry") {
         return format!(": {what}");
     }
     format!(

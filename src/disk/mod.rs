@@ -274,6 +274,13 @@ impl FileDisk {
 #[derive(Clone, Debug)]
 pub struct SegmentReader(Arc<Medium>);
 
+impl SegmentReader {
+    /// Fails if a segment's file is missing or has the wrong length.
+    pub(crate) fn check_file(&self, segment: SegmentId) -> Result<(), DiskError> {
+        self.0.open_segment(segment).map(drop)
+    }
+}
+
 impl SegmentSource for SegmentReader {
     fn block_bytes(&self) -> usize {
         self.0.block_bytes()

@@ -101,6 +101,7 @@ use self::write::append::OpenBatch;
 pub use self::write::append::{ChecksumMismatch, ReservedEntry};
 use self::write::head::WriteHead;
 use self::write::in_flight::InFlightWrites;
+pub(crate) use self::write::proof::ClosingMark;
 use self::write::reclaim::ReclaimProgress;
 use self::write::rewrite::Rewrites;
 #[cfg(feature = "node")]
@@ -304,7 +305,7 @@ impl<D: Disk> Log<D> {
     /// # Panics
     /// If the pool has fewer free chunks than [`POOL_CHUNKS_MIN`], or the disk's sizes are out of bounds.
     pub fn open(disk: D, pool: BufferPool, options: LogOptions) -> Result<(Log<D>, Vec<RecoveredShard>), OpenError> {
-        Log::open_as(disk, pool, options, false)
+        Log::open_as(disk, pool, options, false, ClosingMark::default())
     }
 
     /// Like [`Log::open`]. With `has_peers`, the log also opens with damage that it can repair with their help.
@@ -313,6 +314,7 @@ impl<D: Disk> Log<D> {
         pool: BufferPool,
         options: LogOptions,
         has_peers: bool,
+        closed: ClosingMark,
     ) -> Result<(Log<D>, Vec<RecoveredShard>), OpenError> {
         let block = disk.block_bytes();
         assert!(block.is_power_of_two() && (batch::BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block));
@@ -320,7 +322,7 @@ impl<D: Disk> Log<D> {
         assert!(size <= SEGMENT_BYTES_MAX && size.is_multiple_of(BLOCK_BYTES_MAX as u64), "segment of {size} bytes");
         assert!(pool.available() >= POOL_CHUNKS_MIN, "a log needs {POOL_CHUNKS_MIN} free chunks");
 
-        let recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers)?;
+        let recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers, closed)?;
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
         let recovered_shards = recovered.shards.logs.iter().map(|log| recovery::recovered_shard(log, &proof)).collect();
 

@@ -23,6 +23,7 @@ use super::memory::MemoryBudget;
 use super::observe::collect;
 use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
+use super::store::closing;
 use super::store::identity;
 use super::store::identity::SharedPeerRecords;
 use super::store::scrubber::Scrubber;
@@ -218,7 +219,8 @@ impl LaneBuilder {
         }
         let (reader, log_options) = (disk.reader(), log_options(&self.config, self.lane, self.segments_max));
         let has_peers = self.config.members.len() > 1;
-        let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers).map_err(log_failed)?;
+        let closed = closing::read_mark(&self.config.data_dir, self.lane);
+        let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
         super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
@@ -282,6 +284,9 @@ impl LaneBuilder {
             registry.announce_incarnation(lane.link_mut());
             self.stopping.load(Ordering::Acquire)
         });
+        if matches!(stopped, StopReason::Drained(_)) && lane.is_log_proven() {
+            closing::write_mark(&self.config.data_dir, self.lane, lane.closing_mark());
+        }
         self.log_end(stopped, lane.is_log_proven())
     }
 

@@ -16,6 +16,7 @@ use super::trace::TraceEvent;
 use crate::io::DiskWrite;
 use crate::io::unreadable::{self, SECTOR_BYTES};
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::log::ClosingMark;
 use crate::log::record::{self, RecordKind};
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::types::{EntryId, Index, ShardId};
@@ -234,15 +235,17 @@ impl Simulator {
     pub(super) fn check_salvage(&mut self, node: usize) {
         let disk = SimDisk { env: self.env.clone(), node };
         let mut found = BTreeMap::new();
-        let salvaged = POOL.with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node))).and_then(|mut log| {
-            log.each_entry(|shard, entry| {
-                if let SalvagedEntry::Whole(header, _) = entry {
-                    found.insert((shard, header.id().index), *header);
-                }
-                Ok(())
-            })?;
-            Ok(log.shards().collect::<Vec<_>>())
-        });
+        let salvaged = POOL
+            .with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node), ClosingMark::default()))
+            .and_then(|mut log| {
+                log.each_entry(|shard, entry| {
+                    if let SalvagedEntry::Whole(header, _) = entry {
+                        found.insert((shard, header.id().index), *header);
+                    }
+                    Ok(())
+                })?;
+                Ok(log.shards().collect::<Vec<_>>())
+            });
         let env = &mut *self.env.borrow_mut();
         env.oracle.counts.salvages += 1;
         let shards = match salvaged {

@@ -388,7 +388,13 @@ impl Simulator {
         drop(env);
 
         let disk = SimDisk { env: self.env.clone(), node };
-        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), true);
+        let opened = Log::open_as(
+            disk,
+            self.pools[node].clone(),
+            self.log_options(node),
+            true,
+            crate::log::ClosingMark::default(),
+        );
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
             Ok(mut opened) => {

@@ -149,6 +149,31 @@ fn new_member_gets_all_entries_from_two_nodes_with_a_lost_sector_each() {
 }
 
 #[test]
+fn node_that_loses_the_end_of_its_log_after_a_clean_stop_asks_its_peers() {
+    let (mut cluster, mut ledger) = filled("lost-end", None);
+    stop_cleanly(&mut cluster, ONE);
+    let place = place_of(&cluster, ONE);
+    let file = File::options().write(true).open(&place).unwrap();
+    file.write_all_at(&vec![0; USED_BYTES / 2], block_of(&place, 800)).unwrap();
+    let end = verify_directory(&cluster.config(ONE).data_dir).unwrap().remove(0).1.end;
+    assert!(matches!(&end, LogEnd::Corrupt { what } if what.contains("was longer")), "{end:?}");
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
+    restart_whole(&mut cluster, &mut ledger);
+}
+
+#[test]
+fn running_node_reports_a_segment_file_that_is_gone() {
+    let (cluster, _) = filled("lost-file", None);
+    std::fs::remove_file(place_of(&cluster, ONE)).unwrap();
+    wait_for_nodes(&cluster, "status reports it", || {
+        let status = Command::new(binary()).args(["status", "--config"]).arg(cluster.config_path(ONE)).output();
+        String::from_utf8_lossy(&status.unwrap().stdout).contains("node 1 has a damaged segment")
+    });
+    assert!(cluster.log(ONE).contains("will not start again without this file"), "{}", cluster.log(ONE));
+}
+
+#[test]
 fn lost_sector_of_a_raw_device_is_repaired() {
     let Some(device) = LoopDevice::attach(64, 512) else { return };
     let (mut cluster, mut ledger) = filled("lost-on-device", Some(device.path()));

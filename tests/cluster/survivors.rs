@@ -206,6 +206,30 @@ fn damage_after_a_clean_stop_prevents_the_start_and_a_restore_shows_the_loss() {
 }
 
 #[test]
+fn backup_goes_on_after_bad_files_and_no_shard_passes_for_empty() {
+    let mut cluster = started("bad-files", &ClusterOptions { shards: 2, ..shape(1) });
+    append(&cluster, ONE, &("x".repeat(64 << 10) + "\n").repeat(140));
+    assert_done(&run(&cluster, ONE, &["append", "--shard", "1", "--timeout", "60"], "precious\n"));
+    let directory = cluster.config(ONE).data_dir.clone();
+    let segment = |number: u32| directory.join(format!("lane-0000/segment-{number:08}.log"));
+    wait_for("an unused segment exists", || segment(2).exists());
+    cluster.kill(ONE).unwrap();
+    fs::remove_file(segment(1)).unwrap();
+    fs::write(segment(2), "").unwrap();
+    fs::write(directory.join("identity.toml"), [0; 512]).unwrap();
+
+    let backup = cluster.directory().join("backup");
+    let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
+    assert!(said.contains("segment 1 is missing") && said.contains("shard 1 may have had further"), "{said}");
+    let mut restored = crate::cluster("after-bad-files", &ClusterOptions { shards: 2, ..shape(1) });
+    assert_done(&run(&restored, ONE, &["restore", text(&backup)], ""));
+    restored.start_all().unwrap();
+    restored.await_leaders().unwrap();
+    assert!(printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 0).lines().count() > 100);
+    assert!(printed(&run(&restored, ONE, &["read", "--shard", "1", "--timeout", "60"], ""), 2).contains("were lost"));
+}
+
+#[test]
 fn backup_of_format_2_is_restored() {
     assert_third_entry_is_lost(Path::new(BACKUP_WITH_A_LOSS), "from-format-2");
 }
@@ -213,7 +237,7 @@ fn backup_of_format_2_is_restored() {
 fn assert_third_entry_is_lost(backup: &Path, name: &str) {
     let restored = restored_from(backup, name);
     let said = printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 2);
-    assert!(said.starts_with("sound\n") && said.contains("lost"), "{said}");
+    assert!(said.starts_with("sound\n") && said.ends_with("Continue with --from 4\n"), "{said}");
     assert_eq!(printed(&run(&restored, ONE, &["read", "--from", "4", "--timeout", "60"], ""), 0), "later\n");
 }
 

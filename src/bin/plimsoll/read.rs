@@ -102,7 +102,12 @@ fn copy(
     let mut confirmed = Instant::now();
     while !interrupt.is_set() {
         let failed = |error: ClientError| {
-            CommandError(format!("{error}. Continue with --from {}", error.first_index().unwrap_or(*next)))
+            let what = error.to_string();
+            let from = match what.rsplit_once("read on from entry ") {
+                Some((_, after_loss)) => after_loss.to_owned(),
+                None => error.first_index().unwrap_or(*next).to_string(),
+            };
+            CommandError(format!("{what}. Continue with --from {from}"))
         };
         let found = match reader.next_record(wait) {
             Err(error)

@@ -301,6 +301,24 @@ impl<P: Platform> Lane<P> {
         self.context.log.durable_write()
     }
 
+    /// Returns the mark of the log, which must be proven.
+    #[cfg(feature = "node")]
+    pub(crate) fn closing_mark(&self) -> crate::log::ClosingMark {
+        self.context.log.closing_mark()
+    }
+
+    /// Returns the segments that the log has.
+    #[cfg(feature = "node")]
+    pub(crate) fn segments(&self) -> core::ops::Range<u64> {
+        self.context.log.segments()
+    }
+
+    /// Notes whether a file of the log is missing or has the wrong length.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
+        self.context.log.set_lost_files(has_lost_files);
+    }
+
     /// Returns whether a shard takes no message of the protocol, because the log has a hole.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {

@@ -3,7 +3,7 @@
 //! A later batch *proves* that the expected batch had been durable if it is whole, and its header says that the
 //! expected batch was durable when the later batch was sealed. The payloads of a torn write stay after the end, and may
 //! hold any header. So nothing but a proof, or a header that names the checksum of the last good batch, keeps a log
-//! from opening there.
+//! from opening there. The exception is the [mark](crate::log::ClosingMark) of a log that was closed.
 
 use crate::log::open::scan::{BatchStatus, Evidence};
 
@@ -18,6 +18,8 @@ enum Content {
     Unreadable,
     /// Enough such sectors to hide any number of proofs.
     AllUnreadable,
+    /// Anything else of this version, although the log had the next batch when it was closed.
+    Vanished,
     /// A batch of another log, after a good batch.
     Foreign,
     /// A batch of another log, where the first batch should be.
@@ -49,15 +51,17 @@ pub(in crate::log) enum EndKind {
 /// matches both values.
 type RecoveryCase = (&'static [Content], Option<bool>, Option<bool>, EndKind);
 
-const CASES: [RecoveryCase; 9] = {
-    use Content::{AllUnreadable, Foreign, ForeignFirst, Garbage, Nothing, Unreadable, Version};
-    const NO_BATCH: &[Content] = &[Nothing, Garbage, Unreadable, AllUnreadable, Foreign, ForeignFirst];
+const CASES: [RecoveryCase; 11] = {
+    use Content::{AllUnreadable, Foreign, ForeignFirst, Garbage, Nothing, Unreadable, Vanished, Version};
+    const NO_BATCH: &[Content] = &[Nothing, Garbage, Unreadable, AllUnreadable, Vanished, Foreign, ForeignFirst];
     [
         (&[Nothing], Some(false), None, EndKind::Clean),
         (&[Garbage, Foreign], Some(false), None, EndKind::Torn),
         (&[Unreadable], Some(false), Some(false), EndKind::Torn),
         (&[Unreadable], Some(false), Some(true), EndKind::Doubtful),
         (&[AllUnreadable], Some(false), None, EndKind::Corrupt),
+        (&[Vanished], Some(false), Some(true), EndKind::Doubtful),
+        (&[Vanished], Some(false), Some(false), EndKind::Corrupt),
         (&[ForeignFirst], Some(false), None, EndKind::Foreign),
         (NO_BATCH, Some(true), Some(true), EndKind::Damaged),
         (NO_BATCH, Some(true), Some(false), EndKind::Corrupt),
@@ -77,13 +81,14 @@ fn answers(content: Content, has_proof: bool, has_peers: bool) -> impl Iterator<
 pub(in crate::log) fn decide(evidence: &Evidence, has_peers: bool) -> EndKind {
     let content = match evidence.status {
         BatchStatus::Good(_) => unreachable!("a good batch does not end a log"),
+        BatchStatus::Version(_) => Content::Version,
+        BatchStatus::Foreign(_) if evidence.first => Content::ForeignFirst,
+        BatchStatus::Unreadable { is_long: true } => Content::AllUnreadable,
+        _ if evidence.is_short => Content::Vanished,
         BatchStatus::Blank | BatchStatus::Stale => Content::Nothing,
         BatchStatus::Garbage | BatchStatus::Torn { .. } | BatchStatus::Orphaned => Content::Garbage,
         BatchStatus::Unreadable { is_long: false } => Content::Unreadable,
-        BatchStatus::Unreadable { is_long: true } => Content::AllUnreadable,
-        BatchStatus::Foreign(_) if evidence.first => Content::ForeignFirst,
         BatchStatus::Foreign(_) => Content::Foreign,
-        BatchStatus::Version(_) => Content::Version,
     };
     answers(content, evidence.proof.is_some(), has_peers).next().expect("the table has every case")
 }
@@ -96,8 +101,8 @@ mod tests {
 
     #[test]
     fn every_case_has_exactly_one_answer_and_none_cuts_off_proven_data() {
-        use Content::{AllUnreadable, Foreign, ForeignFirst, Garbage, Nothing, Unreadable, Version};
-        for content in [Nothing, Garbage, Unreadable, AllUnreadable, Foreign, ForeignFirst, Version] {
+        use Content::{AllUnreadable, Foreign, ForeignFirst, Garbage, Nothing, Unreadable, Vanished, Version};
+        for content in [Nothing, Garbage, Unreadable, AllUnreadable, Vanished, Foreign, ForeignFirst, Version] {
             for (has_proof, has_peers) in [(false, false), (false, true), (true, false), (true, true)] {
                 let found: Vec<EndKind> = answers(content, has_proof, has_peers).collect();
                 let case = alloc::format!("{content:?}, proof {has_proof}, peers {has_peers}: {found:?}");

@@ -38,7 +38,7 @@ use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{LogIdentity, LogOptions, OpenError, RecoveredShard};
+use crate::log::{ClosingMark, LogIdentity, LogOptions, OpenError, RecoveredShard};
 use crate::types::{ClusterId, Durable, FlushProof, Index, Term, WriteSequence};
 
 pub(in crate::log) struct RecoveredLog {
@@ -64,33 +64,42 @@ pub(in crate::log) struct RecoveredLog {
 }
 
 impl RecoveredLog {
-    /// Returns whether the log has everything elsewhere that its holes have taken.
-    fn is_whole(&self) -> bool {
-        let lacks_entries = |log: &ShardLog| {
-            let mut lost = log.disk_extents.iter().filter(|extent| extent.is_lost());
-            lost.any(|lost| !log.patches.uncovered(lost.term, lost.indexes()).is_empty())
+    /// Links all shards. Returns whether the holes have taken nothing but released entries, and records that the log
+    /// has elsewhere.
+    fn link_without_peers(&mut self, cluster: ClusterId) -> bool {
+        self.indexes.note_restarted(self.sequence);
+        let mut positions = 0..self.shards.logs.len();
+        let is_whole = |position: usize| {
+            let base = self.shards.logs[position].newest_base;
+            let uncertain = self.shards.link_by_guess(position, cluster);
+            let log = &self.shards.logs[position];
+            let lost = log.disk_extents.iter().filter(|extent| extent.is_lost());
+            let mut lost = lost.flat_map(|lost| log.patches.uncovered(lost.term, lost.indexes())).chain(uncertain);
+            let is_linked = !log.is_unlinked() && log.newest_base == base;
+            is_linked && !log.is_in_doubt && lost.all(|indexes| indexes.end <= log.retention.released.next().0)
         };
-        let is_whole = |log: &ShardLog| !log.is_unlinked() && !log.is_in_doubt && !lacks_entries(log);
-        self.damaged.is_empty() && self.shards.logs.iter().all(is_whole)
+        self.damaged.is_empty() && positions.all(is_whole)
     }
 }
 
 /// Recovers a log. Reads the segments whose indexes do not say where stored states are, and so gives them new indexes.
-/// If such a segment is damaged, its index must do. A log without peers passes only the holes that it has made good.
+/// If such a segment is damaged, its index must do. A log without peers passes only the holes that have cost
+/// nothing.
 pub(in crate::log) fn recover_all<D: Disk>(
     disk: &mut D,
     pool: &BufferPool,
     options: &LogOptions,
     has_peers: bool,
+    closed: ClosingMark,
 ) -> Result<RecoveredLog, OpenError> {
     if let Some(gap) = Gap::find(disk, u32::MAX).map_err(OpenError::Disk)? {
         return Err(OpenError::Missing(gap));
     }
-    let recovered = recover_with_indexes(disk, pool, options, has_peers);
+    let recovered = recover_with_indexes(disk, pool, options, has_peers, closed);
     if !has_peers
         && matches!(recovered, Err(OpenError::Corrupt { .. }))
-        && let Ok(bridged) = recover_with_indexes(disk, pool, options, true)
-        && bridged.is_whole()
+        && let Ok(mut bridged) = recover_with_indexes(disk, pool, options, true, closed)
+        && bridged.link_without_peers(options.cluster)
     {
         return Ok(bridged);
     }
@@ -102,11 +111,12 @@ fn recover_with_indexes<D: Disk>(
     pool: &BufferPool,
     options: &LogOptions,
     passes_damage: bool,
+    closed: ClosingMark,
 ) -> Result<RecoveredLog, OpenError> {
     let mut trust = IndexTrust::default();
     loop {
         let memory = pool.acquire().expect("chunks are free");
-        let scanner = Scanner::new(disk, memory, options.identity()).map_err(OpenError::Disk)?;
+        let scanner = Scanner::new(disk, memory, options.identity()).map_err(OpenError::Disk)?.closed_at(closed);
         let mut replay = LogReplay::new(scanner, Shards::new(&options.shards), Some(trust));
         let recovered = recover(&mut replay, passes_damage);
         if recovered.is_ok() || replay.trust.is_none_or(|trust| !trust.has_passed_over) {

@@ -187,6 +187,7 @@ pub(in crate::log) fn describe_end(evidence: &Evidence) -> String {
         Some(proof) => {
             format!("{found}, but the batch in {} proves that data was durable here", describe_position(proof))
         }
+        None if evidence.is_short => format!("{found}, but the log was longer when its node last stopped"),
         None => found,
     }
 }

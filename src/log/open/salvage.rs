@@ -21,7 +21,7 @@ use crate::log::record::{self, RecordHeader};
 use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{LogIdentity, LogOptions};
+use crate::log::{ClosingMark, LogIdentity, LogOptions};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term};
 
 /// The readable part of a log.
@@ -57,6 +57,8 @@ pub(crate) struct SalvagedShard {
     /// Entries of which the lost part of the log may have held replacements.
     pub(crate) uncertain: Vec<Range<u64>>,
     pub(crate) last: EntryId,
+    /// Whether the entries include a record that is not released.
+    pub(crate) has_records: bool,
     /// Whether damage may have taken further entries.
     pub(crate) is_in_doubt: bool,
 }
@@ -71,24 +73,34 @@ pub(crate) enum SalvagedEntry<'a> {
 
 impl<D: SegmentSource> SalvagedLog<D> {
     /// Reads the whole log. Fails if it is not the log that `options` describe, or if no batch is readable.
-    pub(crate) fn read(mut disk: D, pool: &BufferPool, options: &LogOptions) -> Result<SalvagedLog<D>, String> {
+    pub(crate) fn read(
+        mut disk: D,
+        pool: &BufferPool,
+        options: &LogOptions,
+        closed: ClosingMark,
+    ) -> Result<SalvagedLog<D>, String> {
         let identity = options.identity();
         let memory = pool.acquire().expect("reading needs a free chunk");
-        let scanner = Scanner::new(&mut disk, memory, identity).map_err(|error| error.to_string())?;
+        let scanner = Scanner::new(&mut disk, memory, identity).map_err(|error| error.to_string())?.closed_at(closed);
         let trust = IndexTrust { accepts_earlier: true, has_passed_over: false };
         let mut replay = LogReplay::new(scanner, Shards::new(&options.shards), Some(trust));
         let end = replay.run(true, &mut |_, _| {}).map_err(|error| error.to_string())?;
+        let is_gone = replay.scanner.segments.is_empty();
         let is_damaged = matches!(end.kind, EndKind::Corrupt | EndKind::Doubtful);
         if matches!(end.kind, EndKind::Foreign | EndKind::Version) {
             return Err(end.describe());
-        } else if is_damaged && replay.scanner.previous.is_none() {
+        } else if is_damaged && replay.scanner.previous.is_none() && !is_gone {
             return Err(format!("the log's first batch is unreadable: {}", end.describe()));
         }
         let gap = replay.find_gap().map_err(|error| error.to_string())?;
         let passed = replay.damage.iter().map(|(at, what)| format!("{}: {what}", describe_position(*at)));
         let missing = gap.as_ref().map(|gap| format!("segment {} is missing ({})", gap.segment.0, gap.location));
-        let damage = passed.chain(is_damaged.then(|| end.describe())).chain(missing).collect();
-        let is_cut_short = is_damaged || gap.as_ref().is_some_and(|Gap { segment, next, .. }| segment > next);
+        let at_end = if is_gone { Some("all segments are missing".into()) } else { is_damaged.then(|| end.describe()) };
+        let damage = passed.chain(at_end).chain(missing).collect();
+        let Scanner { segments, next, .. } = &replay.scanner;
+        let lacks_next = !segments.contains(&(next.segment + 1)) && segments.last() > Some(&next.segment);
+        let lacks_newest = gap.as_ref().is_some_and(|Gap { segment, next, .. }| segment > next);
+        let is_cut_short = is_gone || is_damaged || lacks_newest || lacks_next && replay.scanner.is_near_segment_end();
         let (identity, begins_with) = (replay.scanner.identity, replay.last().first_segment());
         let mut shards = replay.shards;
         drop(replay.scanner);
@@ -115,6 +127,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             claimed: self.claimed[position],
             uncertain: self.uncertain[position].clone(),
             last: log.last,
+            has_records: log.retention.last_data > log.retention.released.max(log.before.index),
             is_in_doubt: log.is_in_doubt || self.is_cut_short,
         })
     }

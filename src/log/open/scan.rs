@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use crate::io::pool::Chunk;
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 use crate::io::{DiskError, SegmentId, SegmentSource};
-use crate::log::LogIdentity;
+use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX};
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, VERSION};
-use crate::log::format::index::SegmentIndex;
+use crate::log::format::index::{SegmentIndex, index_offset};
 use crate::log::record::RecordError;
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::{ClosingMark, LogIdentity};
 
 /// Length of one read from the disk, unless a batch is longer.
 const READ_BYTES: u64 = 1 << 20;
@@ -66,6 +67,8 @@ pub(in crate::log) struct Evidence {
     pub(in crate::log) first: bool,
     /// Position of a later batch that proves that the expected one was durable.
     pub(in crate::log) proof: Option<ScanPosition>,
+    /// Whether the log had the expected batch when it was closed.
+    pub(in crate::log) is_short: bool,
 }
 
 /// Reads a log from its beginning, through a window of memory.
@@ -80,6 +83,7 @@ pub(in crate::log) struct Scanner<'d, D> {
     pub(in crate::log) previous: Option<BatchHeader>,
     /// Highest incarnation in any header of this log.
     pub(in crate::log) incarnation_max: u32,
+    closed: ClosingMark,
     /// Index of the next segment, and the last segment that was found to have none.
     pub(in crate::log) next_index: Option<SegmentIndex>,
     pub(in crate::log) without_index: Option<u64>,
@@ -114,9 +118,20 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
             next,
             previous: None,
             incarnation_max: 0,
+            closed: ClosingMark::default(),
             next_index: None,
             without_index: None,
         })
+    }
+
+    /// Tells the scan how far the log has reached.
+    pub(in crate::log) fn closed_at(self, closed: ClosingMark) -> Self {
+        Scanner { closed, incarnation_max: closed.incarnation, ..self }
+    }
+
+    /// Returns whether the next batch may be too long for the rest of the segment.
+    pub(in crate::log) fn is_near_segment_end(&self) -> bool {
+        self.next.offset + (BATCH_BYTES_MAX + BLOCK_BYTES_MAX) as u64 > index_offset(self.disk.segment_bytes())
     }
 
     /// Returns the next batch, with every byte checked, or the end of the log.
@@ -129,8 +144,10 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
                 _ => None,
             };
             let status = self.check_readable(here, status)?;
+            let status = self.check_next_segment(status)?;
             let proof = self.find_proof(here, torn)?;
-            return Ok(ScanStep::End(here, Evidence { status, first: self.previous.is_none(), proof }));
+            let is_short = self.closed.is_after(&self.previous.unwrap_or_default());
+            return Ok(ScanStep::End(here, Evidence { status, first: self.previous.is_none(), proof, is_short }));
         };
         let (segment, begin) = (u64::from(header.segment), self.next.offset);
         self.skip_to(header);
@@ -242,6 +259,19 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         let Some(first) = bytes[..span_bytes].chunks(SECTOR_BYTES).position(is_unreadable) else { return Ok(found) };
         let refused = bytes.chunks(SECTOR_BYTES).skip(first).take_while(|sector| is_unreadable(sector)).count();
         Ok(BatchStatus::Unreadable { is_long: is_first || (refused * SECTOR_BYTES) as u64 >= READ_BYTES })
+    }
+
+    /// Returns another status than `found` if the next batch may begin the next segment, and the device refuses that.
+    fn check_next_segment(&mut self, found: BatchStatus) -> Result<BatchStatus, DiskError> {
+        let there = ScanPosition { segment: self.next.segment + 1, offset: 0 };
+        let may_be_there = self.next.offset > 0 && self.is_near_segment_end() && self.segments.contains(&there.segment);
+        if !may_be_there || !matches!(found, BatchStatus::Blank | BatchStatus::Stale) {
+            return Ok(found);
+        }
+        match self.check_readable(there, BatchStatus::Garbage)? {
+            refused @ BatchStatus::Unreadable { .. } => Ok(refused),
+            _ => Ok(found),
+        }
     }
 
     /// Searches every block from `from` on for a whole batch whose header says that the next batch was durable. `torn`

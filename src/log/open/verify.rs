@@ -14,7 +14,7 @@ use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
 use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{LogOptions, OpenError, record};
+use crate::log::{ClosingMark, LogOptions, OpenError, record};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Way in which a log ends.
@@ -96,11 +96,21 @@ pub struct LogReport {
 /// # Panics
 /// If the pool has no free chunk.
 pub fn verify<D: SegmentSource>(disk: &mut D, pool: &BufferPool, options: &LogOptions) -> Result<LogReport, DiskError> {
+    verify_closed(disk, pool, options, ClosingMark::default())
+}
+
+/// Like [`verify`], and checks that the log reaches this mark.
+pub(crate) fn verify_closed<D: SegmentSource>(
+    disk: &mut D,
+    pool: &BufferPool,
+    options: &LogOptions,
+    closed: ClosingMark,
+) -> Result<LogReport, DiskError> {
     let segments = disk.segments()?.len() as u64;
     let memory = pool.acquire().expect("verifying needs a free chunk");
     let mut shards = Shards::new(&[]);
     shards.adds_shards = true;
-    let mut replay = LogReplay::new(Scanner::new(disk, memory, options.identity())?, shards, None);
+    let mut replay = LogReplay::new(Scanner::new(disk, memory, options.identity())?.closed_at(closed), shards, None);
     let mut counts = RecordCounts::default();
     let replayed = replay.run(true, &mut |header, records| counts.add(header.span_bytes(), records));
     let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end)) {

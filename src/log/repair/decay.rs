@@ -56,7 +56,7 @@ pub fn find_decay<S: SegmentSource>(
                 }
                 return Ok(None);
             }
-            Ok(status) => describe_end(&Evidence { status, first: false, proof: None }),
+            Ok(status) => describe_end(&Evidence { status, first: false, proof: None, is_short: false }),
             Err(error) => error.to_string(),
         };
         // If no batch is missing before the next segment, or that one has no beginning, the damage is there.
@@ -137,5 +137,18 @@ impl<D: SegmentSource> Scanner<'_, D> {
         let Some(&segment) = self.segments.first().filter(|first| **first > at.segment) else { return Ok(false) };
         (self.next, self.previous) = (ScanPosition { segment, offset: 0 }, None);
         Ok(true)
+    }
+}
+
+#[cfg(feature = "node")]
+impl<D: crate::io::Disk> crate::log::Log<D> {
+    /// Returns the segments that exist.
+    pub(crate) fn segments(&self) -> Range<u64> {
+        self.head.first..self.head.end
+    }
+
+    /// Notes whether the file of one of them is missing or has the wrong length.
+    pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
+        self.repairs.has_lost_files = has_lost_files;
     }
 }

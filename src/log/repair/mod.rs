@@ -80,6 +80,8 @@ pub enum RepairNote {
 pub(in crate::log) struct Repairs {
     /// Whether other nodes may have copies of entries.
     has_peers: bool,
+    /// Whether a segment's file is missing or has the wrong length. No repair brings it back.
+    has_lost_files: bool,
     jobs: Vec<RepairJob>,
     holes: Vec<LogHole>,
     patching: PatchProgress,
@@ -188,7 +190,8 @@ impl Repairs {
 
     /// Returns whether the log has damage that is not repaired yet.
     pub(in crate::log) fn has_damage(&self) -> bool {
-        matches!(self.io, RepairIo::Writing(_))
+        self.has_lost_files
+            || matches!(self.io, RepairIo::Writing(_))
             || self.jobs.iter().any(|job| job.is_reported)
             || self.holes.iter().any(LogHole::is_damage)
             || !self.patching.is_idle()

@@ -7,6 +7,7 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::holes::LogHole;
 use super::unreadable::DamagedRead;
@@ -14,7 +15,9 @@ use super::{OVERDUE_TICKS, RepairNote};
 use crate::io::Disk;
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::COPY_BYTES;
 use crate::log::write::rewrite::StagedRun;
@@ -63,10 +66,39 @@ impl PatchProgress {
     }
 }
 
+/// The entries that a log has room to patch. Patches must not take the room with which a full log frees itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PatchRoom {
+    All,
+    /// Uncommitted entries, and the needed entries in the segment that waits for its rewrite.
+    Urgent {
+        rewritten: Option<u32>,
+    },
+}
+
+impl PatchRoom {
+    /// Returns the part of these entries of one extent that may be patched.
+    fn allowed(self, log: &ShardLog, indexes: Range<u64>) -> Range<u64> {
+        let PatchRoom::Urgent { rewritten } = self else { return indexes };
+        let is_rewritten =
+            rewritten.is_some() && !indexes.is_empty() && log.segment_of(Index(indexes.start)) <= rewritten;
+        let after = if is_rewritten { log.retention.droppable() } else { log.committed };
+        indexes.start.max(after.next().0)..indexes.end
+    }
+}
+
 impl<D: Disk> Log<D> {
+    fn patch_room(&self) -> PatchRoom {
+        let leaves_room = |room: FreeRoom| room.leaves(self.write_bytes() as u64, PATCH_EIGHTHS);
+        if leaves_room(self.head.allowed_room(0)) && self.head.existing_room(0).is_none_or(leaves_room) {
+            return PatchRoom::All;
+        }
+        PatchRoom::Urgent { rewritten: self.needed.has_garbage(&self.head.lengths()).then_some(self.head.needed) }
+    }
+
     /// Returns an unreadable entry to request from the peers now.
     pub(super) fn next_lost_entry(&mut self) -> Option<(ShardId, EntryId)> {
-        let write_bytes = self.write_bytes();
+        let (write_bytes, room) = (self.write_bytes(), self.patch_room());
         let repairs = &mut self.repairs;
         let received_bytes: usize = repairs.patching.received.iter().map(|copy| copy.bytes.len()).sum();
         if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
@@ -74,7 +106,7 @@ impl<D: Disk> Log<D> {
         }
         for read in &mut self.read_cache.damaged.0 {
             let log = &self.shards.logs[read.shard];
-            let held = read.held(log);
+            let held = room.allowed(log, read.held(log));
             let is_own = |(shard, id): &&(usize, EntryId)| *shard == read.shard && held.contains(&id.index.0);
             if repairs.patching.requested.iter().filter(is_own).count() >= RANGE_REQUESTS_MAX
                 || read.header.is_some_and(|header| repairs.wants_payload(&header))
@@ -151,7 +183,11 @@ impl<D: Disk> Log<D> {
     /// Appends one write of the received copies, if it fits.
     fn append_patches(&mut self) {
         let mut received = core::mem::take(&mut self.repairs.patching.received);
-        received.retain(|copy| self.shards.logs[copy.shard].holds(copy.header.id()));
+        let room = self.patch_room();
+        received.retain(|ReceivedCopy { shard, header, .. }| {
+            let log = &self.shards.logs[*shard];
+            log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1).is_empty()
+        });
         received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
         let mut staged = Vec::new();
         let mut runs: Vec<StagedRun> = Vec::new();
@@ -223,7 +259,11 @@ impl<D: Disk> Log<D> {
                 let entries =
                     describe_entries(self.shards.logs[read.shard].shard, read.indexes.start, read.indexes.end);
                 let damage = self.describe_damage(read.place);
-                sink(LogEvent::Repair(RepairNote::Waiting(format!("{damage}, and no other node has sent {entries}"))));
+                let what = match self.patch_room() {
+                    PatchRoom::All => format!("{damage}, and no other node has sent {entries}"),
+                    PatchRoom::Urgent { .. } => format!("{damage}, and the log is too full for a copy of {entries}"),
+                };
+                sink(LogEvent::Repair(RepairNote::Waiting(what)));
             }
         }
     }

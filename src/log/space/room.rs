@@ -15,6 +15,9 @@ pub(in crate::log) const STATE_EIGHTHS: u64 = 3;
 /// Eighths of the followers' part that a follower keeps for a shard whose uncommitted entry pins the log.
 pub(in crate::log) const PINNED_EIGHTHS: u64 = 4;
 
+/// Eighths of the followers' part that patches leave free, unless they free the log.
+pub(in crate::log) const PATCH_EIGHTHS: u64 = 3;
+
 /// Length by which the last accepted command can take a machine and the room for its next state beyond a log's limit.
 const OVERSHOOT_BYTES: u64 = 2 * ENTRY_BYTES_MAX as u64;
 

@@ -61,7 +61,7 @@ fn lose(image: &mut Image, (segment, at): (u64, usize), loss: Loss) {
 }
 
 /// Reports all damage to the log as the scrubber does, and lets it fetch its entries from `peer`.
-fn scrub_and_repair(log: &mut Log<MemDisk>, peer: &Image) {
+pub(super) fn scrub_and_repair(log: &mut Log<MemDisk>, peer: &Image) {
     let mut disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
     let durable = log.head.durable;
     scrub(&mut disk, &BufferPool::new(1), &options(), durable, &mut |_| true, &mut |it| log.repair_found(it)).unwrap();
@@ -241,6 +241,60 @@ fn log_without_peers_does_not_open_with_a_hole() {
 }
 
 #[test]
+fn closed_log_notices_the_loss_of_its_end_once() {
+    let pool = BufferPool::new(4);
+    let mut log = open(image_of(5, &pool), &pool).unwrap().0;
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    let closed = log.closing_mark();
+    let mut image = close(log);
+    let open_closed = |image: &Image, has_peers| {
+        let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
+        Log::open_as(disk, pool.clone(), options(), has_peers, closed).map(|(log, _)| log)
+    };
+    image.0.get_mut(&0).unwrap()[BLOCK..].fill(0);
+    assert!(!open_closed(&image, false).unwrap().doubts.has_any(), "only the proof is lost");
+
+    image.0.get_mut(&0).unwrap()[1024..].fill(0);
+    assert!(matches!(open_closed(&image, false), Err(OpenError::Corrupt { offset: 1024, .. })));
+    let mut log = open_closed(&image, true).unwrap();
+    for shard in SHARDS {
+        assert!(log.is_in_doubt(shard));
+        log.end_doubt(shard);
+    }
+    submit_and_poll(&mut log);
+    assert!(!open_closed(&close(log), true).unwrap().doubts.has_any());
+}
+
+#[test]
+fn refused_newest_segment_is_not_taken_for_the_end() {
+    let pool = BufferPool::new(12);
+    let mut image = sample(&pool);
+    unreadable::fill(image.0.get_mut(&2).unwrap());
+    assert!(matches!(end_of(&image), LogEnd::Corrupt { .. }));
+}
+
+#[test]
+fn log_without_peers_opens_with_a_hole_in_released_entries() {
+    let pool = BufferPool::new(4);
+    let mut log = empty(&pool);
+    for _ in 0..5 {
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    log.append(NewEntry { kind: RecordKind::Release, serial: 3, ..new_entry(1, id(1, 6), b"") }, b"");
+    submit_and_poll(&mut log);
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    let whole = close(log);
+    let opens_without = |index: usize| {
+        let mut image = whole.clone();
+        image.0.get_mut(&0).unwrap()[(index - 1) * 512..][..512].fill(0);
+        open(image, &pool).is_ok()
+    };
+    assert_eq!([3, 4].map(opens_without), [true, false]);
+}
+
+#[test]
 fn refused_block_that_was_never_written_does_not_prevent_the_start() {
     let pool = BufferPool::new(4);
     let mut image = image_of(5, &pool);
@@ -270,7 +324,9 @@ fn stopped_log_yields_every_entry_outside_a_lost_block_and_names_the_others() {
         };
         let mut without = whole.clone();
         lose(&mut without, block, Loss::Zeros);
-        let mut salvaged = SalvagedLog::read(MemDisk::with(image, 512, SEGMENT_BYTES), &pool, &options()).unwrap();
+        let mut salvaged =
+            SalvagedLog::read(MemDisk::with(image, 512, SEGMENT_BYTES), &pool, &options(), ClosingMark::default())
+                .unwrap();
         let (mut indexes, mut whole_count) = (Vec::new(), 0);
         let visit = |shard, entry: SalvagedEntry<'_>| {
             match entry {

@@ -180,6 +180,34 @@ fn uncommitted_and_damaged_entries_are_not_rewritten() {
 }
 
 #[test]
+fn patches_leave_a_full_log_the_room_to_free_itself() {
+    let mut log = start(Image::default());
+    log.expect_peers();
+    let quiet: Vec<Entry> = (0..5).map(|_| append_quiet(&mut log, 700)).collect();
+    while await_room(&mut log) {
+        let last = append(&mut log, BUSY.0, 1, &[7; 1900]);
+        log.set_committed(BUSY, last.index);
+    }
+    log.evict_durable();
+    let whole = log.disk().image.clone();
+    for segment in 0..4 {
+        log.disk_mut().image.0.get_mut(&segment).unwrap().fill(0);
+    }
+    let repair = |log: &mut Log<MemDisk>| {
+        for _ in 0..4 {
+            super::holes::scrub_and_repair(log, &whole);
+            log.review_space(true);
+            turn(log);
+        }
+    };
+    repair(&mut log);
+    log.set_released(BUSY, log.last(BUSY).index);
+    repair(&mut log);
+    consume_segments(&mut log, SEGMENTS);
+    assert_eq!(read_all(&mut log, QUIET.0, 1 << 20), quiet);
+}
+
+#[test]
 fn crash_at_any_point_of_a_rewrite_loses_nothing() {
     let mut log = start(Image::default());
     let mut entries: Vec<Entry> = (0..20).map(|_| append_quiet(&mut log, 900)).collect();
@@ -249,7 +277,7 @@ fn stopped_log_yields_its_rewritten_entries_in_order() {
     use crate::log::salvage::{SalvagedEntry, SalvagedLog};
     let (log, entries) = sample();
     let disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
-    let mut salvaged = SalvagedLog::read(disk, &BufferPool::new(1), &options()).unwrap();
+    let mut salvaged = SalvagedLog::read(disk, &BufferPool::new(1), &options(), ClosingMark::default()).unwrap();
     let mut found = Vec::new();
     let visit = |shard, entry: SalvagedEntry<'_>| {
         let SalvagedEntry::Whole(header, bytes) = entry else { panic!("shard {shard} has lost entries") };

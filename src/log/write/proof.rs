@@ -7,12 +7,34 @@
 
 use crate::io::Disk;
 use crate::limits::{BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::format::batch::BatchHeader;
 use crate::log::record;
 use crate::log::shards::ShardLog;
 use crate::log::write::head::Priority;
 use crate::log::{Log, NoRoom};
 
+/// The last batch before the proof of a log that was closed. It is kept outside the log, so a start notices the loss of
+/// the log's end, although the proof is lost with it. The default says nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClosingMark {
+    pub(crate) incarnation: u32,
+    pub(crate) sequence: u64,
+}
+
+impl ClosingMark {
+    /// Returns whether a log that ends with this batch lacks the mark's batch, and no start has noticed that.
+    pub(in crate::log) fn is_after(self, last: &BatchHeader) -> bool {
+        last.sequence < self.sequence && last.incarnation <= self.incarnation
+    }
+}
+
 impl<D: Disk> Log<D> {
+    /// Returns the mark of a log that [is proven](Log::is_proven).
+    #[cfg(any(test, feature = "node"))]
+    pub(crate) fn closing_mark(&self) -> ClosingMark {
+        ClosingMark { incarnation: self.head.incarnation, sequence: self.head.durable.saturating_sub(1) }
+    }
+
     /// Returns whether a durable proof follows everything that was appended. An empty log needs no proof.
     pub(crate) fn is_proven(&self) -> bool {
         self.is_flushed() && self.head.proof == self.head.sequence

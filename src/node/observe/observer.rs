@@ -248,7 +248,7 @@ impl Observer for LaneObserver {
             }
             RepairNote::Repaired(what) => log_info(format_args!("lane {lane}: repaired {what}")),
             RepairNote::Waiting(what) => {
-                let advice = "The node keeps asking. Check that all members run";
+                let advice = "The node keeps trying. Check that all members run, and see `plimsoll status`";
                 log(Level::Warning, format_args!("lane {lane}: {what}. {advice}"));
             }
             RepairNote::Failed(what) => {

@@ -22,7 +22,14 @@ pub(crate) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, S
     let text = if_exists(fs::read_to_string(file));
     let text = text.map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
     let parsed = text.map(|text| parse(&text)).transpose();
-    parsed.map_err(|what| StartError::data_dir(file, "it is damaged", io::Error::other(what)))
+    parsed.map_err(|what| damaged(file, what))
+}
+
+/// Returns the error for a small file that cannot be parsed.
+pub(crate) fn damaged(file: &Path, what: impl std::fmt::Display) -> StartError {
+    let advice = "Treat this node's disk as lost, and replace it with `plimsoll members replace`; if it is the last \
+                  disk, save its records with `plimsoll backup --from`";
+    StartError::data_dir(file, "it is damaged", io::Error::other(format!("{what}. {advice}")))
 }
 
 pub(crate) fn parse_store(file: &Path, text: &str) -> Result<StoreId, StartError> {

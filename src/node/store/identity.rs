@@ -9,6 +9,7 @@
 //! data_dir/history.toml    the founding of the cluster, and the newest run of each peer: see `founding.rs`
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
+//! data_dir/closed-0000     the end of a lane's log at its last clean stop: see `closing.rs`
 //! data_dir/complete        there once every lane has made its log: from then on a lane without one has lost it
 //! ```
 //! A node rejects a directory that belongs to another cluster or node, or has other settings, and changes nothing in
@@ -27,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crossbeam_utils::CachePadded;
 use serde::{Deserialize, Serialize};
 
-use super::files::{hex, if_exists, parse_store, read_toml};
+use super::files::{damaged, hex, if_exists, parse_store, read_toml};
 use super::founding::SharedFounding;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
@@ -361,7 +362,7 @@ fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
     let file = path.join("incarnation");
     let failed = |error| StartError::data_dir(&file, "cannot increment the number of the directory", error);
     let text = if_exists(fs::read_to_string(&file)).map_err(failed)?.unwrap_or_else(|| "0".to_owned());
-    let before: u32 = text.trim().parse().map_err(|error| failed(io::Error::other(format!("{error}: {text:?}"))))?;
+    let before: u32 = text.trim().parse().map_err(|error| damaged(&file, format!("{error}: {text:?}")))?;
     if path.join(OLDER_COPY).exists() {
         return Ok(before);
     }

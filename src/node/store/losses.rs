@@ -91,7 +91,11 @@ impl ShardPlan {
 
     /// Appends stand-ins for the lost entries after the last entry.
     pub(super) fn write_lost_end(&self, output: &mut BackupOutput) -> Result<(), String> {
-        let lost = self.lost_end();
+        let mut lost = self.lost_end();
+        // The shard must not pass for empty.
+        if lost.is_empty() && self.found.is_in_doubt && !self.found.has_records && self.end == self.found.last.index {
+            lost = lost.start..lost.start + 1;
+        }
         if self.is_stream || lost.is_empty() {
             return Ok(());
         }

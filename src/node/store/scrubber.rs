@@ -13,6 +13,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::config::LogConfig;
 use crate::disk::SegmentReader;
+use crate::io::SegmentId;
 use crate::io::pool::BufferPool;
 use crate::lane::{Lane, Platform};
 use crate::log::LogOptions;
@@ -28,6 +29,9 @@ pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Bytes that are read between two pauses. A pause after each short batch would take longer than intended.
 const PAUSE_BYTES: usize = 64 << 10;
+
+/// Time after which a segment's file is checked again before it counts as lost.
+const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Searches one lane's log. Dropping it ends its thread.
 #[derive(Debug)]
@@ -45,6 +49,10 @@ struct ScrubSignals {
     has_found: AtomicBool,
     /// The sequence up to which the log is durable.
     durable: AtomicU64,
+    /// The log's first segment, and the segment after its last.
+    segments: [AtomicU64; 2],
+    /// Whether one of them did not open in the last search.
+    has_lost_files: AtomicBool,
 }
 
 struct Search {
@@ -87,8 +95,12 @@ impl Scrubber {
     /// Passes the damage that was found since the last call to the lane.
     pub(crate) fn report_to(&self, lane: &mut Lane<impl Platform>) {
         self.shared.durable.store(lane.durable_write(), Ordering::Release);
+        let (segments, [first, end]) = (lane.segments(), &self.shared.segments);
+        first.store(segments.start, Ordering::Relaxed);
+        end.store(segments.end, Ordering::Relaxed);
         // Called in every turn, so it swaps only if there is something.
         if self.shared.has_found.load(Ordering::Relaxed) && self.shared.has_found.swap(false, Ordering::Acquire) {
+            lane.set_lost_files(self.shared.has_lost_files.load(Ordering::Relaxed));
             for damage in self.found.try_iter() {
                 lane.repair(damage);
             }
@@ -109,10 +121,31 @@ impl Search {
     fn run(mut self) {
         loop {
             self.search();
+            self.check_files();
             if self.stopped.recv_timeout(self.interval) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
+    }
+
+    /// Reports a segment whose file is missing or has the wrong length. The lane may still have it open.
+    fn check_files(&self) {
+        let segments =
+            || self.shared.segments[0].load(Ordering::Relaxed)..self.shared.segments[1].load(Ordering::Relaxed);
+        let is_lost = |segment: &u64| self.reader.check_file(SegmentId(*segment)).is_err();
+        let suspects: Vec<u64> = segments().filter(is_lost).collect();
+        // The lane tells of a segment that it overwrites only after its turn.
+        if !suspects.is_empty() && self.stopped.recv_timeout(RECHECK_PAUSE) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+        let mut suspects = suspects.into_iter().filter(|segment| segments().contains(segment));
+        let error = suspects.find_map(|segment| self.reader.check_file(SegmentId(segment)).err());
+        let is_news = self.shared.has_lost_files.swap(error.is_some(), Ordering::Relaxed) != error.is_some();
+        if let Some(error) = error.filter(|_| is_news) {
+            let advice = "The node will not start again without this file. Treat its disk as lost, and replace it";
+            log(Level::Warning, format_args!("lane {}: {error}. {advice}", self.options.lane));
+        }
+        self.shared.has_found.fetch_or(is_news, Ordering::Release);
     }
 
     fn search(&mut self) {

@@ -29,7 +29,7 @@ pub struct SurvivorOptions {
 
 /// Returns whether the configuration's data directory is on this machine, and no node runs on it.
 pub fn is_stopped(config: &Config) -> bool {
-    StoppedDirectory::open(&config.data_dir).is_ok()
+    StoppedDirectory::salvage(&config.data_dir, config).is_ok()
 }
 
 /// Writes a backup of a stopped node to `directory`, which must be empty or missing. `config` may be that of any node
@@ -38,7 +38,7 @@ pub fn is_stopped(config: &Config) -> bool {
 /// The backup of a damaged log has every entry that is left. [`StoppedNode::damage`] names the others.
 ///
 /// # Errors
-/// If the node runs, a lane's log is missing or belongs to another cluster, no checkpoint fits the log, or a file
+/// If the node runs, a lane's directory is missing, its log belongs to another cluster, no checkpoint fits the log, or a file
 /// cannot be read or written. The directory is then empty.
 pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> Result<(Backup, StoppedNode), String> {
     let (data_dir, logs) = open_places(config, &options.places)?;
@@ -136,7 +136,8 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
     let places = if places.is_empty() { &configured } else { places };
     let is_device = |path: &&PathBuf| std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
     let (devices, directories): (Vec<_>, Vec<_>) = places.iter().partition(is_device);
-    let mut opened = directories.into_iter().map(|path| StoppedDirectory::open(path)).collect::<Result<Vec<_>, _>>()?;
+    let opened = directories.into_iter().map(|path| StoppedDirectory::salvage(path, config));
+    let mut opened = opened.collect::<Result<Vec<_>, _>>()?;
     let data_dir = opened.pop();
     if !opened.is_empty() {
         return Err("several data directories are given; give the directory of one node".to_owned());
@@ -149,6 +150,9 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
         data_dir.check_shards(config.shards)?;
         if devices.is_empty() {
             logs = data_dir.logs("give that device, too")?;
+        }
+        for log in &mut logs {
+            log.closed = data_dir.closing_mark(log.lane);
         }
     }
     logs.sort_by_key(|log| log.lane);
@@ -175,7 +179,8 @@ fn read_logs(
     for log in logs {
         let lane = log.lane;
         let options = LogOptions { shards: config.shards_of(lane).collect(), ..log.options() };
-        let log = SalvagedLog::read(log.disk, &pool, &options).map_err(|what| format!("lane {lane}: {what}"))?;
+        let log = SalvagedLog::read(log.disk, &pool, &options, log.closed);
+        let log = log.map_err(|what| format!("lane {lane}: {what}"))?;
         report.torn.extend(log.torn.iter().map(|what| format!("lane {lane}, {what}")));
         salvaged.push(log);
     }

@@ -8,18 +8,20 @@ use std::sync::Arc;
 use rustix::fs::FlockOperation;
 use serde::Deserialize;
 
+use super::closing::read_mark;
+use super::files::hex;
 use super::identity::lost_log;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
-use crate::config::{cluster_id, lane_directory, parse};
+use crate::config::{Config, cluster_id, lane_directory, parse};
 use crate::disk::device::{ClaimedDevice, DeviceContents, LaneRegion};
 use crate::disk::{parse_segment_name, read_what_is_left, segment_path};
 use crate::io::pool::BufferPool;
-use crate::io::unreadable::SECTOR_BYTES;
+use crate::io::unreadable::{self, SECTOR_BYTES};
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::verify::verify;
+use crate::log::verify::verify_closed;
 pub use crate::log::verify::{LogEnd, LogReport, ShardReport};
-use crate::log::{LogOptions, Reclaim};
+use crate::log::{ClosingMark, LogOptions, Reclaim};
 use crate::os::flock::LockedFile;
 use crate::os::fork;
 use crate::types::{ClusterId, LaneId, NodeId};
@@ -38,6 +40,8 @@ struct IdentityHeader {
 pub(crate) struct StoppedDirectory {
     path: PathBuf,
     identity: IdentityHeader,
+    /// Whether to read what is left of short and missing files, instead of failing.
+    is_salvaged: bool,
     _lock: LockedFile,
 }
 
@@ -47,6 +51,7 @@ pub(crate) struct ReadOnlyLog {
     pub(crate) node: NodeId,
     pub(crate) lane: LaneId,
     pub(crate) disk: ReadOnlyDisk,
+    pub(crate) closed: ClosingMark,
 }
 
 /// The result of reading a checkpoint.
@@ -95,7 +100,31 @@ impl StoppedDirectory {
         let text =
             fs::read_to_string(&path).map_err(|error| format!("{}: not a data directory: {error}", path.display()))?;
         let identity = parse(&text).map_err(|what| format!("{}: {what}", path.display()))?;
-        Ok(StoppedDirectory { path: directory.to_owned(), identity, _lock: lock_shared(directory)? })
+        Ok(StoppedDirectory {
+            path: directory.to_owned(),
+            identity,
+            is_salvaged: false,
+            _lock: lock_shared(directory)?,
+        })
+    }
+
+    /// Opens a directory for a backup. The configuration takes the place of an identity that is damaged.
+    pub(crate) fn salvage(directory: &Path, config: &Config) -> Result<StoppedDirectory, String> {
+        let path = directory.join("identity.toml");
+        fs::metadata(&path).map_err(|error| format!("{}: not a data directory: {error}", path.display()))?;
+        let identity = fs::read_to_string(&path).ok().and_then(|text| parse(&text).ok());
+        let identity = identity.unwrap_or_else(|| IdentityHeader {
+            cluster: hex(config.cluster_id().0),
+            node: config.node,
+            lanes: config.lanes,
+            shards: config.shards,
+            segment_mib: config.log.segment_mib,
+        });
+        Ok(StoppedDirectory { path: directory.to_owned(), identity, is_salvaged: true, _lock: lock_shared(directory)? })
+    }
+
+    pub(crate) fn closing_mark(&self, lane: LaneId) -> ClosingMark {
+        read_mark(&self.path, lane)
     }
 
     /// Fails if the directory has another number of shards than a configuration.
@@ -122,11 +151,13 @@ impl StoppedDirectory {
             if !directory.exists() {
                 return Err(format!("{place}: not found; if this node's log is on a block device, {device_advice}"));
             }
-            if lost == Some(lane) {
+            if lost == Some(lane) && !(self.is_salvaged && *lanes > 1) {
                 return Err(format!("{place}: the log of lane {lane} is gone: restore it, or mount its filesystem"));
             }
-            let disk = ReadOnlyDisk::Files { directory, segment_bytes: segment_mib << 20 };
-            logs.push(ReadOnlyLog { cluster: cluster_id(cluster), node: NodeId(*node), lane, disk });
+            let disk =
+                ReadOnlyDisk::Files { directory, segment_bytes: segment_mib << 20, is_salvaged: self.is_salvaged };
+            let closed = self.closing_mark(lane);
+            logs.push(ReadOnlyLog { cluster: cluster_id(cluster), node: NodeId(*node), lane, disk, closed });
         }
         Ok(logs)
     }
@@ -146,7 +177,7 @@ pub(crate) fn open_device(path: &Path) -> Result<Vec<ReadOnlyLog>, String> {
     for lane in (owner.first_lane.0..owner.first_lane.0 + owner.lanes).map(LaneId) {
         let region = LaneRegion::open(Arc::clone(&device), lane, &mut Vec::new());
         let disk = ReadOnlyDisk::Device(region.map_err(|error| error.to_string())?);
-        logs.push(ReadOnlyLog { cluster: owner.cluster, node: owner.node, lane, disk });
+        logs.push(ReadOnlyLog { cluster: owner.cluster, node: owner.node, lane, disk, closed: ClosingMark::default() });
     }
     Ok(logs)
 }
@@ -169,8 +200,8 @@ impl ReadOnlyLog {
 
     fn verify(mut self) -> Result<(LaneId, LogReport), String> {
         let options = self.options();
-        let report = verify(&mut self.disk, &BufferPool::new(1), &options).map_err(|error| error.to_string())?;
-        Ok((self.lane, report))
+        let report = verify_closed(&mut self.disk, &BufferPool::new(1), &options, self.closed);
+        Ok((self.lane, report.map_err(|error| error.to_string())?))
     }
 }
 
@@ -183,7 +214,7 @@ fn lock_shared(directory: &Path) -> Result<LockedFile, String> {
 }
 
 pub(crate) enum ReadOnlyDisk {
-    Files { directory: PathBuf, segment_bytes: u64 },
+    Files { directory: PathBuf, segment_bytes: u64, is_salvaged: bool },
     Device(LaneRegion),
 }
 
@@ -226,18 +257,23 @@ impl SegmentSource for ReadOnlyDisk {
     }
 
     fn read_blocking(&mut self, segment: SegmentId, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
-        let (path, segment_bytes) = match self {
-            ReadOnlyDisk::Files { directory, segment_bytes } => (segment_path(directory, segment), *segment_bytes),
+        let (path, segment_bytes, is_salvaged) = match self {
+            ReadOnlyDisk::Files { directory, segment_bytes, is_salvaged } => {
+                (segment_path(directory, segment), *segment_bytes, *is_salvaged)
+            }
             ReadOnlyDisk::Device(region) => return region.read_at(segment, offset, into),
         };
         let operation = format!("read {} bytes at {offset}", into.len());
         let failed = |error: io::Error| disk_error(&operation, &path, error);
         let file = File::open(&path).map_err(failed)?;
         let found_bytes = file.metadata().map_err(failed)?.len();
-        if found_bytes != segment_bytes {
+        if found_bytes > segment_bytes || found_bytes < segment_bytes && !is_salvaged {
             let what = format!("the file has {found_bytes} bytes, a segment of this log has {segment_bytes}");
             return Err(failed(io::Error::other(what)));
         }
+        let left_bytes = found_bytes.saturating_sub(offset).min(into.len() as u64) as usize;
+        let (into, missing) = into.split_at_mut(left_bytes - left_bytes % SECTOR_BYTES);
+        unreadable::fill(missing);
         read_what_is_left(&file, into, offset, SECTOR_BYTES).map_err(failed)
     }
 }

@@ -155,6 +155,15 @@ fn one_message_with_an_absurd_term_does_not_end_elections() {
 
 #[test]
 fn lost_acknowledged_entries_are_reported_and_sent_again() {
+    lose_acknowledged_entries(true);
+}
+
+#[test]
+fn lost_acknowledged_entries_are_sent_again_after_a_power_loss_that_closes_no_link() {
+    lose_acknowledged_entries(false);
+}
+
+fn lose_acknowledged_entries(closes_link: bool) {
     let mut cluster = Cluster::new(3, 5);
     cluster.run_for(ELECTION_TIMEOUT * 3);
     let leader = *cluster.leaders.values().last().unwrap();
@@ -168,7 +177,9 @@ fn lost_acknowledged_entries_are_reported_and_sent_again() {
     cluster.nodes.get_mut(&follower).unwrap().disk_log.truncate(2);
     cluster.crash(follower);
     cluster.start(follower);
-    cluster.step(leader, Input::PeerDown(NodeId(follower)));
+    if closes_link {
+        cluster.step(leader, Input::PeerDown(NodeId(follower)));
+    }
     cluster.run_for(ELECTION_TIMEOUT);
     let lacks = LostEntries { follower: NodeId(follower), acknowledged: Index(6), missing: Index(6) };
     assert_eq!(cluster.lost_entries, [lacks]);

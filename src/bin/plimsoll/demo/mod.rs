@@ -173,18 +173,7 @@ impl Report {
     }
 
     fn to_json(&self) -> serde_json::Value {
-        let Report {
-            submitted,
-            acknowledged,
-            unknown,
-            resubmitted,
-            latencies,
-            failovers_ms,
-            findings,
-            laps,
-            flips,
-            ..
-        } = self;
+        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, .. } = self;
         let mut result = json!({
             "submitted": submitted,
             "acknowledged": acknowledged,
@@ -198,13 +187,13 @@ impl Report {
             "failover_ms": failovers_ms,
             "commit_us": quantiles_json(latencies),
         });
-        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = laps {
+        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = &self.laps {
             result["laps"] = json!((laps * 10.0).round() / 10.0);
             result["log_mib"] = json!(log_mib);
             result["checkpoints"] = json!(checkpoints);
             result["installs"] = json!(installs);
         }
-        if let Some(FlipCounts { flipped, repaired }) = flips {
+        if let Some(FlipCounts { flipped, repaired }) = self.flips {
             result["flips"] = json!(flipped);
             result["repairs"] = json!(repaired);
         }
@@ -219,18 +208,7 @@ impl Report {
         if as_json {
             return print_line(&self.to_json().to_string());
         }
-        let Report {
-            submitted,
-            acknowledged,
-            unknown,
-            resubmitted,
-            latencies,
-            failovers_ms,
-            findings,
-            laps,
-            flips,
-            ..
-        } = self;
+        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, .. } = self;
         print_line("");
         print_line(&quantiles_header("microseconds"));
         print_line(&quantiles_row("commit", latencies));
@@ -241,12 +219,12 @@ impl Report {
         print_line(&format!(
             "submitted {submitted}, acknowledged {acknowledged}, unknown {unknown}, submitted again {resubmitted}"
         ));
-        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = laps {
+        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = &self.laps {
             print_line(&format!(
                 "filled logs of {log_mib} MiB {laps:.1} times; saved {checkpoints} checkpoints, {installs} began with another node's"
             ));
         }
-        if let Some(FlipCounts { flipped, repaired }) = flips {
+        if let Some(FlipCounts { flipped, repaired }) = self.flips {
             print_line(&format!("flipped {flipped} bits in the logs, {repaired} repaired"));
         }
         if let Some(SectorCounts { destroyed, repaired }) = self.sectors {
