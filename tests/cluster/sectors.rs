@@ -181,14 +181,11 @@ fn lost_sector_of_a_raw_device_is_repaired() {
 }
 
 #[test]
-#[ignore = "needs a device under dm-dust: run tests/vm/guest/read-errors.sh"]
+#[ignore = "needs a device that refuses reads: run tests/vm/guest/read-errors.sh"]
 fn read_errors_of_a_device_are_repaired() {
-    let device = PathBuf::from(std::env::var_os("PLIMSOLL_DUST_DEVICE").expect("set PLIMSOLL_DUST_DEVICE"));
-    let refuse = |offset: u64| {
-        let block = (offset / BLOCK as u64).to_string();
-        let status = Command::new("dmsetup").arg("message").arg(&device).args(["0", "addbadblock", &block]).status();
-        assert!(status.unwrap().success());
-    };
+    let [device, program] = ["PLIMSOLL_DECAYING_DEVICE", "PLIMSOLL_REFUSE_BLOCK"]
+        .map(|name| PathBuf::from(std::env::var_os(name).expect(name)));
+    let refuse = |offset: u64| assert!(Command::new(&program).arg(offset.to_string()).status().unwrap().success());
     let (mut cluster, mut ledger) = filled("read-errors", Some(&device));
     assert!(cluster.log(ONE).contains("io_uring"), "{}", cluster.log(ONE));
     let blocks = [200, 400, 600].map(|index| block_of(&device, index));
