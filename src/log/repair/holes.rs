@@ -108,8 +108,9 @@ impl<D: Disk> Log<D> {
             return;
         }
         match holes.iter_mut().rfind(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
-            Some(known) if known.is_open() => {}
+            Some(LogHole { stage: HoleStage::New { .. }, .. }) => {}
             // The check reads no entry that is in memory.
+            Some(known) if !is_recent && known.is_open() => {}
             Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
             _ => {
                 holes.push(LogHole { places, stage: HoleStage::New { is_reported }, is_known: false, is_check: false })

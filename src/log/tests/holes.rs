@@ -42,6 +42,18 @@ fn sample(pool: &BufferPool) -> Image {
     close(log)
 }
 
+/// Returns an image with one batch for each of these many entries of shard 1, and votes of the term of these entries.
+fn voted_image(entries: u64, pool: &BufferPool) -> Image {
+    let mut log = empty(pool);
+    for shard in SHARDS {
+        log.append_vote(shard, vote(1, 2));
+    }
+    for _ in 0..entries {
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    close(log)
+}
+
 /// Returns the segment and the offset of each block with entries.
 fn used_blocks(image: &Image) -> Vec<(u64, usize)> {
     let has_entry = |block: &[u8]| block.windows(5).any(|bytes| bytes == b"short");
@@ -164,7 +176,7 @@ fn lost_patch_is_repaired_again_although_an_earlier_read_has_seen_it_whole() {
 #[test]
 fn batch_in_memory_is_written_again_if_it_is_lost_within_an_earlier_hole() {
     let pool = BufferPool::new(12);
-    let whole = image_of(2, &pool);
+    let whole = voted_image(2, &pool);
     let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
     for _ in 0..12 {
         append_durably(&mut log, 4, 1, b"short");
@@ -243,7 +255,7 @@ fn log_without_peers_does_not_open_with_a_hole() {
 #[test]
 fn closed_log_notices_the_loss_of_its_end_once() {
     let pool = BufferPool::new(4);
-    let mut log = open(image_of(5, &pool), &pool).unwrap().0;
+    let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
     log.write_last_proof().unwrap();
     poll(&mut log);
     let closed = log.closing_mark();
@@ -277,10 +289,7 @@ fn refused_newest_segment_is_not_taken_for_the_end() {
 #[test]
 fn log_without_peers_opens_with_a_hole_in_released_entries() {
     let pool = BufferPool::new(4);
-    let mut log = empty(&pool);
-    for _ in 0..5 {
-        append_durably(&mut log, 1, 1, b"short");
-    }
+    let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
     log.append(NewEntry { kind: RecordKind::Release, serial: 3, ..new_entry(1, id(1, 6), b"") }, b"");
     submit_and_poll(&mut log);
     log.write_last_proof().unwrap();
