@@ -101,14 +101,6 @@ fn copy(
     let wait = if arguments.follow { Duration::from_millis(100) } else { Duration::ZERO };
     let mut confirmed = Instant::now();
     while !interrupt.is_set() {
-        let failed = |error: ClientError| {
-            let what = error.to_string();
-            let from = match what.rsplit_once("read on from entry ") {
-                Some((_, after_loss)) => after_loss.to_owned(),
-                None => error.first_index().unwrap_or(*next).to_string(),
-            };
-            CommandError(format!("{what}. Continue with --from {from}"))
-        };
         let found = match reader.next_record(wait) {
             Err(error)
                 if let (Some(first), None) = (error.first_index(), arguments.from)
@@ -118,7 +110,7 @@ fn copy(
                 reader.seek(first);
                 continue;
             }
-            found => found.map_err(failed)?,
+            found => found.map_err(|error| advise(&error, *next))?,
         };
         let written = match found {
             Some(record) => {
@@ -149,6 +141,16 @@ fn copy(
         }
     }
     Ok(Ok(()))
+}
+
+/// Adds the index at which reading can go on.
+fn advise(error: &ClientError, next: Index) -> CommandError {
+    let what = error.to_string();
+    let from = match what.rsplit_once("read on from entry ") {
+        Some((_, after_loss)) => after_loss.to_owned(),
+        None => error.first_index().unwrap_or(next).to_string(),
+    };
+    CommandError(format!("{what}. Continue with --from {from}"))
 }
 
 /// Warns if a stale read has ended before the last entry of its node. Without `--node`, also warns if another node has

@@ -32,8 +32,8 @@ impl<D: SegmentSource> Scanner<'_, D> {
         Ok(None)
     }
 
-    /// Returns whether a start has cut this batch off, so that a later process has used its place or its sequence again.
-    /// A damaged batch is such an orphan if the disk has gone back to an earlier version of its header.
+    /// Returns whether a start has cut this batch off, so that a later process has used its place or its sequence
+    /// again. A damaged batch is such an orphan if the disk has gone back to an earlier version of its header.
     pub(in crate::log) fn is_orphan(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
         let end = ScanPosition::after(header);
         let mut from =
@@ -51,8 +51,8 @@ impl<D: SegmentSource> Scanner<'_, D> {
         Ok(false)
     }
 
-    /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`. `incarnation` is that of
-    /// the batch before the hole.
+    /// Passes each [loose entry](crate::log::format::loose) in a part of one segment to `visit`. `incarnation` is that
+    /// of the batch before the hole.
     pub(in crate::log) fn each_loose_entry(
         &mut self,
         (places, incarnation): (&Range<LogPosition>, u32),

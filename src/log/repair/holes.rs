@@ -40,9 +40,11 @@ pub(super) struct LogHole {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HoleStage {
-    /// Step 1. `is_reported`: the operator has learnt of the damage.
+    /// Step 1. `is_reported`: the operator has learnt of the damage. `is_batch`: the hole is one batch with a readable
+    /// header, which is restored in place if it leaves memory before this step.
     New {
         is_reported: bool,
+        is_batch: bool,
     },
     /// Step 2, from this shard on. The extents up to this position were read, the last with this token.
     Checking {
@@ -91,17 +93,22 @@ impl LogHole {
 impl<D: Disk> Log<D> {
     /// Repairs damage that the scrubber has found.
     pub(crate) fn repair_found(&mut self, FoundDamage { places, is_batch }: FoundDamage) {
-        if is_batch && !self.is_recent(&places) && !self.repairs.holes.iter().any(|hole| hole.contains(places.start)) {
+        let is_batch = is_batch && !self.repairs.holes.iter().any(|hole| hole.contains(places.start));
+        if is_batch && !self.is_recent(&places) {
             return self.repair(places.start.segment, places.start.offset..places.end.offset);
         }
         let first = LogPosition { segment: self.head.first as u32, offset: 0 };
         for part in split_by_segment(places.start.max(first)..places.end.min(self.head.next), self.head.segment_bytes) {
-            self.add_hole(part, false);
+            self.begin_hole(part, HoleStage::New { is_reported: false, is_batch });
         }
     }
 
     /// Starts to make a hole good. `is_reported`: the operator has learnt of it.
     pub(super) fn add_hole(&mut self, places: Range<LogPosition>, is_reported: bool) {
+        self.begin_hole(places, HoleStage::New { is_reported, is_batch: false });
+    }
+
+    fn begin_hole(&mut self, places: Range<LogPosition>, stage: HoleStage) {
         let is_recent = self.is_recent(&places);
         let holes = &mut self.repairs.holes;
         if places.is_empty() || holes.iter().filter(|hole| hole.is_open()).count() >= OPEN_HOLES_MAX {
@@ -112,9 +119,7 @@ impl<D: Disk> Log<D> {
             // The check reads no entry that is in memory.
             Some(known) if !is_recent && known.is_open() => {}
             Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
-            _ => {
-                holes.push(LogHole { places, stage: HoleStage::New { is_reported }, is_known: false, is_check: false })
-            }
+            _ => holes.push(LogHole { places, stage, is_known: false, is_check: false }),
         }
     }
 
@@ -134,7 +139,11 @@ impl<D: Disk> Log<D> {
         }
         self.repairs.holes[at].stage = match *stage {
             stage @ HoleStage::New { .. } if !matches!(self.repairs.io, RepairIo::Idle) => stage,
-            HoleStage::New { is_reported } => {
+            HoleStage::New { is_batch: true, .. } if !self.is_recent(&places) => {
+                self.repairs.holes.remove(at);
+                return self.repair(places.start.segment, places.start.offset..places.end.offset);
+            }
+            HoleStage::New { is_reported, .. } => {
                 if !is_reported {
                     let what = format!("{}: {} bytes are lost", self.describe_damage(places.start), len_of(&places));
                     sink(LogEvent::Repair(RepairNote::Found(what)));

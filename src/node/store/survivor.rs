@@ -38,8 +38,8 @@ pub fn is_stopped(config: &Config) -> bool {
 /// The backup of a damaged log has every entry that is left. [`StoppedNode::damage`] names the others.
 ///
 /// # Errors
-/// If the node runs, a lane's directory is missing, its log belongs to another cluster, no checkpoint fits the log, or a file
-/// cannot be read or written. The directory is then empty.
+/// If the node runs, a lane's directory is missing, a log belongs to another cluster, no checkpoint fits the log, or a
+/// file cannot be read or written. The directory is then empty.
 pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> Result<(Backup, StoppedNode), String> {
     let (data_dir, logs) = open_places(config, &options.places)?;
     let mut output = BackupOutput::create(directory)?;

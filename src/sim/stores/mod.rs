@@ -124,8 +124,11 @@ impl SimStores {
         env.oracle.submits.resize(first_client + roles.len(), Vec::new());
         env.gateway_client = Some(first_client);
         let mut slots = Vec::new();
+        // In some runs, elections and releases come before the first write.
+        let late_ns = env.random.below(2) * 20 * plan.election_ns;
         for (client, (shard, ledger, role)) in (first_client..).zip(roles) {
-            let at_ns = env.random.below(5 * plan.election_ns);
+            let begin_ns = if matches!(role, ProcessRole::Writer(_)) { late_ns } else { 0 };
+            let at_ns = begin_ns + env.random.below(5 * plan.election_ns);
             env.schedule(at_ns, SimEvent::Client { client });
             let process = StoreProcess { shard, role, ledger };
             slots.push(ProcessSlot { process, inbox: SimInbox::default(), future: None, has_ended: false });
