@@ -187,7 +187,7 @@ fn read_errors_of_a_device_are_repaired() {
         .map(|name| PathBuf::from(std::env::var_os(name).expect(name)));
     let refuse = |offset: u64| assert!(Command::new(&program).arg(offset.to_string()).status().unwrap().success());
     let (mut cluster, mut ledger) = filled("read-errors", Some(&device));
-    assert!(cluster.log(ONE).contains("io_uring"), "{}", cluster.log(ONE));
+    assert!(cluster.log(ONE).contains("disk uring"), "{}", cluster.log(ONE));
     let blocks = [200, 400, 600].map(|index| block_of(&device, index));
     // The node has no batch in memory after a restart.
     restart_whole(&mut cluster, &mut ledger);

@@ -13,7 +13,7 @@ use plimsoll::node::verify::verify_device;
 use super::{NODE, RecordedEvent, ReplayDevice, SECTOR, device_from_env, dmsetup, entries, remove};
 use crate::ledger::Ledger;
 use crate::survivors::stop_cleanly;
-use crate::{cluster, stable, wait_for};
+use crate::{cluster, stable, wait_for_nodes};
 
 const RECORD_BYTES: usize = 9000;
 const FLIPS: usize = 6;
@@ -85,7 +85,7 @@ fn power_cut_during_a_repair_loses_nothing() {
     let (whole, flips) = damage(&cut);
     dmsetup(&["message", &name, "0", "mark", "1"]);
     cluster.start(NODE).unwrap();
-    wait_for("the repairs", || cluster.log(NODE).matches("lane 0: repaired ").count() == FLIPS);
+    wait_for_nodes(&cluster, "the repairs", || cluster.log(NODE).matches("lane 0: repaired ").count() == FLIPS);
     stop_cleanly(&mut cluster, NODE);
     remove(&name);
 
@@ -118,8 +118,10 @@ fn power_cut_during_a_repair_loses_nothing() {
 
     // The node continues after the last cut, with the damage that was left.
     use_device(&mut cluster, &path);
+    // The second clean stop came after the cut.
+    std::fs::remove_file(cluster.config(NODE).data_dir.join("closed-0000")).unwrap();
     cluster.start(NODE).unwrap();
-    wait_for("the last repair", || cluster.log(NODE).matches("lane 0: repaired ").count() == FLIPS + 1);
+    wait_for_nodes(&cluster, "the last repair", || cluster.log(NODE).matches("lane 0: repaired ").count() == FLIPS + 1);
     ledger.commit_last();
     let ids = cluster.ids();
     ledger.check(&cluster, &ids);
