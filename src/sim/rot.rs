@@ -13,7 +13,7 @@ use super::trace::TraceEvent;
 use crate::io::DiskWrite;
 use crate::log::decay::scrub;
 use crate::log::record::{self, RecordHeader};
-use crate::log::verify::{LogEnd, LogReport, verify};
+use crate::log::verify::{LogEnd, verify};
 use crate::types::{EntryId, Index, ShardId};
 
 /// Length of the header of a batch, and of a record.
@@ -73,11 +73,6 @@ impl RotState {
             let len_bytes = HEADER_BYTES + bytemuck::pod_read_unaligned::<u32>(&write.bytes[48..52]) as usize;
             self.batches.push(WrittenBatch { sequence, durable, segment, offset, len_bytes });
         }
-    }
-
-    /// Returns whether a batch lies at the end that a verification has found, or after it.
-    fn has_batch_from(&self, LogReport { end_segment, end_offset, .. }: &LogReport) -> bool {
-        self.batches.iter().any(|batch| (batch.segment, batch.offset as u64) >= (*end_segment, *end_offset))
     }
 
     pub(super) fn forget_segment(&mut self, segment: u64) {
@@ -266,13 +261,8 @@ impl Simulator {
             }
             let options = self.log_options(node);
             let report = POOL.with(|pool| verify(&mut SimDisk { env: self.env.clone(), node }, pool, &options));
-            // A segment keeps its refused sectors when it is used again, and one of them may follow the last batch.
-            let is_unwritten = |at: &LogReport| !self.env.borrow().nodes[node].disk.rot.has_batch_from(at);
-            let is_whole = report.as_ref().is_ok_and(|report| match &report.end {
-                LogEnd::Corrupt { what } => what == "the device refuses to read the batch" && is_unwritten(report),
-                end => matches!(end, LogEnd::Clean | LogEnd::Torn { .. }),
-            });
             let end = report.map(|report| report.end);
+            let is_whole = matches!(end, Ok(LogEnd::Clean | LogEnd::Torn { .. }));
             if let Some(what) = self.remaining_damage(node).or_else(|| (!is_whole).then(|| format!("{end:?}"))) {
                 self.env.borrow_mut().oracle.fail(format!("the log of node {} does not end whole: {what}", node + 1));
             }
