@@ -275,9 +275,10 @@ impl FileDisk {
 pub struct SegmentReader(Arc<Medium>);
 
 impl SegmentReader {
-    /// Fails if a segment's file is missing or has the wrong length.
+    /// Fails if a segment's file is missing or has the wrong length. A lack of descriptors or memory says nothing
+    /// about the file.
     pub(crate) fn check_file(&self, segment: SegmentId) -> Result<(), DiskError> {
-        self.0.open_segment(segment).map(drop)
+        self.0.open_segment(segment).err().filter(|error| !error.no_space).map_or(Ok(()), Err)
     }
 }
 
