@@ -21,7 +21,7 @@ impl<D: SegmentSource> Scanner<'_, D> {
         while let Some(header) = self.next_whole_batch(from)? {
             from = ScanPosition::after(&header);
             let is_later = header.sequence > previous.sequence + 1 && header.incarnation >= previous.incarnation;
-            if is_later && !self.is_orphan(&header)? {
+            if is_later && self.leaves_room_for_lost(&header) && !self.is_orphan(&header)? {
                 // The scan needs only these fields of the last lost batch.
                 let (sequence, header_crc) = (header.sequence - 1, header.previous_crc);
                 self.previous = Some(BatchHeader { sequence, header_crc, ..header });
@@ -30,6 +30,15 @@ impl<D: SegmentSource> Scanner<'_, D> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether the batches between the last good batch and this later batch fit into the hole before it.
+    fn leaves_room_for_lost(&self, header: &BatchHeader) -> bool {
+        let segments = u64::from(header.segment) - self.next.segment;
+        let hole_bytes = segments * self.disk.segment_bytes() + u64::from(header.offset) - self.next.offset;
+        // A circular log begins with any sequence.
+        let lost = self.previous.map_or(1, |previous| header.sequence - previous.sequence - 1);
+        lost <= hole_bytes / BLOCK_BYTES_MIN as u64
     }
 
     /// Returns whether a start has cut this batch off, so that a later process has used its place or its sequence

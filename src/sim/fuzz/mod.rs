@@ -14,7 +14,8 @@ use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
 use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use crate::log::record::{self, RecordKind};
-use crate::log::{Log, LogEvent, LogOptions, NewEntry, POOL_CHUNKS_MIN, Reclaim};
+use crate::log::salvage::SalvagedLog;
+use crate::log::{ClosingMark, Log, LogEvent, LogOptions, NewEntry, POOL_CHUNKS_MIN, Reclaim, RecoveredShard};
 use crate::raft::effects::Span;
 use crate::raft::message::{Ack, Grant};
 use crate::raft::{Input, Message};
@@ -264,6 +265,7 @@ fn try_log(input: &[u8]) -> bool {
     let pool = POOL.with(BufferPool::clone);
     let image = input[..input.len().min(BATCH_BYTES_MAX)].to_vec();
     let disk = FuzzDisk { segments: BTreeMap::from([(0, image)]), ..FuzzDisk::default() };
+    salvage(FuzzDisk { segments: disk.segments.clone(), ..FuzzDisk::default() }, &pool);
     let Ok((mut log, shards)) = Log::open(disk, pool.clone(), log_options()) else { return false };
     let last = shards[0].last.get();
     let id = append_one(&mut log, ShardId(0), *last);
@@ -276,21 +278,33 @@ fn try_log(input: &[u8]) -> bool {
     match Log::open(disk, pool, log_options()) {
         Ok((mut log, shards)) => {
             assert!(!is_appended || *shards[0].last.get() == id, "a durable entry is recovered");
-            shards.iter().for_each(|shard| read_back(&mut log, shard.shard));
+            shards.iter().for_each(|shard| read_back(&mut log, shard));
         }
         Err(error) => panic!("a log does not open again after a write: {error}"),
     }
     true
 }
 
-/// Reads all entries that opening has found.
-fn read_back(log: &mut Log<FuzzDisk>, shard: ShardId) {
+/// Passes all holes of a log as a node with peers does, and reads the entries that are left.
+fn salvage(disk: FuzzDisk, pool: &BufferPool) {
+    if let Ok(mut log) = SalvagedLog::read(disk, pool, &log_options(), ClosingMark::default()) {
+        log.each_entry(|_, _| Ok(())).expect("a salvaged log can be read");
+    }
+}
+
+/// Reads all entries that opening has found. A hole may have taken released entries, which count as committed.
+fn read_back(log: &mut Log<FuzzDisk>, &RecoveredShard { shard, committed, .. }: &RecoveredShard) {
     let last = log.last(shard).index;
-    let mut next = Index(1);
+    let mut next = log.first(shard);
     while next <= last {
+        if log.is_unreadable(shard, next) {
+            assert!(next <= committed, "the log has opened without entry {next} of shard {shard}");
+            next = next.next();
+            continue;
+        }
         let Span::Ready { count, .. } = log.span(shard, next, ENTRY_BYTES_MAX) else {
             log.poll(&mut |event| {
-                if let LogEvent::Failed(error) = event {
+                if let LogEvent::Failed(error) | LogEvent::Damaged(error) = event {
                     panic!("an opened log cannot be read: {error}");
                 }
             });
