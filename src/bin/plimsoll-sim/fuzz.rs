@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use plimsoll::sim::fuzz::TargetParts;
 use plimsoll::types::random::{Random, mix};
 
+use crate::watchdog::Watchdog;
+
 thread_local! {
     /// The corpus directory and the current input, for the panic hook.
     static CURRENT: RefCell<Option<(PathBuf, Vec<u8>)>> = const { RefCell::new(None) };
@@ -57,9 +59,11 @@ fn run_target(name: &str, parts: TargetParts, campaign: Campaign) -> bool {
     let mut random = Random::new(campaign.seed);
     let mutations = (0..campaign.inputs_max).take_while(|_| begin.elapsed() < campaign.time_max);
     let (mut attempts, mut accepted) = (0_u64, 0_u64);
+    let watchdog = Watchdog::new();
     for input in corpus.iter().cloned().chain(mutations.map(|_| parts.next(&corpus, &mut random))) {
         CURRENT.set(Some((targets::corpus_directory(name), input.clone())));
         attempts += 1;
+        watchdog.start(format!("{name}: seed {}, input {attempts}", campaign.seed));
         accepted += u64::from((parts.attempt)(&input));
     }
     CURRENT.set(None);

@@ -395,8 +395,10 @@ fn shrink_seed(seed: u64, bounds: &Bounds) -> bool {
 fn graphs(json: bool) -> bool {
     let begin = Instant::now();
     let mut totals = Totals::default();
+    let watchdog = Watchdog::new();
     for graph in plimsoll::sim::plan::graphs_of_three() {
         for seed in 0..4 {
+            watchdog.start(format!("graph {graph:09b}, seed {seed}"));
             let bounds = Bounds { graph: Some(graph), nodes: Some(3), ..Bounds::default() };
             let run = run(seed, &bounds, RunOptions::default());
             if run.violation.is_some() {
