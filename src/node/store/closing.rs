@@ -1,7 +1,8 @@
 //! The file that says where a lane's log has ended when its node last stopped cleanly.
 //!
-//! It holds the two numbers of a [`ClosingMark`], in decimal. It stays true while the log grows.
-//! A missing or damaged file says nothing.
+//! It holds one line of four decimal numbers: the version of this format, the two numbers of a [`ClosingMark`], and
+//! the CRC32C of the text before the last space. It stays true while the log grows. A missing or damaged file says
+//! nothing, and neither does a file of another version.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,24 +10,58 @@ use std::path::{Path, PathBuf};
 use crate::log::ClosingMark;
 use crate::logging::{Level, log};
 use crate::os::durable_file;
-use crate::types::LaneId;
+use crate::types::{LaneId, crc32c};
+
+const VERSION: u32 = 1;
 
 fn file(data_dir: &Path, lane: LaneId) -> PathBuf {
     data_dir.join(format!("closed-{:04}", lane.0))
 }
 
-pub(crate) fn read_mark(data_dir: &Path, lane: LaneId) -> ClosingMark {
-    let parse = |text: String| {
-        let (incarnation, sequence) = text.strip_suffix('\n')?.split_once(' ')?;
-        Some(ClosingMark { incarnation: incarnation.parse().ok()?, sequence: sequence.parse().ok()? })
-    };
-    fs::read_to_string(file(data_dir, lane)).ok().and_then(parse).unwrap_or_default()
+fn encode(ClosingMark { incarnation, sequence }: ClosingMark) -> String {
+    let fields = format!("{VERSION} {incarnation} {sequence}");
+    format!("{fields} {}\n", crc32c(fields.as_bytes()))
 }
 
-pub(crate) fn write_mark(data_dir: &Path, lane: LaneId, ClosingMark { incarnation, sequence }: ClosingMark) {
+fn decode(bytes: &[u8]) -> Option<ClosingMark> {
+    let text = str::from_utf8(bytes).ok()?;
+    let mut fields = text.split(' ').skip(1);
+    let mark = ClosingMark { incarnation: fields.next()?.parse().ok()?, sequence: fields.next()?.parse().ok()? };
+    (encode(mark) == text).then_some(mark)
+}
+
+pub(crate) fn read_mark(data_dir: &Path, lane: LaneId) -> ClosingMark {
+    fs::read(file(data_dir, lane)).ok().and_then(|bytes| decode(&bytes)).unwrap_or_default()
+}
+
+pub(crate) fn write_mark(data_dir: &Path, lane: LaneId, mark: ClosingMark) {
     let file = file(data_dir, lane);
-    if let Err(error) = durable_file::replace(&file, format!("{incarnation} {sequence}\n").as_bytes()) {
+    if let Err(error) = durable_file::replace(&file, encode(mark).as_bytes()) {
         let effect = "The log is closed, but the next start cannot notice the loss of its last blocks";
         log(Level::Warning, format_args!("cannot write {}: {error}. {effect}", file.display()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MARK: ClosingMark = ClosingMark { incarnation: 3, sequence: 1207 };
+
+    #[test]
+    fn file_of_version_1_is_read() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/closed-1");
+        assert_eq!(read_mark(&directory, LaneId(0)), MARK);
+    }
+
+    #[test]
+    fn file_with_a_flipped_bit_says_nothing() {
+        let whole = encode(MARK).into_bytes();
+        assert_eq!(decode(&whole), Some(MARK));
+        for bit in 0..8 * whole.len() {
+            let mut bytes = whole.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&bytes), None, "bit {bit}");
+        }
     }
 }
