@@ -49,7 +49,7 @@ pub(crate) struct LaneRepairs {
     requests: Vec<(NodeId, ShardId, EntryId)>,
     /// Shards with an overdue entry.
     impaired: Vec<ImpairedShard>,
-    /// Whether the scan of a stream of this lane waits for an overdue entry.
+    /// Whether the scan of a stream of this lane waits for an overdue entry, or for an overdue survey.
     has_stuck_scan: bool,
     pub(crate) surveys: Surveys,
 }
@@ -134,7 +134,8 @@ fn is_any_scan_stuck<P: Platform>(cx: &Context<P>) -> bool {
 fn report_stuck_scan<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
     let Some(streams) = &cx.streams else { return };
     let is_stuck = shards.iter().any(|shard| {
-        let ticks = shard.stream.unreadable_next(shard.id, &cx.log);
+        let suspended_ticks = shard.is_suspended.then(|| cx.repairs.surveys.ticks());
+        let ticks = suspended_ticks.or_else(|| shard.stream.unreadable_next(shard.id, &cx.log));
         cx.is_stream(shard.id) && ticks.is_some_and(|ticks| ticks >= OVERDUE_TICKS)
     });
     if core::mem::replace(&mut cx.repairs.has_stuck_scan, is_stuck) != is_stuck {
@@ -302,7 +303,7 @@ impl<P: Platform> Lane<P> {
     }
 
     /// Returns the mark of the log, which must be proven.
-    #[cfg(feature = "node")]
+    #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn closing_mark(&self) -> crate::log::ClosingMark {
         self.context.log.closing_mark()
     }

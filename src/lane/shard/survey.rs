@@ -81,6 +81,11 @@ impl Surveys {
         !self.open.is_empty()
     }
 
+    /// Returns for how many ticks the suspended shards have waited. Only a start suspends shards.
+    pub(crate) fn ticks(&self) -> u32 {
+        self.ticks
+    }
+
     /// Describes the survey of a shard, if it has one.
     #[cfg(any(feature = "sim", all(test, feature = "node")))]
     pub(crate) fn describe(

@@ -215,6 +215,10 @@ impl Bench {
     fn with_notice(voters: u32, shards: u32, segments_max: u64, commit_notice: Duration) -> Bench {
         let log =
             Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(8), log_options(shards, segments_max)).unwrap();
+        Bench::with_log(voters, log, commit_notice)
+    }
+
+    fn with_log(voters: u32, log: (Log<MemDisk>, Vec<log::RecoveredShard>), commit_notice: Duration) -> Bench {
         let options = LaneOptions {
             node: NodeId(1),
             members: Members::of_voters((1..=voters).map(NodeId)),

@@ -146,3 +146,17 @@ fn lane_gives_up_its_streams_while_the_scan_of_another_lane_is_stuck() {
     bench.run_turns(20, &[TWO, THREE]);
     assert!(bench.lane.shards[1].raft.is_fit());
 }
+
+#[test]
+fn stream_whose_survey_nobody_answers_counts_as_a_stuck_scan() {
+    let disk = MemDisk::with(Bench::leader().disk().image.clone(), 512, SEGMENT_BYTES);
+    let longer = log::ClosingMark { incarnation: 1, sequence: 100 };
+    let log = Log::open_as(disk, BufferPool::new(8), log_options(1, 16), true, longer).unwrap();
+    let mut bench = Bench::with_log(3, log, COMMIT_NOTICE);
+    let table = Arc::new(WatermarkTable::new(2));
+    bench.lane.serve_engine(Arc::clone(&table));
+    bench.run_turns(1, &[]);
+    assert!(bench.lane.is_suspended(ShardId(0)) && !table.has_stuck_scan());
+    bench.run_turns(100, &[]);
+    assert!(table.has_stuck_scan());
+}

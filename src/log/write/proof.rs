@@ -30,7 +30,7 @@ impl ClosingMark {
 
 impl<D: Disk> Log<D> {
     /// Returns the mark of a log that [is proven](Log::is_proven).
-    #[cfg(any(test, feature = "node"))]
+    #[cfg(any(test, feature = "node", feature = "sim"))]
     pub(crate) fn closing_mark(&self) -> ClosingMark {
         ClosingMark { incarnation: self.head.incarnation, sequence: self.head.durable.saturating_sub(1) }
     }
