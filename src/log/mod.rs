@@ -449,7 +449,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn resume_writes(&mut self) {
-        while let Some(write) = self.retry_queue.pop_front() {
+        while let Some(write) = self.retry_queue.pop_front_if(|_| !self.repairs.is_clearing()) {
             if let Err(Full(write)) = self.disk.write(write) {
                 self.retry_queue.push_front(write);
                 return;

@@ -14,6 +14,7 @@ use plimsoll::log::verify::LogEnd;
 use plimsoll::node::Config;
 use plimsoll::node::verify::{verify_device, verify_directory};
 use plimsoll::types::NodeId;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use crate::ledger::Ledger;
 use crate::loop_device::LoopDevice;
@@ -171,6 +172,17 @@ fn running_node_reports_a_segment_file_that_is_gone() {
         String::from_utf8_lossy(&status.unwrap().stdout).contains("node 1 has a damaged segment")
     });
     assert!(cluster.log(ONE).contains("will not start again without this file"), "{}", cluster.log(ONE));
+}
+
+#[test]
+fn lack_of_descriptors_is_not_taken_for_a_lost_file() {
+    let (cluster, _) = filled("scrub-without-descriptors", None);
+    let node = Pid::from_raw(cluster.pid(ONE).unwrap() as i32);
+    let before = prlimit(node, Resource::Nofile, Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) }).unwrap();
+    // The files are checked between two searches.
+    wait_for_nodes(&cluster, "two searches fail", || cluster.log(ONE).matches("cannot search the log").count() >= 2);
+    prlimit(node, Resource::Nofile, before).unwrap();
+    assert!(!cluster.log(ONE).contains("will not start again without this file"), "{}", cluster.log(ONE));
 }
 
 #[test]

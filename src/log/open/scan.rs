@@ -134,6 +134,12 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
         self.next.offset + (BATCH_BYTES_MAX + BLOCK_BYTES_MAX) as u64 > index_offset(self.disk.segment_bytes())
     }
 
+    /// Returns the beginning of the next segment, if that exists and the next batch may begin there.
+    pub(in crate::log) fn next_segment_in_reach(&self) -> Option<ScanPosition> {
+        let there = ScanPosition { segment: self.next.segment + 1, offset: 0 };
+        (self.next.offset > 0 && self.is_near_segment_end() && self.segments.contains(&there.segment)).then_some(there)
+    }
+
     /// Returns the next batch, with every byte checked, or the end of the log.
     pub(in crate::log) fn step(&mut self) -> Result<ScanStep<'_>, DiskError> {
         let here = self.next;
@@ -263,11 +269,9 @@ impl<'d, D: SegmentSource> Scanner<'d, D> {
 
     /// Returns another status than `found` if the next batch may begin the next segment, and the device refuses that.
     fn check_next_segment(&mut self, found: BatchStatus) -> Result<BatchStatus, DiskError> {
-        let there = ScanPosition { segment: self.next.segment + 1, offset: 0 };
-        let may_be_there = self.next.offset > 0 && self.is_near_segment_end() && self.segments.contains(&there.segment);
-        if !may_be_there || !matches!(found, BatchStatus::Blank | BatchStatus::Stale) {
+        let (Some(there), BatchStatus::Blank | BatchStatus::Stale) = (self.next_segment_in_reach(), found) else {
             return Ok(found);
-        }
+        };
         match self.check_readable(there, BatchStatus::Garbage)? {
             refused @ BatchStatus::Unreadable { .. } => Ok(refused),
             _ => Ok(found),

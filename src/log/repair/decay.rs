@@ -74,12 +74,22 @@ pub fn find_decay<S: SegmentSource>(
     }
 }
 
-/// Damage that the scrubber has found in durable batches.
+/// Damage that the scrubber has found.
 #[derive(Clone, Debug)]
 pub(crate) struct FoundDamage {
     pub(super) places: Range<LogPosition>,
-    /// Whether the positions cover exactly one batch whose header is readable.
-    pub(super) is_batch: bool,
+    pub(super) content: DamagedContent,
+}
+
+/// The content that damaged positions had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DamagedContent {
+    /// Exactly one durable batch, whose header is readable.
+    Batch,
+    /// Any durable batches.
+    Hole,
+    /// Nothing, if the log still ends with the batch `last`.
+    Unwritten { last: u64 },
 }
 
 /// Reads a log that is in use once, and passes all its damage to `report`. It ends with the batch `durable`, which must
@@ -108,8 +118,14 @@ pub(crate) fn scrub<S: SegmentSource>(
         let is_last = damage.as_ref().is_some_and(|damage| damage.places.end == LogPosition::MAX);
         damage.into_iter().for_each(&mut *report);
         if is_last || !pause(len_bytes) {
-            break;
+            return Ok(());
         }
+    }
+    // A read fails if the log has overwritten the segment meanwhile. The log then ends elsewhere.
+    if let Some(last) = scanner.previous
+        && let Ok(Some(places)) = scanner.refused_end()
+    {
+        report(FoundDamage { places, content: DamagedContent::Unwritten { last: last.sequence } });
     }
     Ok(())
 }
@@ -124,11 +140,11 @@ impl<D: SegmentSource> Scanner<'_, D> {
         if let Some(header) = self.next_header()? {
             let BatchRange { begin, end } = BatchRange::new(&header);
             self.skip_to(header);
-            return Ok((header.span_bytes(), Some(FoundDamage { places: begin..end, is_batch: true })));
+            return Ok((header.span_bytes(), Some(FoundDamage { places: begin..end, content: DamagedContent::Batch })));
         }
         let begin = self.next.into();
         let end = self.bridge_hole()?.unwrap_or(LogPosition::MAX);
-        Ok((0, Some(FoundDamage { places: begin..end, is_batch: false })))
+        Ok((0, Some(FoundDamage { places: begin..end, content: DamagedContent::Hole })))
     }
 
     /// Continues with the log's first segment if the segment of this position is gone. Returns whether it is.

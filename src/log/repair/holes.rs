@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::decay::FoundDamage;
+use super::decay::{DamagedContent, FoundDamage};
 use super::{REPAIR_WRITE, RepairIo, RepairNote, RepairWrites};
 use crate::io::{Disk, DiskWrite, SegmentId};
 use crate::log::open::bridge::split_by_segment;
@@ -92,8 +92,12 @@ impl LogHole {
 
 impl<D: Disk> Log<D> {
     /// Repairs damage that the scrubber has found.
-    pub(crate) fn repair_found(&mut self, FoundDamage { places, is_batch }: FoundDamage) {
-        let is_batch = is_batch && !self.repairs.holes.iter().any(|hole| hole.contains(places.start));
+    pub(crate) fn repair_found(&mut self, FoundDamage { places, content }: FoundDamage) {
+        let is_batch = match content {
+            DamagedContent::Batch => !self.repairs.holes.iter().any(|hole| hole.contains(places.start)),
+            DamagedContent::Hole => false,
+            DamagedContent::Unwritten { last } => return self.clear_unwritten(places, last),
+        };
         if is_batch && !self.is_recent(&places) {
             return self.repair(places.start.segment, places.start.offset..places.end.offset);
         }

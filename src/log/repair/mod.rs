@@ -17,6 +17,7 @@ mod holes;
 pub(super) mod mend;
 mod patch;
 pub(super) mod unreadable;
+mod unwritten;
 mod window;
 
 use alloc::collections::VecDeque;
@@ -141,6 +142,7 @@ struct RepairWrites {
     whole: Range<LogPosition>,
     queued: VecDeque<DiskWrite>,
     is_in_flight: bool,
+    is_after_end: bool,
     /// Descriptions of what the writes restore.
     restored: Vec<String>,
 }
@@ -149,7 +151,7 @@ impl RepairWrites {
     /// Creates the writes of batches that are still in memory. No read has used their place on the disk.
     fn from_memory(place: LogPosition, queued: VecDeque<DiskWrite>) -> RepairWrites {
         let restored = alloc::vec![format!("{} batches, from memory", queued.len())];
-        RepairWrites { place, whole: place..place, queued, is_in_flight: false, restored }
+        RepairWrites { place, whole: place..place, queued, is_in_flight: false, is_after_end: false, restored }
     }
 }
 
@@ -200,6 +202,11 @@ impl Repairs {
     /// Returns whether a batch may be restored in place at any moment.
     fn is_mending(&self) -> bool {
         !matches!(self.io, RepairIo::Idle) || self.jobs.iter().any(|job| job.stage == RepairStage::Due)
+    }
+
+    /// Returns whether the batch at this position is being written in place.
+    fn is_restoring(&self, place: LogPosition) -> bool {
+        matches!(&self.io, RepairIo::Writing(writes) if writes.whole.contains(&place))
     }
 
     /// Returns whether a batch waits for the payload of this entry.
@@ -449,8 +456,9 @@ impl<D: Disk> Log<D> {
         let queued = self.changed_blocks(window, &header, &before, chunk);
         let first = LogPosition { segment: header.segment, offset: header.offset };
         let whole = job.place.min(first)..first.plus(mend::record_end(&header));
-        self.repairs.io =
-            RepairIo::Writing(RepairWrites { place: job.place, whole, queued, is_in_flight: false, restored });
+        let place = job.place;
+        let writes = RepairWrites { place, whole, queued, is_in_flight: false, is_after_end: false, restored };
+        self.repairs.io = RepairIo::Writing(writes);
         job.is_reported |= !is_repairable;
         if !is_repairable && !self.repairs.has_peers {
             let what = format!("{}, and cannot be repaired: no other node has a copy", self.describe_damage(job.place));

@@ -129,13 +129,13 @@ impl<D: Disk> Log<D> {
     pub(super) fn receive_copy(&mut self, from: NodeId, copy: &RecordRef<'_>, bytes: &[u8]) {
         let header = copy.header;
         let Some(shard) = self.shards.find(ShardId(header.shard)) else { return };
-        let patching = &mut self.repairs.patching;
-        patching.requested.retain(|request| *request != (shard, header.id()));
+        self.repairs.patching.requested.retain(|request| *request != (shard, header.id()));
         let log = &self.shards.logs[shard];
-        let is_lost = log.holds(header.id()) && self.read_cache.damaged.contains(log, shard, header.id().index);
-        let is_new = is_lost && !patching.has(shard, header.id());
-        let is_equal = || self.unreadable_header(log.shard, header.id().index).is_none_or(|own| own == header);
-        if is_new && is_equal() && !self.repairs.wants_payload(&header) {
+        let Some(lost) = self.damaged_read(log.shard, header.id().index) else { return };
+        let is_equal = log.holds(header.id()) && lost.header.is_none_or(|own| own == header);
+        // Every peer is asked, so a second copy can arrive while the first copy is written in place.
+        let is_in_place = self.repairs.wants_payload(&header) || self.repairs.is_restoring(lost.place);
+        if is_equal && !is_in_place && !self.repairs.patching.has(shard, header.id()) {
             self.repairs.patching.received.push(ReceivedCopy { shard, header, bytes: bytes.to_vec() });
             self.repairs.patching.sender = Some(from);
         }

@@ -175,7 +175,7 @@ impl<D: Disk> Log<D> {
         self.damaged_read(shard, index)?.header
     }
 
-    fn damaged_read(&self, shard: ShardId, index: Index) -> Option<&DamagedRead> {
+    pub(super) fn damaged_read(&self, shard: ShardId, index: Index) -> Option<&DamagedRead> {
         let position = self.shards.position_of(shard);
         let damaged = &self.read_cache.damaged;
         Some(&damaged.0[damaged.find(&self.shards.logs[position], position, index)?])

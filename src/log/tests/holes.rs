@@ -3,7 +3,7 @@
 use super::repair::{open_with_peers, repair};
 use super::*;
 use crate::io::unreadable;
-use crate::log::decay::scrub;
+use crate::log::decay::{FoundDamage, scrub};
 use crate::log::shards::chain::ChainMeans;
 use crate::log::verify::{LogEnd, verify};
 
@@ -310,6 +310,49 @@ fn refused_block_that_was_never_written_does_not_prevent_the_start() {
     lose_unwritten(&mut image);
     let (mut log, _) = open(image, &pool).unwrap();
     assert_eq!(read_all(&mut log, 1, 1 << 20).len(), 5);
+}
+
+/// Returns an idle log whose device refuses one block, and the scrubber's report of that block.
+fn with_refused_end((segment, at): (u64, usize), pool: &BufferPool) -> (Log<MemDisk>, FoundDamage) {
+    let mut log = open_with_peers(voted_image(5, pool), pool).unwrap().0;
+    unreadable::fill(&mut log.disk_mut().image.0.get_mut(&segment).unwrap()[at..at + BLOCK]);
+    assert!(matches!(end_of(&log.disk().image), LogEnd::Corrupt { .. }));
+    let mut found = Vec::new();
+    let durable = log.head.durable;
+    scrub(log.disk_mut(), &BufferPool::new(1), &options(), durable, &mut |_| true, &mut |it| found.push(it)).unwrap();
+    (log, found.remove(0))
+}
+
+#[test]
+fn refused_block_at_which_the_next_batch_may_begin_is_overwritten() {
+    let pool = BufferPool::new(4);
+    for place in [(0, 5 * 512), (1, 0)] {
+        let (mut log, damage) = with_refused_end(place, &pool);
+        log.repair_found(damage);
+        poll(&mut log);
+        assert_eq!(end_of(&close(log)), LogEnd::Clean, "{place:?}");
+    }
+}
+
+#[test]
+fn zeros_after_the_end_of_a_log_overwrite_no_new_batch() {
+    let pool = BufferPool::new(4);
+    for is_report_late in [false, true] {
+        let (mut log, damage) = with_refused_end((0, 5 * 512), &pool);
+        if is_report_late {
+            append_durably(&mut log, 1, 1, b"before the report");
+        }
+        log.disk_mut().eager = false;
+        log.repair_found(damage);
+        append_and_submit(&mut log, 1, 1, b"after the report");
+        poll(&mut log);
+        while let Some(newest) = log.disk().writes.len().checked_sub(1) {
+            log.disk_mut().finish(newest);
+            poll(&mut log);
+        }
+        let last = log.last(SHARDS[0]);
+        assert_eq!(open(close(log), &pool).unwrap().0.last(SHARDS[0]), last, "late: {is_report_late}");
+    }
 }
 
 fn lose_unwritten(image: &mut Image) {

@@ -173,3 +173,19 @@ fn sweeps_that_miss_in_turn_give_way_to_reads_for_single_shards() {
     }
     assert_eq!(found, [false, false, true, true]);
 }
+
+#[test]
+fn second_copy_during_a_repair_in_place_becomes_no_patch() {
+    let pool = BufferPool::new(4);
+    let whole = image_of(5, &pool);
+    let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+    log.disk_mut().image.flip_last(b"payload number 3");
+    log.span(ShardId(1), Index(3), 1 << 20);
+    repair(&mut log, &Image::default());
+    assert!(log.is_unreadable(ShardId(1), Index(3)));
+    for _ in 0..10 {
+        log.offer_copy(PEER, copy_of(&whole, ShardId(1), id(1, 3)).unwrap());
+        submit_and_poll(&mut log);
+    }
+    assert!(!log.is_damaged() && log.disk().image.0[&0] == whole.0[&0]);
+}

@@ -470,7 +470,7 @@ impl<D: Disk> Log<D> {
 
     /// Gives a write to the disk, after those that the disk rejected before.
     fn start_write(&mut self, write: DiskWrite) {
-        if !self.retry_queue.is_empty() {
+        if !self.retry_queue.is_empty() || self.repairs.is_clearing() {
             self.retry_queue.push_back(write);
         } else if let Err(Full(write)) = self.disk.write(write) {
             self.retry_queue.push_back(write);
