@@ -12,7 +12,7 @@ use super::sectors::SectorState;
 use super::trace::TraceEvent;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
-use crate::log::record;
+use crate::log::{ClosingMark, record};
 use crate::types::random::Random;
 use crate::types::{FlushProof, ShardId, WriteSequence};
 
@@ -60,6 +60,8 @@ pub(super) struct DiskState {
     pub(super) fail_next_op: bool,
     pub(super) no_space_next: bool,
     pub(super) corrupted: bool,
+    /// The mark of the last clean stop.
+    pub(super) closed: ClosingMark,
     pub(super) rot: RotState,
     pub(super) sectors: SectorState,
     tracks_sectors: bool,
@@ -88,6 +90,7 @@ impl DiskState {
             fail_next_op: false,
             no_space_next: false,
             corrupted: false,
+            closed: ClosingMark::default(),
             rot: RotState::default(),
             sectors: SectorState::default(),
             tracks_sectors: false,
@@ -102,6 +105,7 @@ impl DiskState {
         let mut copy = DiskState::empty(self.block_bytes, self.segment_bytes);
         self.segments.iter().for_each(|(&segment, bytes)| copy.write_at(segment, 0, bytes));
         copy.unsynced.clone_from(&self.unsynced);
+        copy.closed = self.closed;
         copy
     }
 

@@ -25,6 +25,18 @@ impl Simulator {
         }
     }
 
+    /// Ends a node whose drain has ended, and marks the end of its log if that is proven.
+    pub(super) fn stop_cleanly(&mut self, node: usize) {
+        let mark = self.lanes[node].as_ref().filter(|lane| lane.is_log_proven()).map(|lane| lane.closing_mark());
+        self.stop(node, "drained", true);
+        let Some(mark) = mark else { return };
+        let env = &mut *self.env.borrow_mut();
+        env.nodes[node].disk.closed = mark;
+        if self.plan.loses_sectors && !env.calm && env.random.chance(500_000) {
+            self.lose_end(env, node);
+        }
+    }
+
     /// Lets a second pass, and checks one node if it has written no entry meanwhile.
     pub(super) fn check_idle_log(&mut self) {
         let node = (self.plan.seed % self.plan.nodes as u64) as usize;

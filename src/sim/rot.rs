@@ -40,6 +40,8 @@ pub(super) struct WrittenBatch {
     pub(super) offset: usize,
     /// Length of the header and the records.
     pub(super) len_bytes: usize,
+    /// Offset after the batch's padding.
+    pub(super) end: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -71,7 +73,8 @@ impl RotState {
         } else if sequence < u64::MAX - 1 {
             let durable = bytemuck::pod_read_unaligned(&write.bytes[32..40]);
             let len_bytes = HEADER_BYTES + bytemuck::pod_read_unaligned::<u32>(&write.bytes[48..52]) as usize;
-            self.batches.push(WrittenBatch { sequence, durable, segment, offset, len_bytes });
+            let end = offset + write.bytes.len();
+            self.batches.push(WrittenBatch { sequence, durable, segment, offset, len_bytes, end });
         }
     }
 
@@ -79,6 +82,14 @@ impl RotState {
         self.batches.retain(|batch| batch.segment != segment);
         self.indexes.retain(|index| index.0 != segment);
         self.flips.retain(|flip| flip.batch.segment != segment);
+    }
+
+    /// Returns the batches in the newest segment, in their order.
+    pub(super) fn newest(&self) -> Vec<WrittenBatch> {
+        let segment = self.batches.iter().map(|batch| batch.segment).max();
+        let mut batches: Vec<_> = self.batches.iter().copied().filter(|batch| Some(batch.segment) == segment).collect();
+        batches.sort_by_key(|batch| batch.sequence);
+        batches
     }
 
     /// Returns the batches with a proof that no crash can take.
@@ -96,6 +107,12 @@ impl Environment {
         let disk = &self.nodes[node].disk;
         let is_there = |flip: &&BitFlip| disk.bytes(flip.batch.segment)[flip.batch.offset + flip.at] != flip.original;
         disk.rot.flips.iter().filter(is_there)
+    }
+
+    /// Returns whether the scrubber has anything to find on a node's disk.
+    fn has_damage(&self, node: usize) -> bool {
+        let disk = &self.nodes[node].disk;
+        self.flips(node).next().is_some() || disk.has_losses() || disk.has_refused_end()
     }
 
     fn is_damaged(&self, node: usize, entry: (ShardId, EntryId)) -> bool {
@@ -204,8 +221,7 @@ impl Simulator {
     /// Lets the production scrubber read the log of a running node.
     fn scrub(&mut self, node: usize) {
         let options = self.log_options(node);
-        let is_damaged =
-            self.env.borrow().flips(node).next().is_some() || self.env.borrow().nodes[node].disk.has_losses();
+        let is_damaged = self.env.borrow().has_damage(node);
         let Some(lane) = self.lanes[node].as_mut().filter(|_| is_damaged) else { return };
         let mut disk = SimDisk { env: self.env.clone(), node };
         let durable = lane.durable_write();
@@ -257,6 +273,7 @@ impl Simulator {
         }
         for node in nodes {
             if self.plan.loses_sectors {
+                self.scrub_refused_end(node);
                 self.check_salvage(node);
             }
             let options = self.log_options(node);
@@ -266,6 +283,19 @@ impl Simulator {
             if let Some(what) = self.remaining_damage(node).or_else(|| (!is_whole).then(|| format!("{end:?}"))) {
                 self.env.borrow_mut().oracle.fail(format!("the log of node {} does not end whole: {what}", node + 1));
             }
+        }
+    }
+
+    /// Scrubs again if the repairs have moved the end of a log to sectors that an earlier lap has left unreadable.
+    fn scrub_refused_end(&mut self, node: usize) {
+        for _ in 0..REPAIR_TIMEOUTS {
+            if self.env.borrow().nodes[node].disk.has_refused_end() {
+                self.scrub(node);
+            } else if self.remaining_damage(node).is_none() {
+                return;
+            }
+            let until_ns = self.env.borrow().now_ns + self.plan.election_ns;
+            self.run_until(until_ns, |_| false);
         }
     }
 

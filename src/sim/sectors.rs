@@ -1,7 +1,8 @@
 //! Loses, misplaces and refuses sectors on the disks of all nodes, and checks that every log ends whole.
 //!
-//! Damage may hit anything before the last proof, whether the node runs or not. A committed entry keeps one whole copy,
-//! and so does the base of a shard. A batch has one damaged range at a time.
+//! Damage may hit anything before the last proof, whether the node runs or not. After a clean stop it may also take
+//! the end of the log. A committed entry keeps one whole copy, and so does the base of a shard. A batch has one damaged
+//! range at a time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,10 +17,12 @@ use super::trace::TraceEvent;
 use crate::io::DiskWrite;
 use crate::io::unreadable::{self, SECTOR_BYTES};
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::ClosingMark;
 use crate::log::record::{self, RecordKind};
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::types::{EntryId, Index, ShardId};
+
+/// Maximum length of one damaged range, in blocks.
+const LOST_BLOCKS_MAX: usize = 64;
 
 /// An entry, or the base of a shard if it has no id.
 pub(super) type StoredItem = (ShardId, Option<EntryId>);
@@ -53,6 +56,8 @@ impl SectorState {
         let sectors = held.chunks_exact(SECTOR_BYTES).take(batch.len().min(4 * BLOCK_BYTES_MAX) / SECTOR_BYTES);
         self.earlier.extend(sectors.enumerate().map(|(at, old)| ((segment, offset + at * SECTOR_BYTES), old.to_vec())));
         self.forget(&(segment, offset..offset + batch.len()));
+        // Only the damage of a log's end lies at the place of a new batch, or after it.
+        self.losses.retain(|loss| (loss.place.0, loss.place.1.end) <= (segment, offset));
         let mut at = size_of::<record::RecordHeader>();
         while let Ok((header, span_bytes)) = record::decode_header(&batch[at..]) {
             if header.kind() != Some(RecordKind::Vote) {
@@ -118,6 +123,13 @@ impl DiskState {
         self.losses().next().is_some()
     }
 
+    /// Returns whether the disk refuses a sector at which the next batch may begin.
+    pub(super) fn has_refused_end(&self) -> bool {
+        let Some(last) = self.rot.newest().pop() else { return false };
+        let places = [(last.segment, last.end..last.end + SECTOR_BYTES), (last.segment + 1, 0..SECTOR_BYTES)];
+        places.iter().any(|place| unreadable::is_unreadable(&self.read(place)))
+    }
+
     /// Returns whether the newest record of this item up to the batch `durable` is whole, if there is one.
     pub(super) fn is_whole(&self, item: StoredItem, durable: u64) -> Option<bool> {
         let (_, newest) = self.sectors.copies.get(&item)?.iter().rfind(|(sequence, _)| *sequence <= durable)?;
@@ -136,7 +148,8 @@ impl Environment {
         let unit = *self.random.pick(&[SECTOR_BYTES, BLOCK_BYTES_MAX]);
         let within = if self.random.chance(500_000) { 0 } else { self.random.below(batch.len_bytes as u64) as usize };
         let begin = (batch.offset + within) / unit * unit;
-        let count = if self.random.chance(800_000) { 1 } else { self.random.skewed(2, 64) as usize };
+        let count =
+            if self.random.chance(800_000) { 1 } else { self.random.skewed(2, LOST_BLOCKS_MAX as u64) as usize };
         let last = proven.iter().max_by_key(|batch| batch.sequence)?;
         let proven_end = (last.offset + last.len_bytes).next_multiple_of(SECTOR_BYTES);
         let limit = if last.segment == batch.segment { proven_end } else { self.plan.disk.segment_bytes as usize };
@@ -187,7 +200,26 @@ impl Environment {
 impl Simulator {
     /// Damages some sectors of a node's disk, unless they have the last copy of something.
     pub(super) fn lose_sectors(&self, env: &mut Environment, node: usize) {
-        let Some(place) = env.draw_sectors(node) else { return };
+        if let Some(place) = env.draw_sectors(node) {
+            self.lose_range(env, node, place);
+        }
+    }
+
+    /// Damages the last batches of a node that has stopped cleanly, together with their proof.
+    pub(super) fn lose_end(&self, env: &mut Environment, node: usize) {
+        let disk = &env.nodes[node].disk;
+        let batches = disk.rot.newest();
+        let count = env.random.between(1, 6) as usize;
+        let Some(&[first, .., last]) = batches.get(batches.len().saturating_sub(count + 1)..) else { return };
+        let place = (last.segment, first.end..last.end);
+        // Earlier damage in the segment may need one of these batches as its proof.
+        let is_sound = disk.sectors.losses.iter().all(|loss| loss.place.0 != last.segment);
+        if is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_BLOCKS_MAX * BLOCK_BYTES_MAX {
+            self.lose_range(env, node, place);
+        }
+    }
+
+    fn lose_range(&self, env: &mut Environment, node: usize, place: DiskRange) {
         let items = env.nodes[node].disk.sectors.items_in(&place);
         if !items.iter().all(|item| self.may_lose(env, node, *item)) {
             return;
@@ -234,10 +266,10 @@ impl Simulator {
     /// Salvages a node's disk alone. Checks that it gives back only committed entries as such, and all that are whole.
     pub(super) fn check_salvage(&mut self, node: usize) {
         let disk = SimDisk { env: self.env.clone(), node };
+        let closed = self.env.borrow().nodes[node].disk.closed;
         let mut found = BTreeMap::new();
-        let salvaged = POOL
-            .with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node), ClosingMark::default()))
-            .and_then(|mut log| {
+        let salvaged =
+            POOL.with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node), closed)).and_then(|mut log| {
                 log.each_entry(|shard, entry| {
                     if let SalvagedEntry::Whole(header, _) = entry {
                         found.insert((shard, header.id().index), *header);

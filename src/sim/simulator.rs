@@ -267,7 +267,7 @@ impl Simulator {
             }
             Err(StopReason::Drained(_)) => {
                 self.check_stopped_log(node);
-                self.stop(node, "drained", true);
+                self.stop_cleanly(node);
             }
             Err(StopReason::Disk(_)) => {
                 self.env.borrow_mut().oracle.counts.disk_stops += 1;
@@ -382,19 +382,14 @@ impl Simulator {
         state.number += u32::from(state.backup_number.is_none_or(|first| state.number < first));
         state.number_at_start = state.number;
         let generation = state.generation;
+        let closed = state.disk.closed;
         state.disk.set_opening(true);
         env.load_founding(node);
         env.record_event(node, TraceEvent::Started { generation });
         drop(env);
 
         let disk = SimDisk { env: self.env.clone(), node };
-        let opened = Log::open_as(
-            disk,
-            self.pools[node].clone(),
-            self.log_options(node),
-            true,
-            crate::log::ClosingMark::default(),
-        );
+        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), true, closed);
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
             Ok(mut opened) => {
