@@ -4,6 +4,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 use crate::io::{DiskError, SegmentSource};
 use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
@@ -39,6 +40,11 @@ impl<D: SegmentSource> Scanner<'_, D> {
         // A circular log begins with any sequence.
         let lost = self.previous.map_or(1, |previous| header.sequence - previous.sequence - 1);
         lost <= hole_bytes / BLOCK_BYTES_MIN as u64
+    }
+
+    /// Returns whether this position has the header of a batch, or a sector that the device refuses to read.
+    pub(super) fn may_hide_batch(&mut self, at: ScanPosition) -> Result<bool, DiskError> {
+        Ok(self.header_at(at)?.is_some() || is_unreadable(self.bytes(at.segment, at.offset, SECTOR_BYTES)?))
     }
 
     /// Returns whether a start has cut this batch off, so that a later process has used its place or its sequence

@@ -34,6 +34,7 @@ use super::replay::{LogReplay, ReplayEnd, describe_end};
 use super::scan::{BatchStatus, ScanPosition, Scanner};
 use crate::io::Disk;
 use crate::io::pool::BufferPool;
+use crate::log::format::batch::CIRCULAR_LOG;
 use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
@@ -132,11 +133,12 @@ fn recover<D: Disk>(replay: &mut LogReplay<'_, D>, has_peers: bool) -> Result<Re
     let end = replay.run(has_peers, &mut |_, _| {})?;
     check_end(&end, identity)?;
     replay.confirm_mended()?;
+    replay.keep_lost_end(&end)?;
     if let Some(gap) = replay.find_gap()? {
         return Err(OpenError::Missing(gap));
     }
     let last = replay.last();
-    let begins_with = last.first_segment();
+    let begins_with = replay.first_segment();
     let mut shards = core::mem::replace(&mut replay.shards, Shards::new(&[]));
     let mut indexes = core::mem::take(&mut replay.indexes);
     finish_replay(&mut shards, ClusterId(identity.cluster), begins_with)?;
@@ -155,7 +157,7 @@ fn recover<D: Disk>(replay: &mut LogReplay<'_, D>, has_peers: bool) -> Result<Re
         // After four billion openings the incarnation stays the same. Then only the chain keeps orphaned batches out.
         incarnation: replay.scanner.incarnation_max.saturating_add(1),
         log_id: last.log_id(),
-        version: last.version,
+        version: if begins_with > 0 { last.version.max(CIRCULAR_LOG) } else { last.version },
         begins_with,
         indexes,
         torn: (end.kind != EndKind::Clean).then(|| end.describe()),

@@ -37,6 +37,8 @@ pub(in crate::log) struct LogReplay<'d, D> {
     proof: Option<(u32, usize)>,
     /// Whether the scan has skipped the segment of the last batch.
     is_last_indexed: bool,
+    /// The log's first segment after the loss of its end, which may have let earlier segments go.
+    first_after_loss: Option<u32>,
 }
 
 /// The end of a scan.
@@ -56,7 +58,17 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
     pub(in crate::log) fn new(scanner: Scanner<'d, D>, mut shards: Shards, trust: Option<IndexTrust>) -> Self {
         shards.begins_late = scanner.next.segment > 0;
         let (indexes, mended, damage) = (IndexQueue::default(), Vec::new(), Vec::new());
-        LogReplay { scanner, shards, indexes, trust, mended, damage, proof: None, is_last_indexed: false }
+        LogReplay {
+            scanner,
+            shards,
+            indexes,
+            trust,
+            mended,
+            damage,
+            proof: None,
+            is_last_indexed: false,
+            first_after_loss: None,
+        }
     }
 
     /// Replays the log up to its end, and passes each whole batch that it reads to `visit`. With `goes_on`, it passes
@@ -146,6 +158,36 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
         Ok(true)
     }
 
+    /// Turns a doubtful end into a hole. The rest of the log may rely on the lost batches: an index omits a vote that
+    /// they replace, and their bases let the oldest segment go. The log leaves out a sequence and at least a block, so
+    /// that every later start finds the hole as the reason.
+    pub(in crate::log) fn keep_lost_end(&mut self, end: &ReplayEnd) -> Result<(), OpenError> {
+        let (Some(last), Some(&first)) = (self.scanner.previous, self.scanner.segments.first()) else { return Ok(()) };
+        if end.kind != EndKind::Doubtful {
+            return Ok(());
+        }
+        let block = self.scanner.disk.block_bytes() as u64;
+        let hole_end = ScanPosition { offset: end.at.offset.next_multiple_of(block) + block, ..end.at };
+        let next = match self.scanner.next_segment_in_reach() {
+            // If the device gave that batch back, a start would follow it past the new batches.
+            Some(there) if self.scanner.may_hide_batch(there).map_err(OpenError::Disk)? => there,
+            _ => hole_end,
+        };
+        if hole_end.offset <= self.scanner.disk.segment_bytes() {
+            self.shards.add_hole(end.at.into()..hole_end.into());
+            self.indexes.note_restarted(last.sequence + 1);
+            self.scanner.previous = Some(BatchHeader { sequence: last.sequence + 1, ..last });
+            self.scanner.next = next;
+            self.first_after_loss = Some(last.first_segment().max(first as u32));
+        }
+        Ok(())
+    }
+
+    /// Returns the segment with which the log must begin at the latest.
+    pub(in crate::log) fn first_segment(&self) -> u32 {
+        self.first_after_loss.unwrap_or(self.last().first_segment())
+    }
+
     /// Returns the last batch, or an empty header.
     pub(in crate::log) fn last(&self) -> BatchHeader {
         self.scanner.previous.unwrap_or_default()
@@ -166,7 +208,7 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
     /// Returns the first segment that is missing although the log needs it. Call it at the end of the log.
     pub(in crate::log) fn find_gap(&self) -> Result<Option<Gap>, OpenError> {
         let disk = &*self.scanner.disk;
-        let gap = Gap::find(disk, self.last().first_segment()).map_err(OpenError::Disk)?;
+        let gap = Gap::find(disk, self.first_segment()).map_err(OpenError::Disk)?;
         let Some(last) = self.scanner.previous.filter(|_| gap.is_none()) else { return Ok(gap) };
         Gap::find_after(disk, &last, self.is_last_indexed, &self.shards).map_err(OpenError::Disk)
     }

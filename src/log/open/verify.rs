@@ -129,10 +129,11 @@ fn judge<D: SegmentSource>(
     replay: &mut LogReplay<'_, D>,
     end: &ReplayEnd,
 ) -> Result<(ScanPosition, LogEnd), OpenError> {
+    replay.keep_lost_end(end)?;
     if let Some(gap) = replay.find_gap()? {
         return Ok((end.at, LogEnd::Missing(gap)));
     }
-    let (cluster, begins_with) = (ClusterId(replay.scanner.identity.cluster), replay.last().first_segment());
+    let (cluster, begins_with) = (ClusterId(replay.scanner.identity.cluster), replay.first_segment());
     recovery::finish_replay(&mut replay.shards, cluster, begins_with)?;
     let mut losses = Vec::new();
     for position in 0..replay.shards.logs.len() {

@@ -172,7 +172,25 @@ impl<D: SegmentSource> Scanner<'_, D> {
                 newest = Some(header);
             }
         }
-        Ok(newest)
+        match newest {
+            Some(header) if self.is_bypassed(&header)? => Ok(None),
+            _ => Ok(newest),
+        }
+    }
+
+    /// Returns whether a later process has written between the last good batch and this batch. A start has then cut
+    /// this batch off, and its replacement is lost.
+    fn is_bypassed(&mut self, header: &BatchHeader) -> Result<bool, DiskError> {
+        let mut at = self.next;
+        let end =
+            if at.segment == u64::from(header.segment) { header.offset.into() } else { self.disk.segment_bytes() };
+        while at.offset < end {
+            if self.header_at(at)?.is_some_and(|earlier| earlier.incarnation > header.incarnation) {
+                return Ok(true);
+            }
+            at.offset += BLOCK_BYTES_MIN as u64;
+        }
+        Ok(false)
     }
 
     /// Returns the header of a batch of this log at this position, even if one of its bytes is damaged.

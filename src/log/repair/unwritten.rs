@@ -40,7 +40,7 @@ impl<D: SegmentSource> Scanner<'_, D> {
 }
 
 impl Repairs {
-    /// Returns whether zeros are being written after the end of the log. Batches wait, or the zeros could overtake them.
+    /// Returns whether zeros are being written after the end of the log. Batches wait, or zeros could overtake them.
     #[inline]
     pub(in crate::log) fn is_clearing(&self) -> bool {
         matches!(&self.io, RepairIo::Writing(writes) if writes.is_after_end)

@@ -5,6 +5,7 @@ use super::*;
 use crate::io::unreadable;
 use crate::log::decay::{FoundDamage, scrub};
 use crate::log::shards::chain::ChainMeans;
+use crate::log::shards::memory_extent::LogPosition;
 use crate::log::verify::{LogEnd, verify};
 
 const BLOCK: usize = 4096;
@@ -276,6 +277,50 @@ fn closed_log_notices_the_loss_of_its_end_once() {
     }
     submit_and_poll(&mut log);
     assert!(!open_closed(&close(log), true).unwrap().doubts.has_any());
+}
+
+#[test]
+fn torn_batch_in_the_next_segment_is_not_taken_for_its_lost_replacement() {
+    let pool = BufferPool::new(4);
+    let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
+    log.head.next = LogPosition { segment: 1, offset: 0 };
+    append_durably(&mut log, 1, 1, b"torn");
+    let mut image = close(log);
+    image.flip_last(b"torn");
+    let mut log = open(image, &pool).unwrap().0;
+    for _ in 0..3 {
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    let mut image = close(log);
+    image.0.get_mut(&0).unwrap()[5 * 512..][..512].fill(0);
+    let log = open_with_peers(image, &pool).unwrap().0;
+    assert_eq!(log.sketch(SHARDS[0], u32::MAX).last, id(1, 8));
+}
+
+#[test]
+fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
+    let pool = BufferPool::new(4);
+    let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
+    while log.head.next.segment == 0 {
+        append_durably(&mut log, 1, 1, &[7; 2000]);
+    }
+    let end = log.head.next.offset as usize;
+    log.append_vote(SHARDS[0], vote(2, 3));
+    submit_and_poll(&mut log);
+    // The index of the first segment omits the earlier vote.
+    log.evict_durable();
+    poll(&mut log);
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    let closed = log.closing_mark();
+    let mut image = close(log);
+    image.0.get_mut(&1).unwrap()[end..].fill(0);
+    let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
+    let (log, shards) = Log::open_as(disk, pool.clone(), options(), true, closed).unwrap();
+    assert!(log.is_in_doubt(SHARDS[0]));
+    assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
 }
 
 #[test]

@@ -332,3 +332,25 @@ fn restarted_log_knows_which_entries_are_committed() {
     let found = shards.iter().find(|found| found.shard == ShardId(1)).unwrap();
     assert_eq!((found.committed, *found.vote.get(), found.last.get().index), (Index(4), vote(1, 2), Index(5)));
 }
+
+#[test]
+fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
+    let pool = BufferPool::new(4);
+    for first in [1, 2] {
+        let (mut log, _) = start(Image::default(), &pool, circular(4)).unwrap();
+        advance(&mut log, |log| first_segment(log) == first && log.is_flushed());
+        log.write_last_proof().unwrap();
+        poll(&mut log);
+        let closed = log.closing_mark();
+        let newest = last_segment(&log);
+        let mut image = close(log);
+        image.0.get_mut(&newest).unwrap().fill(0);
+        for _ in 0..3 {
+            let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
+            let (mut log, _) = Log::open_as(disk, pool.clone(), circular(4), true, closed).unwrap();
+            assert!(log.is_in_doubt(ShardId(1)) && log.is_unlinked(ShardId(1)), "first segment {first}");
+            submit_and_poll(&mut log);
+            image = close(log);
+        }
+    }
+}
