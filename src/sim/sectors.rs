@@ -21,8 +21,8 @@ use crate::log::record::{self, RecordKind};
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::types::{EntryId, Index, ShardId};
 
-/// Maximum length of one damaged range, in blocks.
-const LOST_BLOCKS_MAX: usize = 64;
+/// Maximum length of the lost end of a log. A log does not open if the disk refuses its last 1 MiB.
+const LOST_END_BYTES_MAX: usize = 512 << 10;
 
 /// An entry, or the base of a shard if it has no id.
 pub(super) type StoredItem = (ShardId, Option<EntryId>);
@@ -148,8 +148,7 @@ impl Environment {
         let unit = *self.random.pick(&[SECTOR_BYTES, BLOCK_BYTES_MAX]);
         let within = if self.random.chance(500_000) { 0 } else { self.random.below(batch.len_bytes as u64) as usize };
         let begin = (batch.offset + within) / unit * unit;
-        let count =
-            if self.random.chance(800_000) { 1 } else { self.random.skewed(2, LOST_BLOCKS_MAX as u64) as usize };
+        let count = if self.random.chance(800_000) { 1 } else { self.random.skewed(2, 64) as usize };
         let last = proven.iter().max_by_key(|batch| batch.sequence)?;
         let proven_end = (last.offset + last.len_bytes).next_multiple_of(SECTOR_BYTES);
         let limit = if last.segment == batch.segment { proven_end } else { self.plan.disk.segment_bytes as usize };
@@ -209,13 +208,19 @@ impl Simulator {
     pub(super) fn lose_end(&self, env: &mut Environment, node: usize) {
         let disk = &env.nodes[node].disk;
         let batches = disk.rot.newest();
-        let count = env.random.between(1, 6) as usize;
+        // One of a segment's first batches lets the oldest segment go.
+        let count = if env.random.chance(500_000) { batches.len() } else { env.random.between(1, 6) as usize };
         let Some(&[first, .., last]) = batches.get(batches.len().saturating_sub(count + 1)..) else { return };
         let place = (last.segment, first.end..last.end);
         // Earlier damage in the segment may need one of these batches as its proof.
         let is_sound = disk.sectors.losses.iter().all(|loss| loss.place.0 != last.segment);
-        if is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_BLOCKS_MAX * BLOCK_BYTES_MAX {
+        if is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_END_BYTES_MAX {
             self.lose_range(env, node, place);
+            let disk = &mut env.nodes[node].disk;
+            // A log does not open if its first sector is refused, and these batches were its only proofs.
+            if last.segment == 0 && disk.has_losses() {
+                disk.rot.cut_off(first.sequence);
+            }
         }
     }
 
@@ -242,7 +247,10 @@ impl Simulator {
         let is_uncommitted = |id: EntryId| {
             env.oracle.shards[shard.0 as usize].get(id.index.0 as usize - 1).is_none_or(|entry| entry.term != id.term)
         };
-        if id.is_some_and(|id| self.has_dropped(node, (shard, id)))
+        if id.is_none() && self.is_last_base(env, node, shard) {
+            return false;
+        }
+        if id.is_some_and(|id| self.has_base_for(env, node, (shard, id)))
             || others.clone().any(|other| self.has_whole(env, other, item))
         {
             return true;
@@ -252,6 +260,22 @@ impl Simulator {
             items.any(|(of, id)| *of == shard && id.is_some_and(is_uncommitted))
         };
         id.is_some_and(is_uncommitted) && self.plan.nodes >= 3 && !others.any(has_lost_uncommitted)
+    }
+
+    /// Returns whether a node has dropped an entry, and the base that says so is whole.
+    fn has_base_for(&self, env: &Environment, node: usize, (shard, id): (ShardId, EntryId)) -> bool {
+        self.has_dropped(node, (shard, id)) && self.has_whole(env, node, (shard, None))
+    }
+
+    /// Returns whether a node's base may be all that is left of a committed entry.
+    fn is_last_base(&self, env: &Environment, node: usize, shard: ShardId) -> bool {
+        let entries = (1..).map(Index).zip(&env.oracle.shards[shard.0 as usize]);
+        entries.map(|(index, entry)| EntryId { term: entry.term, index }).any(|id| {
+            let item = (shard, Some(id));
+            let mut others = (0..self.plan.nodes).filter(|other| *other != node);
+            !others.any(|other| self.has_base_for(env, other, (shard, id)) || self.has_whole(env, other, item))
+                && env.nodes[node].disk.is_whole(item, u64::MAX) != Some(true)
+        })
     }
 
     fn has_whole(&self, env: &Environment, node: usize, (shard, id): StoredItem) -> bool {
