@@ -20,6 +20,7 @@ mod path;
 mod pauses;
 mod peers;
 mod plot;
+mod repair;
 mod report;
 mod restart;
 mod ring;
@@ -70,6 +71,8 @@ enum Command {
     Flood(flood::Arguments),
     /// Commits while a follower that is far behind catches up
     CatchUp(catch_up::Arguments),
+    /// Commits while the leader repairs lost blocks of its log
+    Repair(repair::Arguments),
     /// Time from a killed or stopped leader to the next commit, beside another build
     Failover(failover::Arguments),
     /// Instructions of three nodes for a commit, counted by Valgrind
@@ -109,6 +112,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
             | Command::Instructions(_)
             | Command::Kafka(_)
             | Command::Open(_)
+            | Command::Repair(_)
             | Command::Restart(_)
             | Command::Tasks(_)
     ) {
@@ -132,6 +136,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
         Command::CatchUp(arguments) => catch_up::run(&arguments),
         Command::Instructions(arguments) => instructions::run(&arguments),
         Command::Open(arguments) => open::run(&arguments),
+        Command::Repair(arguments) => repair::run(&arguments),
         Command::Restart(arguments) => restart::run(&arguments),
         Command::Peers(arguments) => peers::run(&arguments).map(|()| CommandResult::Passed).map_err(CommandError),
         Command::Kafka(arguments) => {

@@ -346,3 +346,12 @@ fn takeover_reports_submits_and_elections() {
     }
     assert!(report["election_to_lead_ms"]["max"].as_f64().unwrap() > 0.0, "{report}");
 }
+
+#[test]
+fn commits_are_measured_before_and_during_a_repair() {
+    let _turn = turn();
+    let report = run(&["repair", "--blocks", "5", "--rate", "200", "--json"]);
+    for phase in ["before", "during"] {
+        assert_figures(&report["commit_us"][phase]);
+    }
+}
