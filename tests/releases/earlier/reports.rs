@@ -40,9 +40,15 @@ fn start(program: &Path) -> Cluster {
     cluster
 }
 
-/// Returns the body of a route on the first node. `None`: the route does not exist.
+/// Returns the body of a route on the first node. Only leaders have some metrics, so those come from all nodes.
 fn get(cluster: &Cluster, route: &str) -> Option<String> {
-    let mut socket = TcpStream::connect(cluster.config(cluster.ids()[0]).admin.listen.unwrap()).unwrap();
+    let nodes = if route == "/metrics" { usize::MAX } else { 1 };
+    cluster.ids().iter().take(nodes).map(|node| get_from(cluster.config(*node), route)).collect()
+}
+
+/// Returns the body of a route. `None`: the route does not exist.
+fn get_from(config: &Config, route: &str) -> Option<String> {
+    let mut socket = TcpStream::connect(config.admin.listen.unwrap()).unwrap();
     socket.write_all(format!("GET {route} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n").as_bytes()).unwrap();
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
