@@ -193,6 +193,11 @@ pub trait Observer {
         let _ = (shard, to, why);
     }
 
+    /// This node reaches too few nodes that can write, and transfers the leadership of a shard to `to`.
+    fn leader_blocked(&mut self, shard: ShardId, to: NodeId) {
+        let _ = (shard, to);
+    }
+
     /// A frame of a peer was dropped because its content is invalid.
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         let _ = (peer, what);

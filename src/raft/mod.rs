@@ -26,6 +26,7 @@ pub mod effects;
 pub mod message;
 
 mod backlog;
+mod blocked;
 mod changes;
 mod election;
 mod flow;
@@ -48,6 +49,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 pub(crate) use self::backlog::{Backlog, Intake};
+pub(crate) use self::blocked::BlockedWatch;
 pub(crate) use self::changes::Decision;
 pub use self::effects::{AppendPlan, Effects, Entries, Input, LostEntries, ReadId, Role, RoleChange, Span};
 use self::election::Campaign;

@@ -16,7 +16,6 @@ use super::reserved::report_due_releases;
 use crate::io::Disk;
 use crate::lane::context::Context;
 use crate::lane::{LaneOptions, Observer, Platform};
-use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::{Log, NoRoom, RecordClass};
 use crate::raft::{Fitness, Input, Role};
 use crate::types::Time;
@@ -174,7 +173,7 @@ impl HealthCheck {
         self.slow_time = grown(self.slow_time, others == DisksAhead::Majority && log.is_saturated(), slow_max);
         self.late_time = grown(self.late_time, is_late, late_max);
 
-        let is_full = log.is_filled() || log.room_for(0) == Err(NoRoom::Full);
+        let is_full = is_full(log);
         self.full_time = if is_full { self.full_time + passed } else { Duration::ZERO };
 
         self.impairment = if self.write_stall >= options.election_timeout || self.cannot_read(options) {
@@ -235,6 +234,7 @@ impl HealthCheck {
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
         crate::lane::space::review(shards, cx);
         report_due_releases(shards, cx);
+        pass_blocked_shards(shards, cx);
         if self.impairment != before {
             self.update_fitness(shards);
         }
@@ -281,6 +281,23 @@ impl HealthCheck {
                 shard.transfer_attempts.made = 0;
             }
         }
+    }
+}
+
+fn is_full<D: Disk>(log: &Log<D>) -> bool {
+    log.is_filled() || log.room_for(0) == Err(NoRoom::Full)
+}
+
+/// Lets another node try each shard that cannot commit with the followers that this node reaches.
+fn pass_blocked_shards<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    let mut from = 0;
+    while let Some(at) = cx.timers.awake.next(from) {
+        let shard = &mut shards[at];
+        if let Some(to) = shard.blocked.successor(&shard.raft, cx.now) {
+            cx.observer.leader_blocked(shard.id, to);
+            shard.step(cx, Input::Transfer { to }, &[]);
+        }
+        from = at + 1;
     }
 }
 
@@ -347,8 +364,8 @@ impl Shard {
     /// it leads soon, and the client retries until then. [`Outcome::LogFull`] if no node has room.
     pub(crate) fn reject_log_full<P: Platform>(&mut self, cx: &mut Context<P>, len_bytes: usize) -> Outcome {
         cx.space.shortage = Some((len_bytes, cx.now));
-        // The successors have room for one entry, and no more room than this log for a longer record.
-        if len_bytes > ENTRY_PAYLOAD_BYTES_MAX && !cx.log.is_filled() {
+        // A fit successor promises only what this log has, too. It would reject the record, and pass leadership back.
+        if !is_full(&cx.log) {
             return Outcome::LogFull;
         }
         // An immediate transfer saves the client an error.

@@ -49,7 +49,7 @@ use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard};
-use crate::raft::{AppendPlan, Input, Message, ProposeError, Raft, Role, RoleChange};
+use crate::raft::{AppendPlan, BlockedWatch, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
 };
@@ -83,6 +83,7 @@ pub(super) struct Shard {
     pub(super) stream: ShardStream,
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
+    blocked: BlockedWatch,
     pub(super) balance: LeaderBalance,
     pub(super) commit_samples: CommitSamples,
     /// Number of leaders that this node has seen.
@@ -142,6 +143,7 @@ impl Shard {
             watchers: Watchers::default(),
             stream: ShardStream::default(),
             transfer_attempts: TransferAttempts::default(),
+            blocked: BlockedWatch::default(),
             balance: LeaderBalance::default(),
             commit_samples: CommitSamples::default(),
             elections: 0,

@@ -327,3 +327,36 @@ fn leader_reports_commits_that_stall_although_its_followers_answer() {
     bench.run_turns(20, &[TWO, THREE]);
     assert!(!report(&bench).has(Symptom::CommitStalled));
 }
+
+/// Returns the successors that a leader of five voters asks. One follower writes, and these followers are full.
+fn successors_beside(full: &[NodeId]) -> Vec<NodeId> {
+    let mut bench = Bench::with_voters(5, 16).elected();
+    let written = bench.lane.status(ShardId(0)).unwrap().last;
+    bench.send(ALICE, &[Request::Submit(submit(1, b"on two of five disks"))]);
+    let mut asked = Vec::new();
+    for _ in 0..300 {
+        for node in full {
+            let ack = Ack::received(written.term, written.index, 0).with_fitness(Fitness::Impaired);
+            bench.deliver(*node, &Message::AppendAccepted(ack), &[]);
+        }
+        bench.run_turns(1, &[TWO]);
+        asked.push(bench.lane.shards[0].raft.transfer_target());
+    }
+    asked.dedup();
+    asked.into_iter().flatten().collect()
+}
+
+#[test]
+fn leader_whose_quorum_needs_a_full_follower_lets_another_node_try() {
+    assert_eq!(successors_beside(&[THREE]), [TWO], "one trial, and then a long pause");
+    assert_eq!(successors_beside(&[THREE, NodeId(4), NodeId(5)]), [], "no node can reach more voters with room");
+}
+
+#[test]
+fn record_that_no_fit_node_would_accept_moves_no_leader() {
+    let mut bench = settled_leader(16);
+    let part = SubmitRequest { session: record::STATE_SESSION, serial: 1 << 30, ..submit(1, &[0; 32]) };
+    bench.send(ALICE, &[Request::Submit(part)]);
+    assert_eq!(bench.run_turns(10, &[TWO, THREE]), []);
+    assert_eq!(bench.received(ALICE), [(1, Outcome::LogFull)]);
+}

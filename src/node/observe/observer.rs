@@ -264,6 +264,11 @@ impl Observer for LaneObserver {
         }
     }
 
+    fn leader_blocked(&mut self, shard: ShardId, to: NodeId) {
+        let why = "it reaches too few nodes that can write";
+        log_info(format_args!("shard {shard}: node {} transfers leadership to node {to}, because {why}", self.node));
+    }
+
     fn leadership_released(&mut self, shard: ShardId, to: Option<NodeId>, why: Impairment) {
         let node = self.node;
         match to {
