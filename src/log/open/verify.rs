@@ -13,6 +13,7 @@ use crate::log::open::recovery;
 use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
 use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
 use crate::log::shards::disk_extent::BatchRange;
+use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
 use crate::log::{ClosingMark, LogOptions, OpenError, record};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
@@ -142,12 +143,11 @@ fn judge<D: SegmentSource>(
     }
     let has_damaged_batch = replay.mended.iter().any(|batch| {
         let begin = BatchRange::new(&batch.header).begin;
-        let is_read = |&(at, header): &(usize, record::RecordHeader)| {
+        let is_needed = |&(at, header): &(usize, record::RecordHeader)| {
             let log = &replay.shards.logs[replay.shards.position_of(ShardId(header.shard))];
-            let extent = log.holds(header.id()).then(|| log.on_disk_from(header.id().index)[0]);
-            extent.is_some_and(|it| it.place <= begin.plus(at)) && log.patches.find(header.id()).is_none()
+            relies_on(log, header.id(), begin.plus(at))
         };
-        batch.damaged.is_empty() || batch.damaged.iter().any(is_read)
+        batch.damaged.is_empty() || batch.damaged.iter().any(is_needed)
     });
     if let Some((at, first)) = replay.damage.first().filter(|_| has_damaged_batch || !losses.is_empty()) {
         let more = replay.damage.len() - 1;
@@ -163,6 +163,13 @@ fn judge<D: SegmentSource>(
         (EndKind::Doubtful | EndKind::Damaged | EndKind::Corrupt | EndKind::Version, _) => LogEnd::Corrupt { what },
     };
     Ok((end.at, kind))
+}
+
+/// Returns whether the log reads an entry at this position, and has no loose copy to fall back on.
+fn relies_on(log: &ShardLog, id: EntryId, place: LogPosition) -> bool {
+    log.holds(id)
+        && log.patches.find(id).unwrap_or_else(|| &log.on_disk_from(id.index)[0]).place <= place
+        && !log.patches.loose.iter().any(|loose| loose.contains(id))
 }
 
 /// Describes what holes have taken of a shard for good.

@@ -464,3 +464,34 @@ fn files_with_patched_holes_open() {
     assert_eq!((*shards[0].vote.get(), *shards[0].last.get()), (vote(4, 2), id(4, 154)));
     assert!(entries_of(&mut log) == entries_of(&mut open(whole, &pool).unwrap().0));
 }
+
+#[test]
+fn damaged_patch_is_no_loss_while_the_hole_has_its_entry() {
+    const PAYLOAD: &[u8] = b"whole behind a lost header";
+    let pool = BufferPool::new(12);
+    let mut log = open(voted_image(4, &pool), &pool).unwrap().0;
+    let begin = log.head.next.offset as usize;
+    append(&mut log, 1, 1, &[7; 600]);
+    append_durably(&mut log, 1, 1, PAYLOAD);
+    let finish = |mut log: Log<MemDisk>| {
+        for _ in 0..4 {
+            append_durably(&mut log, 1, 1, b"later");
+        }
+        log.write_last_proof().unwrap();
+        poll(&mut log);
+        close(log)
+    };
+    let whole = finish(log);
+    let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+    log.disk_mut().image.0.get_mut(&0).unwrap()[begin..begin + 512].fill(0);
+    scrub_and_repair(&mut log, &whole);
+    let mut image = finish(log);
+    let mut damage_last_copy = || {
+        let bytes = image.0.get_mut(&0).unwrap();
+        let at = bytes.windows(PAYLOAD.len()).rposition(|found| found == PAYLOAD).unwrap();
+        bytes[at..at + PAYLOAD.len()].fill(1);
+        end_of(&image)
+    };
+    assert_eq!(damage_last_copy(), LogEnd::Clean);
+    assert!(matches!(damage_last_copy(), LogEnd::Corrupt { .. }));
+}
