@@ -212,15 +212,21 @@ pub(in crate::log) fn encode_header(header: RecordHeader, into: &mut [u8]) -> us
 #[inline]
 pub fn decode(bytes: &[u8]) -> Result<(RecordRef<'_>, usize), RecordError> {
     let (header, span) = decode_header(bytes)?;
+    Ok((RecordRef { header, payload: checked_payload(&header, &bytes[..span])? }, span))
+}
+
+/// Checks the payload and the padding of a record, whose header and length come from [`decode_header`].
+#[inline]
+pub(in crate::log) fn checked_payload<'a>(header: &RecordHeader, bytes: &'a [u8]) -> Result<&'a [u8], RecordError> {
     let end = RECORD_HEADER_BYTES + header.len_bytes as usize;
     let payload = &bytes[RECORD_HEADER_BYTES..end];
     if payload_crc(payload) != header.payload_crc {
         return Err(RecordError::PayloadChecksum);
     }
-    if bytes[end..span].iter().any(|&byte| byte != 0) {
+    if bytes[end..].iter().any(|&byte| byte != 0) {
         return Err(RecordError::Field("padding"));
     }
-    Ok((RecordRef { header, payload }, span))
+    Ok(payload)
 }
 
 /// Decodes the header at the front of `bytes`, which must hold the whole record. Returns it with the record's length.

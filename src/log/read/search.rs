@@ -107,7 +107,7 @@ impl EntrySearch<'_> {
             end = Some(batch.begin.plus(header.span_bytes()));
             previous = Some(header);
         }
-        self.lose_until(self.extent.end());
+        self.lose_until(self.extent.end(), self.region.end());
     }
 
     /// Returns the batch after the batch that has ended at `end`, or else the first batch after the damage.
@@ -140,7 +140,7 @@ impl EntrySearch<'_> {
             let last = if self.fault.is_some() { self.extent.end() - 1 } else { self.next };
             let is_next = header.term == self.extent.term && (self.next..=last).contains(&header.index);
             if header.shard == self.shard.0 && is_next {
-                self.lose_until(header.index);
+                self.lose_until(header.index, place);
                 self.take(header, place, &bytes[..span_bytes]);
             }
             place = place.plus(span_bytes);
@@ -151,7 +151,7 @@ impl EntrySearch<'_> {
     fn take(&mut self, header: RecordHeader, place: LogPosition, bytes: &[u8]) {
         let (id, len_bytes) = (header.id(), bytes.len() as u32);
         (self.next, self.passed) = (header.index + 1, place.plus(bytes.len()));
-        if let Err(malformed) = record::decode(bytes) {
+        if let Err(malformed) = record::checked_payload(&header, bytes) {
             let (indexes, cause) = (header.index..self.next, DamageCause::Record(malformed));
             self.found.damage.push(DamagedEntries { term: header.term, indexes, place, header: Some(header), cause });
             return;
@@ -169,14 +169,14 @@ impl EntrySearch<'_> {
         self.fault.get_or_insert((place, if is_refused { DamageCause::Unreadable } else { cause }));
     }
 
-    /// Notes that the entries before the index `end` are not whole in the region.
-    fn lose_until(&mut self, end: u64) {
+    /// Notes that the entries before the index `end` are not whole in the region. They were written before `until`.
+    fn lose_until(&mut self, end: u64, until: LogPosition) {
         let (place, cause) = self.fault.take().unwrap_or((self.passed, DamageCause::Displaced));
         let (term, indexes) = (self.extent.term, self.next..end);
         if indexes.is_empty() {
             return;
         }
-        self.region.each_loose_entry(self.identity, (self.passed..self.region.end(), 0), |at, entry| {
+        self.region.each_loose_entry(self.identity, (self.passed..until, 0), |at, entry| {
             let header = entry.header;
             if (header.shard, header.term) == (self.shard.0, term) && indexes.contains(&header.index) {
                 push_copy(&mut self.found.loose, header.id(), at, record::span_bytes(entry.payload.len()) as u32);
