@@ -12,7 +12,7 @@ use plimsoll::client::Client;
 use plimsoll::disk::segment_path;
 use plimsoll::io::SegmentId;
 use plimsoll::local::program::{
-    CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line, quantiles_header, quantiles_json,
+    CommandError, CommandResult, Interrupt, LocalClusterArgs, histogram, print_line, quantiles_header, quantiles_json,
     quantiles_row,
 };
 use plimsoll::local::{Cluster, ClusterOptions};
@@ -28,7 +28,7 @@ use crate::submitter::commit_records;
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Time between two looks at the leader's log lines.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
 struct RepairStats {
     before: Histogram<u64>,
     during: Histogram<u64>,
-    /// Time from the first report of damage to the last repair.
+    /// Time in which the leader was repairing.
     took: Duration,
 }
 
@@ -101,10 +101,8 @@ fn measure(arguments: &Arguments, interrupt: &Interrupt, cluster: &mut Cluster) 
     let before = load.measure(|passed| Ok(passed >= Duration::from_secs(3)))?;
 
     lose_blocks(cluster, leader, arguments.blocks).map_err(CommandError::context("damaging the leader's log"))?;
-    load.measure(has_logged(cluster, leader, "is damaged", 1))?;
-    let begun = Instant::now();
-    let during = load.measure(has_logged(cluster, leader, "the votes and bases", arguments.blocks))?;
-    let took = begun.elapsed();
+    let repaired = || cluster.log(leader).matches("the votes and bases").count() as u64;
+    let (during, took) = measure_repairs(&mut load, arguments.blocks, repaired)?;
     cluster.check_running().map_err(CommandError::new)?;
     Ok(RepairStats { before, during, took })
 }
@@ -118,25 +116,26 @@ fn lose_blocks(cluster: &Cluster, node: NodeId, blocks: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Returns the condition that a node has logged this text `count` times.
-fn has_logged(
-    cluster: &Cluster,
-    node: NodeId,
-    text: &str,
-    count: u64,
-) -> impl FnMut(Duration) -> Result<bool, CommandError> {
-    let mut next_look = LOOK_INTERVAL;
-    move |passed| {
-        if passed < next_look {
-            return Ok(false);
+/// Measures until `repaired` counts all blocks. Returns the latencies and the length of the intervals with a repair.
+/// The other intervals would hide them, because the scrubber may find some blocks only in its next pass.
+fn measure_repairs(
+    load: &mut Load<'_>,
+    blocks: u64,
+    repaired: impl Fn() -> u64,
+) -> Result<(Histogram<u64>, Duration), CommandError> {
+    let begun = Instant::now();
+    let mut during = histogram();
+    let mut took = Duration::ZERO;
+    let mut count = 0;
+    while count < blocks {
+        if begun.elapsed() > PATIENCE {
+            return Err(CommandError(format!("the leader has repaired {count} of {blocks} blocks in {PATIENCE:?}")));
         }
-        next_look = passed + LOOK_INTERVAL;
-        let found = cluster.log(node).matches(text).count() as u64;
-        if found < count && passed > PATIENCE {
-            return Err(CommandError(format!(
-                "node {node} has logged {text:?} {found} of {count} times in {PATIENCE:?}"
-            )));
+        let interval = load.measure(|passed| Ok(passed >= LOOK_INTERVAL))?;
+        if std::mem::replace(&mut count, repaired()) < count {
+            during += interval;
+            took += LOOK_INTERVAL;
         }
-        Ok(found >= count)
     }
+    Ok((during, took))
 }
