@@ -101,7 +101,7 @@ impl<P: Platform> Lane<P> {
                 log.describe_shard(shard.id),
                 raft.members_index(),
             ));
-            lines.extend(self.context.repairs.surveys.describe(shard, log));
+            lines.extend(self.peers.repairs.surveys.describe(shard, log));
         }
         lines
     }

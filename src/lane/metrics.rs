@@ -1,9 +1,11 @@
 //! Statistics of a lane, read between two turns.
 
-use super::{Impairment, Lane, Platform};
-use crate::log;
+use super::Platform;
+pub use super::context::rejections::RejectedSubmits;
+use super::events::Impairment;
+use super::turn::Lane;
 use crate::types::{Histogram, Index, Time};
-use crate::wire::client::{Outcome, RecordStage, ShardStatus};
+use crate::wire::client::{HealthReport, RecordStage, ShardStatus};
 
 /// A turn longer than this counts as slow, in nanoseconds. A whole commit takes less on good hardware.
 pub const SLOW_TURN_NS: u64 = 1_000_000;
@@ -44,46 +46,6 @@ impl TurnStats {
 
     pub(super) fn end_turn(&mut self, was_busy: bool) {
         self.was_busy = was_busy;
-    }
-}
-
-/// Submits that a lane did not accept, by reason.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RejectedSubmits {
-    /// Another node leads the shard, or soon will.
-    pub not_leader: u64,
-    /// A queue was full, or the engine must resubmit an earlier record first.
-    pub busy: u64,
-    /// No node had room in its log.
-    pub log_full: u64,
-    /// The node was stopping.
-    pub stopping: u64,
-    /// The record was invalid, or its stamp was.
-    pub invalid: u64,
-}
-
-impl RejectedSubmits {
-    pub(super) fn count(&mut self, outcome: &Outcome) {
-        let counter = match outcome {
-            Outcome::NotLeader { .. } => &mut self.not_leader,
-            Outcome::Busy(_) => &mut self.busy,
-            Outcome::LogFull => &mut self.log_full,
-            Outcome::Stopping => &mut self.stopping,
-            _ => &mut self.invalid,
-        };
-        *counter += 1;
-    }
-
-    /// The name of each reason, with its count.
-    pub fn by_reason(&self) -> [(&'static str, u64); 5] {
-        let RejectedSubmits { not_leader, busy, log_full, stopping, invalid } = *self;
-        [
-            ("not_leader", not_leader),
-            ("busy", busy),
-            ("log_full", log_full),
-            ("stopping", stopping),
-            ("invalid", invalid),
-        ]
     }
 }
 
@@ -133,8 +95,14 @@ impl<P: Platform> Lane<P> {
     }
 
     /// Statistics of the lane's log.
-    pub fn log_metrics(&self) -> log::LogMetrics {
+    pub fn log_metrics(&self) -> crate::log::LogMetrics {
         self.context.log.metrics()
+    }
+
+    /// Returns the status of each shard, and what this node observes about its health. Allocates nothing.
+    pub(crate) fn health_reports(&self) -> impl Iterator<Item = (ShardStatus, HealthReport)> + '_ {
+        let cx = &self.context;
+        self.shards.iter().map(|shard| (shard.status(cx), shard.health_report(cx)))
     }
 }
 

@@ -3,60 +3,50 @@
 //! Start with [`turn`], the loop, and `shard`, the path of a record. A step takes the shard and a
 //! `Context` with the log, the clients, the outbox and the time.
 //!
-//! | module | content |
+//! Each room uses only the rooms above it in this table.
+//!
+//! | room | content |
 //! |---|---|
-//! | `requests`, `clients` | requests of clients and their replies |
-//! | `large_records` | records that are longer than an entry |
-//! | `reads` | reads of the committed log, and read indexes |
-//! | `peers`, `outbox` | messages from the peers and to them |
-//! | `catch_up`, `pacer` | old entries for a peer that has fallen behind, and their rate |
-//! | `heartbeats` | one heartbeat for all idle shards |
-//! | `lifelines`, `watchers` | the end of a peer's process, and clients that wait for a new leader |
-//! | `streams` | the engine's streams and their watermark |
-//! | `engines` | the leases of engines, and which engine is to lead |
-//! | `members` | changes of the members |
-//! | `founding` | the id of the cluster's founding |
-//! | `balance` | which node is to lead which shard |
-//! | `health`, `stall` | whether this node can serve, and when it did not run |
-//! | `idle` | the proof that an idle log's last batches are durable |
-//! | `space` | how much of the log is used, and whether it may rewrite entries |
-//! | `repair` | copies of damaged entries, from the peers and for them |
-//! | `drain` | stopping without losing accepted submits |
-//! | `metrics`, `report` | statistics for operators, and observations about health |
-//! | `inspect` | access between two turns, for the simulator and tests |
+//! | `events`, `host` | the lane's reports to its node, and its questions |
+//! | `context` | the state that the steps of all shards share |
+//! | `shard` | one shard: its records, reads, members, rest and stream |
+//! | `streams` | all streams: their watermark, the leases of engines, and which engine is to lead |
+//! | `peers` | all shards and a peer: heartbeats, catch-up, repair, founding, lifelines, messages of gateways |
+//! | `health` | whether this node can serve, when it did not run, and the upkeep of its log |
+//! | `requests`, `drain` | requests of clients; stopping without losing accepted submits |
+//! | [`turn`] | the loop, with [`metrics`], and `control` and `inspect` for calls between two turns |
 //!
 //! A lane reaches its environment only through [`Platform`], so the simulator runs the same code.
 
-mod clients;
 mod context;
+mod control;
 mod drain;
-mod idle;
+mod events;
+mod health;
+mod host;
 mod inspect;
-mod latencies;
 pub mod metrics;
-mod outbox;
-mod pacer;
-mod relay;
+mod peers;
 mod requests;
 mod shard;
-mod space;
-mod stall;
+mod streams;
 #[cfg(test)]
 mod tests;
-mod timers;
 pub mod turn;
 
 use alloc::vec::Vec;
 
-pub use self::drain::{DRAIN_BOUND, DrainSummary};
-pub use self::shard::engines::EngineEvent;
-pub use self::shard::health::Impairment;
+pub use self::context::drain::DrainSummary;
+pub use self::drain::DRAIN_BOUND;
+pub use self::events::{EngineEvent, Impairment};
+pub use self::host::{FixedHost, LaneHost};
 pub use self::turn::{Lane, StopReason, Turn};
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
 use crate::log::{LogUsage, RepairNote};
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, RoleChange};
 use crate::types::{Incarnation, Index, LaneId, Members, NodeId, NodeSet, ShardId};
+use crate::wire::features::Feature;
 use crate::wire::founding::FoundingState;
 
 /// The environment of a lane, as one type parameter.
@@ -87,69 +77,9 @@ pub trait Observer {
         let _ = shard;
     }
 
-    /// The tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
-    fn store_tag(&self, peer: NodeId) -> u32 {
-        let _ = peer;
-        0
-    }
-
-    /// The peers whose data directory this node has rejected since they last connected.
-    fn rejected_peers(&self) -> NodeSet {
-        NodeSet::default()
-    }
-
-    /// The peers that the preferred link is not used for.
-    fn link_fallback(&self) -> crate::io::LinkFallback {
-        crate::io::LinkFallback::default()
-    }
-
-    /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T>
-    where
-        Self: Sized,
-    {
-        let _ = change;
-        None
-    }
-
-    /// Whether this node, whose lane has no entries, may help to elect a leader with an empty log.
-    fn may_found(&mut self) -> bool
-    where
-        Self: Sized,
-    {
-        self.with_founding(|state| state.may_found()).unwrap_or(true)
-    }
-
-    /// Whether a peer has connected last as a node of release 55a4f9f.
-    fn is_legacy(&self, peer: NodeId) -> bool {
-        let _ = peer;
-        false
-    }
-
-    /// Whether a peer has connected last with wire version 4 or a later one.
-    fn speaks_version_4(&mut self, peer: NodeId) -> bool
-    where
-        Self: Sized,
-    {
-        self.with_founding(|state| state.recipients.contains(peer)).unwrap_or(false)
-    }
-
-    /// Whether a peer has connected last with wire version 5 or a later one.
-    fn reads_engine_notes(&mut self, peer: NodeId) -> bool
-    where
-        Self: Sized,
-    {
-        self.with_founding(|state| state.lease_readers.contains(peer)).unwrap_or(false)
-    }
-
     /// The engine beside this node has come or gone, or this node passes the lead to another engine.
     fn engine_event(&mut self, event: EngineEvent) {
         let _ = event;
-    }
-
-    /// A peer has raised the number of its data directory.
-    fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
-        let _ = (peer, raised);
     }
 
     /// A shard's committed prefix has grown to `commit` on this node.
@@ -201,6 +131,60 @@ pub trait Observer {
     /// A frame of a peer was dropped because its content is invalid.
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         let _ = (peer, what);
+    }
+
+    // Only a lane without a `LaneHost` calls the methods below.
+
+    /// The tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
+    fn store_tag(&self, peer: NodeId) -> u32 {
+        let _ = peer;
+        0
+    }
+
+    /// The peers whose data directory this node has rejected since they last connected.
+    fn rejected_peers(&self) -> NodeSet {
+        NodeSet::default()
+    }
+
+    /// The peers that the preferred link is not used for.
+    fn link_fallback(&self) -> crate::io::LinkFallback {
+        crate::io::LinkFallback::default()
+    }
+
+    /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
+    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T>
+    where
+        Self: Sized,
+    {
+        let _ = change;
+        None
+    }
+
+    /// Whether this node, whose lane has no entries, may help to elect a leader with an empty log.
+    fn may_found(&mut self) -> bool
+    where
+        Self: Sized,
+    {
+        self.with_founding(|state| state.may_found()).unwrap_or(true)
+    }
+
+    /// Whether a peer has connected last as a node of release 55a4f9f.
+    fn is_legacy(&self, peer: NodeId) -> bool {
+        let _ = peer;
+        false
+    }
+
+    /// Whether a peer has connected last with wire version 4 or a later one.
+    fn speaks_version_4(&mut self, peer: NodeId) -> bool
+    where
+        Self: Sized,
+    {
+        self.with_founding(|state| state.features.with(Feature::LaneFrames).contains(peer)).unwrap_or(false)
+    }
+
+    /// A peer has raised the number of its data directory.
+    fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
+        let _ = (peer, raised);
     }
 }
 

@@ -7,26 +7,19 @@
 use alloc::vec::Vec;
 
 use super::Platform;
-use super::clients::ClientRef;
-use super::context::Context;
-use super::shard::large_records::{self, RecordAssembly};
+use super::context::assembly::RecordAssembly;
+use super::context::clients::ClientRef;
+use super::context::{Admission, Context};
+use super::peers::Peers;
 use super::shard::reads::{LogRead, ReadContent};
-use super::shard::{Shard, position_of};
+use super::shard::{Shard, large_records, position_of};
+use super::streams::engines;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
 use crate::log::RecordClass;
 use crate::types::{ShardId, SharedBytes};
 use crate::wire;
 use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
-
-/// The result of offering a request to a shard.
-#[derive(PartialEq, Eq)]
-pub(super) enum Admission {
-    /// The request is answered, or will be.
-    Done,
-    /// There is no room in this turn. The transport offers the request again in the next one.
-    Deferred,
-}
 
 #[derive(Default)]
 pub(super) struct Requests {
@@ -40,6 +33,7 @@ impl Requests {
         &mut self,
         shards: &mut [Shard],
         cx: &mut Context<P>,
+        peers: &mut Peers,
         transport: &mut P::ClientTransport,
     ) -> usize {
         cx.admission.is_log_busy = false;
@@ -64,7 +58,7 @@ impl Requests {
                     waiting.for_each(|shard| cx.active.insert(shard.position));
                     (0, Admission::Done, 0)
                 }
-                ClientEvent::Lifeline(id, event) => return super::shard::lifelines::on_event(shards, cx, id, event),
+                ClientEvent::Lifeline(id, event) => return peers.lifelines.on_event(shards, cx, id, event),
                 ClientEvent::EvictIdle(client) => {
                     return if cx.clients.send_go_away_if_idle(client) { Flow::Continue } else { Flow::Retry };
                 }
@@ -74,11 +68,11 @@ impl Requests {
                     (1, Admission::Done, payload.len())
                 }
                 ClientEvent::Frame { from, bytes } => {
-                    let (accepted, admission) = self.on_frame(shards, cx, from, bytes);
+                    let (accepted, admission) = self.on_frame(shards, cx, peers, from, bytes);
                     (accepted, admission, bytes.len())
                 }
                 ClientEvent::Request { from, row, payload } => {
-                    let admission = self.on_ring_request(shards, cx, from, row, payload);
+                    let admission = self.on_ring_request(shards, cx, peers, from, row, payload);
                     (usize::from(admission == Admission::Done), admission, payload.len())
                 }
             };
@@ -103,6 +97,7 @@ impl Requests {
         &mut self,
         shards: &mut [Shard],
         cx: &mut Context<P>,
+        peers: &mut Peers,
         from: ClientId,
         frame: &[u8],
     ) -> (usize, Admission) {
@@ -120,7 +115,7 @@ impl Requests {
         let before = core::mem::take(cx.clients.accepted_requests(client));
         let mut accepted = 0;
         for request in requests.skip(before) {
-            if on_request(shards, cx, client, &request) == Admission::Deferred {
+            if on_request(shards, cx, peers, client, &request) == Admission::Deferred {
                 *cx.clients.accepted_requests(client) = before + accepted;
                 return (accepted, Admission::Deferred);
             }
@@ -134,13 +129,14 @@ impl Requests {
         &mut self,
         shards: &mut [Shard],
         cx: &mut Context<P>,
+        peers: &mut Peers,
         from: ClientId,
         row: &[u8; 64],
         payload: SharedBytes<'_>,
     ) -> Admission {
         let client = cx.clients.find(from).expect("a transport opens a client before it gives its requests");
         match wire::client::decode_request(row, payload) {
-            Ok(request) => on_request(shards, cx, client, &request),
+            Ok(request) => on_request(shards, cx, peers, client, &request),
             Err(malformed) => {
                 self.malformed.push((from, malformed));
                 Admission::Done
@@ -152,7 +148,7 @@ impl Requests {
 fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client: ClientId) {
     let gone = cx.clients.find(client);
     if let Some(gone) = gone {
-        super::shard::engines::on_client_closed(cx, gone);
+        engines::on_client_closed(cx, gone);
     }
     for shard in shards {
         shard.reads.remove_client(gone);
@@ -201,6 +197,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
 fn on_request<P: Platform>(
     shards: &mut [Shard],
     cx: &mut Context<P>,
+    peers: &mut Peers,
     client: ClientRef,
     request: &Request<'_>,
 ) -> Admission {
@@ -243,10 +240,10 @@ fn on_request<P: Platform>(
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),
         Request::Idle { request, stamp, .. } => shard.on_idle(cx, client, request, stamp),
         Request::Relay { request, message, .. } => {
-            let survey = super::relay::post(shards, at, cx, message);
+            let survey = peers.relay.post(shards, at, cx, message);
             cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
         }
-        Request::Inbox { request, .. } => super::relay::await_messages(cx, client, request),
+        Request::Inbox { request, .. } => peers.relay.await_messages(&mut cx.clients, client, request),
         Request::Subscribe { request, .. } => shard.subscribe(cx, client, request, false),
         Request::SubscribeQuietly { request, .. } => shard.subscribe(cx, client, request, true),
         Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
@@ -260,7 +257,7 @@ fn on_request<P: Platform>(
             Err(outcome) => cx.clients.answer(client, request, outcome),
         },
         Request::Leadership { request, after, .. } => shard.watch(cx, client, request, after),
-        Request::Founding { request, .. } => super::shard::founding::on_request(cx, client, request),
+        Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
             let outcome = shard.set_target(cx, voters, learners);
             cx.clients.answer(client, request, outcome);

@@ -26,16 +26,19 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::context::Context;
-use super::drain::{self, DrainSummary};
+use super::context::drain::DrainSummary;
+use super::context::shard_set::ShardSet;
+use super::context::streams::LaneStreams;
+use super::events::Impairment;
+use super::health::HealthCheck;
+use super::health::idle::IdleWatch;
+use super::health::stall::{LATE_MIN, StallDetector};
 use super::metrics::TurnStats;
+use super::peers::{Peers, catch_up, heartbeats};
 use super::requests::Requests;
-use super::shard::health::{HealthCheck, Impairment};
-use super::shard::peers::Peers;
-use super::shard::repair::{self, LaneRepairs};
-use super::shard::streams::{self, LaneStreams};
-use super::shard::{Shard, catch_up, engines, founding, heartbeats, position_of, survey};
-use super::stall::{LATE_MIN, StallDetector};
-use super::{LaneOptions, Observer, Platform};
+use super::shard::{Shard, position_of};
+use super::streams::engines;
+use super::{LaneOptions, Observer, Platform, drain, streams};
 use crate::io::{ClientTransport, Clock, DiskError, Parker, PeerTransport, SegmentId};
 use crate::log::{Log, LogEvent, RecoveredShard};
 use crate::raft::{Input, Role};
@@ -48,8 +51,11 @@ pub struct Lane<P: Platform> {
     pub(super) shards: Vec<Shard>,
     pub(super) context: Context<P>,
     pub(super) health: HealthCheck,
-    peers: Peers,
+    idle: IdleWatch,
+    pub(super) peers: Peers,
     requests: Requests,
+    /// Shards that have served reads in this turn. They are active again in the next turn.
+    served_readers: ShardSet,
     pub(super) link: P::PeerTransport,
     pub(super) client_transport: P::ClientTransport,
     pub(super) clock: P::Clock,
@@ -103,13 +109,16 @@ impl<P: Platform> Lane<P> {
             numbered.map(|(position, shard)| Shard::new(position, &options, shard, now)).collect();
         assert!(shards.is_sorted_by_key(|shard| shard.id), "a lane finds its shards by binary search");
         let mut context = Context::new(now, options, log, observer, shards.len());
-        survey::begin(&mut shards, &mut context);
+        let mut peers = Peers::default();
+        peers.repairs.surveys.begin(&mut shards, &mut context);
         shards.iter().for_each(|shard| context.timers.set(shard.position, shard.raft.next_wake()));
         Lane {
+            served_readers: ShardSet::new(shards.len()),
             shards,
             context,
             health: HealthCheck::default(),
-            peers: Peers::default(),
+            idle: IdleWatch::default(),
+            peers,
             requests: Requests::default(),
             link,
             client_transport,
@@ -215,8 +224,8 @@ impl<P: Platform> Lane<P> {
 
     /// Processes requests. New records are queued for the followers at once, because they wait for nothing else.
     fn poll_clients(&mut self) -> usize {
-        let Lane { shards, context: cx, client_transport, requests, clock, .. } = self;
-        let work = requests.poll(shards, cx, client_transport);
+        let Lane { shards, context: cx, client_transport, requests, peers, clock, .. } = self;
+        let work = requests.poll(shards, cx, peers, client_transport);
         cx.latencies.end_queue(clock);
         replicate(shards, cx);
         work
@@ -227,13 +236,13 @@ impl<P: Platform> Lane<P> {
         let Lane { shards, context: cx, link, peers, health, .. } = self;
         let work = link.poll(cx.now, &mut |event| peers.on_event(shards, cx, event));
         peers.process_rejections(shards, cx, link);
-        repair::poll(shards, cx, link, health);
+        peers.repairs.poll(shards, cx, link, health.impairment());
         work
     }
 
     fn are_chores_due(&self) -> bool {
         let cx = &self.context;
-        let has_stream_news = cx.streams.as_ref().is_some_and(|streams| streams.is_due(cx));
+        let has_stream_news = cx.streams.as_ref().is_some_and(|streams| streams.is_due(cx.now, &cx.due_streams));
         let has_timer = cx.now >= cx.timers.next().min(cx.timers.unknown_deadline) || self.health.is_due(cx.now);
         has_timer || has_stream_news || cx.are_engines_due() || cx.drain.is_requested()
     }
@@ -241,10 +250,10 @@ impl<P: Platform> Lane<P> {
     /// Runs everything that no record waits for.
     #[inline(never)]
     fn run_chores(&mut self) {
-        let Lane { shards, context: cx, link, health, turn_stats, .. } = self;
-        tick(shards, cx, link);
+        let Lane { shards, context: cx, link, health, idle, peers, turn_stats, .. } = self;
+        tick(shards, cx, idle, link);
         if health.is_due(cx.now) {
-            founding::advance(shards, cx, link);
+            peers.founding.advance(shards, cx, link);
         }
         health.run(shards, cx, !turn_stats.was_busy());
         if cx.are_engines_due() {
@@ -266,8 +275,8 @@ impl<P: Platform> Lane<P> {
         let answered = self.answer();
         replicate(&mut self.shards, &mut self.context);
         self.transmit();
-        let Lane { shards, context: cx, client_transport, .. } = self;
-        let read = serve_reads(shards, cx, client_transport);
+        let Lane { shards, context: cx, client_transport, served_readers, .. } = self;
+        let read = serve_reads(shards, cx, served_readers, client_transport);
         cx.clients.send(client_transport);
         answered + read
     }
@@ -282,23 +291,23 @@ impl<P: Platform> Lane<P> {
 
     /// Moves the watermark, and answers the submits that have committed. Returns how many.
     fn answer(&mut self) -> usize {
-        let Lane { shards, context: cx, link, client_transport, clock, .. } = self;
+        let Lane { shards, context: cx, link, peers, client_transport, clock, .. } = self;
         streams::update(shards, cx);
         let notified = cx.clients.count_answered();
         let answered = apply(shards, cx);
         // A thread that the watermark wakes looks for the outcomes in other rings.
         cx.clients.answer_last(notified);
-        Peers::pin(shards, cx, link);
+        peers.pin(shards, cx, link);
         cx.latencies.end_apply(clock);
         cx.clients.send(client_transport);
-        cx.latencies.end_reply(shards, cx.now, clock);
+        cx.latencies.end_reply(|at| (&shards[at].raft, shards[at].durable), cx.now, clock);
         answered
     }
 
     /// Lets the log and the link continue their own work, and finds when the next turn is due.
     fn end_turn(&mut self, work: usize) -> Turn {
         self.transmit();
-        self.context.relay.send(&mut self.link);
+        self.peers.relay.send(&mut self.link);
         self.context.engines.send(&mut self.link);
         self.link.flush();
         let cx = &mut self.context;
@@ -306,7 +315,7 @@ impl<P: Platform> Lane<P> {
             cx.log.warm_next_batch();
             self.health.on_write(&mut self.shards, &cx.log);
         }
-        cx.active.take_members(&mut cx.served_readers);
+        cx.active.take_members(&mut self.served_readers);
         let now = cx.now;
         self.turn_stats.end_turn(work > 0);
         if work > 0 {
@@ -323,9 +332,9 @@ impl<P: Platform> Lane<P> {
     fn closing_turn(&mut self, now: Time) -> Result<Turn, StopReason> {
         self.parker.poll_throttled(now);
         let mut work = self.poll_disk()?;
-        let Lane { shards, context: cx, link, client_transport, requests, .. } = self;
+        let Lane { shards, context: cx, link, client_transport, requests, peers, .. } = self;
         work += link.poll(now, &mut |_| {});
-        work += requests.poll(shards, cx, client_transport);
+        work += requests.poll(shards, cx, peers, client_transport);
         let drained = drain::close(cx);
         cx.outbox.send(now, &cx.log, link);
         link.flush();
@@ -407,7 +416,8 @@ impl<P: Platform> Lane<P> {
             // The first closing turn starts to write the proof.
             return cx.now;
         }
-        let own = self.health.next_check(cx).min(cx.drain.next_wake()).min(streams).min(LaneRepairs::next_wake(cx));
+        let own =
+            self.health.next_check(cx).min(cx.drain.next_wake()).min(streams).min(self.peers.repairs.next_wake(cx));
         let transports = self.link.next_wake().min(self.client_transport.next_wake());
         cx.timers.next().min(cx.timers.unknown_deadline).min(own).min(transports)
     }
@@ -449,7 +459,7 @@ fn find(shards: &mut [Shard], id: ShardId) -> &mut Shard {
 }
 
 /// Runs what is due: the lane's heartbeats, the ticks of shards, the proof of an idle log, and rounds of catch-up.
-fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
+fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, idle: &mut IdleWatch, link: &mut P::PeerTransport) {
     if cx.now < cx.timers.next() {
         return;
     }
@@ -461,7 +471,7 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: &mut P::Pe
         shards[at].balance_leadership(cx);
         from = at + 1;
     }
-    let next_look = cx.idle.look(cx.now, &mut cx.log);
+    let next_look = idle.look(cx.now, &mut cx.log);
     cx.timers.update_next(next_look.min(next_heartbeat));
     catch_up::run(shards, cx);
 }
@@ -487,13 +497,18 @@ fn apply<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) -> usize {
 
 /// Serves the reads of every active shard, which ends its activity. Returns how many. A shard sends records to clients
 /// once per turn, because more would delay commits.
-fn serve_reads<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, transport: &mut P::ClientTransport) -> usize {
+fn serve_reads<P: Platform>(
+    shards: &mut [Shard],
+    cx: &mut Context<P>,
+    served_readers: &mut ShardSet,
+    transport: &mut P::ClientTransport,
+) -> usize {
     let (mut served, mut from) = (0, 0);
     while let Some(at) = cx.active.next(from) {
-        if shards[at].reads.len() > 0 && !cx.served_readers.contains(at) {
+        if shards[at].reads.len() > 0 && !served_readers.contains(at) {
             let count = shards[at].serve_reads(cx, transport);
             if count > 0 {
-                cx.served_readers.insert(at);
+                served_readers.insert(at);
             }
             served += count;
         }

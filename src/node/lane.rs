@@ -16,6 +16,7 @@ use super::client_mux::ClientMux;
 use super::descriptors;
 use super::error::{NodeError, StartError};
 use super::event::LaneEvent;
+use super::host::NodeHost;
 use super::lifelines::Lifelines;
 use super::links::{self, Links, PeerSockets};
 use super::members::AlignerHandle;
@@ -47,6 +48,7 @@ use crate::watermark::table::WatermarkTable;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 use crate::wire;
 use crate::wire::client::encode_addresses;
+use crate::wire::features::Feature;
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
 use crate::wire::identity::{Identity, PeerRegistry};
@@ -97,8 +99,6 @@ struct LanePeerRegistry {
     number: Arc<CachePadded<AtomicU32>>,
     /// The number that was sent last; 0 after a new connection.
     announced: Cell<u32>,
-    /// Peers whose build supports [`wire::incarnation`].
-    recipients: Cell<NodeSet>,
     /// Peers whose last greeting was rejected. A greeting can be forged, so this is only a hint for operators.
     rejected: Rc<Cell<NodeSet>>,
     lifelines: Lifelines,
@@ -118,7 +118,7 @@ impl LanePeerRegistry {
         if number != self.announced.get() {
             self.announced.set(number);
             let frame = wire::incarnation::encode(Incarnation { number, run: self.run });
-            for peer in self.recipients.get().iter() {
+            for peer in self.records.founding.features().with(Feature::Incarnations).iter() {
                 let _ = link.send(peer, &[&frame]);
             }
         }
@@ -161,11 +161,6 @@ impl PeerRegistry for LanePeerRegistry {
             let _ = self.event_sender.send(LaneEvent::PeersChanged);
         }
         self.records.founding.update(&self.event_sender, |state| state.connected(peer, &extensions));
-        let mut recipients = self.recipients.get().difference(NodeSet::from_iter([peer]));
-        if extensions.versions.wire_max >= wire::incarnation::WIRE_VERSION {
-            recipients.insert(peer);
-        }
-        self.recipients.set(recipients);
         self.announced.set(0);
         self.lifelines.connected(peer, &extensions);
     }
@@ -242,8 +237,10 @@ impl LaneBuilder {
         tcp.state_origin_of(registry.clone());
         let (rings, attach_queue) = RingClientTransport::new(reactor.waker(), self.config.cpu.busy_poll);
         let clients = ClientMux::new(tcp, rings);
-        let logger = self.logger(&registry, &link);
+        let host = self.host(&registry, &link);
+        let logger = self.logger();
         let mut lane: Lane<Production> = Lane::new(self.lane_options(), log, link, clients, clock, reactor, logger);
+        lane.set_host(Box::new(host));
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
@@ -325,19 +322,24 @@ impl LaneBuilder {
             run: self.identity.incarnation.run,
             number: Arc::clone(&self.number),
             announced: Cell::default(),
-            recipients: Cell::default(),
             rejected: Rc::default(),
             lifelines: Lifelines::start(&self.roster, self.identity, self.security.clone()),
         })
     }
 
-    fn logger(&self, registry: &LanePeerRegistry, links: &Links) -> LaneObserver {
+    fn host(&self, registry: &LanePeerRegistry, links: &Links) -> NodeHost {
+        NodeHost {
+            peers: self.peers.clone(),
+            event_sender: self.event_sender.clone(),
+            rejected: Rc::clone(&registry.rejected),
+            fallback: Arc::clone(links.fallback()),
+        }
+    }
+
+    fn logger(&self) -> LaneObserver {
         let has_first_shard = self.lane == ShardId(0).lane(self.config.lanes);
         let aligner = has_first_shard.then(|| AlignerHandle::start(&self.config)).flatten();
-        let mut logger =
-            LaneObserver::new(self.config.node_id(), self.lane, self.peers.clone(), self.event_sender.clone(), aligner);
-        logger.rejected = Rc::clone(&registry.rejected);
-        logger.fallback = Arc::clone(links.fallback());
+        let mut logger = LaneObserver::new(self.config.node_id(), self.lane, aligner);
         logger.log_usage.reserved = self.config.first_reserved_shard().0..self.config.shards;
         logger
     }
@@ -534,7 +536,6 @@ mod tests {
             run: 7,
             number: Arc::default(),
             announced: Cell::default(),
-            recipients: Cell::default(),
             rejected: Rc::default(),
             lifelines: Lifelines::default(),
         };

@@ -32,6 +32,7 @@ pub mod client_mux;
 mod descriptors;
 mod error;
 mod event;
+mod host;
 mod imported;
 mod kafka;
 mod lane;

@@ -37,6 +37,7 @@ mod faults;
 mod founding;
 mod heartbeats;
 mod history;
+mod host;
 mod lifelines;
 mod link_drill;
 mod members;

@@ -11,6 +11,7 @@ use super::clock::SimClock;
 use super::disk::SimDisk;
 use super::engine::SimEngine;
 use super::environment::{Environment, SharedEnvironment, SimEvent, TemporaryFault};
+use super::host::SimHost;
 use super::net::{NetEvent, SimLink, node_id, node_index};
 use super::oracle::EntryContent;
 use super::plan::Plan;
@@ -26,11 +27,10 @@ use crate::log::{self, Log, OpenError, RepairNote};
 use crate::raft::effects::LostCommit;
 use crate::raft::{COMMIT_NOTICE, Role, RoleChange};
 use crate::types::random::mix;
-use crate::types::{ClusterId, EntryId, Incarnation, Index, LaneId, Members, NodeId, ShardId};
+use crate::types::{ClusterId, EntryId, Incarnation, Index, LaneId, Members, ShardId};
 use crate::watermark::StreamBase;
 use crate::watermark::table::WatermarkTable;
 use crate::wire;
-use crate::wire::founding::FoundingState;
 
 /// The simulated environment of a lane.
 pub(super) struct SimPlatform;
@@ -80,32 +80,10 @@ impl Observer for SimObserver {
         }
     }
 
-    fn store_tag(&self, peer: NodeId) -> u32 {
-        self.env.borrow().nodes[node_index(peer)].store(node_index(peer)).tag()
-    }
-
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {
-        Some(change(&mut self.env.borrow().nodes[self.node].founding.borrow_mut()))
-    }
-
-    fn speaks_version_4(&mut self, peer: NodeId) -> bool {
-        let plan = &self.env.borrow().plan;
-        !plan.is_older_release(self.node) && !plan.is_older_release(node_index(peer))
-    }
-
-    fn reads_engine_notes(&mut self, peer: NodeId) -> bool {
-        self.speaks_version_4(peer)
-    }
-
     fn engine_event(&mut self, event: EngineEvent) {
         let mut env = self.env.borrow_mut();
         env.oracle.counts.passes += u64::from(matches!(event, EngineEvent::LeadPassed(..)));
         env.record_event(self.node, TraceEvent::Engine { event });
-    }
-
-    fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
-        // Frames of a killed process can arrive after its successor has connected.
-        let _ = self.env.borrow().nodes[self.node].registry.borrow_mut().raise(peer, raised);
     }
 
     fn committed_entries_lost(&mut self, shard: ShardId, loss: LostCommit) {
@@ -468,6 +446,7 @@ impl Simulator {
             SimParker,
             SimObserver { env: env(), node },
         );
+        lane.set_host(Box::new(SimHost { env: env(), node }));
         if let Some(reserved) = plan.reserved_shard() {
             lane.reserve_shards(reserved.0..plan.shards);
         }

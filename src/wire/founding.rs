@@ -13,9 +13,9 @@
 //! A peer gets this frame only if its greeting states [`Extensions::shape`].
 
 use super::DecodeError;
+use super::features::{Feature, PeerFeatures};
 use super::frame::{self, FrameKind};
 use super::hello::{Extensions, HelloError};
-use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::types::{FoundingId, NodeId, NodeSet, Term};
 
 /// A node's statement about the cluster that it belongs to.
@@ -77,7 +77,7 @@ pub(crate) struct SavedFounding {
     pub(crate) has_takeover: bool,
 }
 
-/// A node's knowledge of its cluster's founding. All lanes of the node share it.
+/// A node's knowledge of its cluster's founding, and of its peers' features. All lanes of the node share it.
 #[derive(Clone, Debug, Default)]
 pub struct FoundingState {
     pub(crate) saved: SavedFounding,
@@ -92,18 +92,15 @@ pub struct FoundingState {
     is_older_copy: bool,
     /// Peers that have exchanged a greeting with this process, accepted or not.
     greeted: NodeSet,
-    /// Peers whose build knows [`FoundingNote`].
-    pub(crate) recipients: NodeSet,
-    /// Peers that have connected to this process, and do not read log format 3.
-    pub(crate) older_formats: NodeSet,
-    /// Peers whose build knows the leases of engines.
-    pub(crate) lease_readers: NodeSet,
+    pub(crate) features: PeerFeatures,
 }
 
 impl FoundingState {
     /// Creates the state of a starting process.
     pub(crate) fn new(saved: SavedFounding, peers: NodeSet) -> FoundingState {
-        FoundingState { saved, peers, ..FoundingState::default() }
+        let mut state = FoundingState { saved, peers, ..FoundingState::default() };
+        state.trust_as_readers(saved.rewrite_readers);
+        state
     }
 
     pub(crate) fn origin(&self) -> Origin {
@@ -173,21 +170,16 @@ impl FoundingState {
     /// Records a new connection with a peer.
     pub(crate) fn connected(&mut self, peer: NodeId, extensions: &Extensions) {
         self.rival.take_if(|(rival, _)| *rival == peer);
-        self.recipients = self.recipients.without(peer);
-        if extensions.shape != 0 {
-            self.recipients.insert(peer);
+        self.features.note_greeting(peer, extensions);
+        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
+    }
+
+    /// Counts these peers as readers of log format 3, unless a greeting has shown otherwise.
+    pub(crate) fn trust_as_readers(&mut self, peers: NodeSet) {
+        for peer in peers.difference(self.features.without(Feature::Rewrites)).iter() {
+            self.features.set(peer, Feature::Rewrites, true);
         }
-        self.lease_readers = self.lease_readers.without(peer);
-        if extensions.versions.wire_max >= super::engine::LEASES_SINCE {
-            self.lease_readers.insert(peer);
-        }
-        let (joined, left) = if extensions.versions.format_max >= REWRITTEN_LOG_VERSION {
-            (&mut self.saved.rewrite_readers, &mut self.older_formats)
-        } else {
-            (&mut self.older_formats, &mut self.saved.rewrite_readers)
-        };
-        joined.insert(peer);
-        *left = left.without(peer);
+        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
     }
 }
 
@@ -247,7 +239,7 @@ mod tests {
             let versions = crate::wire::hello::Versions { format_max, ..Extensions::CLIENT.versions };
             state.connected(PEER, &Extensions { versions, ..Extensions::CLIENT });
             assert_eq!(
-                (state.saved.rewrite_readers.contains(PEER), state.older_formats.contains(PEER)),
+                (state.saved.rewrite_readers.contains(PEER), state.features.without(Feature::Rewrites).contains(PEER)),
                 (reads, !reads)
             );
         }

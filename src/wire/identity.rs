@@ -77,6 +77,27 @@ impl Identity {
         self.check_lane(welcome.lanes, welcome.lane)
     }
 
+    /// Returns the verdict on a peer's hello, for every link: the link's index of the peer, or the reason to reject it.
+    /// `find` returns that index, and the incarnation of the peer's process if the link is connected to it.
+    pub(crate) fn review_hello(
+        &self,
+        hello: &Hello,
+        registry: &dyn PeerRegistry,
+        find: impl FnOnce(NodeId) -> Option<(usize, Option<Incarnation>)>,
+    ) -> Result<usize, HelloError> {
+        let Extensions { incarnation, origin, .. } = hello.extensions;
+        let verdict = self.check_peer(hello).and_then(|found| {
+            // Only the node with the lower id dials. Otherwise each pair would have two connections.
+            let (index, alive) = find(found).filter(|_| found < self.node).ok_or(HelloError::UnknownNode { found })?;
+            registry.check(found, hello.store, incarnation)?;
+            // A second process runs on a copy of the data directory.
+            let is_second =
+                alive.is_some_and(|alive| alive.is_known() && incarnation.is_known() && alive != incarnation);
+            if is_second { Err(HelloError::AlreadyRunning) } else { Ok(index) }
+        });
+        registry.review(hello.node.unwrap_or_default(), origin, verdict.map(drop)).and(verdict)
+    }
+
     /// Returns the verdict on a welcome of `peer`: that of [`Identity::check_welcome`] and of the registry.
     pub(crate) fn review_welcome(
         &self,

@@ -11,6 +11,7 @@ mod guides;
 mod links;
 mod promises;
 mod prose;
+mod rooms;
 mod sleeps;
 mod source;
 

@@ -13,7 +13,7 @@ use plimsoll::disk::{BACKEND_VARIABLE, DiskBackend, DiskLocation, DiskOptions, F
 use plimsoll::engine::TakeoverOptions;
 use plimsoll::io::Clock;
 use plimsoll::io::pool::BufferPool;
-use plimsoll::lane::{Lane, LaneOptions, Observer, Platform};
+use plimsoll::lane::{FixedHost, Lane, LaneOptions, Observer, Platform};
 use plimsoll::limits::{CLIENT_MEMORY_BYTES_MIN, CLIENTS_MAX, RING_MEMORY_BYTES_MAX};
 use plimsoll::link::failover::FailoverLink;
 use plimsoll::link::tcp::{ConnectionSource, Identity, TcpClientOptions, TcpClientTransport};
@@ -29,7 +29,6 @@ use plimsoll::types::{ClusterId, Incarnation, LaneId, Members, NodeId, ShardId, 
 use plimsoll::watermark::StreamBase;
 use plimsoll::watermark::table::WatermarkTable;
 use plimsoll::wire::client::ShardStatus;
-use plimsoll::wire::founding::FoundingState;
 use plimsoll::wire::settings::ClusterSettings;
 
 use super::links::{LinkKind, Network};
@@ -77,7 +76,7 @@ impl Platform for Rack {
     type ClientTransport = StampedClients;
     type Clock = ShiftedClock;
     type Parker = Reactor;
-    type Observer = FoundingKeeper;
+    type Observer = SilentObserver;
 }
 
 struct ShiftedClock {
@@ -91,23 +90,9 @@ impl Clock for ShiftedClock {
     }
 }
 
-/// Keeps the id of the founding. Without it, a lane would search for the id at every heartbeat.
-#[derive(Default)]
-struct FoundingKeeper(FoundingState);
+struct SilentObserver;
 
-impl Observer for FoundingKeeper {
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {
-        Some(change(&mut self.0))
-    }
-
-    fn speaks_version_4(&mut self, _: NodeId) -> bool {
-        true
-    }
-
-    fn reads_engine_notes(&mut self, _: NodeId) -> bool {
-        true
-    }
-}
+impl Observer for SilentObserver {}
 
 pub(super) fn peers_of(node: NodeId) -> impl Iterator<Item = NodeId> {
     NODES.into_iter().filter(move |peer| *peer != node)
@@ -144,8 +129,8 @@ impl RackNode {
         let clients = StampedClients { clients: ClientMux::new(tcp, rings), stamps: Rc::clone(stamps) };
         let shift_ns = Rc::new(Cell::new(0));
         let clock = ShiftedClock { clock: LaneClock::choose().0, shift_ns: Rc::clone(&shift_ns) };
-        let observer = FoundingKeeper::default();
-        let mut lane = Lane::new(lane_options(node, options), log, link, clients, clock, reactor, observer);
+        let mut lane = Lane::new(lane_options(node, options), log, link, clients, clock, reactor, SilentObserver);
+        lane.set_host(Box::new(FixedHost::default()));
         if options.streams {
             lane.serve_engine(Arc::new(WatermarkTable::new(shards)));
         }

@@ -4,39 +4,19 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::{AcceptedSubmit, Shard, entry_of, position_of};
+use super::{Shard, entry_of, position_of};
 use crate::lane::Platform;
-use crate::lane::clients::ClientRef;
-use crate::lane::context::Context;
-use crate::lane::requests::Admission;
+use crate::lane::context::assembly::{RecordAssembly, RecordParts};
+use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
+use crate::lane::context::{Admission, Context};
 use crate::limits::{ASSEMBLY_BYTES_MAX, BATCH_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
-use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE};
-use crate::log::{NewEntry, NoRoom};
-use crate::types::{Acks, EntryId, NodeId, Stamp};
+use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
+use crate::log::{NewEntry, NoRoom, record};
+use crate::types::{EntryId, NodeId, Stamp};
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
 
 /// The memory for incomplete records is used up.
 const NO_MEMORY: Outcome = Outcome::Busy(BusyReason::LargeRecords);
-
-/// A record whose parts a client is sending.
-pub(crate) enum RecordAssembly {
-    Receiving(Box<RecordParts>),
-    /// The record was rejected. Its other parts are skipped.
-    Rejected {
-        request: u64,
-    },
-}
-
-pub(crate) struct RecordParts {
-    request: u64,
-    acks: Acks,
-    /// The fields that all parts share. `id`, `flags` and `payload_crc` are each part's own.
-    entry: NewEntry,
-    /// The length and the checksum of each part.
-    layout: Vec<(usize, u32)>,
-    bytes: Vec<u8>,
-    remaining_bytes: usize,
-}
 
 /// A complete record whose parts are being appended.
 pub(crate) struct LargeRecord {
@@ -282,14 +262,6 @@ impl RecordParts {
 
     fn stamp(&self) -> Stamp {
         Stamp::new(self.entry.epoch, self.entry.timestamp)
-    }
-
-    pub(crate) fn request(&self) -> u64 {
-        self.request
-    }
-
-    pub(crate) fn len_bytes(&self) -> usize {
-        self.bytes.len()
     }
 
     /// Copies the next part. Returns false if the copied bytes do not have the announced checksum.

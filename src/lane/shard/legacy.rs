@@ -1,11 +1,12 @@
 //! Requests that wait until every connected peer is upgraded from the legacy release.
 
 use super::Shard;
+use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::{Observer, Platform};
 use crate::raft::Role;
 use crate::types::MemberChange;
 use crate::wire::client::Request;
+use crate::wire::features::Feature;
 
 impl Shard {
     /// Whether this leader must refuse a release or a change of members, because a connected peer would reject its
@@ -28,7 +29,6 @@ impl Shard {
 impl<P: Platform> Context<P> {
     /// Whether a peer of the legacy release is connected.
     pub(crate) fn has_legacy_peer(&self) -> bool {
-        let mut connected = self.options.peers.iter().filter(|peer| self.connected_peers.store_tag(**peer).is_some());
-        connected.any(|peer| self.observer.is_legacy(*peer))
+        !self.connected_peers.without(Feature::Releases).is_empty()
     }
 }

@@ -4,8 +4,8 @@
 use super::{Shard, empty_entry, outcome_of};
 use crate::lane::context::Context;
 use crate::lane::{Observer, Platform};
-use crate::log::record::{self, RecordKind};
-use crate::log::{NamedMembers, NewEntry};
+use crate::log::record::RecordKind;
+use crate::log::{NamedMembers, NewEntry, record};
 use crate::raft::{ChangeError, Decision, Input, Role};
 use crate::types::{ChangeStatus, Index, MemberChange, Members, NodeSet, Refusal};
 use crate::wire::client::{BusyReason, Outcome, ShardMembers};

@@ -9,51 +9,44 @@
 //! ```
 //! Records longer than an entry come in parts: see [`self::large_records`].
 
-pub(super) mod addresses;
-pub(super) mod balance;
-pub(super) mod catch_up;
-pub(super) mod class;
-pub(super) mod engines;
-pub(super) mod founding;
-pub(super) mod health;
-pub(super) mod heartbeats;
+mod backlog;
+mod balance;
+mod class;
+mod follower;
 pub(super) mod large_records;
-pub(super) mod legacy;
-pub(super) mod lifelines;
-pub(super) mod members;
-pub(super) mod peers;
+mod legacy;
+mod members;
+pub(super) mod noop;
 pub(super) mod reads;
-pub(super) mod repair;
 pub(super) mod report;
-pub(super) mod reserved;
-pub(super) mod streams;
-pub(super) mod survey;
-pub(super) mod watchers;
+pub(super) mod rest;
+pub(super) mod stream;
+pub(super) mod transfer;
+mod watchers;
 
 use alloc::collections::VecDeque;
 
 use self::balance::LeaderBalance;
-use self::catch_up::Pass;
-use self::health::TransferAttempts;
-use self::heartbeats::{Rest, RestState};
 use self::large_records::LargeRecord;
+use self::noop::number_of_noop;
 use self::reads::Reads;
 use self::report::CommitSamples;
-use self::streams::ShardStream;
+use self::rest::{Rest, RestState};
+use self::stream::ShardStream;
+use self::transfer::TransferAttempts;
 use self::watchers::Watchers;
-use super::clients::{ClientRef, has_share};
-use super::context::Context;
-use super::outbox::{AppendSpan, Gate, ShardEntries};
-use super::requests::Admission;
+use super::context::clients::{AcceptedSubmit, ClientRef, has_share};
+use super::context::outbox::{AppendSpan, Gate, Pass, ShardEntries};
+use super::context::{Admission, Context};
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
-use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
-use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard};
+use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
+use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard, record};
 use crate::raft::{AppendPlan, BlockedWatch, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
 };
-use crate::wire::client::{BusyReason, Outcome, ShardStatus, SubmitRequest};
+use crate::wire::client::{BusyReason, GatewayReport, Outcome, ShardStatus, SubmitRequest};
 
 /// One Raft group and the requests that wait for it.
 pub(super) struct Shard {
@@ -62,7 +55,7 @@ pub(super) struct Shard {
     pub(super) position: usize,
     pub(super) raft: Raft,
     pub(super) rest: Rest,
-    /// Whether the shard takes no message of the protocol: see [`self::survey`].
+    /// Whether the shard takes no message of the protocol: see [`super::peers::survey`].
     pub(super) is_suspended: bool,
     /// Submits that wait for a quorum, ascending by index.
     pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,
@@ -83,27 +76,13 @@ pub(super) struct Shard {
     pub(super) stream: ShardStream,
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
-    blocked: BlockedWatch,
+    pub(super) blocked: BlockedWatch,
     pub(super) balance: LeaderBalance,
     pub(super) commit_samples: CommitSamples,
+    /// The gateway's last report on the shard.
+    pub(super) gateway_report: GatewayReport,
     /// Number of leaders that this node has seen.
     elections: u32,
-}
-
-/// A submit that is in the log and has no outcome yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct AcceptedSubmit {
-    pub(super) id: EntryId,
-    pub(super) client: ClientRef,
-    pub(super) request: u64,
-    pub(super) timestamp: Timestamp,
-}
-
-impl AcceptedSubmit {
-    /// The outcome of a submit that is as durable as the client asked for.
-    pub(super) fn committed(&self) -> Outcome {
-        Outcome::Committed { id: self.id, timestamp: self.timestamp }
-    }
 }
 
 impl Shard {
@@ -146,6 +125,7 @@ impl Shard {
             blocked: BlockedWatch::default(),
             balance: LeaderBalance::default(),
             commit_samples: CommitSamples::default(),
+            gateway_report: GatewayReport::default(),
             elections: 0,
         }
     }
@@ -318,7 +298,7 @@ impl Shard {
         }
         if let Some(id) = cx.effects.noop.take() {
             // By committing its first entry, a leader commits those of earlier terms.
-            let session = self::founding::number_of_noop(cx.options.seed, self.id, id);
+            let session = number_of_noop(cx.options.seed, self.id, id);
             let serial = cx.log.last(self.id).term.0;
             cx.log.append(NewEntry { session, serial, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
         }

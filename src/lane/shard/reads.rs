@@ -4,16 +4,17 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::Shard;
-use super::engines::EngineWatch;
-use super::streams::last_dropped;
+use super::stream::last_dropped;
 use crate::io::ClientTransport;
 use crate::lane::Platform;
-use crate::lane::clients::{ClientRef, Clients, has_share};
 use crate::lane::context::Context;
-use crate::limits::{APPEND_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX};
+use crate::lane::context::clients::{ClientRef, Clients, has_share};
+use crate::lane::context::engines::EngineWatch;
+use crate::limits::{APPEND_BYTES_MAX, ENTRY_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX};
+use crate::log::OVERDUE_TICKS;
 use crate::raft::{Input, ReadId, Span};
 use crate::types::{Index, NodeId};
-use crate::wire::client::{BusyReason, Outcome, Reply, encode_latencies};
+use crate::wire::client::{BusyReason, Outcome, Reply, UNMATCHED_REQUEST, encode_latencies};
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
 /// Reads that a shard serves in one turn, each for a different client. More of them would delay commits.
@@ -21,6 +22,9 @@ const READS_PER_TURN: usize = 4;
 
 /// A client with fewer pending requests gets a place for a read even if all places are taken.
 const FEW_REQUESTS: usize = 8;
+
+/// Ticks after which a client that cannot read from another node gets an error, if all members are connected.
+const ATTACHED_TICKS: u32 = 10;
 
 #[derive(Default)]
 pub(crate) struct Reads {
@@ -161,7 +165,7 @@ impl Shard {
     }
 
     /// Passes a request for a read index to the protocol, which rejects it if too many wait.
-    pub(super) fn request_index<P: Platform>(&mut self, cx: &mut Context<P>, asker: IndexAsker) {
+    pub(crate) fn request_index<P: Platform>(&mut self, cx: &mut Context<P>, asker: IndexAsker) {
         cx.last_read_id.0 += 1;
         let id = cx.last_read_id;
         self.reads.indexes.push_back(ReadIndexRequest { id, asker });
@@ -211,6 +215,53 @@ impl Shard {
             cx.active.insert(self.position);
         }
         count
+    }
+
+    /// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.
+    #[cold]
+    pub(crate) fn answer_unreadable<P: Platform>(
+        &self,
+        cx: &mut Context<P>,
+        read: LogRead,
+        transport: &P::ClientTransport,
+    ) -> bool {
+        let is_attached = cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
+        if is_attached {
+            // The entry counts as needed, because the client can only turn to another node if that node leads.
+            cx.log.span(self.id, read.from, ENTRY_BYTES_MAX);
+        }
+        let is_overdue = self.is_repair_overdue(cx, read.from, is_attached);
+        if is_overdue {
+            let is_engine = is_attached && cx.is_stream(self.id) && !cx.clients.is_gateway(read.client);
+            let is_saved = cx.streams.as_ref().is_some_and(|streams| streams.table.saved(self.id) >= read.from);
+            // The peers may have dropped the entry. An engine then continues from the checkpoint that covers it.
+            let outcome = if is_engine && is_saved {
+                Outcome::Compacted { first: read.from.next() }
+            } else {
+                Outcome::Busy(BusyReason::Damaged)
+            };
+            cx.clients.answer(read.client, read.request, outcome);
+        }
+        is_overdue
+    }
+
+    /// Returns whether a read of this entry should fail, because it has waited too long for a repair. An attached
+    /// client cannot turn to another node, so it waits as long as a member that is away may have a copy.
+    pub(crate) fn is_repair_overdue<P: Platform>(&self, cx: &Context<P>, index: Index, is_attached: bool) -> bool {
+        let Some(ticks) = cx.log.unreadable_ticks(self.id, index) else { return false };
+        if !is_attached {
+            return ticks >= OVERDUE_TICKS;
+        }
+        let others = self.raft.members().all().without(cx.options.node);
+        ticks >= ATTACHED_TICKS && others.iter().all(|node| cx.connected_peers.store_tag(node).is_some())
+    }
+
+    /// Answers a request for the members' addresses. With [`UNMATCHED_REQUEST`], the client also gets later lists.
+    pub(crate) fn report_addresses<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+        if let Some(slot) = cx.clients.slot(client) {
+            slot.follows_addresses |= request == UNMATCHED_REQUEST;
+        }
+        self.read(cx, LogRead::whole(client, request, ReadContent::Addresses));
     }
 }
 

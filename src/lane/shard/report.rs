@@ -3,13 +3,14 @@
 use core::time::Duration;
 
 use super::Shard;
+use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::{Lane, Observer, Platform};
+use crate::lane::context::clients::ClientRef;
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::{NoRoom, Reclaim};
 use crate::raft::{Fitness, Raft};
 use crate::types::{Index, NodeId, NodeSet};
-use crate::wire::client::{HealthReport, ShardStatus, Symptom};
+use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
 
 /// Shortest interval between two samples of the commit index. A longer election timeout replaces it.
 pub(crate) const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -60,11 +61,11 @@ impl Shard {
             members: members.all(),
             connected,
             behind: self.followers_behind().collect(),
-            rejected: cx.observer.rejected_peers().intersection(members.all()).difference(connected),
+            rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             released: cx.log.released(self.id).0,
             ..HealthReport::default()
         };
-        let fallback = cx.observer.link_fallback();
+        let fallback = cx.host().fallback();
         report.note_fallback(fallback.preferred, fallback.peers.intersection(members.all()));
         for node in members.all().iter() {
             let is_own = node == cx.options.node;
@@ -101,18 +102,16 @@ impl Shard {
         let is_kept = cx.log.needs_release(self.id) || cx.log.holds_state(self.id);
         report.note(Symptom::DropsOldest, cx.log.reclaim() == Reclaim::Oldest && !is_kept);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
-        report.gateway = cx.relay.report(self.id);
+        report.gateway = self.gateway_report;
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());
         report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
         report.note(Symptom::CommitStalled, samples.waiting > STALLED_INTERVALS && raft.commit() == samples.newer);
         report
     }
-}
 
-impl<P: Platform> Lane<P> {
-    /// Returns the status of each shard, and what this node observes about its health. Allocates nothing.
-    pub(crate) fn health_reports(&self) -> impl Iterator<Item = (ShardStatus, HealthReport)> + '_ {
-        let cx = &self.context;
-        self.shards.iter().map(|shard| (shard.status(cx), shard.health_report(cx)))
+    /// Answers with the shard's status, and with the use of the log by all shards.
+    pub(crate) fn report_lane_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+        let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..self.status(cx) };
+        cx.clients.reply(client, &Reply::Status { request, status });
     }
 }

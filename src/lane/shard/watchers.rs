@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::Shard;
 use crate::lane::Platform;
-use crate::lane::clients::ClientRef;
 use crate::lane::context::Context;
+use crate::lane::context::clients::ClientRef;
 use crate::raft::Role;
 use crate::types::Term;
 use crate::wire::client::Reply;

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use super::peers::{THREE, TWO, entries};
 use super::streams::{cut, is_committed};
 use super::*;
-use crate::lane::shard::streams::LaneStreams;
+use crate::lane::context::streams::LaneStreams;
 use crate::log::tests::encode_record;
 use crate::raft::message::Message;
 use crate::types::Stamp;

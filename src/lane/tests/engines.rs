@@ -2,7 +2,7 @@
 
 use super::trio::{HEARTBEAT, TIMEOUT, Trio};
 use super::*;
-use crate::lane::shard::engines;
+use crate::lane::streams::engines;
 use crate::limits::CLAIM_TIMESTAMP;
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::wire::client::{LeaseRequest, StreamRequest};

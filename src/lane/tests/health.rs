@@ -9,7 +9,7 @@ use crate::wire::client::{HealthReport, Symptom};
 
 const TEN_MS: Duration = Duration::from_millis(10);
 
-/// A leader that has led for longer than [`crate::lane::shard::health`] protects a new one.
+/// A leader that has led for longer than [`crate::lane::shard::transfer`] protects a new one.
 pub(super) fn settled_leader(segments_max: u64) -> Bench {
     let mut bench = Bench::with_voters(3, segments_max).elected();
     assert_eq!(bench.run_turns(60, &[TWO, THREE]), [], "a healthy leader stays");

@@ -30,7 +30,7 @@ use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
 use self::link::MockLink;
-use super::shard::AcceptedSubmit;
+use super::context::clients::AcceptedSubmit;
 use super::*;
 use crate::io::pool::BufferPool;
 use crate::io::{ClientEvent, ClientId, Flow};

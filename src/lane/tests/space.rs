@@ -2,7 +2,7 @@
 
 use super::peers::{THREE, TWO};
 use super::*;
-use crate::lane::space::all_members_read_rewrites;
+use crate::lane::health::space::all_members_read_rewrites;
 use crate::types::NodeSet;
 
 #[test]
@@ -22,7 +22,10 @@ fn log_of_an_earlier_process_waits_for_every_member_and_a_new_log_only_for_older
         ];
         for (readers, older, expected) in cases {
             let Lane { shards, context: cx, .. } = &mut bench.lane;
-            cx.space.formats = Some((readers, older));
+            cx.connected_peers.features = Default::default();
+            for peer in readers.union(older).iter() {
+                cx.connected_peers.features.set(peer, Feature::Rewrites, readers.contains(peer));
+            }
             assert_eq!(all_members_read_rewrites(shards, cx), expected, "{readers} read them, {older} not");
         }
     }

@@ -39,16 +39,9 @@ impl PeerTransport for TrioLink {
     }
 }
 
-/// Knows the peers with an older wire version.
-pub(super) struct TrioObserver(NodeSet);
+pub(super) struct TrioObserver;
 
 impl Observer for TrioObserver {
-    fn speaks_version_4(&mut self, peer: NodeId) -> bool {
-        !self.0.contains(peer)
-    }
-    fn reads_engine_notes(&mut self, peer: NodeId) -> bool {
-        !self.0.contains(peer)
-    }
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         panic!("node {peer} sent a malformed frame: {what}");
     }
@@ -222,5 +215,9 @@ fn open(node: usize, shards: u32, old: NodeSet, clients: MockClientTransport, cl
         ..Bench::with_voters(3, 16).lane.context.options.clone()
     };
     let link = TrioLink { connecting: peers, frames: MockLink::default() };
-    Lane::new(options, log, link, clients, clock.clone(), MockParker, TrioObserver(old))
+    let mut host = FixedHost::default();
+    host.older = old;
+    let mut lane = Lane::new(options, log, link, clients, clock.clone(), MockParker, TrioObserver);
+    lane.set_host(Box::new(host));
+    lane
 }

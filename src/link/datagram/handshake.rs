@@ -265,24 +265,11 @@ impl<A: Copy + Eq> DatagramState<A> {
 
     /// Returns the index of the peer that sent `hello`, or why the hello is rejected.
     fn admit(&self, hello: &Hello) -> Result<usize, HelloError> {
-        let verdict = self.check_hello(hello);
-        self.registry.review(hello.node.unwrap_or_default(), hello.extensions.origin, verdict.map(drop)).and(verdict)
-    }
-
-    fn check_hello(&self, hello: &Hello) -> Result<usize, HelloError> {
-        let found = self.identity.check_peer(hello)?;
-        // Only the node with the lower id dials. Otherwise each pair would have two sessions.
-        let place = self.peers.iter().position(|peer| peer.id == found && !peer.dials);
-        let place = place.ok_or(HelloError::UnknownNode { found })?;
-        let (peer, incarnation) = (&self.peers[place], hello.extensions.incarnation);
-        self.registry.check(found, hello.store, incarnation)?;
-        // While the peer is heard its process is alive. A second process runs on a copy of the data directory.
-        let is_alive = peer.session.as_ref().is_some_and(|session| self.is_heard(session));
-        let are_known = peer.incarnation.is_known() && incarnation.is_known();
-        if is_alive && are_known && peer.incarnation != incarnation {
-            return Err(HelloError::AlreadyRunning);
-        }
-        Ok(place)
+        self.identity.review_hello(hello, &*self.registry, |id| {
+            let (place, peer) = self.peers.iter().enumerate().find(|(_, peer)| peer.id == id)?;
+            let is_alive = peer.session.as_ref().is_some_and(|session| self.is_heard(session));
+            Some((place, is_alive.then_some(peer.incarnation)))
+        })
     }
 
     /// Whether the peer still sends in this session.

@@ -16,20 +16,11 @@ impl TcpLink {
 
     /// Returns the index of the peer that sent `hello`, or why the hello is rejected.
     pub(super) fn admit(&self, hello: &Hello) -> Result<usize, HelloError> {
-        let verdict = self.check_hello(hello);
-        self.registry.review(hello.node.unwrap_or_default(), hello.extensions.origin, verdict.map(drop)).and(verdict)
-    }
-
-    fn check_hello(&self, hello: &Hello) -> Result<usize, HelloError> {
-        let found = self.identity.check_peer(hello)?;
-        // Only the node with the lower id dials. Otherwise each pair would have two connections.
-        let place = self.peers.iter().position(|peer| peer.id == found && !peer.dials);
-        let place = place.ok_or(HelloError::UnknownNode { found })?;
-        let (peer, incarnation) = (&self.peers[place], hello.extensions.incarnation);
-        self.registry.check(found, hello.store, incarnation)?;
-        // While the connection is up its process is alive. A second process runs on a copy of the data directory.
-        let lives = peer.up.is_some() && peer.incarnation.is_known() && incarnation.is_known();
-        if lives && peer.incarnation != incarnation { Err(HelloError::AlreadyRunning) } else { Ok(place) }
+        self.identity.review_hello(hello, &*self.registry, |id| {
+            let (place, peer) = self.peers.iter().enumerate().find(|(_, peer)| peer.id == id)?;
+            let is_alive = peer.up.is_some();
+            Some((place, is_alive.then_some(peer.incarnation)))
+        })
     }
 
     pub(super) fn check_welcome(&self, place: usize, welcome: &Welcome) -> Result<(), HelloError> {

@@ -2,25 +2,17 @@
 
 use core::cell::Cell;
 use core::fmt;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use crossbeam_utils::atomic::AtomicCell;
-
 use super::log_usage::LogUsageMonitor;
-use crate::io::{DiskError, LinkFallback};
+use crate::io::DiskError;
 use crate::lane::{EngineEvent, Impairment, Observer};
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
-use crate::node::event::LaneEvent;
 use crate::node::members::AlignerHandle;
-use crate::node::store::identity::SharedPeerRecords;
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
-use crate::types::{Incarnation, LaneId, NodeId, NodeSet, ShardId};
-use crate::wire::founding::FoundingState;
+use crate::types::{LaneId, NodeId, ShardId};
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 #[derive(Debug)]
@@ -30,13 +22,7 @@ pub(crate) struct LaneObserver {
     changes: Cell<RoleChanges>,
     /// Number of malformed frames. Beyond [`MALFORMED_LINES_MAX`] they are counted but not logged.
     pub(crate) malformed_frames: u64,
-    /// Peers whose last greeting this lane has rejected. The lane's links write it.
-    pub(crate) rejected: Rc<Cell<NodeSet>>,
-    /// Updated by the links of the lane.
-    pub(crate) fallback: Arc<AtomicCell<LinkFallback>>,
     pub(crate) log_usage: LogUsageMonitor,
-    peers: SharedPeerRecords,
-    event_sender: Sender<LaneEvent>,
     /// Present if shard 0 lives in this lane.
     aligner: Option<AlignerHandle>,
 }
@@ -67,23 +53,13 @@ impl RoleChanges {
 }
 
 impl LaneObserver {
-    pub(crate) fn new(
-        node: NodeId,
-        lane: LaneId,
-        peers: SharedPeerRecords,
-        event_sender: Sender<LaneEvent>,
-        aligner: Option<AlignerHandle>,
-    ) -> LaneObserver {
+    pub(crate) fn new(node: NodeId, lane: LaneId, aligner: Option<AlignerHandle>) -> LaneObserver {
         LaneObserver {
             node,
             lane,
             changes: Cell::default(),
             malformed_frames: 0,
-            rejected: Rc::default(),
-            fallback: Arc::default(),
             log_usage: LogUsageMonitor::default(),
-            peers,
-            event_sender,
             aligner,
         }
     }
@@ -157,48 +133,9 @@ impl Observer for LaneObserver {
         }
     }
 
-    fn store_tag(&self, peer: NodeId) -> u32 {
-        self.peers.lock().store_tag(peer)
-    }
-
-    fn rejected_peers(&self) -> NodeSet {
-        self.rejected.get()
-    }
-
-    fn link_fallback(&self) -> LinkFallback {
-        self.fallback.load()
-    }
-
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {
-        Some(self.peers.founding.update(&self.event_sender, change))
-    }
-
-    fn may_found(&mut self) -> bool {
-        self.peers.founding.may_found()
-    }
-
-    fn is_legacy(&self, peer: NodeId) -> bool {
-        // Every later release states its incarnation.
-        let records = self.peers.lock();
-        let current = records.0.iter().find(|record| record.node == peer).and_then(|record| record.current);
-        current.is_some_and(|current| !current.incarnation.is_known())
-    }
-
     fn engine_event(&mut self, event: EngineEvent) {
         let level = if matches!(event, EngineEvent::Silent(_)) { Level::Warning } else { Level::Info };
         log(level, format_args!("{event}"));
-    }
-
-    fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
-        let is_changed = self.peers.lock().raise(peer, raised);
-        match is_changed {
-            Some(true) => {
-                // Fails if the node is gone.
-                let _ = self.event_sender.send(LaneEvent::PeersChanged);
-            }
-            Some(false) => {}
-            None => self.malformed_frame(peer, &"it raises the incarnation of a process that is not connected"),
-        }
     }
 
     fn follower_lost_entries(&mut self, shard: ShardId, lost: LostEntries) {
@@ -291,14 +228,13 @@ impl Observer for LaneObserver {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::channel;
 
     use super::*;
     use crate::types::Term;
 
     #[test]
     fn excess_role_changes_are_counted_by_kind() {
-        let mut lines = LaneObserver::new(NodeId(1), LaneId(0), SharedPeerRecords::default(), channel().0, None);
+        let mut lines = LaneObserver::new(NodeId(1), LaneId(0), None);
         let begun = Instant::now();
         for number in 0..1000 {
             let (role, leader) = match number % 4 {

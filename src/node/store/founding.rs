@@ -19,6 +19,7 @@ use crate::os::durable_file;
 use crate::os::spin;
 use crate::types::random::mix;
 use crate::types::{FoundingId, Incarnation, NodeId, NodeSet};
+use crate::wire::features::PeerFeatures;
 use crate::wire::founding::{FoundingState, Origin, SavedFounding};
 use crate::wire::hello::HelloError;
 use crate::wire::identity::PeerRecords;
@@ -185,7 +186,11 @@ impl SharedFounding {
         self.lock().recent_rival().map(|(peer, _)| peer)
     }
 
-    /// Implements [`Observer::may_found`](crate::lane::Observer::may_found).
+    pub(crate) fn features(&self) -> PeerFeatures {
+        self.lock().state.features
+    }
+
+    /// Implements [`LaneHost::allows_founding`](crate::lane::LaneHost::allows_founding).
     pub(crate) fn may_found(&self) -> bool {
         let founding = &mut *self.lock();
         if founding.state.may_found() {

@@ -1,0 +1,56 @@
+//! The peers that are connected to the lane.
+
+use crate::types::{NodeId, NodeSet, StoreTags};
+use crate::wire::features::{Feature, PeerFeatures};
+
+/// The data directories with which the peers have connected.
+#[derive(Default)]
+pub(crate) struct ConnectedPeers {
+    connected: NodeSet,
+    /// The peers that have ever connected to this lane.
+    pub(super) met: NodeSet,
+    /// Tags of the present and former connections.
+    stores: StoreTags,
+    /// The node's record, as of the lane's last new connection.
+    pub(crate) features: PeerFeatures,
+    /// A peer has granted a vote, or an entry has committed, in this turn.
+    pub(crate) have_peers_promised: bool,
+    /// A peer has connected or become a member since the link last pinned its peers, or it never has.
+    pub(crate) has_new_peers: bool,
+}
+
+impl ConnectedPeers {
+    pub(super) fn new() -> ConnectedPeers {
+        ConnectedPeers { has_new_peers: true, ..ConnectedPeers::default() }
+    }
+
+    pub(crate) fn insert(&mut self, peer: NodeId, store_tag: u32) {
+        self.connected.insert(peer);
+        self.met.insert(peer);
+        self.stores.set(peer, store_tag);
+    }
+
+    pub(crate) fn remove(&mut self, peer: NodeId) {
+        self.connected = self.connected.difference(NodeSet::from_iter([peer]));
+    }
+
+    /// Returns the connected peers that have a feature.
+    pub(crate) fn with(&self, feature: Feature) -> NodeSet {
+        self.connected.intersection(self.features.with(feature))
+    }
+
+    /// Returns the connected peers that lack a feature.
+    pub(crate) fn without(&self, feature: Feature) -> NodeSet {
+        self.connected.intersection(self.features.without(feature))
+    }
+
+    /// The tag of a connected peer's directory.
+    pub(crate) fn store_tag(&self, peer: NodeId) -> Option<u32> {
+        self.connected.contains(peer).then(|| self.stores.of(peer))
+    }
+
+    /// The tag of the directory with which a peer connected last.
+    pub(crate) fn last_tag(&self, peer: NodeId) -> u32 {
+        self.stores.of(peer)
+    }
+}

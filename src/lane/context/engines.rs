@@ -1,0 +1,176 @@
+//! The lease of the engine beside this node, and the notes of the other [engines](crate::lane::streams::engines).
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::Context;
+use super::clients::{ClientRef, Clients};
+use crate::io::PeerTransport;
+use crate::lane::Platform;
+use crate::types::{Index, NodeId, Time};
+use crate::watermark::hints::PublishedHints;
+use crate::wire::client::{LeaseRequest, Reply};
+use crate::wire::engine::{EngineMessage, EngineNote};
+
+/// The pauses between moves double at most this many times.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// A lane's knowledge of the engines.
+pub(crate) struct EngineWatch {
+    /// Whether this is the lane of shard 0, and an engine of the cluster has held a lease.
+    pub(crate) has_takeover: bool,
+    pub(crate) lease: Option<HeldLease>,
+    pub(crate) lifelines: Vec<ClientRef>,
+    /// The client of the last lease that has ended with a lifeline. Its last renewals may still arrive.
+    pub(crate) ended: Option<ClientRef>,
+    /// Whether a lease has ended, so that its epoch must end.
+    pub(crate) owes_cut: bool,
+    pub(crate) notes: Vec<PeerNote>,
+    /// The last note that was sent, and the time to repeat it.
+    pub(crate) sent: Option<(EngineMessage, Time)>,
+    pub(crate) published: PublishedHints,
+    pub(crate) moves: LeadMoves,
+    pub(crate) forwarded: VecDeque<ForwardedRead>,
+    pub(crate) outgoing: Vec<(NodeId, EngineMessage)>,
+    /// The node that is to lead this lane's streams, as of the last run.
+    pub(crate) home: Option<NodeId>,
+    pub(crate) next_at: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldLease {
+    pub(crate) client: ClientRef,
+    pub(crate) terms: LeaseRequest,
+    /// `None` for an engine of an earlier release, which renews nothing. It counts as leading after its claim.
+    pub(crate) renewed_at: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerNote {
+    pub(crate) peer: NodeId,
+    pub(crate) note: EngineNote,
+    pub(crate) checkpoint: u64,
+    pub(crate) heard_at: Time,
+}
+
+impl Default for EngineWatch {
+    fn default() -> EngineWatch {
+        EngineWatch {
+            has_takeover: false,
+            lease: None,
+            lifelines: Vec::new(),
+            ended: None,
+            owes_cut: false,
+            notes: Vec::new(),
+            sent: None,
+            published: PublishedHints::default(),
+            moves: LeadMoves::default(),
+            forwarded: VecDeque::new(),
+            outgoing: Vec::new(),
+            home: None,
+            next_at: Time::NEVER,
+        }
+    }
+}
+
+impl EngineWatch {
+    pub(crate) fn has_takeover(&self) -> bool {
+        self.has_takeover
+    }
+
+    pub(crate) fn next_wake(&self) -> Time {
+        self.next_at
+    }
+
+    /// Lets the lane look at the engines in this turn, if there are any.
+    pub(crate) fn wake(&mut self) {
+        if self.has_takeover || self.home.is_some() {
+            self.next_at = Time(0);
+        }
+    }
+
+    /// Extends all deadlines by a time during which this lane did not run.
+    pub(crate) fn extend_deadlines(&mut self, by: Duration) {
+        let renewal = self.lease.as_mut().and_then(|lease| lease.renewed_at.as_mut());
+        for time in self.notes.iter_mut().map(|note| &mut note.heard_at).chain(renewal) {
+            *time = time.plus(by);
+        }
+    }
+
+    /// Sends the messages of this turn. A lost note is repeated, and a lost read expires.
+    #[inline]
+    pub(crate) fn send(&mut self, link: &mut impl PeerTransport) {
+        if !self.outgoing.is_empty() {
+            for (peer, message) in self.outgoing.drain(..) {
+                let _ = link.send(peer, &[&message.encode()]);
+            }
+        }
+    }
+
+    pub(crate) fn note_of(&self, peer: NodeId) -> EngineNote {
+        self.notes.iter().find(|it| it.peer == peer).map(|it| it.note).unwrap_or_default()
+    }
+
+    /// Answers a peer's request for a read index.
+    pub(crate) fn answer_peer(&mut self, peer: NodeId, token: u64, index: Option<Index>) {
+        self.outgoing.push((peer, EngineMessage::Answer { token, index }));
+    }
+}
+
+impl<P: Platform> Context<P> {
+    /// Whether the lane must look at the engines.
+    #[inline]
+    pub(crate) fn are_engines_due(&self) -> bool {
+        let Some(streams) = &self.streams else { return false };
+        self.now >= self.engines.next_at || streams.table.hints.home() != self.engines.home
+    }
+
+    /// Returns the note of the engine beside this node.
+    pub(crate) fn own_note(&self) -> EngineNote {
+        let note = self.engines.lease.map(|lease| lease.terms.note).unwrap_or_default();
+        let can_serve = self.streams.as_ref().is_some_and(|streams| !streams.table.has_stuck_scan());
+        EngineNote { may_lead: note.may_lead && can_serve && !self.drain.is_requested(), ..note }
+    }
+}
+
+/// A request that waits for the leader's answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ForwardedRead {
+    pub(crate) client: ClientRef,
+    pub(crate) request: u64,
+    pub(crate) token: u64,
+    pub(crate) leader: NodeId,
+    pub(crate) expires_at: Time,
+}
+
+impl ForwardedRead {
+    pub(crate) fn answer(&self, clients: &mut Clients, index: Option<Index>) {
+        clients.reply(self.client, &Reply::confirmation(self.request, self.token, index));
+    }
+}
+
+/// The moves of shard 0 that this node has begun.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeadMoves {
+    /// The number of moves since this node has seen a leading engine.
+    pub(crate) made: u32,
+    pub(crate) next_at: Time,
+    /// The last time at which this node was elected, or its engine has claimed an epoch or was leading.
+    pub(crate) led_at: Time,
+}
+
+impl LeadMoves {
+    pub(crate) fn restart_patience(&mut self, now: Time) {
+        self.led_at = now;
+    }
+
+    pub(crate) fn forget_attempts(&mut self) {
+        self.made = 0;
+        self.next_at = Time(0);
+    }
+
+    pub(crate) fn factor(&self) -> u32 {
+        1 << self.made.min(DOUBLINGS_MAX)
+    }
+}

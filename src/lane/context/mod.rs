@@ -1,0 +1,166 @@
+//! The state that every step of a lane may use, whichever shard it works on.
+
+pub(super) mod assembly;
+pub(super) mod backlogs;
+pub(super) mod clients;
+pub(super) mod connections;
+pub(super) mod drain;
+pub(super) mod engines;
+pub(super) mod latencies;
+pub(super) mod outbox;
+pub(super) mod pacer;
+pub(super) mod rejections;
+mod reserved;
+pub(super) mod rests;
+pub(super) mod shard_set;
+pub(super) mod streams;
+pub(super) mod timers;
+mod usage;
+
+use alloc::boxed::Box;
+use core::ops::Range;
+
+use self::backlogs::CatchUps;
+use self::clients::Clients;
+use self::connections::ConnectedPeers;
+use self::drain::DrainState;
+use self::engines::EngineWatch;
+use self::latencies::Latencies;
+use self::outbox::Outbox;
+use self::rests::Heartbeats;
+use self::shard_set::ShardSet;
+use self::streams::LaneStreams;
+use self::timers::Timers;
+use super::host::LaneHost;
+use super::{LaneOptions, Platform};
+use crate::log::{Log, NoRoom};
+use crate::raft::{Effects, ReadId};
+use crate::types::{NodeSet, Time};
+use crate::wire::features::Feature;
+use crate::wire::founding::FoundingState;
+
+/// The lane's log, peers, clients and time. Shards borrow it for each step.
+pub(super) struct Context<P: Platform> {
+    /// The time at which the turn began.
+    pub(super) now: Time,
+    pub(super) options: LaneOptions,
+    pub(super) log: Log<P::Disk>,
+    pub(super) observer: P::Observer,
+    /// `None`: the observer stands in for it.
+    pub(super) host: Option<Box<dyn LaneHost>>,
+    pub(super) outbox: Outbox,
+    pub(super) catch_ups: CatchUps,
+    pub(super) heartbeats: Heartbeats,
+    pub(super) clients: Clients,
+    pub(super) drain: DrainState,
+    pub(super) engines: EngineWatch,
+    pub(super) latencies: Latencies,
+    /// `None` if the cluster serves no engine.
+    pub(super) streams: Option<LaneStreams>,
+    /// The cluster's shards that are reserved for the gateway.
+    pub(super) reserved: Range<u32>,
+    /// Shards with something to replicate or to apply.
+    pub(super) active: ShardSet,
+    /// Shards whose streams the next update visits, besides those of active shards.
+    pub(super) due_streams: ShardSet,
+    /// Shards that are appending a large record.
+    pub(super) large_records: ShardSet,
+    pub(super) timers: Timers,
+    pub(super) admission: AdmissionState,
+    pub(super) connected_peers: ConnectedPeers,
+    pub(super) last_read_id: ReadId,
+    /// Reused by every step.
+    pub(super) effects: Effects,
+}
+
+impl<P: Platform> Context<P> {
+    pub(super) fn new(
+        now: Time,
+        options: LaneOptions,
+        log: Log<P::Disk>,
+        observer: P::Observer,
+        shards: usize,
+    ) -> Self {
+        let mut active = ShardSet::new(shards);
+        active.insert_all();
+        Context {
+            now,
+            log,
+            observer,
+            host: None,
+            outbox: Outbox::new(&options),
+            catch_ups: CatchUps::new(&options, shards),
+            heartbeats: Heartbeats::new(&options, shards, now),
+            clients: Clients::default(),
+            drain: DrainState::default(),
+            engines: EngineWatch::default(),
+            latencies: Latencies::new(&options.peers),
+            streams: None,
+            reserved: 0..0,
+            active,
+            due_streams: ShardSet::new(shards),
+            large_records: ShardSet::new(shards),
+            timers: Timers::new(shards, now),
+            admission: AdmissionState::default(),
+            connected_peers: ConnectedPeers::new(),
+            last_read_id: ReadId(0),
+            effects: Effects::default(),
+            options,
+        }
+    }
+
+    pub(super) fn host(&self) -> &dyn LaneHost {
+        self.host.as_deref().unwrap_or(&self.observer)
+    }
+
+    pub(super) fn host_mut(&mut self) -> &mut dyn LaneHost {
+        match &mut self.host {
+            Some(host) => &mut **host,
+            None => &mut self.observer,
+        }
+    }
+
+    /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
+    pub(super) fn with_founding<T>(&mut self, mut change: impl FnMut(&mut FoundingState) -> T) -> Option<T> {
+        let mut result = None;
+        self.host_mut().change_founding(&mut |state| result = Some(change(state)));
+        result
+    }
+
+    /// Copies the node's record of the peers' features.
+    pub(super) fn refresh_features(&mut self) {
+        let peers = core::mem::take(&mut self.options.peers);
+        self.connected_peers.features = self.host_mut().features_of(&peers);
+        self.options.peers = peers;
+    }
+
+    /// Returns the peers that had a feature at their last connection to this lane.
+    pub(super) fn peers_with(&self, feature: Feature) -> NodeSet {
+        self.connected_peers.features.with(feature).intersection(self.connected_peers.met)
+    }
+
+    /// Whether the log accepts a submit of this length in this turn.
+    pub(super) fn room_for_submit(&self, len_bytes: usize) -> Result<(), NoRoom> {
+        if self.admission.is_log_busy { Err(NoRoom::Busy) } else { self.log.room_for(len_bytes) }
+    }
+}
+
+/// The memory that decides whether the lane admits a submit.
+#[derive(Default)]
+pub(super) struct AdmissionState {
+    /// The memory of all large records that are being received or appended.
+    pub(super) assembling_bytes: usize,
+    /// A submit has found no memory in this turn. Later ones wait too, or short submits could starve a long one.
+    pub(super) is_log_busy: bool,
+    /// The length of the last record that the log had no room for, and the time of its rejection.
+    pub(super) shortage: Option<(usize, Time)>,
+}
+
+/// The result of offering a request to a shard.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The request is answered, or will be.
+    Done,
+    /// There is no room in this turn. The transport offers the request again in the next one.
+    Deferred,
+}

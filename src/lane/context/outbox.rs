@@ -1,0 +1,204 @@
+//! Messages to the peers: one frame per peer for all shards. Records are sent from the log's memory.
+
+use alloc::vec::Vec;
+
+use crate::io::{Disk, PeerTransport};
+use crate::lane::LaneOptions;
+use crate::limits::FRAME_BYTES_MAX;
+use crate::log::Log;
+use crate::raft::{Entries, Message, Span};
+use crate::types::{Index, NodeId, NodeSet, ShardId, Time};
+use crate::wire;
+use crate::wire::frame::{FrameBuilder, FrameKind};
+
+pub(crate) struct Outbox {
+    peers: Vec<PeerOutbox>,
+    has_messages: bool,
+    /// Memory for a frame's list of pieces, reused in every turn.
+    pieces: Vec<&'static [u8]>,
+    /// Memory for [`ShardEntries::spans`], reused by every shard.
+    pub(crate) spans: Vec<AppendSpan>,
+}
+
+struct PeerOutbox {
+    id: NodeId,
+    head: FrameBuilder,
+    messages: Vec<PeerMessage>,
+}
+
+#[derive(Clone, Copy)]
+struct PeerMessage {
+    shard: ShardId,
+    message: Message,
+    records_bytes: usize,
+}
+
+impl PeerOutbox {
+    fn new(id: NodeId) -> PeerOutbox {
+        PeerOutbox { id, head: FrameBuilder::new(FrameKind::Peer), messages: Vec::with_capacity(256) }
+    }
+}
+
+impl Outbox {
+    pub(crate) fn new(options: &LaneOptions) -> Outbox {
+        let peers = options.peers.iter().copied().map(PeerOutbox::new).collect();
+        Outbox { peers, has_messages: false, pieces: Vec::with_capacity(1024), spans: Vec::with_capacity(16) }
+    }
+
+    pub(crate) fn add_peer(&mut self, id: NodeId) {
+        self.peers.push(PeerOutbox::new(id));
+    }
+
+    /// Queues a message for the next frame. `spans` has the lengths of all appends with entries.
+    pub(crate) fn push<D: Disk>(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        message: Message,
+        spans: &[AppendSpan],
+        log: &Log<D>,
+    ) {
+        // A member that this node's configuration lacks cannot be reached.
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == to) else { return };
+        let records_bytes = match message {
+            Message::Append { is_beginning: true, .. } => log.base(shard).len(),
+            Message::Append { previous, count, .. } if count > 0 => {
+                let first = previous.index.next();
+                let span = spans.iter().find(|span| (span.first, span.count) == (first, count));
+                span.expect("records are sent as they were looked up").len_bytes
+            }
+            _ => 0,
+        };
+        peer.messages.push(PeerMessage { shard, message, records_bytes });
+        self.has_messages = true;
+    }
+
+    /// Sends one frame to each peer that has messages, or more if they do not fit one.
+    #[inline]
+    pub(crate) fn send<D: Disk>(&mut self, now: Time, log: &Log<D>, transport: &mut impl PeerTransport) {
+        if core::mem::take(&mut self.has_messages) {
+            transport.set_time(now);
+            self.send_frames(log, transport);
+        }
+    }
+
+    fn send_frames<D: Disk>(&mut self, log: &Log<D>, transport: &mut impl PeerTransport) {
+        let Outbox { peers, pieces, .. } = self;
+        for peer in peers.iter_mut().filter(|peer| !peer.messages.is_empty()) {
+            let PeerOutbox { id, head, messages } = peer;
+            let mut rest = &messages[..];
+            while !rest.is_empty() {
+                let count = fill_frame(head, rest);
+                let mut frame = recycle(core::mem::take(pieces));
+                frame.push(head.finish());
+                for &PeerMessage { shard, message, .. } in &rest[..count] {
+                    match message {
+                        Message::Append { is_beginning: true, .. } => frame.push(log.base(shard)),
+                        Message::Append { previous, count: count @ 1.., .. } => {
+                            log.pieces(shard, previous.index.next(), count, &mut frame);
+                        }
+                        _ => {}
+                    }
+                }
+                // A frame is lost if the link is full. The protocol repeats its messages.
+                let _ = transport.send(*id, &frame);
+                *pieces = recycle(frame);
+                head.clear();
+                rest = &rest[count..];
+            }
+            // The first follower may complete the majority, so its frame does not wait for the others.
+            transport.flush();
+            messages.clear();
+        }
+    }
+}
+
+/// Adds as many messages as fit the frame, at least one. Returns how many.
+fn fill_frame(head: &mut FrameBuilder, messages: &[PeerMessage]) -> usize {
+    let mut count = 0;
+    for &PeerMessage { shard, message, records_bytes } in messages {
+        if !head.fits(records_bytes) {
+            break;
+        }
+        head.push(&wire::peer::encode(shard, &message, records_bytes), records_bytes);
+        count += 1;
+    }
+    assert!(count > 0, "every message fits a frame of {FRAME_BYTES_MAX} bytes");
+    count
+}
+
+/// Reuses the memory for slices of another lifetime. In-place collection keeps the allocation.
+fn recycle<'to>(mut pieces: Vec<&[u8]>) -> Vec<&'to [u8]> {
+    pieces.clear();
+    pieces.into_iter().map(|_| -> &'to [u8] { unreachable!("cleared above") }).collect()
+}
+
+/// Entries that the log has in memory for an append.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppendSpan {
+    first: Index,
+    /// The maximum length that was requested. 0 in a round of catch-up, whose lookups no other follower shares.
+    bytes_max: usize,
+    count: u32,
+    len_bytes: usize,
+}
+
+/// A shard's part of the lane's log, as the protocol reads it.
+pub(crate) struct ShardEntries<'a, D> {
+    pub(crate) log: &'a mut Log<D>,
+    pub(crate) shard: ShardId,
+    /// Entries looked up in this turn. Followers at the same index share a lookup.
+    pub(crate) spans: &'a mut Vec<AppendSpan>,
+    pub(crate) gate: Gate,
+}
+
+/// Holds back the entries for followers that may have to catch up: see [`crate::lane::peers::catch_up`].
+pub(crate) struct Gate {
+    pub(crate) commit: Index,
+    pub(crate) lagging: NodeSet,
+    pub(crate) pass: Option<Pass>,
+    /// The followers whose entries were held back.
+    pub(crate) held: NodeSet,
+    /// Length of the entries in a round of catch-up.
+    pub(crate) passed_bytes: u64,
+}
+
+impl<D: Disk> Entries for ShardEntries<'_, D> {
+    fn span(&mut self, from: Index, bytes_max: usize) -> Span {
+        let is_same = |span: &&AppendSpan| (span.first, span.bytes_max) == (from, bytes_max);
+        if let Some(&AppendSpan { count, len_bytes, .. }) = self.spans.iter().find(is_same) {
+            return Span::Ready { count, bytes: len_bytes };
+        }
+        let span = self.log.span(self.shard, from, bytes_max);
+        if let Span::Ready { count, bytes } = span {
+            self.spans.push(AppendSpan { first: from, bytes_max, count, len_bytes: bytes });
+        }
+        span
+    }
+
+    fn span_for(&mut self, follower: NodeId, from: Index, bytes_max: usize) -> Span {
+        let Gate { commit, lagging, pass, .. } = self.gate;
+        if from > commit && !lagging.contains(follower) {
+            return self.span(from, bytes_max);
+        }
+        let Some(pass) = pass.filter(|pass| pass.to == follower) else {
+            self.gate.held.insert(follower);
+            return Span::Fetching;
+        };
+        let Some(end) = pass.end else { return self.span(from, bytes_max) };
+        let span = self.log.span_before(self.shard, from, bytes_max, end);
+        if let Span::Ready { count, bytes } = span {
+            self.spans.push(AppendSpan { first: from, bytes_max: 0, count, len_bytes: bytes });
+            self.gate.passed_bytes += bytes as u64;
+        }
+        span
+    }
+}
+
+/// Permission to send a shard's entries to a peer outside of the usual flow.
+#[derive(Clone, Copy)]
+pub(crate) struct Pass {
+    pub(crate) to: NodeId,
+    /// The offset in the log before which entries must begin. `None` allows all entries, and reads for this shard.
+    pub(crate) end: Option<u64>,
+}

@@ -1,0 +1,40 @@
+//! Shards that are reserved for the node's gateway, which stores the records of Kafka clients in them.
+//!
+//! The gateway keeps its whole state in these shards, as snapshots and later records. Three rules protect that state:
+//! - Only the gateway submits to them and releases their entries.
+//! - The log drops their entries only after a release, whatever it does with those of other shards.
+//! - The lane requests a new snapshot before an old one keeps the log from overwriting a segment. A log that is full
+//!   for other records still accepts that snapshot, and changes of the catalog.
+
+use super::Context;
+use super::clients::ClientRef;
+use crate::lane::Platform;
+use crate::types::ShardId;
+use crate::wire::client::{Request, StreamRequest, SubmitRequest};
+
+impl<P: Platform> Context<P> {
+    pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
+        self.reserved.contains(&shard.0)
+    }
+
+    /// Whether the shard holds the gateway's catalog. Operators change that to free a full log.
+    pub(crate) fn is_catalog(&self, shard: ShardId) -> bool {
+        self.is_reserved(shard) && shard.0 + 1 == self.reserved.end
+    }
+
+    /// Whether the shard is a stream of an engine, or may become one.
+    pub(crate) fn is_stream(&self, shard: ShardId) -> bool {
+        self.streams.is_some() && !self.is_reserved(shard)
+    }
+
+    /// Whether the request would change a reserved shard, and its client is not the gateway.
+    pub(crate) fn violates_reservation(&self, client: ClientRef, request: &Request<'_>) -> bool {
+        match *request {
+            Request::Stream { command: StreamRequest::Register(shard), .. }
+            | Request::Submit(SubmitRequest { shard, .. })
+            | Request::Shrink(SubmitRequest { shard, .. })
+            | Request::Release { shard, .. } => self.is_reserved(shard) && !self.clients.is_gateway(client),
+            _ => false,
+        }
+    }
+}

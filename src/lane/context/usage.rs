@@ -1,0 +1,36 @@
+//! The use of the log, as the lane reports it to clients.
+
+use core::time::Duration;
+
+use super::Context;
+use crate::lane::Platform;
+use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
+use crate::log::NoRoom;
+use crate::types::ShardId;
+
+/// Time for which a rejected record counts as waiting for room. Its client retries sooner.
+const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
+
+impl<P: Platform> Context<P> {
+    /// Returns the shard's part of the log in thousandths, for its status. While a record waits for room, a
+    /// stream reports that a checkpoint is overdue.
+    pub(crate) fn log_used_permille(&self, shard: ShardId) -> u16 {
+        if !self.is_stream(shard) {
+            return self.log.pinned_permille(shard);
+        }
+        self.streams_used_permille(Some(shard))
+    }
+
+    /// Returns [`Context::log_used_permille`] of a stream, or the largest of all streams.
+    pub(crate) fn streams_used_permille(&self, shard: Option<ShardId>) -> u16 {
+        let used = self.log.age_permille(shard);
+        if self.is_short_of_room() { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
+    }
+
+    /// Whether the log still has no room for a record that it has rejected a moment ago.
+    pub(crate) fn is_short_of_room(&self) -> bool {
+        self.admission.shortage.is_some_and(|(len_bytes, rejected_at)| {
+            self.now.since(rejected_at) < SHORTAGE_LIFETIME && self.log.room_for_all(len_bytes) == Err(NoRoom::Full)
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Calls of the node between two turns: settings, new peers and addresses, and findings of the scrubber.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use core::ops::Range;
+
+use super::Platform;
+use super::host::LaneHost;
+use super::shard::position_of;
+use super::turn::Lane;
+use crate::log::decay::FoundDamage;
+use crate::types::{NodeId, ShardId};
+use crate::wire::client::UNMATCHED_REQUEST;
+
+impl<P: Platform> Lane<P> {
+    /// Sets the node around this lane. Call it right after [`Lane::new`].
+    pub fn set_host(&mut self, host: Box<dyn LaneHost>) {
+        self.context.host = Some(host);
+        self.context.refresh_features();
+    }
+
+    /// Adds a node that the transport reaches from now on, unless it is known.
+    pub fn add_peer(&mut self, peer: NodeId) {
+        let (cx, shards) = (&mut self.context, self.shards.len());
+        if peer == cx.options.node || cx.options.peers.contains(&peer) {
+            return;
+        }
+        cx.options.peers.push(peer);
+        cx.outbox.add_peer(peer);
+        cx.catch_ups.add_peer(peer, shards);
+        cx.heartbeats.add_peer(peer, shards, cx.now);
+        cx.latencies.add_peer(peer);
+        cx.log.expect_peers();
+    }
+
+    /// Replaces [`crate::lane::LaneOptions::addresses`], and sends the list to the clients that follow it.
+    pub fn set_addresses(&mut self, list: String) {
+        let cx = &mut self.context;
+        cx.options.addresses = list;
+        let Some(shard) = self.shards.first_mut() else { return };
+        for client in cx.clients.address_followers() {
+            shard.report_addresses(cx, client, UNMATCHED_REQUEST);
+        }
+    }
+
+    /// Reserves the cluster's last shards for the node's gateway. Call it before any other method.
+    pub fn reserve_shards(&mut self, reserved: Range<u32>) {
+        for shard in self.shards.iter().filter(|shard| reserved.contains(&shard.id.0)) {
+            self.context.log.keep_until_released(shard.id);
+        }
+        self.context.reserved = reserved;
+    }
+
+    /// Makes followers give up a leader after this silence, which must exceed the heartbeat interval.
+    #[cfg(any(feature = "node", feature = "sim"))]
+    pub(crate) fn suspect_leaders_after(&mut self, silence: core::time::Duration) {
+        for shard in &mut self.shards {
+            shard.raft.suspect_leader_after(silence);
+        }
+    }
+
+    /// Repairs damage that the scrubber has found.
+    pub(crate) fn repair(&mut self, damage: FoundDamage) {
+        self.context.log.repair_found(damage);
+    }
+
+    /// Repairs the batch at these offsets of a segment, if it is damaged.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn repair_batch(&mut self, segment: u32, batch: core::ops::Range<u32>) {
+        self.context.log.repair(segment, batch);
+    }
+
+    /// Returns the sequence up to which the log is durable.
+    pub(crate) fn durable_write(&self) -> u64 {
+        self.context.log.durable_write()
+    }
+
+    /// Returns the mark of the log, which must be proven.
+    #[cfg(any(feature = "node", feature = "sim"))]
+    pub(crate) fn closing_mark(&self) -> crate::log::ClosingMark {
+        self.context.log.closing_mark()
+    }
+
+    /// Returns the segments that the log has.
+    #[cfg(feature = "node")]
+    pub(crate) fn segments(&self) -> core::ops::Range<u64> {
+        self.context.log.segments()
+    }
+
+    /// Notes whether a file of the log is missing or has the wrong length.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
+        self.context.log.set_lost_files(has_lost_files);
+    }
+
+    /// Returns whether a shard takes no message of the protocol, because the log has a hole.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {
+        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].is_suspended)
+    }
+
+    /// Returns the number of repairs that the log has written since the lane started.
+    pub(crate) fn repairs_written(&self) -> u64 {
+        self.context.log.repairs_written()
+    }
+}

@@ -1,0 +1,111 @@
+//! The knowledge that a lane shares with its links and with the other lanes of its node.
+
+use super::Observer;
+use crate::io::LinkFallback;
+use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::wire::features::{Feature, PeerFeatures};
+use crate::wire::founding::FoundingState;
+
+/// The node around a lane: see [`Lane::set_host`](super::Lane::set_host). No record waits for these calls.
+pub trait LaneHost {
+    /// Returns the tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
+    fn tag_of(&self, peer: NodeId) -> u32;
+
+    /// Returns the features of these peers.
+    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures;
+
+    /// Returns the peers whose data directory this node has rejected since they last connected.
+    fn rejected(&self) -> NodeSet;
+
+    /// Returns the peers that the preferred link is not used for.
+    fn fallback(&self) -> LinkFallback;
+
+    /// Calls `change` with the node's knowledge of its cluster's founding, if the node keeps any.
+    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState));
+
+    /// Returns whether this node, whose lane has no entries, may help to elect a leader with an empty log.
+    fn allows_founding(&mut self) -> bool;
+
+    /// Records the new number of a peer's data directory. Returns false if that process is not connected.
+    fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool;
+}
+
+/// The host of a lane in a test or a benchmark. Its peers keep their first data directory and their release.
+#[derive(Debug, Default)]
+pub struct FixedHost {
+    founding: FoundingState,
+    /// Peers of release 6ba5879.
+    pub(crate) older: NodeSet,
+}
+
+impl LaneHost for FixedHost {
+    fn tag_of(&self, _: NodeId) -> u32 {
+        0
+    }
+
+    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
+        let mut features = self.founding.features;
+        for &peer in peers {
+            features.set(peer, Feature::LaneFrames, !self.older.contains(peer));
+            features.set(peer, Feature::Surveys, !self.older.contains(peer));
+        }
+        features
+    }
+
+    fn rejected(&self) -> NodeSet {
+        NodeSet::default()
+    }
+
+    fn fallback(&self) -> LinkFallback {
+        LinkFallback::default()
+    }
+
+    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
+        change(&mut self.founding);
+    }
+
+    fn allows_founding(&mut self) -> bool {
+        self.founding.may_found()
+    }
+
+    fn raise_incarnation(&mut self, _: NodeId, _: Incarnation) -> bool {
+        true
+    }
+}
+
+/// Programs of release 89933f13 and earlier set no host, and answer in their observer.
+impl<O: Observer> LaneHost for O {
+    fn tag_of(&self, peer: NodeId) -> u32 {
+        self.store_tag(peer)
+    }
+
+    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
+        let mut features = self.with_founding(|state| state.features).unwrap_or_default();
+        for &peer in peers {
+            features.set(peer, Feature::Releases, !self.is_legacy(peer));
+            features.set(peer, Feature::LaneFrames, self.speaks_version_4(peer));
+        }
+        features
+    }
+
+    fn rejected(&self) -> NodeSet {
+        self.rejected_peers()
+    }
+
+    fn fallback(&self) -> LinkFallback {
+        self.link_fallback()
+    }
+
+    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
+        self.with_founding(change);
+    }
+
+    fn allows_founding(&mut self) -> bool {
+        self.may_found()
+    }
+
+    fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool {
+        self.incarnation_raised(peer, raised);
+        true
+    }
+}

@@ -1,0 +1,162 @@
+//! Finds the id of the cluster's founding: `wire/founding.rs` explains its use.
+//!
+//! All nodes of a cluster must arrive at the same id. There are three sources:
+//! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed.
+//! 2. A node without an id asks its peers once per heartbeat, and takes theirs. It may never get that entry.
+//! 3. A cluster of an earlier release has no such number. The leader of shard 0 draws one after every other voter has
+//!    stated, in the leader's term, that it has none. No earlier leader can draw another one afterwards.
+//!
+//! None of this runs once the node has an id and entries.
+
+use alloc::vec::Vec;
+
+use crate::io::PeerTransport;
+use crate::lane::Platform;
+use crate::lane::context::Context;
+use crate::lane::context::clients::{ClientRef, Clients};
+use crate::lane::shard::Shard;
+use crate::lane::shard::noop::draw;
+use crate::limits::ENTRY_BYTES_MAX;
+use crate::raft::{Message, Role};
+use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId, Term};
+use crate::wire::client::encode_founding;
+use crate::wire::features::Feature;
+use crate::wire::founding::{FoundingNote, FoundingState};
+
+/// A lane's part in finding the id.
+#[derive(Default)]
+pub(crate) struct FoundingSearch {
+    known: Option<FoundingId>,
+    is_done: bool,
+    /// Peers that wait for the id.
+    askers: NodeSet,
+    /// The peers that have stated in this term that their logs name no founding.
+    unnamed: (Term, NodeSet),
+    /// Requests of clients that wait for the id, at most one per client.
+    waiting: Vec<(ClientRef, u64)>,
+}
+
+impl FoundingSearch {
+    /// Looks for the id, and passes it to the peers and clients that wait for it. Called once per heartbeat, and after the
+    /// first commit.
+    #[cold]
+    pub(crate) fn advance<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
+        if self.is_done && self.askers.is_empty() {
+            return;
+        }
+        let first = shards.first().filter(|shard| shard.id == ShardId(0));
+        let entry = first.filter(|_| self.known.is_none()).map_or(FirstEntry::Pending, |it| it.first_entry(cx));
+        let found = match entry {
+            FirstEntry::Names(founding) => Some(founding),
+            FirstEntry::Unnamed => first.and_then(|shard| shard.draw_founding(cx, self.unnamed)),
+            FirstEntry::Pending => None,
+        };
+        let updated = cx.with_founding(|state| {
+            state.has_entries |= has_entries(shards);
+            state.saved.exists |= shards.iter().any(|shard| shard.raft.commit() > Index::ZERO);
+            if let Some(founding) = found {
+                state.adopt(founding);
+            }
+            (state.origin(), state.features.with(Feature::Founding), state.has_entries)
+        });
+        let Some((origin, recipients, has_entries)) = updated else { return };
+        let is_new = core::mem::replace(&mut self.known, origin.founding).is_none();
+        let askers = core::mem::take(&mut self.askers);
+        self.is_done = origin.founding.is_some() && has_entries;
+        if let Some(first) = first {
+            let is_unnamed = origin.founding.is_none() && entry == FirstEntry::Unnamed;
+            let frame = FoundingNote { origin, unnamed_in: is_unnamed.then(|| first.raft.term()) }.encode();
+            for peer in if is_new { recipients } else { recipients.intersection(askers) }.iter() {
+                // A peer that lacks the id asks again.
+                let _ = link.send(peer, &[&frame]);
+            }
+        }
+        if let Some(founding) = origin.founding {
+            for (client, request) in self.waiting.drain(..) {
+                cx.clients.reply_with_body(client, request, &encode_founding(founding));
+            }
+        }
+    }
+
+    #[cold]
+    pub(crate) fn on_note<P: Platform>(&mut self, cx: &mut Context<P>, from: NodeId, note: FoundingNote) {
+        cx.with_founding(|state: &mut FoundingState| {
+            if state.review(from, note.origin, Ok(())).is_ok()
+                && let Some(founding) = note.origin.founding
+            {
+                state.adopt(founding);
+            }
+        });
+        if note.origin.founding.is_none() {
+            self.askers.insert(from);
+        }
+        match note.unnamed_in {
+            Some(term) if term > self.unnamed.0 => self.unnamed = (term, NodeSet::from_iter([from])),
+            Some(term) if term == self.unnamed.0 => self.unnamed.1.insert(from),
+            _ => {}
+        }
+    }
+
+    /// Answers a client's request for the id, now or as soon as this node knows it.
+    #[cold]
+    pub(crate) fn on_request(&mut self, clients: &mut Clients, client: ClientRef, request: u64) {
+        if let Some(founding) = self.known {
+            return clients.reply_with_body(client, request, &encode_founding(founding));
+        }
+        self.waiting.retain(|(other, _)| *other != client && clients.id(*other).is_some());
+        self.waiting.push((client, request));
+    }
+}
+
+/// The founding that the log of shard 0 names on this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstEntry {
+    /// The entry is not committed yet, or is being read.
+    Pending,
+    Names(FoundingId),
+    Unnamed,
+}
+
+/// Returns whether this message would help to found a second cluster: it concerns the election of a node with an empty
+/// log, and this node has no entries although the cluster exists.
+#[cold]
+pub(crate) fn is_barred<P: Platform>(shards: &[Shard], cx: &mut Context<P>, message: &Message) -> bool {
+    let is_for_empty_log = match message {
+        Message::PreVote { last, .. } | Message::RequestVote { last, .. } => last.index == Index::ZERO,
+        _ => true,
+    };
+    is_for_empty_log && !has_entries(shards) && !cx.host_mut().allows_founding()
+}
+
+fn has_entries(shards: &[Shard]) -> bool {
+    shards.iter().any(|shard| shard.raft.last().index > Index::ZERO)
+}
+
+impl Shard {
+    fn first_entry<P: Platform>(&self, cx: &mut Context<P>) -> FirstEntry {
+        let index = Index(1);
+        // A node that joins cannot know whether the entry is from a backup, and so from another founding.
+        if cx.options.store_tag != 0 || self.raft.before().index >= index {
+            return FirstEntry::Unnamed;
+        }
+        if self.raft.commit() < index {
+            return FirstEntry::Pending;
+        }
+        if let Some(header) = cx.log.peek(self.id, index) {
+            return FoundingId::new(header.session).map_or(FirstEntry::Unnamed, FirstEntry::Names);
+        }
+        if self.is_repair_overdue(cx, index, false) {
+            return FirstEntry::Unnamed;
+        }
+        cx.log.span(self.id, index, ENTRY_BYTES_MAX);
+        FirstEntry::Pending
+    }
+
+    /// As leader, draws an id if no voter has one.
+    fn draw_founding<P: Platform>(&self, cx: &Context<P>, (term, unnamed): (Term, NodeSet)) -> Option<FoundingId> {
+        let others = self.raft.members().voters.without(cx.options.node);
+        let is_unanimous = others.is_empty() || term == self.raft.term() && others.difference(unnamed).is_empty();
+        let may_draw = self.raft.role() == Role::Leader && self.raft.are_members_settled() && is_unanimous;
+        FoundingId::new(draw(cx.options.seed, self.raft.term())).filter(|_| may_draw)
+    }
+}

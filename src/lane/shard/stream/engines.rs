@@ -1,0 +1,52 @@
+//! The events of shard 0 that concern the engines' leases.
+
+use crate::lane::Platform;
+use crate::lane::context::Context;
+use crate::lane::context::clients::ClientRef;
+use crate::lane::context::engines::HeldLease;
+use crate::lane::shard::Shard;
+use crate::raft::Role;
+use crate::watermark::REGISTRY_SHARD;
+use crate::wire::client::LeaseRequest;
+use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
+use crate::wire::features::Feature;
+
+impl Shard {
+    /// Notes that a client has claimed an epoch. Without a lease it is an engine of an earlier release.
+    #[cold]
+    pub(crate) fn note_claim<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef) {
+        if self.id == REGISTRY_SHARD {
+            // The engine may have waited long for its streams, and says only after the commit that it leads.
+            cx.engines.moves.restart_patience(cx.now);
+        }
+        if self.id == REGISTRY_SHARD && cx.engines.lease.is_none() && cx.engines.ended != Some(client) {
+            let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
+            let terms = LeaseRequest { note, ..LeaseRequest::default() };
+            cx.engines.lease = Some(HeldLease { client, terms, renewed_at: None });
+            cx.engines.wake();
+        }
+    }
+
+    /// Handles a change of this shard's leader.
+    pub(crate) fn review_engines<P: Platform>(&self, cx: &mut Context<P>) {
+        if self.id == REGISTRY_SHARD {
+            cx.engines.lease.take_if(|lease| lease.renewed_at.is_none());
+            if self.raft.role() == Role::Leader {
+                cx.engines.moves.restart_patience(cx.now);
+            }
+        }
+        cx.engines.wake();
+    }
+
+    /// Returns the states of all engines. This is shard 0.
+    pub(crate) fn survey_engines<P: Platform>(&self, cx: &Context<P>) -> EngineSurvey {
+        let members = self.raft.members();
+        let mut survey =
+            EngineSurvey { unknown: cx.connected_peers.without(Feature::Surveys), ..EngineSurvey::default() };
+        let peers = cx.engines.notes.iter().filter(|it| members.all().contains(it.peer)).map(|it| (it.peer, it.note));
+        for (node, note) in peers.chain([(cx.options.node, cx.own_note())]) {
+            survey.add(node, &note, members.voters.contains(node));
+        }
+        survey
+    }
+}

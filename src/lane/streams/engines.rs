@@ -1,0 +1,199 @@
+//! The engines beside the nodes: which engine is alive, and which node is to lead.
+//!
+//! An engine's takeover holds a *lease* at the lane of shard 0, and states in each renewal how far it is. The lease
+//! ends with one of its connections, or after a timeout. The lane sends that *note* to its peers, so every node knows
+//! every engine. `moves` brings the leaderships to an engine that can lead. `confirm` serves the engine's reads.
+//!
+//! A lease decides only when an epoch ends and where a leadership goes. No promise depends on it, or on a clock.
+//! Nothing here runs in a cluster whose engines have never held a lease.
+
+use super::confirm;
+use crate::lane::context::Context;
+use crate::lane::context::clients::ClientRef;
+use crate::lane::context::engines::{HeldLease, PeerNote};
+use crate::lane::events::EngineEvent;
+use crate::lane::shard::Shard;
+use crate::lane::{Observer, Platform};
+use crate::types::{NodeId, Time};
+use crate::watermark::REGISTRY_SHARD;
+use crate::watermark::hints::PublishedHints;
+use crate::wire::client::{LeaseRequest, Outcome};
+use crate::wire::engine::{EngineMessage, EngineState};
+use crate::wire::features::Feature;
+
+/// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
+const NOTE_TIMEOUTS: u32 = 4;
+
+/// The most lifelines of a lease.
+const LIFELINES_MAX: usize = 4;
+
+impl<P: Platform> Context<P> {
+    /// Begins to watch the engines, and lets the node remember that across restarts.
+    fn note_takeover(&mut self) {
+        if !core::mem::replace(&mut self.engines.has_takeover, true) {
+            self.with_founding(|state| state.saved.has_takeover = true);
+            self.engines.wake();
+        }
+    }
+}
+
+/// Continues to watch the engines after a restart.
+pub(crate) fn restore<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
+    let has_registry = shards.first().is_some_and(|shard| shard.id == REGISTRY_SHARD);
+    if has_registry && cx.with_founding(|state| state.saved.has_takeover) == Some(true) {
+        cx.note_takeover();
+    }
+}
+
+/// Handles a connection with a peer that has begun or ended.
+pub(crate) fn on_link<P: Platform>(cx: &mut Context<P>, peer: NodeId, is_up: bool) {
+    if cx.streams.is_none() {
+        return;
+    }
+    let watch = &mut cx.engines;
+    watch.notes.retain(|note| note.peer != peer);
+    if is_up {
+        watch.sent = None;
+    }
+    watch.wake();
+}
+
+/// Ends the lease if it depends on a client that has disconnected.
+pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientRef) {
+    let watch = &mut cx.engines;
+    if !watch.lifelines.contains(&client) && watch.lease.is_none_or(|lease| lease.client != client) {
+        return;
+    }
+    watch.lifelines.clear();
+    if let Some(lease) = watch.lease {
+        watch.ended = Some(lease.client);
+        end_lease(cx, EngineEvent::Ended);
+    }
+}
+
+fn end_lease<P: Platform>(cx: &mut Context<P>, why: EngineEvent) {
+    let watch = &mut cx.engines;
+    watch.lease = None;
+    watch.owes_cut = watch.has_takeover;
+    watch.moves.forget_attempts();
+    watch.wake();
+    if watch.has_takeover {
+        cx.observer.engine_event(why);
+    }
+}
+
+/// Handles a peer's message. `shards` are the shards of this lane.
+pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, from: NodeId, message: EngineMessage) {
+    let (Some(first), Some(streams)) = (shards.first_mut().filter(|shard| shard.id == REGISTRY_SHARD), &cx.streams)
+    else {
+        return cx.observer.malformed_frame(from, &"it concerns an engine, but this lane has no stream 0");
+    };
+    match message {
+        EngineMessage::Note { note, checkpoint } => {
+            let watch = &mut cx.engines;
+            let known = watch.notes.iter().position(|it| it.peer == from).map(|at| watch.notes.swap_remove(at));
+            watch.notes.push(PeerNote { peer: from, note, checkpoint, heard_at: cx.now });
+            if known.is_none_or(|known| known.checkpoint != checkpoint) {
+                streams.table.hints.report_peer_checkpoint();
+            }
+            if known.is_none_or(|known| known.note != note) {
+                watch.wake();
+            }
+            cx.note_takeover();
+        }
+        EngineMessage::Ask { token, term } => first.confirm_for_peer(cx, from, token, term),
+        EngineMessage::Answer { token, index } => confirm::on_answer(cx, token, index),
+    }
+}
+
+/// Ends a silent lease, tells the peers about the own engine, and moves the leaderships.
+#[cold]
+pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    if cx.engines.has_takeover {
+        let first = &mut shards[0];
+        expire(cx);
+        confirm::expire(first, cx);
+        first.pass_lead_if_better(cx);
+        if core::mem::take(&mut cx.engines.owes_cut) && first.raft.transfer_target().is_none() {
+            first.cut_claimed_epoch(cx);
+        }
+        announce(first, cx);
+    }
+    cx.engines.home = cx.streams.as_ref().and_then(|streams| streams.table.hints.home());
+    if let Some(home) = cx.engines.home {
+        for shard in shards.iter_mut().filter(|shard| shard.id != REGISTRY_SHARD) {
+            shard.follow_home(cx, home);
+        }
+    }
+    // A stream may be registered later, and a transfer may fail.
+    let has_work = cx.engines.has_takeover || cx.engines.home.is_some();
+    cx.engines.next_at = if has_work { cx.now.plus(cx.options.heartbeat) } else { Time::NEVER };
+}
+
+fn expire<P: Platform>(cx: &mut Context<P>) {
+    let (now, lifetime) = (cx.now, NOTE_TIMEOUTS * cx.options.election_timeout);
+    cx.engines.notes.retain(|note| now.since(note.heard_at) < lifetime);
+    if let Some(HeldLease { renewed_at: Some(renewed_at), terms, .. }) = cx.engines.lease
+        && now.since(renewed_at) >= terms.timeout
+    {
+        end_lease(cx, EngineEvent::Silent(terms.timeout));
+    }
+}
+
+/// Sends the own engine's note to the peers, and publishes the hints for the other lanes.
+fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
+    let (note, eligible) = (cx.own_note(), first.survey_engines(cx).eligible);
+    let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
+    let message = EngineMessage::Note { note, checkpoint: streams.table.saved(REGISTRY_SHARD).0 };
+    if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
+        watch.sent = Some((message, cx.now.plus(cx.options.election_timeout / 2)));
+        watch.outgoing.extend(cx.connected_peers.with(Feature::Surveys).iter().map(|peer| (peer, message)));
+    }
+    let leader = first.raft.transfer_target().or(first.raft.leader());
+    // The streams that a leading engine has left get its last records first.
+    let home =
+        leader.filter(|it| *it != cx.options.node && eligible.contains(*it) && note.state != EngineState::Leading);
+    let is_absent = note.state == EngineState::Absent;
+    let hints = PublishedHints { home, eligible, is_absent, wants_copy: is_absent || note.wants_copy };
+    if core::mem::replace(&mut watch.published, hints) != hints {
+        streams.table.hints.publish(hints);
+    }
+}
+
+impl Shard {
+    /// Whether the takeover's requests go to this shard.
+    pub(crate) fn serves_takeover<P: Platform>(&self, cx: &Context<P>) -> bool {
+        self.id == REGISTRY_SHARD && cx.is_stream(self.id)
+    }
+
+    /// Begins or renews the lease, and answers with the states of all engines.
+    #[cold]
+    pub(in crate::lane) fn lease<P: Platform>(
+        &self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        terms: LeaseRequest,
+    ) {
+        if !self.serves_takeover(cx) {
+            return cx.clients.answer(client, request, Outcome::Invalid);
+        }
+        cx.note_takeover();
+        let watch = &mut cx.engines;
+        if terms.is_lifeline {
+            watch.lifelines.retain(|known| *known != client);
+            watch.lifelines.insert(0, client);
+            watch.lifelines.truncate(LIFELINES_MAX);
+        } else if watch.ended != Some(client) {
+            let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
+            if before.is_none_or(|before| before.terms != terms) {
+                watch.wake();
+            }
+            if before.is_none() {
+                cx.observer.engine_event(EngineEvent::Attached);
+            }
+        }
+        let survey = self.survey_engines(cx);
+        cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
+    }
+}

@@ -1,0 +1,196 @@
+//! The engine's streams in this lane: their positions, control records (`leader`) and subscribers.
+//!
+//! The lane scans the committed headers of its streams and publishes their positions in the node's [`WatermarkTable`].
+//! Other lanes and programs on this host read them there. All decisions depend only on committed entries, in log order:
+//! see [`crate::watermark`]. A lane without a table has no streams.
+//!
+//! A commit wakes no other lane. A blocked lane therefore polls the table every [`TABLE_POLL_PERIOD`] for
+//! registrations, ends of epochs and watermarks of other lanes. The lane's own commits never wait for that poll.
+
+mod confirm;
+pub(super) mod engines;
+mod moves;
+
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::Platform;
+use super::context::Context;
+use super::context::shard_set::ShardSet;
+use super::context::streams::LaneStreams;
+use super::shard::Shard;
+use super::shard::stream::{IdleState, ShardStream, last_dropped};
+use crate::io::Disk;
+use crate::log::Log;
+use crate::types::{Index, Stamp};
+use crate::watermark::epochs::Registry;
+use crate::watermark::table::{StreamsSummary, WatermarkTable};
+use crate::watermark::{ControlRecord, REGISTRY_SHARD, StreamPosition, encoding};
+
+const TABLE_POLL_PERIOD: Duration = Duration::from_millis(5);
+
+/// The time between two reports of progress to quiet subscribers.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(20);
+
+/// Scans the committed entries of the streams, appends the control records that their leaders owe, and notifies the
+/// subscribers. Visits only streams of active shards, and those that a change of the table concerns.
+pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    let Some(mut streams) = cx.streams.take() else { return };
+    streams.next_poll = cx.now.plus(TABLE_POLL_PERIOD);
+    let mut visited = core::mem::take(&mut streams.visited);
+    core::mem::swap(&mut visited, &mut cx.due_streams);
+    visited.insert_members(&cx.active);
+    for at in visited.iter() {
+        streams.scan(&mut shards[at], cx);
+    }
+    streams.read_table(shards, &mut cx.log, &mut visited);
+    let reports_progress = cx.now >= streams.next_progress;
+    if reports_progress {
+        streams.next_progress = cx.now.plus(PROGRESS_PERIOD.min(cx.options.heartbeat));
+        visited.take_members(&mut streams.unreported);
+    }
+    for at in visited.iter() {
+        let shard = &mut shards[at];
+        shard.append_due_controls(cx, &streams);
+        let is_followed = !shard.stream.subscribers.is_empty() && !cx.is_reserved(shard.id);
+        if is_followed && shard.notify_subscribers(cx, &streams, reports_progress) {
+            streams.unreported.insert(at);
+        }
+        if !is_followed || (shard.id != REGISTRY_SHARD && !shard.stream.has_prompt_subscriber()) {
+            streams.subscribed.remove(at);
+        }
+    }
+    visited.clear();
+    streams.visited = visited;
+    cx.streams = Some(streams);
+}
+
+impl LaneStreams {
+    fn scan<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        let commit = shard.raft.commit();
+        if shard.stream.reported >= commit {
+            return;
+        }
+        if cx.log.last_droppable(shard.id) > shard.stream.last_used && !cx.log.needs_release(shard.id) {
+            self.keep_idle_state(shard);
+        }
+        let LaneStreams { table, registry, .. } = self;
+        let is_registry = shard.id == REGISTRY_SHARD;
+        let has_moved = shard.stream.scan(shard.id, commit, &mut cx.log, |position, control| {
+            if is_registry {
+                apply_registration(registry, table, position, control);
+            }
+            position.apply(control);
+        });
+        if has_moved {
+            shard.stream.publish(shard.id, table);
+        }
+        shard.stream.reported = shard.stream.scanned.min(commit);
+        self.release(shard, &mut cx.log);
+        if shard.stream.scanned < commit {
+            // More entries are in memory, or being read from the disk.
+            cx.due_streams.insert(shard.position);
+        }
+    }
+
+    /// Keeps the present state for the log's next bases, before the scan passes another used entry.
+    #[cold]
+    fn keep_idle_state(&self, shard: &mut Shard) {
+        let ShardStream { scanned, last_used, .. } = shard.stream;
+        let mut encoded = Vec::new();
+        self.encode_state(shard, &mut encoded);
+        shard.stream.idle = Some(IdleState { scanned, last_used, encoded });
+    }
+
+    /// Lets the log drop the scanned entries that nobody needs.
+    fn release<D: Disk>(&self, shard: &mut Shard, log: &mut Log<D>) {
+        let reported = shard.stream.reported;
+        log.set_saved(shard.id, self.table.saved(shard.id).min(reported));
+        log.set_committed(shard.id, reported);
+        shard.stream.idle.take_if(|idle| idle.scanned < log.last_droppable(shard.id));
+    }
+
+    /// Appends the state of a shard's stream, for the base of its log.
+    pub(crate) fn encode_base(&self, shard: &Shard, into: &mut Vec<u8>) {
+        match &shard.stream.idle {
+            Some(idle) => into.extend_from_slice(&idle.encoded),
+            None => self.encode_state(shard, into),
+        }
+    }
+
+    fn encode_state(&self, shard: &Shard, into: &mut Vec<u8>) {
+        let ShardStream { position, scanned, last_used, published_from, .. } = &shard.stream;
+        let open_epoch = self.table.open_epoch().max(*published_from);
+        let registry = (shard.id == REGISTRY_SHARD).then_some(&self.registry);
+        encoding::encode_base([*scanned, *last_used], open_epoch, position, registry, into);
+    }
+
+    /// Notes that the log has dropped the shard's entries up to `before`.
+    pub(crate) fn on_dropped<D: Disk>(&self, log: &Log<D>, shard: &Shard, before: Index) {
+        let last_used = shard.stream.idle.as_ref().map_or(shard.stream.last_used, |idle| idle.last_used);
+        self.covers(log, shard.id, last_used.min(before));
+    }
+
+    /// Reads the table if it has changed. Adds the streams to `visited` that the change concerns.
+    fn read_table<D: Disk>(&mut self, shards: &mut [Shard], log: &mut Log<D>, visited: &mut ShardSet) {
+        // Ending an epoch takes time, which changes no table.
+        let was_closing = self.closing;
+        if was_closing {
+            visited.insert_all();
+        }
+        let version = self.table.version();
+        if version == self.table_version {
+            return;
+        }
+        self.table_version = version;
+        let checkpoints = self.table.checkpoints();
+        if self.checkpoints != checkpoints {
+            self.checkpoints = checkpoints;
+            for shard in &mut *shards {
+                self.release(shard, log);
+                // The newest checkpoint may have been deleted.
+                self.covers(log, shard.id, last_dropped(log, shard.id));
+            }
+        }
+        let open = self.table.open_epoch();
+        if self.published_epoch != open {
+            self.published_epoch = open;
+            for shard in shards {
+                shard.stream.position.discard_ends_before(open);
+                shard.stream.publish(shard.id, &self.table);
+            }
+            visited.insert_all();
+        }
+        let StreamsSummary { epoch, registered, is_closing, watermark } = self.tracker.summary(&self.table);
+        self.closing = is_closing && epoch == open;
+        if self.closing != was_closing || self.registered != registered {
+            self.registered = registered;
+            visited.insert_all();
+        }
+        // Subscribers must know the end of an epoch before a watermark of the next one. `Stamp::MAX` has no epoch.
+        if watermark > self.watermark && (watermark.epoch <= open || watermark == Stamp::MAX) {
+            self.watermark = watermark;
+            visited.insert_members(&self.subscribed);
+        }
+    }
+}
+
+/// Applies a control record of the registry shard, and publishes its effect before the registry stream's own position.
+fn apply_registration(
+    registry: &mut Registry,
+    table: &WatermarkTable,
+    registry_position: &StreamPosition,
+    control: &ControlRecord,
+) {
+    registry.apply(control, registry_position);
+    match *control {
+        ControlRecord::Register { stream } if stream.0 < table.shards() => {
+            table.register(stream, registry.floor(stream).expect("the registry has just applied the registration"));
+        }
+        ControlRecord::EpochClosed { epoch, last } => {
+            table.close_epoch(Stamp::new(epoch, last));
+            registry.forget_before(epoch);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,113 @@
+//! Brings the leaderships to an engine that can lead.
+//!
+//! The leader of shard 0 passes that shard to a peer whose engine is eligible, if
+//! - its own engine is not eligible, or is saving while the peer's engine is not,
+//! - the peer's engine has requested the lead, or
+//! - its own engine is eligible, but has not begun to lead within its patience.
+//!
+//! All other streams follow shard 0. Without an eligible engine nothing moves. The pauses double while moves bring no
+//! leading engine.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use crate::lane::context::Context;
+use crate::lane::events::EngineEvent;
+use crate::lane::shard::Shard;
+use crate::lane::{Observer, Platform};
+use crate::raft::{Input, Role};
+use crate::types::NodeId;
+use crate::wire::engine::{EngineNote, EngineState};
+
+/// Election timeouts that an engine of an earlier release has for its claim, after it has fetched shard 0.
+const CLAIM_TIMEOUTS: u32 = 6;
+
+/// Election timeouts between two transfers of a stream to the leader of shard 0.
+const FOLLOW_TIMEOUTS: u32 = 2;
+
+/// Orders engines by how soon they could lead, and whether they have asked for it.
+fn rank(note: &EngineNote) -> (bool, bool, bool) {
+    let is_eligible = note.is_eligible();
+    (is_eligible, is_eligible && !note.is_saving, is_eligible && note.wants_lead)
+}
+
+impl Shard {
+    /// As leader of shard 0, transfers it to a peer whose engine should lead instead.
+    pub(super) fn pass_lead_if_better<P: Platform>(&mut self, cx: &mut Context<P>) {
+        if self.raft.role() != Role::Leader {
+            if self.raft.leader().is_some_and(|leader| cx.engines.note_of(leader).state == EngineState::Leading) {
+                cx.engines.moves.forget_attempts();
+            }
+            return;
+        }
+        let own = cx.own_note();
+        if own.state == EngineState::Leading {
+            cx.engines.moves.led_at = cx.now;
+            if !cx.engines.notes.iter().any(|peer| peer.note.wants_lead) {
+                return cx.engines.moves.forget_attempts();
+            }
+        }
+        let is_free = self.raft.transfer_target().is_none() && !cx.drain.is_requested();
+        if !is_free || cx.now < cx.engines.moves.next_at || self.awaits_earlier_engine(cx) {
+            return;
+        }
+        if !cx.engines.notes.iter().any(|peer| peer.note.is_eligible()) {
+            return;
+        }
+        // A resting shard does not know when it has heard its followers.
+        self.wake(cx);
+        let successors = self.better_engines(cx, &own);
+        let moves = &mut cx.engines.moves;
+        let Some(&to) = successors.get(moves.made as usize % successors.len().max(1)) else { return };
+        moves.next_at = cx.now.plus(moves.factor() * cx.options.election_timeout);
+        moves.made = moves.made.saturating_add(1);
+        cx.observer.engine_event(EngineEvent::LeadPassed(to, own.state));
+        self.step(cx, Input::Transfer { to }, &[]);
+    }
+
+    /// Whether an engine of an earlier release may have fetched this shard, and is about to claim an epoch.
+    fn awaits_earlier_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
+        let is_recent = cx.now.since(cx.engines.moves.led_at) < CLAIM_TIMEOUTS * cx.options.election_timeout;
+        is_recent
+            && cx.engines.lease.is_none()
+            && !cx.engines.owes_cut
+            && self.raft.election_requested_by().is_some()
+            && self.stream.has_subscriber(|client| cx.clients.id(client).is_some() && cx.engines.ended != Some(client))
+    }
+
+    /// Returns the peers whose engine should lead instead of the own engine, best first.
+    fn better_engines<P: Platform>(&self, cx: &Context<P>, own: &EngineNote) -> Vec<NodeId> {
+        let watch = &cx.engines;
+        let patience = watch.lease.map(|lease| lease.terms.patience).unwrap_or_default();
+        let is_vacant = cx.now.since(watch.moves.led_at) >= patience.saturating_mul(watch.moves.factor());
+        let is_better = |note: &EngineNote| match own.state {
+            EngineState::Leading => rank(note) == (true, true, true),
+            _ => rank(note) > rank(own) || (is_vacant && note.is_eligible()),
+        };
+        let is_sound = |node: &NodeId| {
+            self.raft.is_fit_follower(*node, cx.now) && self.followers_behind().all(|behind| behind != *node)
+        };
+        let mut successors = self.raft.transfer_targets(cx.now);
+        successors.retain(|node| is_better(&watch.note_of(*node)) && self.raft.can_take_over(*node, cx.now));
+        // A node that is slow or behind is still better than no engine at all.
+        if own.is_eligible() || successors.iter().any(is_sound) {
+            successors.retain(is_sound);
+        }
+        successors.sort_by_key(|node| Reverse(rank(&watch.note_of(*node))));
+        successors
+    }
+
+    /// As leader of a stream, transfers it to the node that leads shard 0.
+    pub(super) fn follow_home<P: Platform>(&mut self, cx: &mut Context<P>, home: NodeId) {
+        let is_registered = cx.streams.as_ref().is_some_and(|streams| streams.table.floor(self.id).is_some());
+        if self.raft.role() != Role::Leader || !is_registered {
+            return;
+        }
+        self.wake(cx);
+        let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
+        if is_due && !cx.drain.is_requested() && self.raft.can_take_over(home, cx.now) {
+            self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
+            self.step(cx, Input::Transfer { to: home }, &[]);
+        }
+    }
+}

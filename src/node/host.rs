@@ -1,0 +1,60 @@
+//! Answers a lane's questions about its peers and its cluster's founding.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+
+use crossbeam_utils::atomic::AtomicCell;
+
+use super::event::LaneEvent;
+use super::store::identity::SharedPeerRecords;
+use crate::io::LinkFallback;
+use crate::lane::LaneHost;
+use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::wire::features::PeerFeatures;
+use crate::wire::founding::FoundingState;
+
+pub(super) struct NodeHost {
+    pub(super) peers: SharedPeerRecords,
+    pub(super) event_sender: Sender<LaneEvent>,
+    /// Peers whose last greeting this lane has rejected. The lane's links write it.
+    pub(super) rejected: Rc<Cell<NodeSet>>,
+    /// Updated by the links of the lane.
+    pub(super) fallback: Arc<AtomicCell<LinkFallback>>,
+}
+
+impl LaneHost for NodeHost {
+    fn tag_of(&self, peer: NodeId) -> u32 {
+        self.peers.lock().store_tag(peer)
+    }
+
+    fn features_of(&mut self, _: &[NodeId]) -> PeerFeatures {
+        self.peers.founding.features()
+    }
+
+    fn rejected(&self) -> NodeSet {
+        self.rejected.get()
+    }
+
+    fn fallback(&self) -> LinkFallback {
+        self.fallback.load()
+    }
+
+    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
+        self.peers.founding.update(&self.event_sender, change);
+    }
+
+    fn allows_founding(&mut self) -> bool {
+        self.peers.founding.may_found()
+    }
+
+    fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool {
+        let is_changed = self.peers.lock().raise(peer, raised);
+        if is_changed == Some(true) {
+            // Fails if the node is gone.
+            let _ = self.event_sender.send(LaneEvent::PeersChanged);
+        }
+        is_changed.is_some()
+    }
+}

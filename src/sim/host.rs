@@ -1,0 +1,54 @@
+//! The node around a simulated lane.
+
+use super::environment::SharedEnvironment;
+use super::net::node_index;
+use crate::io::LinkFallback;
+use crate::lane::LaneHost;
+use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::wire::features::{Feature, PeerFeatures};
+use crate::wire::founding::FoundingState;
+
+pub(super) struct SimHost {
+    pub(super) env: SharedEnvironment,
+    pub(super) node: usize,
+}
+
+impl LaneHost for SimHost {
+    fn tag_of(&self, peer: NodeId) -> u32 {
+        self.env.borrow().nodes[node_index(peer)].store(node_index(peer)).tag()
+    }
+
+    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
+        let env = self.env.borrow();
+        let mut features = env.nodes[self.node].founding.borrow().features;
+        for &peer in peers {
+            let are_current = !env.plan.is_older_release(self.node) && !env.plan.is_older_release(node_index(peer));
+            features.set(peer, Feature::Releases, true);
+            features.set(peer, Feature::LaneFrames, are_current);
+            features.set(peer, Feature::Surveys, are_current);
+        }
+        features
+    }
+
+    fn rejected(&self) -> NodeSet {
+        NodeSet::default()
+    }
+
+    fn fallback(&self) -> LinkFallback {
+        LinkFallback::default()
+    }
+
+    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
+        change(&mut self.env.borrow().nodes[self.node].founding.borrow_mut());
+    }
+
+    fn allows_founding(&mut self) -> bool {
+        self.env.borrow().nodes[self.node].founding.borrow().may_found()
+    }
+
+    fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool {
+        // Frames of a killed process can arrive after its successor has connected.
+        let _ = self.env.borrow().nodes[self.node].registry.borrow_mut().raise(peer, raised);
+        true
+    }
+}

@@ -1,0 +1,84 @@
+//! The messages and formats that each peer understands. A peer's greeting is the only source.
+
+use super::hello::{Extensions, LIFELINES_SINCE};
+use crate::limits::REWRITTEN_LOG_VERSION;
+use crate::types::{NodeId, NodeSet};
+
+/// An ability that the nodes of some release lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Entries with releases, members and stored states.
+    Releases,
+    /// Frames that raise an incarnation.
+    Incarnations,
+    /// Notes on the founding, and requests for copies of entries.
+    Founding,
+    /// Heartbeats of a whole lane, and messages of gateways.
+    LaneFrames,
+    /// Lifelines.
+    Lifelines,
+    /// Log format 3, with rewritten entries.
+    Rewrites,
+    /// Notes on engines, and surveys of logs.
+    Surveys,
+}
+
+impl Feature {
+    const ALL: [Feature; 7] = [
+        Feature::Releases,
+        Feature::Incarnations,
+        Feature::Founding,
+        Feature::LaneFrames,
+        Feature::Lifelines,
+        Feature::Rewrites,
+        Feature::Surveys,
+    ];
+
+    /// Returns whether the sender of a greeting has this feature.
+    pub(crate) fn is_stated_in(self, greeting: &Extensions) -> bool {
+        let versions = greeting.versions;
+        match self {
+            Feature::Releases => greeting.incarnation.is_known(),
+            Feature::Incarnations => versions.wire_max >= super::incarnation::WIRE_VERSION,
+            Feature::Founding | Feature::LaneFrames => greeting.shape != 0,
+            Feature::Lifelines => versions.wire_max >= LIFELINES_SINCE,
+            Feature::Rewrites => versions.format_max >= REWRITTEN_LOG_VERSION,
+            Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
+        }
+    }
+}
+
+/// The features of each peer, as of its last connection. Nothing is known of a peer that has never connected.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PeerFeatures {
+    with: [NodeSet; Feature::ALL.len()],
+    without: [NodeSet; Feature::ALL.len()],
+}
+
+impl PeerFeatures {
+    /// Replaces the record of a peer that has connected.
+    pub(crate) fn note_greeting(&mut self, peer: NodeId, greeting: &Extensions) {
+        for feature in Feature::ALL {
+            self.set(peer, feature, feature.is_stated_in(greeting));
+        }
+    }
+
+    /// Records whether a peer has a feature.
+    pub fn set(&mut self, peer: NodeId, feature: Feature, has_it: bool) {
+        let sets = (&mut self.with[feature as usize], &mut self.without[feature as usize]);
+        let (joined, left) = if has_it { sets } else { (sets.1, sets.0) };
+        joined.insert(peer);
+        *left = left.without(peer);
+    }
+
+    /// Returns the peers that are known to have a feature.
+    pub(crate) fn with(&self, feature: Feature) -> NodeSet {
+        self.with[feature as usize]
+    }
+
+    /// Returns the peers that are known to lack a feature.
+    pub(crate) fn without(&self, feature: Feature) -> NodeSet {
+        self.without[feature as usize]
+    }
+}
