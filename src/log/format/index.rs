@@ -390,6 +390,7 @@ impl SegmentIndex {
             let log = &mut shards.logs[position];
             log.retention.released = log.retention.released.max(Index(row.released));
             log.committed = log.committed.max(Index(row.base_index + u64::from(row.committed)));
+            log.indexed = (Term(row.vote_term), Index(row.base_index));
             if row.has_vote > 0 {
                 let candidate = (row.candidate != 0).then_some(NodeId(row.candidate));
                 log.vote = Vote { term: Term(row.vote_term), candidate };

@@ -18,7 +18,7 @@ enum Content {
     Unreadable,
     /// Enough such sectors to hide any number of proofs.
     AllUnreadable,
-    /// Anything else of this version, although the log had the next batch when it was closed.
+    /// Anything else of this version, although the log is known to have had the next batch.
     Vanished,
     /// A batch of another log, after a good batch.
     Foreign,

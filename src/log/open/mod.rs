@@ -4,6 +4,7 @@ pub(super) mod bridge;
 mod cases;
 pub(super) mod error;
 pub(super) mod gap;
+mod lost_end;
 pub(super) mod recovery;
 mod replay;
 #[cfg(any(feature = "node", feature = "sim"))]

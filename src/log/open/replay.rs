@@ -94,7 +94,9 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
                     visit(&batch.header, batch.records);
                     replay_records(&mut self.shards, cluster, &batch.header, record::records(batch.records))?;
                 }
-                ScanStep::End(at, evidence) => {
+                ScanStep::End(at, mut evidence) => {
+                    evidence.is_short = evidence.is_short
+                        || evidence.proof.is_none() && self.shows_lost_end().map_err(OpenError::Disk)?;
                     let end = ReplayEnd { at, evidence, kind: decide(&evidence, goes_on) };
                     if end.kind != EndKind::Damaged {
                         return Ok(end);

@@ -11,6 +11,7 @@ use core::ops::Range;
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
 use crate::log::format::index::IndexTrust;
+use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::EndKind;
 use crate::log::open::gap::Gap;
 use crate::log::open::recovery::finish_replay;
@@ -74,6 +75,16 @@ pub(crate) enum SalvagedEntry<'a> {
 impl<D: SegmentSource> SalvagedLog<D> {
     /// Reads the whole log. Fails if it is not the log that `options` describe, or if no batch is readable.
     pub(crate) fn read(
+        disk: D,
+        pool: &BufferPool,
+        options: &LogOptions,
+        closed: ClosingMark,
+    ) -> Result<SalvagedLog<D>, String> {
+        SalvagedLog::read_into(Shards::new(&options.shards), disk, pool, options, closed)
+    }
+
+    fn read_into(
+        shards: Shards,
         mut disk: D,
         pool: &BufferPool,
         options: &LogOptions,
@@ -83,7 +94,8 @@ impl<D: SegmentSource> SalvagedLog<D> {
         let memory = pool.acquire().expect("reading needs a free chunk");
         let scanner = Scanner::new(&mut disk, memory, identity).map_err(|error| error.to_string())?.closed_at(closed);
         let trust = IndexTrust { accepts_earlier: true, has_passed_over: false };
-        let mut replay = LogReplay::new(scanner, Shards::new(&options.shards), Some(trust));
+        let is_first_pass = shards.holes.is_empty();
+        let mut replay = LogReplay::new(scanner, shards, Some(trust));
         let end = replay.run(true, &mut |_, _| {}).map_err(|error| error.to_string())?;
         let is_gone = replay.scanner.segments.is_empty();
         let is_damaged = matches!(end.kind, EndKind::Corrupt | EndKind::Doubtful);
@@ -93,6 +105,20 @@ impl<D: SegmentSource> SalvagedLog<D> {
             return Err(format!("the log's first batch is unreadable: {}", end.describe()));
         }
         let gap = replay.find_gap().map_err(|error| error.to_string())?;
+        if let Some(gap) =
+            gap.as_ref().filter(|gap| is_first_pass && Some(&gap.segment.0) < replay.scanner.segments.first())
+        {
+            // Only the last batch tells that the first segments are missing. They may have held all of a shard.
+            drop(replay);
+            let begin = LogPosition { segment: gap.segment.0 as u32, offset: 0 };
+            let mut shards = Shards::new(&options.shards);
+            for part in
+                split_by_segment(begin..LogPosition { segment: gap.next.0 as u32, offset: 0 }, disk.segment_bytes())
+            {
+                shards.add_hole(part);
+            }
+            return SalvagedLog::read_into(shards, disk, pool, options, closed);
+        }
         let passed = replay.damage.iter().map(|(at, what)| format!("{}: {what}", describe_position(*at)));
         let missing = gap.as_ref().map(|gap| format!("segment {} is missing ({})", gap.segment.0, gap.location));
         let at_end = if is_gone { Some("all segments are missing".into()) } else { is_damaged.then(|| end.describe()) };

@@ -66,7 +66,7 @@ impl Shards {
         self.begins_late = true;
     }
 
-    /// Notes a missing segment before the first or after the last batch of the scan.
+    /// Notes a missing segment after the last batch of the scan.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(in crate::log) fn add_unseen_hole(&mut self, segment: u32, segment_bytes: u64) {
         self.holes.push(LogPosition { segment, offset: 0 }..LogPosition { segment, offset: segment_bytes as u32 });

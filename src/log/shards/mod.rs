@@ -58,6 +58,8 @@ pub(in crate::log) struct ShardLog {
     pub(in crate::log) base: Vec<u8>,
     /// The last base that recovery has read.
     pub(in crate::log) newest_base: EntryId,
+    /// The term of the vote, and the base, that were durable when the last replayed index was written.
+    pub(in crate::log) indexed: (Term, Index),
     /// Rewritten entries that recovery has read. They join the others at its end.
     pub(in crate::log) copies: Option<Box<ReplayedCopies>>,
     pub(in crate::log) patches: ShardPatches,
@@ -98,6 +100,7 @@ impl ShardLog {
             members: MembersHistory::default(),
             base: Vec::new(),
             newest_base: EntryId::default(),
+            indexed: Default::default(),
             copies: None,
             patches: ShardPatches::default(),
             fragments: None,

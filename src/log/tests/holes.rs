@@ -317,10 +317,12 @@ fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     let closed = log.closing_mark();
     let mut image = close(log);
     image.0.get_mut(&1).unwrap()[end..].fill(0);
-    let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let (log, shards) = Log::open_as(disk, pool.clone(), options(), true, closed).unwrap();
-    assert!(log.is_in_doubt(SHARDS[0]));
-    assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
+    for mark in [closed, ClosingMark::default()] {
+        let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
+        let (log, shards) = Log::open_as(disk, pool.clone(), options(), true, mark).unwrap();
+        assert!(log.is_in_doubt(SHARDS[0]));
+        assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
+    }
 }
 
 #[test]
@@ -494,4 +496,20 @@ fn damaged_patch_is_no_loss_while_the_hole_has_its_entry() {
     };
     assert_eq!(damage_last_copy(), LogEnd::Clean);
     assert!(matches!(damage_last_copy(), LogEnd::Corrupt { .. }));
+}
+
+#[cfg(any(feature = "node", feature = "sim"))]
+#[test]
+fn shard_in_a_missing_first_segment_is_not_salvaged_as_empty() {
+    let pool = BufferPool::new(4);
+    let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
+    while log.head.next.segment == 0 {
+        append_durably(&mut log, 4, 1, &[7; 2000]);
+    }
+    let mut image = close(log);
+    image.0.remove(&0);
+    let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
+    let salvaged = crate::log::salvage::SalvagedLog::read(disk, &pool, &options(), ClosingMark::default()).unwrap();
+    let quiet = salvaged.shards().next().unwrap();
+    assert!(quiet.is_in_doubt || quiet.last.index == Index(5));
 }

@@ -336,12 +336,12 @@ fn restarted_log_knows_which_entries_are_committed() {
 #[test]
 fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
     let pool = BufferPool::new(4);
-    for first in [1, 2] {
+    for (first, has_mark) in [(1, true), (2, true), (1, false), (2, false)] {
         let (mut log, _) = start(Image::default(), &pool, circular(4)).unwrap();
         advance(&mut log, |log| first_segment(log) == first && log.is_flushed());
         log.write_last_proof().unwrap();
         poll(&mut log);
-        let closed = log.closing_mark();
+        let closed = if has_mark { log.closing_mark() } else { ClosingMark::default() };
         let newest = last_segment(&log);
         let mut image = close(log);
         image.0.get_mut(&newest).unwrap().fill(0);
