@@ -197,8 +197,24 @@ pub trait PeerTransport {
         false
     }
 
+    /// Returns the bytes that are on their way to a peer. With `is_urgent`, entries wait for that number to fall. `None`:
+    /// the link cannot tell, and gets entries without a bound. A link that wraps others must forward the call.
+    fn queue_to(&mut self, _to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
+        None
+    }
+
     /// Extends all deadlines for hearing from peers by the time for which this lane did not run and polled nothing.
     fn extend_deadlines(&mut self, _by: Duration) {}
+}
+
+/// The frames that a link has accepted for a peer, and that are not known to have arrived.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkQueue {
+    /// Their length.
+    pub bytes: u64,
+    /// The round-trip time of the path without any queue.
+    pub round_trip: Duration,
 }
 
 /// The peers that a lane reaches only over a later link than the first of its configuration.

@@ -26,7 +26,7 @@ impl<P: Platform> Lane<P> {
             return;
         }
         cx.options.peers.push(peer);
-        cx.outbox.add_peer(peer);
+        cx.outbox.add_peer(peer, shards);
         cx.catch_ups.add_peer(peer, shards);
         cx.heartbeats.add_peer(peer, shards, cx.now);
         cx.latencies.add_peer(peer);

@@ -6,6 +6,7 @@
 //! clients    requests             → Shard::submit → records appended to the log → appends for the followers
 //! peers      frames               → wire::decode → Input::Peer → records appended to the log as received
 //! chores     only if one is due   → Input::Tick; health check, which may transfer leadership; drain
+//! links      only after bulk data → room in a link → appends that have waited for it
 //!
 //! deliver    transmit   one frame per peer, with the messages of all shards; then one write for all shards
 //!            answer     commit moved → positions of the engine's streams, watermark; one frame per client
@@ -34,7 +35,7 @@ use super::health::HealthCheck;
 use super::health::idle::IdleWatch;
 use super::health::stall::{LATE_MIN, StallDetector};
 use super::metrics::TurnStats;
-use super::peers::{Peers, catch_up, heartbeats};
+use super::peers::{Peers, catch_up, flow, heartbeats};
 use super::requests::Requests;
 use super::shard::{Shard, position_of};
 use super::streams::engines;
@@ -195,6 +196,11 @@ impl<P: Platform> Lane<P> {
         if self.are_chores_due() {
             self.run_chores();
             work += self.deliver();
+        }
+        if !self.context.outbox.due_looks(now).is_empty() {
+            self.transmit();
+            flow::run(&mut self.shards, &mut self.context, &mut self.link);
+            work += self.deliver_if_any();
         }
         Ok(self.end_turn(work))
     }
@@ -418,7 +424,7 @@ impl<P: Platform> Lane<P> {
         }
         let own =
             self.health.next_check(cx).min(cx.drain.next_wake()).min(streams).min(self.peers.repairs.next_wake(cx));
-        let transports = self.link.next_wake().min(self.client_transport.next_wake());
+        let transports = self.link.next_wake().min(self.client_transport.next_wake()).min(cx.outbox.next_wake());
         cx.timers.next().min(cx.timers.unknown_deadline).min(own).min(transports)
     }
 

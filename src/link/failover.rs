@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crossbeam_utils::atomic::AtomicCell;
 
-use crate::io::{Full, LinkFallback, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkFallback, LinkQueue, PeerEvent, PeerTransport};
 use crate::logging::Reporter;
 use crate::types::{NodeId, Time};
 
@@ -189,6 +189,11 @@ impl<C: FailoverMember> PeerTransport for FailoverLink<C> {
 
     fn next_wake(&self) -> Time {
         self.links.iter().map(PeerTransport::next_wake).min().unwrap_or(Time::NEVER).min(self.failback_at)
+    }
+
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        let taken = self.peers.iter().find(|peer| peer.id == to).and_then(|peer| peer.active);
+        taken.map_or(Some(LinkQueue::default()), |taken| self.links[taken].queue_to(to, is_urgent))
     }
 
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

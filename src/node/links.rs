@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::address::{Address, set_address};
 use crate::config::{Config, LinkKind, Member};
 use crate::io::pool::BufferPool;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::link::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
 #[cfg(feature = "dpdk")]
 use crate::link::dpdk::DpdkCarrier;
@@ -368,6 +368,10 @@ impl PeerTransport for AnyLink {
 
     fn next_wake(&self) -> Time {
         each!(self, link => link.next_wake())
+    }
+
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        each!(self, link => link.queue_to(to, is_urgent))
     }
 
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

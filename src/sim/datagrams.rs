@@ -10,7 +10,7 @@ use super::net::{NetEvent, node_id, node_index};
 use super::plan::DatagramPlan;
 use super::trace::TraceEvent;
 use crate::io::pool::BufferPool;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::link::datagram::{
     Carrier, CarrierEvent, DatagramCounters, DatagramLink, DatagramOptions, DatagramSession, DialledPeer, KeyExchange,
@@ -277,6 +277,10 @@ impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
 
     pub(super) fn next_wake(&self) -> Time {
         self.link.next_wake()
+    }
+
+    pub(super) fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        self.link.queue_to(to, is_urgent)
     }
 
     pub(super) fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

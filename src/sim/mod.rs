@@ -24,6 +24,7 @@ pub mod fuzz;
 pub mod plan;
 pub mod shrink;
 
+mod bandwidth;
 mod checkpoints;
 mod client_transport;
 mod clients;
@@ -62,6 +63,7 @@ mod tests;
 use std::cell::RefCell;
 use std::rc::Rc;
 
+pub use self::bandwidth::BandwidthPlan;
 use self::environment::SharedEnvironment;
 pub use self::oracle::RunCounts;
 pub use self::plan::{Bounds, Plan};

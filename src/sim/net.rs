@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use super::bandwidth::NarrowPort;
 use super::datagrams::CheckedLink;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::plan::Plan;
 use super::trace::TraceEvent;
 use crate::io::pool::BufferPool;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::raft::Message;
 use crate::types::random::Random;
 use crate::types::{NodeId, Time};
@@ -44,6 +45,7 @@ struct DirectedLink {
     /// The arrival of the last frame, for links that keep the order.
     last_arrival_ns: u64,
     in_flight: usize,
+    port: Option<NarrowPort>,
 }
 
 const IN_FLIGHT_MAX: usize = 4096;
@@ -56,12 +58,20 @@ pub(super) struct SimNetwork {
 impl SimNetwork {
     pub(super) fn new(plan: &Plan, random: &mut Random) -> SimNetwork {
         let loss = plan.net.loss_ppm_max;
-        let link = |_| DirectedLink { loss_ppm: random.below(u64::from(loss) + 1) as u32, ..DirectedLink::default() };
+        let link = |number| DirectedLink {
+            port: NarrowPort::draw(plan, number),
+            loss_ppm: random.below(u64::from(loss) + 1) as u32,
+            ..DirectedLink::default()
+        };
         SimNetwork { nodes: plan.nodes, links: (0..plan.nodes * plan.nodes).map(link).collect() }
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut DirectedLink {
         &mut self.links[from * self.nodes + to]
+    }
+
+    pub(super) fn port(&self, from: usize, to: usize) -> Option<&NarrowPort> {
+        self.links[from * self.nodes + to].port.as_ref()
     }
 
     pub(super) fn cut(&mut self, from: usize, to: usize, cut: bool) {
@@ -181,22 +191,24 @@ impl Environment {
         if link.cut || random.chance(link.loss_ppm) {
             return true;
         }
+        let left_ns = link.port.as_mut().map_or(Some(self.now_ns), |port| port.offer(self.now_ns, bytes.len() as u64));
+        let Some(left_ns) = left_ns else { return true };
         if !self.calm && random.chance(plan.net.corrupt_ppm) {
             let bit = random.below(bytes.len() as u64 * 8);
             bytes[bit as usize / 8] ^= 1 << (bit % 8);
         }
         if !self.calm && random.chance(plan.net.duplicate_ppm) {
-            self.schedule_arrival(from, to, bytes.clone());
+            self.schedule_arrival(from, to, left_ns, bytes.clone());
         }
-        self.schedule_arrival(from, to, bytes);
+        self.schedule_arrival(from, to, left_ns, bytes);
         false
     }
 
-    fn schedule_arrival(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+    fn schedule_arrival(&mut self, from: usize, to: usize, left_ns: u64, bytes: Vec<u8>) {
         let net = &self.plan.net;
         let random = &mut self.random;
         let longest_ns = if self.calm { net.delay_max_ns.min(self.plan.election_ns / 20) } else { net.delay_max_ns };
-        let mut at_ns = self.now_ns + random.skewed(net.delay_min_ns, longest_ns.max(net.delay_min_ns));
+        let mut at_ns = left_ns + random.skewed(net.delay_min_ns, longest_ns.max(net.delay_min_ns));
         if !self.calm && random.chance(net.straggle_ppm) {
             at_ns += random.between(net.delay_max_ns, 10 * net.delay_max_ns);
         }
@@ -308,6 +320,14 @@ impl PeerTransport for SimLink {
         }
     }
 
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        match self {
+            SimLink::Frames(link) => link.queue_to(to, is_urgent),
+            SimLink::Datagrams(link) => link.queue_to(to, is_urgent),
+            SimLink::Reliable(link) => link.queue_to(to, is_urgent),
+        }
+    }
+
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {
         match self {
             SimLink::Frames(_) => false,
@@ -389,6 +409,12 @@ impl PeerTransport for FrameLink {
 
     fn send(&mut self, to: NodeId, parts: &[&[u8]]) -> Result<(), Full<()>> {
         self.env.borrow_mut().transmit(self.node, node_index(to), parts.concat())
+    }
+
+    fn queue_to(&mut self, to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
+        let env = self.env.borrow();
+        let bytes = env.net.port(self.node, node_index(to)).map_or(0, |port| port.queued_bytes(env.now_ns));
+        Some(LinkQueue { bytes, round_trip: Duration::ZERO })
     }
 
     fn next_wake(&self) -> Time {

@@ -32,6 +32,7 @@ impl Simulator {
     fn run_and_check(&mut self) {
         self.drill_failover();
         self.drill_link();
+        self.drill_bandwidth();
         self.run_faults();
         if self.plan.graph.is_some() {
             self.check_graph_liveness();

@@ -162,6 +162,8 @@ pub struct Plan {
     pub has_link_drill: bool,
     /// The key-value stores, if the run has any.
     pub stores: Option<super::StoresPlan>,
+    /// The rates and queues of the links, if they are narrow.
+    pub bandwidth: Option<super::BandwidthPlan>,
 }
 
 /// The network without injected faults. Shares are in parts per million.
@@ -301,6 +303,7 @@ impl Plan {
             has_failover_drill: false,
             has_link_drill: false,
             stores: None,
+            bandwidth: None,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
@@ -323,6 +326,7 @@ impl Plan {
         plan.draw_failover(bounds);
         plan.draw_quiet_shard();
         plan.draw_stores(bounds);
+        plan.draw_bandwidth(bounds);
         plan.apply_bounds(bounds);
         plan
     }

@@ -426,7 +426,7 @@ impl Simulator {
             peers: plan.members_of(node).filter(|&other| other != node).map(node_id).collect(),
             addresses: String::new(),
             lane: LaneId(0),
-            balance_leaders: true,
+            balance_leaders: self.plan.bandwidth.is_none_or(|plan| !plan.has_drill),
             election_timeout: Duration::from_nanos(plan.election_ns),
             heartbeat: Duration::from_nanos(plan.heartbeat_ns),
             commit_notice: if plan.engine { Duration::ZERO } else { COMMIT_NOTICE },

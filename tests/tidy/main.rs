@@ -126,6 +126,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/link/rdma/verbs/receive.rs",
     "src/link/rdma/verbs/send.rs",
     "src/link/rdma/verbs/sys.rs",
+    "src/link/tcp/queue.rs",
     "src/link/udp/socket.rs",
     "src/io/pool.rs",
     "src/os/reactor/napi.rs",

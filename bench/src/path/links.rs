@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use plimsoll::io::{Full, PeerEvent, PeerTransport};
+use plimsoll::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use plimsoll::link::datagram::{Carrier, DatagramLink, DatagramOptions};
 #[cfg(feature = "dpdk")]
 use plimsoll::link::dpdk::DpdkCarrier;
@@ -158,6 +158,10 @@ impl PeerTransport for AnyLink {
 
     fn next_wake(&self) -> Time {
         each!(self, link => link.next_wake())
+    }
+
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        each!(self, link => link.queue_to(to, is_urgent))
     }
 
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

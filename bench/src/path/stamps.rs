@@ -9,7 +9,7 @@ use plimsoll::disk::FileDisk;
 use plimsoll::disk::null::NullDisk;
 use plimsoll::io::{
     ClientEvent, ClientId, ClientTransport, Clock, Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Flow, Full,
-    PeerEvent, PeerTransport, SegmentId, SegmentSource,
+    LinkQueue, PeerEvent, PeerTransport, SegmentId, SegmentSource,
 };
 use plimsoll::link::failover::FailoverLink;
 use plimsoll::node::client_mux::ClientMux;
@@ -128,6 +128,10 @@ impl PeerTransport for StampedLink {
 
     fn next_wake(&self) -> Time {
         self.link.next_wake()
+    }
+
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        self.link.queue_to(to, is_urgent)
     }
 
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

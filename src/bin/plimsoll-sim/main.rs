@@ -51,6 +51,9 @@ struct Arguments {
     /// Runs only the seeds whose disks lose sectors
     #[arg(long)]
     sectors: bool,
+    /// Runs only the seeds with narrow links
+    #[arg(long)]
+    narrow: bool,
     /// Runs only the seeds with key-value stores
     #[arg(long)]
     stores: bool,
@@ -339,6 +342,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
     let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
     let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
+    let seeds = seeds.filter(|seed| !arguments.narrow || Plan::draw(*seed, &arguments.bounds).bandwidth.is_some());
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -352,9 +356,9 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let too_little = totals
-        .insufficient_activity()
-        .filter(|_| totals.violations == 0 && !(arguments.takeovers || arguments.stores || arguments.sectors));
+    let too_little = totals.insufficient_activity().filter(|_| {
+        totals.violations == 0 && !(arguments.takeovers || arguments.stores || arguments.sectors || arguments.narrow)
+    });
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
     }

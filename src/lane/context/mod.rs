@@ -16,6 +16,7 @@ pub(super) mod shard_set;
 pub(super) mod streams;
 pub(super) mod timers;
 mod usage;
+pub(super) mod window;
 
 use alloc::boxed::Box;
 use core::ops::Range;
@@ -88,7 +89,7 @@ impl<P: Platform> Context<P> {
             log,
             observer,
             host: None,
-            outbox: Outbox::new(&options),
+            outbox: Outbox::new(&options, shards),
             catch_ups: CatchUps::new(&options, shards),
             heartbeats: Heartbeats::new(&options, shards, now),
             clients: Clients::default(),

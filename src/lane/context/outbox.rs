@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::window::{SendWindow, WindowUser};
 use crate::io::{Disk, PeerTransport};
 use crate::lane::LaneOptions;
 use crate::limits::FRAME_BYTES_MAX;
@@ -24,6 +25,7 @@ struct PeerOutbox {
     id: NodeId,
     head: FrameBuilder,
     messages: Vec<PeerMessage>,
+    window: SendWindow,
 }
 
 #[derive(Clone, Copy)]
@@ -34,19 +36,40 @@ struct PeerMessage {
 }
 
 impl PeerOutbox {
-    fn new(id: NodeId) -> PeerOutbox {
-        PeerOutbox { id, head: FrameBuilder::new(FrameKind::Peer), messages: Vec::with_capacity(256) }
+    fn new(id: NodeId, shards: usize) -> PeerOutbox {
+        PeerOutbox {
+            id,
+            head: FrameBuilder::new(FrameKind::Peer),
+            messages: Vec::with_capacity(256),
+            window: SendWindow::new(shards),
+        }
     }
 }
 
 impl Outbox {
-    pub(crate) fn new(options: &LaneOptions) -> Outbox {
-        let peers = options.peers.iter().copied().map(PeerOutbox::new).collect();
+    pub(crate) fn new(options: &LaneOptions, shards: usize) -> Outbox {
+        let peers = options.peers.iter().map(|id| PeerOutbox::new(*id, shards)).collect();
         Outbox { peers, has_messages: false, pieces: Vec::with_capacity(1024), spans: Vec::with_capacity(16) }
     }
 
-    pub(crate) fn add_peer(&mut self, id: NodeId) {
-        self.peers.push(PeerOutbox::new(id));
+    pub(crate) fn add_peer(&mut self, id: NodeId, shards: usize) {
+        self.peers.push(PeerOutbox::new(id, shards));
+    }
+
+    #[inline]
+    pub(crate) fn window(&mut self, peer: NodeId) -> Option<&mut SendWindow> {
+        self.peers.iter_mut().find(|known| known.id == peer).map(|known| &mut known.window)
+    }
+
+    /// Returns the peers whose links should be asked for their queues.
+    #[inline]
+    pub(crate) fn due_looks(&self, now: Time) -> NodeSet {
+        self.peers.iter().filter(|peer| peer.window.is_look_due(now)).map(|peer| peer.id).collect()
+    }
+
+    /// Returns when to look at a link for whose room entries wait.
+    pub(crate) fn next_wake(&self) -> Time {
+        self.peers.iter().map(|peer| peer.window.next_wake()).fold(Time::NEVER, Time::min)
     }
 
     /// Queues a message for the next frame. `spans` has the lengths of all appends with entries.
@@ -85,7 +108,7 @@ impl Outbox {
     fn send_frames<D: Disk>(&mut self, log: &Log<D>, transport: &mut impl PeerTransport) {
         let Outbox { peers, pieces, .. } = self;
         for peer in peers.iter_mut().filter(|peer| !peer.messages.is_empty()) {
-            let PeerOutbox { id, head, messages } = peer;
+            let PeerOutbox { id, head, messages, .. } = peer;
             let mut rest = &messages[..];
             while !rest.is_empty() {
                 let count = fill_frame(head, rest);
@@ -137,7 +160,7 @@ fn recycle<'to>(mut pieces: Vec<&[u8]>) -> Vec<&'to [u8]> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppendSpan {
     first: Index,
-    /// The maximum length that was requested. 0 in a round of catch-up, whose lookups no other follower shares.
+    /// The maximum length that was requested. 0 if no other follower shares the lookup.
     bytes_max: usize,
     count: u32,
     len_bytes: usize,
@@ -146,7 +169,9 @@ pub(crate) struct AppendSpan {
 /// A shard's part of the lane's log, as the protocol reads it.
 pub(crate) struct ShardEntries<'a, D> {
     pub(crate) log: &'a mut Log<D>,
+    pub(crate) outbox: &'a mut Outbox,
     pub(crate) shard: ShardId,
+    pub(crate) position: usize,
     /// Entries looked up in this turn. Followers at the same index share a lookup.
     pub(crate) spans: &'a mut Vec<AppendSpan>,
     pub(crate) gate: Gate,
@@ -178,20 +203,35 @@ impl<D: Disk> Entries for ShardEntries<'_, D> {
 
     fn span_for(&mut self, follower: NodeId, from: Index, bytes_max: usize) -> Span {
         let Gate { commit, lagging, pass, .. } = self.gate;
-        if from > commit && !lagging.contains(follower) {
-            return self.span(from, bytes_max);
-        }
-        let Some(pass) = pass.filter(|pass| pass.to == follower) else {
-            self.gate.held.insert(follower);
-            return Span::Fetching;
+        let end = match pass.filter(|pass| pass.to == follower) {
+            _ if from > commit && !lagging.contains(follower) => None,
+            Some(pass) => pass.end,
+            None => {
+                self.gate.held.insert(follower);
+                return Span::Fetching;
+            }
         };
-        let Some(end) = pass.end else { return self.span(from, bytes_max) };
-        let span = self.log.span_before(self.shard, from, bytes_max, end);
-        if let Span::Ready { count, bytes } = span {
-            self.spans.push(AppendSpan { first: from, bytes_max: 0, count, len_bytes: bytes });
-            self.gate.passed_bytes += bytes as u64;
+        let user = if end.is_some() { WindowUser::Rounds } else { WindowUser::Shard(self.position) };
+        if self.outbox.window(follower).is_some_and(|window| window.is_waiting(user)) {
+            return Span::Fetching;
         }
-        span
+        let span = match end {
+            Some(end) => self.log.span_before(self.shard, from, bytes_max, end),
+            None => self.span(from, bytes_max),
+        };
+        let (Span::Ready { mut count, mut bytes }, Some(window)) = (span, self.outbox.window(follower)) else {
+            return span;
+        };
+        let room = if from > commit && window.lets_pass(bytes) { Some(bytes) } else { window.room_or_wait(user) };
+        let Some(room) = room else { return Span::Fetching };
+        if bytes > room || end.is_some() {
+            count = self.log.count_within(self.shard, from, count, room);
+            bytes = self.log.bytes_of(self.shard, from, count);
+            self.spans.push(AppendSpan { first: from, bytes_max: 0, count, len_bytes: bytes });
+        }
+        window.on_sent(bytes);
+        self.gate.passed_bytes += end.map_or(0, |_| bytes as u64);
+        Span::Ready { count, bytes }
     }
 }
 

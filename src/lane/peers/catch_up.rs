@@ -17,6 +17,7 @@ use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::backlogs::{CatchUps, Queued, ROUND_BYTES, ROUND_BYTES_MAX};
 use crate::lane::context::outbox::Pass;
+use crate::lane::context::window::WindowUser;
 use crate::lane::shard::Shard;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::raft::Intake;
@@ -77,6 +78,14 @@ pub(crate) fn on_fetched<P: Platform>(cx: &mut Context<P>) {
     }
 }
 
+/// Starts a round for a peer whose link has room again, if one is due.
+pub(super) fn on_room<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, peer: NodeId) {
+    if let Some(slot) = cx.catch_ups.slot_of(peer) {
+        let next = look(shards, cx, slot);
+        cx.catch_ups.look_at(slot, next, &mut cx.timers);
+    }
+}
+
 /// Starts at most one round for each lagging peer.
 pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     for peer in cx.catch_ups.lagging.iter() {
@@ -111,6 +120,10 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
     let Some(offset) = start_of_round(shards, cx, slot, survey.oldest, round_bytes) else {
         return if cx.log.oldest_read().is_some() { later } else { cx.now.plus(READ_RETRY) };
     };
+    let window = cx.outbox.window(cx.catch_ups.peers[slot].id);
+    if window.is_some_and(|window| window.room_or_wait(WindowUser::Rounds).is_none()) {
+        return later;
+    }
     let sent_bytes = send_round(shards, cx, slot, offset + round_bytes);
     if cause == RoundCause::Pace {
         // A round with few entries may have needed a whole read.

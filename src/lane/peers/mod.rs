@@ -1,6 +1,7 @@
 //! The work between all shards of the lane and its peers. This file passes each frame to its owner.
 
 pub(super) mod catch_up;
+pub(super) mod flow;
 pub(super) mod founding;
 pub(super) mod heartbeats;
 mod lifelines;
@@ -42,6 +43,9 @@ impl Peers {
             PeerEvent::Up(peer) => {
                 cx.connected_peers.has_new_peers = true;
                 cx.refresh_features();
+                if let Some(window) = cx.outbox.window(peer) {
+                    window.restart(cx.now);
+                }
                 cx.connected_peers.insert(peer, cx.host().tag_of(peer));
                 heartbeats::on_connected(shards, cx);
                 catch_up::on_contact(cx, peer, true);

@@ -259,7 +259,14 @@ impl Shard {
         let lagging = cx.catch_ups.lagging;
         let gate = Gate { commit: self.raft.commit(), lagging, pass, held: NodeSet::default(), passed_bytes: 0 };
         let mut spans = core::mem::take(&mut cx.outbox.spans);
-        let mut entries = ShardEntries { log: &mut cx.log, shard: self.id, spans: &mut spans, gate };
+        let mut entries = ShardEntries {
+            log: &mut cx.log,
+            outbox: &mut cx.outbox,
+            shard: self.id,
+            position: self.position,
+            spans: &mut spans,
+            gate,
+        };
         self.raft.replicate(cx.now, &mut entries, &mut cx.effects);
         let gate = entries.gate;
         self.send_messages(cx, &spans);

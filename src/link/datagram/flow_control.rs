@@ -13,7 +13,7 @@ const WINDOW_MAX: usize = 8192;
 pub(super) const PROBES_HELD: u64 = 16;
 
 /// Maximum number of fragments in flight. A short frame waits for no more than these.
-const FRAGMENTS_IN_FLIGHT_MAX: u64 = 256;
+pub(super) const FRAGMENTS_IN_FLIGHT_MAX: u64 = 256;
 
 /// Time after which one useless datagram is forgiven: see [`ReceiveWindow::penalize`].
 const PENALTY_DECAY: Duration = Duration::from_micros(250);
@@ -217,6 +217,11 @@ impl Credits {
     /// Returns the number of the next datagram. [`Credits::spend`] uses it up.
     pub(super) fn next(&self) -> u64 {
         self.next
+    }
+
+    /// Returns the number before which all datagrams have arrived or are lost.
+    pub(super) fn passed(&self) -> u64 {
+        self.limit - self.window
     }
 
     pub(super) fn spend(&mut self) {

@@ -13,7 +13,7 @@ use super::retransmit::RetransmitBuffer;
 use super::{Carrier, DATAGRAM_BYTES_MIN, DatagramCounters, LinkNotice, WINDOW_MIN};
 use crate::compat::wire::{Dialect, to_legacy_peer};
 use crate::io::pool::BufferPool;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::{FRAME_BYTES_MAX, PEER_OUTGOING_BYTES_MAX};
 use crate::types::rate_limiter::RateLimiter;
 use crate::types::{AdaptiveTimeout, Incarnation, NodeId, Time};
@@ -219,6 +219,12 @@ impl<C: Carrier> PeerTransport for DatagramLink<C> {
         let sessions = if self.quiet_until > state.now { self.sessions_wake } else { state.sessions_wake() };
         let not_before = state.full_at.map_or(Time(0), |at| at.plus(FULL_PAUSE));
         sessions.max(not_before).min(self.carrier.next_wake())
+    }
+
+    fn queue_to(&mut self, to: NodeId, is_urgent: bool) -> Option<LinkQueue> {
+        self.quiet_until = Time(0);
+        let place = self.state.peers.iter().position(|peer| peer.id == to);
+        Some(place.and_then(|place| self.queue_of(place, is_urgent)).unwrap_or_default())
     }
 
     fn is_carrying(&self, to: NodeId, given_at: Time) -> bool {

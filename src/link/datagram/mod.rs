@@ -28,12 +28,15 @@
 //! repeats its request for more, because grants may be lost. If it may not even do that any more, it ends the session,
 //! because a new one begins with fresh credits.
 //!
+//! **Congestion.** After a loss, fewer fragments may be in flight. Frames that fit one datagram never wait for that.
+//!
 //! **Hostile input.** Invalid and duplicate datagrams are counted and dropped, and no stranger can make a node allocate
 //! memory. A reply costs more than the datagram that causes it. Replies to strangers, to hellos in the name of a live
 //! peer, and nacks for frames that never complete are therefore rate-limited. Useless datagrams of a member shrink its
 //! window for a while, and datagrams beyond the window are dropped unread. Control datagrams wait for one turn after
 //! arrivals, so that no commit waits for them.
 
+mod congestion;
 mod counters;
 mod flow_control;
 mod handshake;

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::congestion::Congestion;
 use super::flow_control::{CreditClass, Credits, ReceiveWindow};
 use super::mtu_search::MtuSearch;
 use super::notice::CloseReason;
@@ -130,6 +131,7 @@ pub(super) struct Session<A> {
     pub(super) theirs: u64,
     pub(super) dialect: Dialect,
     pub(super) credits: Credits,
+    pub(super) congestion: Congestion,
     pub(super) received_at: Time,
     /// The peer has sent a datagram in this session, so it knows that the session is established.
     pub(super) is_confirmed: bool,
@@ -141,6 +143,7 @@ pub(super) struct Session<A> {
     pub(super) path: MtuDiscovery,
     /// Smoothed round-trip time.
     pub(super) rtt: Duration,
+    pub(super) shortest_rtt: Duration,
     pub(super) probe: u32,
     pub(super) probe_at: Time,
     /// A probe to be answered: its number, and its length on arrival.
@@ -241,7 +244,7 @@ impl<A: Copy> DatagramPeer<A> {
         let owes = session.echo.is_some() || self.receive_window.has_new_credits();
         let ready = owes && session.credits.allows(CreditClass::Control)
             || session.must_announce
-            || self.retransmit.has_work() && session.credits.allows(CreditClass::Fragment);
+            || self.retransmit.has_work() && session.may_send_fragment();
         if ready { Time(0) } else { timers.into_iter().min().unwrap_or(Time::NEVER) }
     }
 }
@@ -255,6 +258,7 @@ impl<A: Copy> Session<A> {
             theirs: pending.theirs,
             dialect: Dialect::of(&pending.extensions),
             credits: Credits::new(pending.limit, own_window),
+            congestion: Congestion::new(),
             received_at: now,
             is_confirmed: false,
             sent_at: now,
@@ -262,6 +266,7 @@ impl<A: Copy> Session<A> {
             path_bytes: fallback_bytes(wanted_bytes),
             path: MtuDiscovery::new(now),
             rtt: 5 * RTT_MIN,
+            shortest_rtt: WAIT_MAX,
             probe: 0,
             probe_at: now,
             echo: None,
@@ -274,6 +279,10 @@ impl<A: Copy> Session<A> {
     /// Returns the header of the next datagram, which announces the credits of `window`.
     pub(super) fn next_header(&self, window: &mut ReceiveWindow) -> SessionHeader {
         SessionHeader { session: self.theirs, number: self.credits.next(), limit: window.advertise() }
+    }
+
+    pub(super) fn may_send_fragment(&self) -> bool {
+        self.credits.allows(CreditClass::Fragment) && self.congestion.has_room()
     }
 
     pub(super) fn fragment_bytes(&self) -> usize {
@@ -294,12 +303,14 @@ impl<A: Copy> Session<A> {
     /// Adds a measurement to the smoothed round-trip time.
     pub(super) fn measured(&mut self, rtt: Duration) {
         let rtt = rtt.clamp(RTT_MIN, WAIT_MAX);
+        self.shortest_rtt = self.shortest_rtt.min(rtt);
         self.rtt = (7 * self.rtt + rtt) / 8;
     }
 
     /// Replaces the estimated round-trip time by the first measurement.
     pub(super) fn set_rtt(&mut self, rtt: Duration) {
         self.rtt = rtt.clamp(RTT_MIN, WAIT_MAX);
+        self.shortest_rtt = self.rtt;
     }
 
     /// Starts to request credits, because a datagram has to wait for them.

@@ -8,7 +8,7 @@ use super::reassembly::FragmentOutcome;
 use super::{CarrierEvent, DatagramCounters};
 use crate::io::PeerEvent;
 use crate::types::{NodeId, Time};
-use crate::wire::datagram::{self, Body, Fragmentation, Keepalive, SessionHeader};
+use crate::wire::datagram::{self, Body, Fragmentation, Keepalive, NACK_BYTES_MAX, SessionHeader};
 use crate::wire::frame;
 
 impl<A: Copy + Eq> DatagramState<A> {
@@ -111,6 +111,9 @@ impl<A: Copy + Eq> DatagramState<A> {
         (session.received_at, session.is_confirmed, session.suspicion) = (*now, true, None);
         if session.credits.raise_limit(place.limit) {
             session.credit_retry = None;
+            if let Some(round_trip) = session.congestion.on_passed(*now, session.credits.passed()) {
+                session.measured(round_trip);
+            }
         }
         match *body {
             Body::Data(bytes) => {
@@ -120,9 +123,7 @@ impl<A: Copy + Eq> DatagramState<A> {
             }
             Body::Fragment { cut, fragment, bytes } => self.on_fragment(at, (cut, fragment, bytes), sink),
             Body::Nack { cut, first, missing } => {
-                if !peer.retransmit.on_nack(&cut, first, missing) {
-                    counters.nacks_missed += 1;
-                }
+                self.on_nack(at, &cut, first, missing);
                 0
             }
             Body::Keepalive(credit) => {
@@ -164,6 +165,25 @@ impl<A: Copy + Eq> DatagramState<A> {
                 peer.receive_window.penalize(1);
                 0
             }
+        }
+    }
+
+    /// Queues the requested fragments, unless they may still be on their way. A lost fragment means congestion.
+    fn on_nack(&mut self, at: usize, cut: &Fragmentation, first: usize, missing: &[u8]) {
+        let peer = &mut self.peers[at];
+        let Some(session) = &mut peer.session else { return };
+        let lost = &mut [0; NACK_BYTES_MAX][..missing.len()];
+        lost.copy_from_slice(missing);
+        let young = session.congestion.young_fragments(self.now, session.response_timeout(), cut.frame);
+        for bit in young.filter_map(|fragment| fragment.checked_sub(first)).filter(|bit| bit / 8 < missing.len()) {
+            lost[bit / 8] &= !(1 << (bit % 8));
+        }
+        if !peer.retransmit.on_nack(cut, first, lost) {
+            self.counters.nacks_missed += 1;
+        } else if let Some(byte) = lost.iter().position(|bits| *bits != 0)
+            && peer.retransmit.has_sent(cut.frame, first + 8 * byte + lost[byte].trailing_zeros() as usize)
+        {
+            session.congestion.on_loss(session.credits.next());
         }
     }
 

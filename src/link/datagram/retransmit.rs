@@ -156,6 +156,17 @@ impl RetransmitBuffer {
         self.unsent_from < self.frames.len()
     }
 
+    /// Returns the length of the fragments that wait to be sent for the first time.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        let unsent = self.frames.range(self.unsent_from..).filter(|frame| frame.sent < frame.count);
+        unsent.map(|frame| frame.cut.frame_bytes as usize - frame.cut.range(frame.sent).start).sum()
+    }
+
+    /// Returns whether a fragment of a kept frame was sent.
+    pub(super) fn has_sent(&self, frame: u32, fragment: usize) -> bool {
+        self.find(frame).is_some_and(|place| fragment < self.frames[place].sent)
+    }
+
     /// Whether any fragments wait to be sent.
     pub(super) fn has_work(&self) -> bool {
         self.has_unsent() || !self.nacks.is_empty()
@@ -291,7 +302,10 @@ impl RetransmitBuffer {
     /// `answered` after the last one was sent.
     pub(super) fn is_carrying(&self, now: Time, given_at: Time, answered: Duration) -> bool {
         let of_it = |frame: &&BufferedFrame| frame.given_at == given_at;
-        self.frames.iter().filter(of_it).any(|frame| frame.sent < frame.count || now.since(frame.busy_at) < answered)
+        self.frames.iter().filter(of_it).any(|frame| {
+            let is_requested = self.nacks.iter().any(|nack| nack.frame == frame.cut.frame);
+            frame.sent < frame.count || is_requested || now.since(frame.busy_at) < answered
+        })
     }
 
     /// Drops frames whose time has expired.

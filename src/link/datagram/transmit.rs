@@ -10,7 +10,7 @@ use super::reassembly::Reassembly;
 use super::retransmit::{OutgoingFragment, RetransmitBuffer};
 use super::{Carrier, DatagramCounters, LinkNotice};
 use crate::compat::wire::Dialect;
-use crate::io::Full;
+use crate::io::{Full, LinkQueue};
 use crate::types::Time;
 use crate::wire::datagram::{
     self, Body, Fragmentation, HEADER_BYTES, HELLO_BYTES, KEEPALIVE_BYTES, Keepalive, NACK_BYTES_MAX, SessionHeader,
@@ -79,11 +79,12 @@ impl<C: Carrier> DatagramLink<C> {
         let mut sent = 0;
         if C::RELIABLE && !retransmit.has_unsent() {
             let count = cut.fragments();
-            while sent < count && peer.session.credits.allows(CreditClass::Fragment) {
+            while sent < count && peer.session.may_send_fragment() {
                 let head = fragment_head(peer.next_header(), cut, sent);
                 if peer.send_range(&head, parts, cut.range(sent)).is_err() {
                     break;
                 }
+                peer.on_fragment_sent(cut, sent);
                 sent += 1;
             }
             if sent == count {
@@ -109,7 +110,7 @@ impl<C: Carrier> DatagramLink<C> {
         retransmit.recut(peer.session.fragment_bytes());
         let mut left = FRAGMENTS_AT_ONCE;
         while left > 0
-            && peer.session.credits.allows(CreditClass::Fragment)
+            && peer.session.may_send_fragment()
             && let Some(piece) = retransmit.next_fragment()
         {
             if peer.send_kept(retransmit, &piece).is_err() {
@@ -117,11 +118,26 @@ impl<C: Carrier> DatagramLink<C> {
             }
             peer.out.counters.retransmitted += u64::from(piece.is_repair);
             retransmit.on_sent(peer.out.now, &piece, !C::RELIABLE);
+            peer.on_fragment_sent(piece.cut, piece.fragment);
             left -= 1;
         }
-        if left > 0 && retransmit.has_work() && !peer.session.credits.allows(CreditClass::Fragment) {
+        if left > 0 && retransmit.has_work() && !peer.session.may_send_fragment() {
             peer.session.request_credits(peer.out.now);
         }
+    }
+
+    /// Returns the fragments that have not arrived, if there is a session. With `is_urgent`, asks the peer for news.
+    pub(super) fn queue_of(&mut self, place: usize, is_urgent: bool) -> Option<LinkQueue> {
+        let (mut peer, retransmit, _) = self.transmitter_to(place)?;
+        let in_flight_bytes = peer.session.congestion.in_flight_bytes();
+        if is_urgent && in_flight_bytes > 0 && !retransmit.has_work() {
+            if peer.session.congestion.take_unprobed() {
+                peer.send_probe(CreditClass::Data, 0);
+            }
+            peer.session.request_credits(peer.out.now);
+        }
+        let bytes = (retransmit.unsent_bytes() + in_flight_bytes) as u64;
+        Some(LinkQueue { bytes, round_trip: peer.session.shortest_rtt.min(peer.session.rtt) })
     }
 
     /// Sends the credits, probes and echoes that are due.
@@ -312,6 +328,12 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
             self.session.sent_at = self.out.now;
         }
         sent
+    }
+
+    fn on_fragment_sent(&mut self, cut: Fragmentation, fragment: usize) {
+        if self.session.congestion.on_sent(self.out.now, self.session.credits.next() - 1, cut, fragment) {
+            self.send_probe(CreditClass::Data, 0);
+        }
     }
 
     /// Sends a control datagram, if the credits of its class allow that.

@@ -16,6 +16,7 @@ mod connection;
 mod lifelines;
 mod peers;
 mod polling;
+mod queue;
 mod rdma_handshakes;
 mod secured;
 mod stream;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::address::{Address, Resolution, Resolver};
 use crate::compat::wire::Dialect;
-use crate::io::{Full, PeerEvent, PeerTransport};
+use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::VOTERS_MAX;
 use crate::link::TcpCounters;
 use crate::link::read_order::ReadOrder;
@@ -134,6 +134,10 @@ impl PeerTransport for TcpLink {
             None => {}
         }
         sent.unwrap_or(Ok(()))
+    }
+
+    fn queue_to(&mut self, to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
+        Some(self.queue_of(to).unwrap_or_default())
     }
 
     fn pin_peers(&mut self) {

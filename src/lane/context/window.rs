@@ -1,0 +1,225 @@
+//! Bounds the entries that wait in the link to a peer, so that heartbeats and votes wait little behind them.
+//!
+//! The *window* is the length that the link has delivered in one *interval*: half a heartbeat and two round trips. Each
+//! lane measures only its own share of a port, so the windows of all lanes and leaders together fill one interval.
+//! Shards that find no room take turns. Short appends that a commit waits for pass them.
+
+use core::time::Duration;
+
+use super::shard_set::ShardSet;
+use crate::io::LinkQueue;
+use crate::types::Time;
+
+/// The window of a new connection, and of a link that has been quiet.
+const INITIAL_BYTES: u64 = 256 << 10;
+
+/// The smallest window. Any room admits one entry, however long.
+const WINDOW_BYTES_MIN: u64 = 32 << 10;
+
+/// The longest append that passes the waiting shards.
+const SHORT_BYTES: u64 = 4 << 10;
+
+/// The window of a link that does not report its queue.
+const UNBOUNDED: u64 = u64::MAX / 4;
+
+/// The shortest pause between two looks at a full link.
+const PAUSE_MIN: Duration = Duration::from_micros(50);
+
+/// A user of the window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WindowUser {
+    /// The rounds of the peer's catch-up.
+    Rounds,
+    /// The shard at this position.
+    Shard(usize),
+}
+
+impl WindowUser {
+    fn number(self) -> usize {
+        match self {
+            WindowUser::Rounds => 0,
+            WindowUser::Shard(position) => position + 1,
+        }
+    }
+}
+
+pub(crate) struct SendWindow {
+    window_bytes: u64,
+    /// The link's queue at the last look, and everything sent since.
+    queued_bytes: u64,
+    /// The value of `queued_bytes` at which the next look is due.
+    look_at_bytes: u64,
+    look_at: Time,
+    /// The last look that has found room.
+    had_room_at: Time,
+    interval: DeliveryInterval,
+    /// The users that have found no room, by number.
+    waiting: ShardSet,
+    /// The number of the user that has had the last turn, and whether that turn lasts.
+    last_turn: usize,
+    is_in_turn: bool,
+}
+
+#[derive(Default)]
+struct DeliveryInterval {
+    began_at: Time,
+    /// The link's queue at that time.
+    queued_bytes: u64,
+    delivered_bytes: u64,
+}
+
+impl SendWindow {
+    pub(super) fn new(shards: usize) -> SendWindow {
+        SendWindow {
+            window_bytes: UNBOUNDED,
+            queued_bytes: 0,
+            look_at_bytes: UNBOUNDED,
+            look_at: Time::NEVER,
+            had_room_at: Time(0),
+            interval: DeliveryInterval::default(),
+            waiting: ShardSet::new(shards + 1),
+            last_turn: 0,
+            is_in_turn: false,
+        }
+    }
+
+    /// Forgets the measurements, because the peer has connected anew.
+    pub(crate) fn restart(&mut self, now: Time) {
+        self.window_bytes = INITIAL_BYTES;
+        self.queued_bytes = 0;
+        self.interval = DeliveryInterval { began_at: now, ..DeliveryInterval::default() };
+        self.look_at = now;
+    }
+
+    /// Returns whether the user waits for its turn.
+    #[inline]
+    pub(super) fn is_waiting(&self, user: WindowUser) -> bool {
+        self.has_waiting() && self.waiting.contains(user.number())
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns whether an append of uncommitted entries may pass. Such appends share a second window.
+    #[inline]
+    pub(super) fn lets_pass(&self, len_bytes: usize) -> bool {
+        len_bytes as u64 <= SHORT_BYTES && self.queued_bytes < 2 * self.window_bytes
+    }
+
+    /// Returns the room for a user. Without any, the user waits for its turn.
+    #[inline]
+    pub(crate) fn room_or_wait(&mut self, user: WindowUser) -> Option<usize> {
+        let is_next = !self.has_waiting() || self.is_in_turn && self.last_turn == user.number();
+        if is_next && self.queued_bytes < self.window_bytes {
+            return Some((self.window_bytes - self.queued_bytes) as usize);
+        }
+        self.waiting.insert(user.number());
+        None
+    }
+
+    #[inline]
+    pub(super) fn on_sent(&mut self, len_bytes: usize) {
+        self.queued_bytes += len_bytes as u64;
+        if self.queued_bytes >= self.look_at_bytes {
+            self.look_at = Time(0);
+        }
+    }
+
+    /// Returns whether the link should be asked for its queue. That may cost a system call.
+    #[inline]
+    pub(crate) fn is_look_due(&self, now: Time) -> bool {
+        now >= self.look_at
+    }
+
+    pub(super) fn next_wake(&self) -> Time {
+        if self.has_waiting() { self.look_at } else { Time::NEVER }
+    }
+
+    /// Adapts the window to the link's queue. Returns whether there is enough room for turns.
+    pub(crate) fn begin_look(&mut self, now: Time, queue: Option<LinkQueue>, heartbeat: Duration) -> bool {
+        let Some(LinkQueue { bytes, round_trip }) = queue else {
+            self.window_bytes = UNBOUNDED;
+            self.queued_bytes = 0;
+            return true;
+        };
+        self.interval.delivered_bytes += core::mem::replace(&mut self.queued_bytes, bytes).saturating_sub(bytes);
+        let DeliveryInterval { began_at, queued_bytes, delivered_bytes } = self.interval;
+        let length = heartbeat / 2 + 2 * round_trip;
+        let passed = now.since(began_at);
+        if passed <= length {
+            self.window_bytes = self.window_bytes.max(delivered_bytes);
+        } else {
+            let measured_bytes = (u128::from(delivered_bytes) * length.as_nanos() / passed.as_nanos()) as u64;
+            // A link that has kept up may only have lacked entries.
+            let has_kept_up = delivered_bytes >= queued_bytes;
+            let least_bytes = if has_kept_up { self.window_bytes.min(INITIAL_BYTES) } else { WINDOW_BYTES_MIN };
+            self.window_bytes = measured_bytes.max(least_bytes);
+            self.interval = DeliveryInterval { began_at: now, queued_bytes: bytes, delivered_bytes: 0 };
+        }
+        let has_room = bytes <= self.window_bytes / 4 * 3;
+        if has_room || self.look_at == Time(0) {
+            self.had_room_at = now;
+        }
+        has_room
+    }
+
+    /// Gives the room to the next waiting user, if there is any.
+    pub(crate) fn next_turn(&mut self) -> Option<WindowUser> {
+        let next = self.waiting.next(self.last_turn + 1).or_else(|| self.waiting.next(0));
+        self.last_turn = next.filter(|_| self.queued_bytes < self.window_bytes)?;
+        self.is_in_turn = true;
+        self.waiting.remove(self.last_turn);
+        Some(self.last_turn.checked_sub(1).map_or(WindowUser::Rounds, WindowUser::Shard))
+    }
+
+    /// Ends the turns, and plans the next look. The pauses grow while the link stays full.
+    pub(crate) fn end_look(&mut self, now: Time, heartbeat: Duration) {
+        self.is_in_turn = false;
+        self.look_at_bytes = self.queued_bytes + self.window_bytes.min(2 * INITIAL_BYTES) / 2;
+        let is_filling = self.has_waiting() || self.queued_bytes > self.window_bytes / 2;
+        let pause = (now.since(self.had_room_at) / 4).min(heartbeat).max(PAUSE_MIN);
+        self.look_at = if is_filling { now.plus(pause) } else { Time::NEVER };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEARTBEAT: Duration = Duration::from_millis(20);
+
+    /// Lets three shards send as much as they may for a second. Returns their bytes, and the link's last queue.
+    fn saturate(bytes_per_ms: u64) -> ([u64; 3], u64) {
+        let mut window = SendWindow::new(3);
+        window.restart(Time(0));
+        for position in 0..3 {
+            window.waiting.insert(WindowUser::Shard(position).number());
+        }
+        let mut sent = [0; 3];
+        let mut queue = LinkQueue::default();
+        for now in (1..=1000).map(|ms| Time(ms * 1_000_000)) {
+            queue.bytes = queue.bytes.saturating_sub(bytes_per_ms);
+            let has_room = window.begin_look(now, Some(queue), HEARTBEAT);
+            while has_room && let Some(user) = window.next_turn() {
+                while let Some(room) = window.room_or_wait(user) {
+                    window.on_sent(room);
+                    queue.bytes += room as u64;
+                    sent[user.number() - 1] += room as u64;
+                }
+            }
+            window.end_look(now, HEARTBEAT);
+        }
+        assert!(window.lets_pass(100) && !window.lets_pass(100_000));
+        (sent, queue.bytes)
+    }
+
+    #[test]
+    fn shards_share_the_whole_rate_of_a_link_whose_queue_stays_short() {
+        for bytes_per_ms in [5_000, 120_000, 3_000_000] {
+            let (sent, queued_bytes) = saturate(bytes_per_ms);
+            assert!(sent.iter().all(|bytes| *bytes > 300 * bytes_per_ms), "{bytes_per_ms}: {sent:?}");
+            assert!(queued_bytes <= 11 * bytes_per_ms, "{bytes_per_ms}: {queued_bytes}");
+        }
+    }
+}
