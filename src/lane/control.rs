@@ -6,10 +6,9 @@ use core::ops::Range;
 
 use super::Platform;
 use super::host::LaneHost;
-use super::shard::position_of;
 use super::turn::Lane;
 use crate::log::decay::FoundDamage;
-use crate::types::{NodeId, ShardId};
+use crate::types::NodeId;
 use crate::wire::client::UNMATCHED_REQUEST;
 
 impl<P: Platform> Lane<P> {
@@ -91,12 +90,6 @@ impl<P: Platform> Lane<P> {
     #[cfg(feature = "node")]
     pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
         self.context.log.set_lost_files(has_lost_files);
-    }
-
-    /// Returns whether a shard takes no message of the protocol, because the log has a hole.
-    #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {
-        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].is_suspended)
     }
 
     /// Returns the number of repairs that the log has written since the lane started.

@@ -116,4 +116,10 @@ impl<P: Platform> Lane<P> {
     pub fn pending_requests(&self) -> usize {
         self.shards.iter().map(|shard| shard.pending_submits() + shard.reads.len()).sum()
     }
+
+    /// Returns whether a shard takes no message of the protocol, because the log has a hole.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {
+        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].is_suspended)
+    }
 }
