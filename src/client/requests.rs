@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use super::connection_pool::ConnectionSlot;
 use super::inherited::check_process;
 use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
@@ -329,28 +330,43 @@ impl Client {
         if shard.0 >= self.shards {
             return Err(ClientError::NoSuchShard { shard, shards: self.shards });
         }
-        let lane = shard.lane(self.lanes);
-        let at = self.slot_index(member, lane);
+        let at = self.slot_index(member, shard.lane(self.lanes));
         // Detects that the node has closed an idle connection, before a request is lost on it.
         self.poll_io(Instant::now());
         let failures = self.slots[at].failures;
-        let mut now = Instant::now();
-        // A new failure to connect is reported. After an earlier failure, the client first waits for the next attempt.
-        while !self.ensure_open(member, lane, now) {
-            if self.slots[at].failures > failures {
-                let address = self.options.address(member, lane);
-                return Err(ClientError::Unreachable { node, address, why: self.slots[at].last_error.clone() });
-            }
+        while !self.try_open(at, failures)? {
+            let now = Instant::now();
             if now >= until {
-                let (address, slot) = (self.options.address(member, lane), &self.slots[at]);
-                return Err(match slot.connection.is_none() && !slot.last_error.is_empty() {
-                    true => ClientError::Unreachable { node, address, why: slot.last_error.clone() },
-                    false => ClientError::Timeout { node, address },
-                });
+                return Err(self.silence_error(at));
             }
             self.poll_io(until.min(now + Duration::from_millis(10)));
-            now = Instant::now();
         }
+        Ok(self.push_request(at, make))
+    }
+
+    /// Returns whether a slot's connection is ready, and starts to open it if not. Fails once the slot has more than
+    /// this number of `failures`, so the caller waits for the next attempt after an earlier failure.
+    pub(super) fn try_open(&mut self, at: usize, failures: u64) -> Result<bool, ClientError> {
+        let ConnectionSlot { member, lane, .. } = self.slots[at];
+        if self.slots[at].failures > failures && self.slots[at].connection.is_none() {
+            return Err(self.silence_error(at));
+        }
+        Ok(self.ensure_open(member, lane, Instant::now()))
+    }
+
+    /// Returns the reason why a slot's node has not answered.
+    pub(super) fn silence_error(&self, at: usize) -> ClientError {
+        let slot = &self.slots[at];
+        let node = self.options.members[slot.member].0;
+        let address = self.options.address(slot.member, slot.lane);
+        if slot.connection.is_none() && !slot.last_error.is_empty() {
+            return ClientError::Unreachable { node, address, why: slot.last_error.clone() };
+        }
+        ClientError::Timeout { node, address }
+    }
+
+    /// Adds a request to a ready connection, and returns its number.
+    pub(super) fn push_request<'a>(&mut self, at: usize, make: impl FnOnce(u64) -> Request<'a>) -> u64 {
         let id = self.next_request;
         self.next_request += 1;
         if let Some(connection) = &mut self.slots[at].connection {
@@ -361,8 +377,14 @@ impl Client {
             };
             connection.push(&request, &payload);
         }
-        self.requests.insert(id, PendingRequest { slot: at, sent_at: now, response: None });
-        Ok(id)
+        self.requests.insert(id, PendingRequest { slot: at, sent_at: Instant::now(), response: None });
+        id
+    }
+
+    /// Ends a request if its answer has arrived, and returns the answer.
+    pub(super) fn take_response(&mut self, id: u64) -> Option<Result<Response, ClientError>> {
+        self.requests.get(&id)?.response.as_ref()?;
+        self.requests.remove(&id)?.response
     }
 
     /// Waits for an answer and handles everything else that arrives. Returns `None` if `until` passes.

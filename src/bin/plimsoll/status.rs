@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     };
     let overview = Overview::collect(&mut client, shards.clone(), options.deadline);
     if arguments.json {
-        print_line(&as_json(&overview, shards.map(ShardId)));
+        print_line(&as_json(&overview, shards.len()));
     } else {
         print_line(&format!("{overview}"));
         overview.problems().iter().for_each(|problem| print_line(&format!("- {problem}")));
@@ -44,20 +44,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
 }
 
-fn as_json(overview: &Overview, shards: impl Iterator<Item = ShardId>) -> String {
-    let of_shard = |shard: ShardId| overview.nodes.iter().map(move |node| (node, shard));
-    let rows = shards.flat_map(of_shard).map(|(node, shard)| {
-        let found = node.shards.iter().find(|(id, _)| *id == shard).map(|(_, status)| status);
-        match found.expect("an overview has every shard") {
-            Ok(status) => json!({
-                "node": node.node.0, "shard": shard.0, "role": format!("{:?}", status.role).to_lowercase(),
-                "term": status.term.0, "leader": status.leader.map(|leader| leader.0),
-                "last_index": status.last.index.0, "last_term": status.last.term.0,
-                "commit": status.commit.0, "durable": status.durable.0, "elections": status.elections,
-                "log_used_percent": f64::from(status.log_used_permille) / 10.0,
-            }),
-            Err(error) => json!({ "node": node.node.0, "shard": shard.0, "error": error.to_string() }),
-        }
+fn as_json(overview: &Overview, shards: usize) -> String {
+    let answers = (0..shards).flat_map(|at| overview.nodes.iter().map(move |node| (node, &node.shards[at])));
+    let rows = answers.map(|(node, (shard, status))| match status {
+        Ok(status) => json!({
+            "node": node.node.0, "shard": shard.0, "role": format!("{:?}", status.role).to_lowercase(),
+            "term": status.term.0, "leader": status.leader.map(|leader| leader.0),
+            "last_index": status.last.index.0, "last_term": status.last.term.0,
+            "commit": status.commit.0, "durable": status.durable.0, "elections": status.elections,
+            "log_used_percent": f64::from(status.log_used_permille) / 10.0,
+        }),
+        Err(error) => json!({ "node": node.node.0, "shard": shard.0, "error": error.to_string() }),
     });
     let mut all = json!({
         "verdict": overview.to_string(),

@@ -34,6 +34,8 @@ impl Overview {
     /// Decides on the present answers. `committed_before` has an index for each shard.
     pub(super) fn judge(&mut self, committed_before: &[Index]) {
         (self.verdict, self.unserved) = (Verdict::default(), Vec::new());
+        let down = self.select(NodeOverview::is_down);
+        let foreign = self.foreign();
         for (shard, &committed_before) in self.shards.clone().map(ShardId).zip(committed_before) {
             let witnesses: Vec<Witness> = self.nodes.iter().filter_map(|node| self.witness(node, shard)).collect();
             let verdict = assess(&ShardEvidence {
@@ -41,10 +43,10 @@ impl Overview {
                 nodes: self.select(|_| true),
                 witnesses: &witnesses,
                 silent: self.select(|node| node.status(shard).is_none()),
-                down: self.select(|node| node.status(shard).is_none() && node.is_down()),
-                foreign: self.foreign(),
+                down: self.select(|node| node.status(shard).is_none()).intersection(down),
+                foreign,
                 expiring: self.select(|node| node.certificate_expires),
-                members: self.members.get(&shard).copied(),
+                members: self.leader(shard).and_then(|leader| self.members.get(&(leader, shard))).copied(),
                 committed_before,
             });
             if !verdict.commits() {

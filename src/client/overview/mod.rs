@@ -1,5 +1,6 @@
 //! [`Overview`]: the state of a whole cluster, as operators see it.
 
+mod inquiry;
 mod judge;
 
 use core::ops::Range;
@@ -7,15 +8,13 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 use super::{Client, ClientError};
 use crate::health::Verdict;
 use crate::raft::Role;
 use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, RecordStage, ShardMembers, ShardStatus};
-
-/// Deadline of a request to a node that has already failed to answer one.
-const AFTER_FAILURE: Duration = Duration::from_millis(100);
 
 /// Shortest time between the first and the second request to a node.
 const SECOND_LOOK_AFTER: Duration = Duration::from_millis(250);
@@ -34,8 +33,8 @@ pub struct Overview {
     pub voters: BTreeMap<ShardId, NodeSet>,
     shards: Range<u32>,
     reports: BTreeMap<(NodeId, ShardId), HealthReport>,
-    /// The members of each shard whose leader gives no report.
-    members: BTreeMap<ShardId, ShardMembers>,
+    /// The members of each shard according to a leader that gives no report.
+    members: BTreeMap<(NodeId, ShardId), ShardMembers>,
     /// The founding that each node has stated last.
     foundings: BTreeMap<NodeId, FoundingId>,
     verdict: Verdict,
@@ -77,8 +76,8 @@ pub struct NodeOverview {
 }
 
 impl Overview {
-    /// Requests the state of these shards, and the latencies, from all members. A node that does not answer costs one
-    /// `deadline`. If there is a problem, the nodes that answer are asked once more, a moment later.
+    /// Requests the state of these shards, and the latencies, from all members. All nodes that do not answer cost one
+    /// `deadline` together. If there is a problem, the nodes that answer are asked once more, a moment later.
     pub fn collect(client: &mut Client, shards: Range<u32>, deadline: Duration) -> Overview {
         let mut overview = Overview {
             taken_at: Instant::now(),
@@ -91,72 +90,53 @@ impl Overview {
             verdict: Verdict::default(),
             unserved: Vec::new(),
         };
-        // Nodes report members that this client does not know while it asks the others.
-        while let Some(&(node, _)) = client.known_members().get(overview.nodes.len()) {
-            let answers = overview.ask(client, node, deadline);
-            overview.nodes.push(answers);
-        }
-        overview.nodes.sort_by_key(|answers| answers.node);
+        overview.ask(client, deadline);
         let commits = overview.commits();
-        overview.learn_members(client, deadline);
         overview.judge(&commits);
         // The nodes have answered at different times. An election, or entries in transit, then look like a problem.
         if overview.verdict.worst_effect().is_some() {
             std::thread::park_timeout(SECOND_LOOK_AFTER.saturating_sub(overview.taken_at.elapsed()));
-            overview.ask_again(client, deadline);
-            overview.learn_members(client, deadline);
+            overview.ask(client, deadline);
             overview.judge(&commits);
         }
         overview.taken_at = Instant::now();
         overview
     }
 
-    /// Requests everything from one node. Keeps its reports, and returns its other answers.
-    fn ask(&mut self, client: &mut Client, node: NodeId, mut deadline: Duration) -> NodeOverview {
+    /// Requests everything from all nodes that have not failed to answer, and replaces their earlier answers.
+    fn ask(&mut self, client: &mut Client, deadline: Duration) {
+        self.nodes.retain(|node| !node.answers());
+        let silent: Vec<NodeId> = self.nodes.iter().map(|node| node.node).collect();
+        for lanes in inquiry::ask_all(client, &silent, &self.shards, deadline) {
+            self.add_node(client, lanes);
+        }
+        self.nodes.sort_by_key(|answers| answers.node);
+        self.learn_voters(client);
+    }
+
+    /// Adds the answers of all lanes of one node.
+    fn add_node(&mut self, client: &Client, lanes: Vec<LaneInquiry>) {
+        let node = lanes[0].node;
         let mut shards = Vec::new();
         for shard in self.shards.clone().map(ShardId) {
-            let status = self.ask_about(client, node, shard, deadline);
-            if status.is_err() {
-                deadline = deadline.min(AFTER_FAILURE);
-            }
+            let lane = &lanes[usize::from(shard.lane(lanes.len() as u16).0)];
+            let unasked = ClientError::NoSuchShard { shard, shards: client.shards() };
+            let status = lane.statuses.get(&shard).copied().ok_or_else(|| lane.error.clone().unwrap_or(unasked));
             shards.push((shard, status));
+            self.reports.extend(lane.reports.get(&shard).map(|report| ((node, shard), *report)));
+            self.members.extend(lane.members.get(&shard).map(|members| ((node, shard), *members)));
         }
         self.foundings.extend(client.founding(node).map(|founding| (node, founding)));
         let certificate_expires = client.certificate_expires_soon(node);
         let mut answers = NodeOverview { node, shards, lanes: Vec::new(), certificate_expires };
         if answers.answers() {
-            let lanes = (0..u32::from(client.lanes()).min(client.shards())).map(ShardId);
-            let latencies = lanes.map(|lane| client.latencies(node, lane, deadline).unwrap_or_default());
-            answers.lanes = latencies.map(|stages| stages.into_iter().collect()).collect();
+            answers.lanes = lanes.into_iter().take(client.shards() as usize).map(|lane| lane.latencies).collect();
         }
-        answers
+        self.nodes.push(answers);
     }
 
-    fn ask_about(
-        &mut self,
-        client: &mut Client,
-        node: NodeId,
-        shard: ShardId,
-        deadline: Duration,
-    ) -> Result<ShardStatus, ClientError> {
-        let status = client.status(node, shard, deadline)?;
-        if let Some(report) = client.health(node, shard, deadline)? {
-            self.reports.insert((node, shard), report);
-        }
-        Ok(status)
-    }
-
-    /// Replaces the answers of the nodes that have answered everything.
-    fn ask_again(&mut self, client: &mut Client, deadline: Duration) {
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].answers() {
-                self.nodes[at] = self.ask(client, self.nodes[at].node, deadline);
-            }
-        }
-    }
-
-    /// Takes the voters of each shard from its leader's report, or requests them from a leader that gives none.
-    fn learn_members(&mut self, client: &mut Client, deadline: Duration) {
+    /// Takes the voters of each shard from the answers of its leader.
+    fn learn_voters(&mut self, client: &Client) {
         self.voters.clear();
         for shard in self.shards.clone().map(ShardId) {
             let Some(leader) = self.leader(shard) else { continue };
@@ -165,9 +145,8 @@ impl Overview {
             } else if client.versions(leader).is_some_and(|versions| versions.wire_max == 1) {
                 // The members of such a cluster never change, and its nodes may not know the request.
                 self.voters.insert(shard, self.nodes.iter().map(|node| node.node).collect());
-            } else if let Ok((_, members)) = client.members(shard, deadline) {
+            } else if let Some(members) = self.members.get(&(leader, shard)) {
                 self.voters.insert(shard, members.voters);
-                self.members.insert(shard, members);
             }
         }
     }

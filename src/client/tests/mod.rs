@@ -4,6 +4,7 @@
 mod legacy;
 mod lookup;
 mod members;
+mod overview;
 mod parts;
 mod patience;
 mod reader;
