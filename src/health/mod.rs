@@ -93,6 +93,26 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     verdict
 }
 
+/// Returns the voters that could take the shard over from its leader now. Empty if no leader has answered.
+pub(crate) fn successors(evidence: &ShardEvidence<'_>, verdict: &Verdict) -> NodeSet {
+    let Some(leader) = evidence.best_witness().filter(|witness| witness.leads()) else { return NodeSet::default() };
+    let report = leader.report.unwrap_or_else(|| evidence.infer_report(leader));
+    let unable = verdict.blamed_for([
+        Problem::Unreachable,
+        Problem::EntriesLost,
+        Problem::DiskStalled,
+        Problem::OtherDirectory,
+        Problem::Empty,
+        Problem::StandingDown,
+        Problem::Behind,
+    ]);
+    let able = report.voters.intersection(report.heard).difference(unable);
+    let full = verdict.blamed_for([Problem::LogFull, Problem::NoSpace]);
+    let with_room = able.difference(full);
+    // A shard loses nothing by a move from one full log to another.
+    if with_room.is_empty() && full.contains(leader.node) { able } else { with_room }
+}
+
 /// Notes what each witness reports about its own disk.
 fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     for (problem, symptom) in [

@@ -310,3 +310,25 @@ fn kafka_catalog_and_retention_are_reported_as_they_fill() {
     scene.witness(1).status.log_used_permille = 500;
     scene.expect(&[(Problem::LogFilling, &[1]), (Problem::KafkaCatalogFull, &[]), (Problem::KafkaRetention, &[])]);
 }
+
+#[test]
+fn only_current_voters_with_room_are_successors() {
+    fn after(change: impl FnOnce(&mut Scene)) -> NodeSet {
+        let mut scene = Scene::well();
+        change(&mut scene);
+        successors(&ShardEvidence { witnesses: &scene.witnesses, ..scene.evidence }, &scene.verdict())
+    }
+    fn fill(scene: &mut Scene, nodes: &[u32]) {
+        for node in nodes {
+            scene.report(*node).note(Symptom::LogFull, true);
+        }
+    }
+    assert_eq!(after(|_| {}), set(&[1, 3]));
+    assert_eq!(after(|scene| scene.report(2).behind = set(&[3])), set(&[1]));
+    assert_eq!(after(|scene| scene.report(2).stalled = set(&[3])), set(&[1]));
+    assert_eq!(after(|scene| scene.report(2).heard = set(&[1])), set(&[1]));
+    assert_eq!(after(|scene| scene.report(2).voters = set(&[1, 2])), set(&[1]));
+    assert_eq!(after(|scene| scene.silence(&[3])), set(&[1]));
+    assert_eq!(after(|scene| fill(scene, &[1, 3])), set(&[]));
+    assert_eq!(after(|scene| fill(scene, &[1, 2, 3])), set(&[1, 3]));
+}

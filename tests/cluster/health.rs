@@ -181,3 +181,24 @@ fn preferred_link_that_a_machine_lacks_is_reported() {
     await_page(&cluster, NODE_3, "/health/ready", 200, "warning: lane 0: node 3 is not reached over the preferred");
     await_page(&cluster, NODE_3, "/metrics", 200, r#"plimsoll_link_taken{lane="0",peer="1",link="rdma"} 0"#);
 }
+
+#[test]
+fn drain_offers_no_shard_to_a_node_that_answers_but_cannot_lead() {
+    let mut cluster = cluster("health-drain", &ClusterOptions { shards: 4, ..stable() });
+    let proxies = Proxies::between(&mut cluster);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    for shard in ["0", "1", "2", "3"] {
+        wait_for("node 1 leads", || run(&cluster, &["transfer", "--shard", shard, "--to", "1"]).status.success());
+    }
+    proxies.cut(NODE_3);
+    wait_for("all shards miss node 3", || {
+        let status: Value = serde_json::from_slice(&run(&cluster, &["status", "--json"]).stdout).unwrap_or_default();
+        status["findings"][0] == json!({ "problem": "unheard", "effect": "warning", "nodes": [3], "shards": 4 })
+    });
+    wait_for("node 1 is drained", || {
+        let output = run(&cluster, &["transfer", "--all-from", "1"]);
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("node 3 cannot take over"), "{output:?}");
+        output.status.success()
+    });
+}

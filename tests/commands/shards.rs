@@ -2,7 +2,8 @@
 
 use plimsoll::local::ClusterOptions;
 
-use crate::{NODE_1, cluster, json, output_texts, run_expecting, run_failing, run_with_input, small};
+use crate::support::wait_for;
+use crate::{NODE_1, cluster, json, output_texts, run, run_expecting, run_failing, run_with_input, small};
 
 #[test]
 fn status_lists_every_shard_on_every_node() {
@@ -62,6 +63,7 @@ fn transfer_moves_all_leaders_from_a_node() {
     for shard in ["0", "1", "2", "3", "4", "5"] {
         run_expecting(0, &["transfer", "--config", &config, "--shard", shard, "--to", "1"]);
     }
+    wait_for("all is well", || run(&["status", "--config", &config]).stdout.starts_with(b"all is well"));
     run_expecting(0, &["transfer", "--config", &config, "--all-from", "1"]);
     let status = json(&run_expecting(0, &["status", "--config", &config, "--json"]));
     let rows = status["shards"].as_array().unwrap();

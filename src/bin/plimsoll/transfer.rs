@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use plimsoll::client::overview::{NodeOverview, Overview};
 use plimsoll::client::{Client, ClientError, SubmitOutcome};
 use plimsoll::raft::Role;
 use plimsoll::types::{NodeId, ShardId};
@@ -22,7 +23,7 @@ pub(crate) struct Arguments {
     /// New leader
     #[arg(long, value_name = "ID", requires = "shard")]
     to: Option<u32>,
-    /// Transfer all shards that this node leads, evenly to the others
+    /// Transfer all shards that this node leads, evenly to the voters that can take them
     #[arg(long, value_name = "ID", conflicts_with = "shard")]
     all_from: Option<u32>,
 }
@@ -38,9 +39,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     }
     let from = NodeId(arguments.all_from.expect("the parser requires one of the two"));
     client.status(from, ShardId(0), options.deadline)?;
-    // Learners cannot lead.
-    let voters = client.members(ShardId(0), options.deadline)?.1.voters;
-    let mut led: BTreeMap<NodeId, Vec<ShardId>> = voters.iter().filter_map(|node| led_by(&mut client, node)).collect();
+    drain(&mut client, from, options.deadline)
+}
+
+/// Transfers each shard of a node to the successor that leads the fewest shards.
+fn drain(client: &mut Client, from: NodeId, deadline: Duration) -> Result<CommandResult, CommandError> {
+    let overview = Overview::collect(client, 0..client.shards(), deadline);
+    let answering = overview.nodes.iter().filter(|node| node.answers());
+    let mut led: BTreeMap<NodeId, Vec<ShardId>> = answering.map(|node| (node.node, led_by(node))).collect();
     let shards = led.remove(&from).ok_or_else(|| {
         CommandError(format!("node {from} does not say which shards it leads; see `plimsoll status`, and try again"))
     })?;
@@ -49,27 +55,27 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     }
     let mut result = CommandResult::Passed;
     for shard in shards {
-        let Some((&to, of_target)) = led.iter_mut().min_by_key(|(_, shards)| shards.len()) else {
-            print_error("no other node answers; see `plimsoll status`");
-            return Ok(CommandResult::Failed);
-        };
-        of_target.push(shard);
-        if matches!(transfer(&mut client, shard, to, options.deadline)?, CommandResult::Failed) {
-            result = CommandResult::Failed;
+        loop {
+            let able = led.iter_mut().filter(|(node, _)| overview.successors(shard).contains(**node));
+            let Some((&to, of_target)) = able.min_by_key(|(_, shards)| shards.len()) else {
+                print_error(&format!("no voter can take shard {shard} from node {from}; see `plimsoll status`"));
+                result = CommandResult::Failed;
+                break;
+            };
+            if matches!(transfer(client, shard, to, deadline)?, CommandResult::Passed) {
+                of_target.push(shard);
+                break;
+            }
+            // Each offer stops the shard's commits for a while, so this node gets no further offer.
+            led.remove(&to);
         }
     }
     Ok(result)
 }
 
-/// Returns the shards that a node leads, or `None` if it does not answer.
-fn led_by(client: &mut Client, node: NodeId) -> Option<(NodeId, Vec<ShardId>)> {
-    let mut led = Vec::new();
-    for shard in (0..client.shards()).map(ShardId) {
-        if client.status(node, shard, STATUS_TIMEOUT).ok()?.role == Role::Leader {
-            led.push(shard);
-        }
-    }
-    Some((node, led))
+fn led_by(node: &NodeOverview) -> Vec<ShardId> {
+    let shards = node.shards.iter().map(|(shard, _)| *shard);
+    shards.filter(|shard| node.status(*shard).is_some_and(|status| status.role == Role::Leader)).collect()
 }
 
 fn transfer(

@@ -6,7 +6,9 @@ use std::io;
 
 use super::{NodeOverview, Overview};
 use crate::client::ClientError;
-use crate::health::{Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess};
+use crate::health::{
+    Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
+};
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::Symptom;
 use crate::wire::engine::EngineState;
@@ -38,7 +40,7 @@ impl Overview {
         let foreign = self.foreign();
         for (shard, &committed_before) in self.shards.clone().map(ShardId).zip(committed_before) {
             let witnesses: Vec<Witness> = self.nodes.iter().filter_map(|node| self.witness(node, shard)).collect();
-            let verdict = assess(&ShardEvidence {
+            let evidence = ShardEvidence {
                 shard,
                 nodes: self.select(|_| true),
                 witnesses: &witnesses,
@@ -48,7 +50,9 @@ impl Overview {
                 expiring: self.select(|node| node.certificate_expires),
                 members: self.leader(shard).and_then(|leader| self.members.get(&(leader, shard))).copied(),
                 committed_before,
-            });
+            };
+            let verdict = assess(&evidence);
+            self.successors.insert(shard, successors(&evidence, &verdict));
             if !verdict.commits() {
                 self.unserved.push(shard);
             }
@@ -75,6 +79,11 @@ impl Overview {
     /// Returns the shards that are not known to commit records: they cannot, or no node that knows has answered.
     pub fn unserved(&self) -> Vec<ShardId> {
         self.unserved.clone()
+    }
+
+    /// Returns the voters that could take a shard over now: they answer, are not behind, and can write.
+    pub fn successors(&self, shard: ShardId) -> NodeSet {
+        self.successors.get(&shard).copied().unwrap_or_default()
     }
 
     /// Returns whether records commit, would still commit after one more failure, and no node has a problem.

@@ -37,6 +37,7 @@ pub struct Overview {
     members: BTreeMap<(NodeId, ShardId), ShardMembers>,
     /// The founding that each node has stated last.
     foundings: BTreeMap<NodeId, FoundingId>,
+    successors: BTreeMap<ShardId, NodeSet>,
     verdict: Verdict,
     unserved: Vec<ShardId>,
 }
@@ -87,6 +88,7 @@ impl Overview {
             reports: BTreeMap::new(),
             members: BTreeMap::new(),
             foundings: BTreeMap::new(),
+            successors: BTreeMap::new(),
             verdict: Verdict::default(),
             unserved: Vec::new(),
         };
