@@ -169,8 +169,7 @@ fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     );
 }
 
-/// Notes the members that a node without a problem has no link to, or not its preferred link, unless a problem of
-/// theirs explains that.
+/// Notes missing links, preferred links and lifelines between members, unless a problem of either end explains that.
 fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let explained = [
         Problem::Unreachable,
@@ -185,9 +184,13 @@ fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         let Some(report) = witness.report else { continue };
         let others = report.members.difference(only(witness.node));
         verdict.blame(Problem::Unlinked, others.difference(report.connected).difference(explained));
+        let linked = others.intersection(report.connected).difference(explained);
+        if !report.without_lifeline.intersection(linked).is_empty() {
+            verdict.blame(Problem::NoLifeline, only(witness.node));
+        }
         // If the preferred link fails with every peer, the cause most likely lies at this node.
         let fallback = report.fallback.difference(explained);
-        let is_own = !fallback.is_empty() && fallback == others.intersection(report.connected).difference(explained);
+        let is_own = !fallback.is_empty() && fallback == linked;
         verdict.blame(Problem::FallbackLink, if is_own { only(witness.node) } else { fallback });
     }
 }

@@ -332,3 +332,12 @@ fn only_current_voters_with_room_are_successors() {
     assert_eq!(after(|scene| fill(scene, &[1, 3])), set(&[]));
     assert_eq!(after(|scene| fill(scene, &[1, 2, 3])), set(&[1, 3]));
 }
+
+#[test]
+fn missing_lifeline_is_a_warning_unless_the_peer_is_gone() {
+    let mut scene = Scene::well();
+    scene.report(1).without_lifeline = set(&[3]);
+    scene.expect(&[(Problem::NoLifeline, &[1])]);
+    scene.report(1).connected = set(&[2]);
+    assert!(scene.verdict().blamed_for([Problem::NoLifeline]).is_empty());
+}

@@ -17,6 +17,9 @@ pub trait LaneHost {
     /// Returns the peers whose data directory this node has rejected since they last connected.
     fn rejected(&self) -> NodeSet;
 
+    /// Returns the peers to which the lane fails to hold its lifelines.
+    fn missing_lifelines(&self) -> NodeSet;
+
     /// Returns the peers that the preferred link is not used for.
     fn fallback(&self) -> LinkFallback;
 
@@ -56,6 +59,10 @@ impl LaneHost for FixedHost {
         NodeSet::default()
     }
 
+    fn missing_lifelines(&self) -> NodeSet {
+        NodeSet::default()
+    }
+
     fn fallback(&self) -> LinkFallback {
         LinkFallback::default()
     }
@@ -90,6 +97,10 @@ impl<O: Observer> LaneHost for O {
 
     fn rejected(&self) -> NodeSet {
         self.rejected_peers()
+    }
+
+    fn missing_lifelines(&self) -> NodeSet {
+        NodeSet::default()
     }
 
     fn fallback(&self) -> LinkFallback {

@@ -8,6 +8,7 @@ use std::sync::mpsc::Sender;
 use crossbeam_utils::atomic::AtomicCell;
 
 use super::event::LaneEvent;
+use super::lifelines::MissingLifelines;
 use super::store::identity::SharedPeerRecords;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
@@ -22,6 +23,7 @@ pub(super) struct NodeHost {
     pub(super) rejected: Rc<Cell<NodeSet>>,
     /// Updated by the links of the lane.
     pub(super) fallback: Arc<AtomicCell<LinkFallback>>,
+    pub(super) missing_lifelines: MissingLifelines,
 }
 
 impl LaneHost for NodeHost {
@@ -35,6 +37,10 @@ impl LaneHost for NodeHost {
 
     fn rejected(&self) -> NodeSet {
         self.rejected.get()
+    }
+
+    fn missing_lifelines(&self) -> NodeSet {
+        self.missing_lifelines.get()
     }
 
     fn fallback(&self) -> LinkFallback {

@@ -333,6 +333,7 @@ impl LaneBuilder {
             event_sender: self.event_sender.clone(),
             rejected: Rc::clone(&registry.rejected),
             fallback: Arc::clone(links.fallback()),
+            missing_lifelines: registry.lifelines.missing.clone(),
         }
     }
 

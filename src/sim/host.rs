@@ -34,6 +34,10 @@ impl LaneHost for SimHost {
         NodeSet::default()
     }
 
+    fn missing_lifelines(&self) -> NodeSet {
+        NodeSet::default()
+    }
+
     fn fallback(&self) -> LinkFallback {
         LinkFallback::default()
     }

@@ -62,6 +62,7 @@ impl Shard {
             connected,
             behind: self.followers_behind().collect(),
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
+            without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.released(self.id).0,
             ..HealthReport::default()
         };

@@ -88,6 +88,8 @@ pub(crate) struct HealthReport {
     pub(crate) engines: EngineSurvey,
     /// With [`Symptom::ServesKafka`]: the observations of the node's gateway.
     pub(crate) gateway: GatewayReport,
+    /// Peers to which this node fails to hold its lifelines. They may be down.
+    pub(crate) without_lifeline: NodeSet,
 }
 
 impl HealthReport {
