@@ -31,8 +31,9 @@
 //! - **Order.** The committed submits of one client to one shard are in the log in the order of submission. A submit
 //!   with an unknown outcome may still commit, but only ahead of everything submitted after that outcome.
 //! - **No duplicates.** The client retries a submit only if the record is certainly not in the log and cannot get
-//!   there. If an answer is lost, or the leader is silent for half a deadline, it reads the log to find out. The
-//!   outcome stays unknown only if no majority answers in time, or if the log has dropped the entries in question.
+//!   there. If an answer is lost, or the leader is silent for half a deadline, it reads the log to find out. A
+//!   record that is longer than an entry has its whole deadline. The outcome stays unknown only if no majority answers
+//!   in time, or if the log has dropped the entries in question.
 //! - **No endless wait.** A node that freezes or loses power causes an error.
 //! - **Bounds.** [`ClientOptions`] limits the number and the bytes of outstanding submits. All buffers are bounded.
 //! - **One process.** In a forked child, requests fail, new submits end as [`SubmitOutcome::Withdrawn`], and the

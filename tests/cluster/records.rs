@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
+use plimsoll::client::{BusyReason, Client, Reader, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
 
@@ -29,7 +29,10 @@ fn submit_until_committed(cluster: &Cluster, client: &mut Client, bytes: &[u8]) 
         submits += 1;
         match submit_and_wait(client, Submit::new(ShardId(0), bytes)) {
             SubmitOutcome::Committed { id, .. } => return (id.index, submits),
-            SubmitOutcome::Unknown | SubmitOutcome::Deadline | SubmitOutcome::NotLeader { .. }
+            SubmitOutcome::Unknown
+            | SubmitOutcome::Deadline
+            | SubmitOutcome::NotLeader { .. }
+            | SubmitOutcome::Busy(BusyReason::Other)
                 if Instant::now() < until => {}
             other => panic!("{} bytes: {other:?}{}", bytes.len(), cluster.all_log_tails()),
         }

@@ -1,7 +1,7 @@
 //! Timers: connections that are silent, questions without an answer, and submits whose deadline has passed.
 
 use super::slots::{SlotPhase, SlotState};
-use super::{PendingSubmit, RequestSink, SubmitOutcome, SubmitStage, Submitter};
+use super::{PendingSubmit, RequestSink, SubmitOutcome, SubmitStage, Submitter, TOO_SLOW};
 use crate::types::Time;
 
 /// A connection that the shell must close, because its node does not answer.
@@ -44,28 +44,33 @@ impl Submitter {
         if now < self.oldest_expiry() {
             return None;
         }
+        let mut overdue = None;
         let due = self.pending.iter().filter(|(_, pending)| now >= self.expiry(pending));
         for id in due.map(|(id, _)| *id).collect::<Vec<u64>>() {
             // An expired submit before it may have ended this one too.
-            let Some(&PendingSubmit { shard, stage, .. }) = self.pending.get(&id) else { continue };
+            let Some(&PendingSubmit { shard, stage, rejection, .. }) = self.pending.get(&id) else { continue };
             match stage {
                 SubmitStage::Waiting => {
-                    self.route(shard).remove(id);
-                    self.complete_rejected(id, now);
+                    let route = self.route(shard);
+                    route.remove(id);
+                    let is_queued_for_leader = route.leader_end.is_some() && route.has_in_flight();
+                    self.complete(id, if is_queued_for_leader { TOO_SLOW } else { rejection }, now);
                     if self.options.strict_order {
                         self.withdraw(shard, now);
                     }
                 }
                 // An unsent record can still leave while the connection is open. Closing makes certain that no node
-                // gets the record.
-                SubmitStage::InFlight { slot, frame, .. } if frame > sink.sent_frames(slot) => {
-                    return Some(self.give_up_connection(slot));
+                // gets the record. It also ends a long record, so that a lookup can tell the outcome.
+                SubmitStage::InFlight { slot, frame, .. }
+                    if frame > sink.sent_frames(slot) || self.slots[slot].awaits_long_record() =>
+                {
+                    overdue.get_or_insert(slot);
                 }
                 SubmitStage::InFlight { .. } => self.complete_in_flight(id, SubmitOutcome::Deadline, now),
                 SubmitStage::Doubtful { otherwise, .. } => self.resolve(id, otherwise, now),
             }
         }
-        None
+        overdue.map(|slot| self.give_up_connection(slot))
     }
 
     /// The time at which a node has been silent for too long. A leader may be frozen or cut off while the other nodes
@@ -73,7 +78,7 @@ impl Submitter {
     fn silence_deadline(&self, slot: &SlotState) -> Time {
         match slot.phase {
             SlotPhase::Opening { since } => since.plus(self.options.connect_timeout),
-            SlotPhase::Ready { has_terms } if slot.in_flight > 0 => {
+            SlotPhase::Ready { has_terms } if slot.in_flight > 0 && !slot.awaits_long_record() => {
                 slot.quiet_since.plus(if has_terms { self.options.deadline / 2 } else { self.options.deadline })
             }
             SlotPhase::Ready { .. } | SlotPhase::Closed => Time::NEVER,

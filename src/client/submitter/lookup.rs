@@ -234,7 +234,7 @@ impl Submitter {
             if self.may_be_gone(id) {
                 self.resolve(id, SubmitOutcome::Unknown, now);
             } else if self.route(shard).is_aborted {
-                self.resolve(id, SubmitOutcome::NotLeader { leader: None }, now);
+                self.resolve(id, self.pending[&id].rejection, now);
             }
         }
         for id in self.route(shard).requeue_doubtful() {

@@ -25,13 +25,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use self::route::SubmitRoute;
 use self::slots::Slots;
 use super::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
-use crate::limits::RECORD_BYTES_MAX;
+use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use crate::types::{Acks, Epoch, Index, LaneId, NodeId, ShardId, Term, Time, Timestamp};
-use crate::wire::client::{Outcome, Reply, Request};
+use crate::wire::client::{BusyReason, Outcome, Reply, Request};
 
 /// Number of payload buffers kept for later submits.
 const SPARE_BUFFERS_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 64 << 10;
+
+/// The outcome of a record that a leader has not taken in time.
+const TOO_SLOW: SubmitOutcome = SubmitOutcome::Busy(BusyReason::Other);
 
 /// The sending side of a shell's connections, by slot. The submitter uses only slots that are connected.
 pub(crate) trait RequestSink {
@@ -99,8 +102,8 @@ struct PendingSubmit {
     stage: SubmitStage,
     /// Number of attempts, modulo 256. Tells a late answer to an earlier attempt from a current one.
     attempt: u8,
-    /// The leader that the last rejection named.
-    leader: Option<NodeId>,
+    /// The outcome if the record is not in the log and is not sent again: the reason why its last attempt has failed.
+    rejection: SubmitOutcome,
     /// The term whose leader may accept the record. 0 for nodes that ignore it.
     term: Term,
     /// The record follows this entry if it is in the log.
@@ -177,7 +180,7 @@ impl Submitter {
             first_flush: Time::NEVER,
             stage: SubmitStage::Waiting,
             attempt: 0,
-            leader: None,
+            rejection: SubmitOutcome::NotLeader { leader: None },
             term: Term(0),
             after: Index::ZERO,
         };
@@ -247,6 +250,11 @@ impl Submitter {
         self.pause_watches(slot, now);
         let otherwise = if was_overdue { SubmitOutcome::Deadline } else { SubmitOutcome::Unknown };
         for (id, frame) in self.in_flight(slot) {
+            // A submit has a term only if its node has said that it leads.
+            let pending = self.pending.get_mut(&id).expect("a submit in flight is pending");
+            if was_overdue && pending.term != Term(0) {
+                pending.rejection = TOO_SLOW;
+            }
             if frame <= sent_frames {
                 self.doubt(id, otherwise, now);
             } else {
@@ -294,11 +302,12 @@ impl Submitter {
 
     /// Handles a submit that a node has not accepted. Another node may accept it, unless an earlier submit has failed.
     fn reject(&mut self, id: u64, leader: Option<NodeId>, now: Time) {
-        let shard = self.pending[&id].shard;
+        let PendingSubmit { shard, rejection, .. } = self.pending[&id];
+        let rejection = if leader.is_some() { SubmitOutcome::NotLeader { leader } } else { rejection };
         if self.route(shard).is_aborted {
-            return self.complete_in_flight(id, SubmitOutcome::NotLeader { leader }, now);
+            return self.complete_in_flight(id, rejection, now);
         }
-        self.end_flight(id, SubmitStage::Waiting).leader = leader;
+        self.end_flight(id, SubmitStage::Waiting).rejection = rejection;
         let member = leader.and_then(|node| self.slots.member_of(node));
         self.route(shard).rejected(id, member);
         self.waiting_shards.insert(shard);
@@ -330,6 +339,7 @@ impl Submitter {
         let pending = self.pending.get_mut(&id).expect("a submit in flight is pending");
         if let SubmitStage::InFlight { slot, .. } = core::mem::replace(&mut pending.stage, stage) {
             self.slots[slot].in_flight -= 1;
+            self.slots[slot].long_in_flight -= usize::from(pending.is_long());
         }
         pending
     }
@@ -355,8 +365,9 @@ impl Submitter {
     }
 
     fn complete_rejected(&mut self, id: u64, now: Time) {
-        let leader = self.pending.get(&id).and_then(|pending| pending.leader);
-        self.complete(id, SubmitOutcome::NotLeader { leader }, now);
+        if let Some(pending) = self.pending.get(&id) {
+            self.complete(id, pending.rejection, now);
+        }
     }
 
     /// Ends everything of the shard that comes after a failure, for `strict_order`.
@@ -391,6 +402,10 @@ impl Submitter {
 }
 
 impl PendingSubmit {
+    fn is_long(&self) -> bool {
+        self.payload.len() > ENTRY_PAYLOAD_BYTES_MAX
+    }
+
     /// Whether this attempt is in flight on this slot.
     fn is_attempt(&self, slot: usize, attempt: u8) -> bool {
         self.attempt == attempt && matches!(self.stage, SubmitStage::InFlight { slot: used, .. } if used == slot)

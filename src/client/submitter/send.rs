@@ -3,7 +3,7 @@
 use core::ops::Bound;
 
 use super::slots::PartialRecord;
-use super::{RequestSink, SubmitStage, Submitter, wire_id};
+use super::{RequestSink, SubmitOutcome, SubmitStage, Submitter, wire_id};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::payload_crc;
 use crate::types::{ShardId, Time};
@@ -123,6 +123,7 @@ impl Submitter {
         let state = &mut self.slots[slot];
         let end = self.routes[&pending.shard].leader_end.filter(|_| state.has_terms()).unwrap_or_default();
         pending.term = end.term;
+        pending.rejection = SubmitOutcome::NotLeader { leader: None };
         pending.after = end.index;
         pending.attempt = pending.attempt.wrapping_add(1);
         pending.stage = SubmitStage::InFlight { slot, frame: u64::MAX, since: now };
@@ -130,6 +131,7 @@ impl Submitter {
             state.quiet_since = now;
         }
         state.in_flight += 1;
+        state.long_in_flight += usize::from(pending.is_long());
         state.partial = Some(PartialRecord { id, attempt: pending.attempt, offset: 0 });
     }
 }

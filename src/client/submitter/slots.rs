@@ -30,6 +30,8 @@ pub(super) struct SlotState {
     pub(super) partial: Option<PartialRecord>,
     /// Number of submits in flight.
     pub(super) in_flight: usize,
+    /// Number of submits in flight that are longer than an entry.
+    pub(super) long_in_flight: usize,
     /// Time since which the node owes an answer, and has neither sent nor taken anything.
     pub(super) quiet_since: Time,
     /// Whether the shell was asked to close the connection because an answer is overdue.
@@ -175,6 +177,13 @@ impl SlotState {
     /// Whether the node is connected, and supports the `term` field of a submit.
     pub(super) fn has_terms(&self) -> bool {
         self.phase == SlotPhase::Ready { has_terms: true }
+    }
+
+    /// Whether the connection stays open until a submit's deadline, however silent the node is. A leader says nothing
+    /// while it writes a long record, and drops that record with the connection. A probe could wait behind later
+    /// submits. If the leader is frozen instead, its successor answers a watch.
+    pub(super) fn awaits_long_record(&self) -> bool {
+        self.long_in_flight > 0 && self.watches.is_supported
     }
 
     /// Forgets the connection. Returns whether an answer was overdue.

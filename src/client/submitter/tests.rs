@@ -14,7 +14,7 @@ const OPTIONS: SubmitterOptions = SubmitterOptions {
     deadline: Duration::from_secs(10),
     connect_timeout: Duration::from_secs(2),
     outstanding_max: 100,
-    outstanding_bytes_max: 1000,
+    outstanding_bytes_max: RECORD_BYTES_MAX,
     strict_order: false,
     retry_pause: Duration::from_millis(10),
     refresh_after: Duration::from_millis(100),
@@ -76,6 +76,18 @@ impl Script {
         script.lead(0, 3, 9);
         let requests = (1..=count).map(|serial| script.expect(0, Sent::Submit { serial, term: 3 })).collect();
         (script, requests)
+    }
+
+    /// Starts like [`Script::with_submits`], with a record of two parts and a leader that supports watches.
+    fn with_long_record() -> (Script, u64) {
+        let (mut script, requests) = Script::with_submits(1);
+        script.watch(0, 3);
+        script.answer(0, requests[0], accepted(3, 10));
+        script.outcomes();
+        script.submitter.submit(Submit::new(SHARD, &vec![1; ENTRY_PAYLOAD_BYTES_MAX + 1]), script.now).unwrap();
+        script.expect(0, Sent::Submit { serial: 2, term: 3 });
+        let request = script.expect(0, Sent::Submit { serial: 2, term: 3 });
+        (script, request)
     }
 
     /// Submits a record. All records have the same payload.
@@ -420,4 +432,22 @@ fn strict_order_withdraws_a_lost_submit_that_is_not_in_the_log() {
     assert_eq!(script.outcomes(), expected);
     script.submit();
     script.expect(1, Sent::Submit { serial: 3, term: 4 });
+}
+
+#[test]
+fn long_record_may_use_its_whole_deadline() {
+    let (mut script, request) = Script::with_long_record();
+    script.now = script.now.plus(OPTIONS.deadline - OPTIONS.retry_pause);
+    script.step();
+    script.answer(0, request, accepted(3, 12));
+    assert_eq!(script.outcomes(), [(2, committed(3, 12))]);
+}
+
+#[test]
+fn long_record_that_misses_its_deadline_names_the_busy_leader() {
+    let (mut script, _) = Script::with_long_record();
+    script.follow(1, 0, 3, 10);
+    script.lead(0, 3, 10);
+    script.step();
+    assert_eq!(script.outcomes(), [(2, SubmitOutcome::Busy(BusyReason::Other))]);
 }

@@ -25,7 +25,7 @@ pub(super) struct SlotWatches {
     /// Shards without a watch on this connection.
     missing: Vec<ShardId>,
     /// Whether the node is connected and supports watches.
-    is_supported: bool,
+    pub(super) is_supported: bool,
     /// The connection is not opened for watches before this time.
     dial_at: Time,
     doublings: u32,

@@ -5,7 +5,8 @@ use core::fmt;
 /// The reason why a request is rejected for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BusyReason {
-    /// The node is of a version that does not name the reason, or of a newer one.
+    /// The node is of a version that does not name the reason, or of a newer one. A client also gives this reason for
+    /// a record that its leader has not taken within the deadline.
     Other = 0,
     /// The client has its share of the submits that may wait in the shard at once.
     Submits = 1,
@@ -41,7 +42,9 @@ impl BusyReason {
 impl fmt::Display for BusyReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            BusyReason::Other => "a queue of the node is full; retry later",
+            BusyReason::Other => {
+                "the node is too busy to take the request in time; check its disk and network, or raise the timeout"
+            }
             BusyReason::Submits => "the client has too many submits without an outcome; wait for some, then retry",
             BusyReason::Reads => "the client has too many reads without an answer; wait for some, then retry",
             BusyReason::LargeRecords => "the node has no memory left for incomplete large records; retry later",
