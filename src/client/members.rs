@@ -2,7 +2,6 @@
 //! Members change while the cluster runs, so the client requests their addresses once over every connection.
 
 use core::time::Duration;
-use std::time::Instant;
 
 use super::connection_pool::ConnectionSlot;
 use super::{Client, ClientError, SubmitOutcome};
@@ -58,11 +57,6 @@ impl Client {
             self.submitter.add_slot(member, self.options.members[member].0);
             self.slots.push(ConnectionSlot::new(member, LaneId(lane)));
         }
-    }
-
-    /// Returns the member to try after this one: the next in turn that is not silent.
-    pub(super) fn next_member(&self, member: usize, lane: LaneId, now: Instant) -> usize {
-        self.submitter.next_member(member, lane, self.time(now))
     }
 
     /// Adds the members that a node has reported. Configured addresses stay, because they may lead through a proxy.

@@ -269,10 +269,10 @@ impl Client {
     ) -> Result<T, ClientError> {
         let until = Instant::now() + timeout;
         let part = timeout / self.options.members.len() as u32;
-        let first = self.next_member(self.options.members.len() - 1, shard.lane(self.lanes), Instant::now());
-        let mut node = self.leader(shard).unwrap_or(self.options.members[first].0);
+        let mut search = self.submitter.start_leader_search(shard);
         let mut errors = BTreeMap::new();
         loop {
+            let node = self.options.members[search.member].0;
             let error = match ask(self, node, until.min(Instant::now() + part)) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
@@ -287,15 +287,8 @@ impl Client {
             if now >= until {
                 return Err(ClientError::combine(errors.into_values().collect()));
             }
-            let after = self.next_member(self.member_index(node)?, shard.lane(self.lanes), now);
-            let known = hint.filter(|hint| *hint != node && self.member_index(*hint).is_ok());
-            // A node that is cut off or removed may name a dead leader for ever. That leader keeps its turn.
-            let known = known.filter(|hint| matches!(errors.get(hint), None | Some(ClientError::Rejected { .. })));
-            node = known.unwrap_or(self.options.members[after].0);
-            // Without a hint there may be an election, so it waits a moment.
-            if known.is_none() {
-                self.poll_io(until.min(now + Duration::from_millis(10)));
-            }
+            self.submitter.continue_leader_search(&mut search, shard, hint, self.time(now));
+            self.poll_io(until.min(now + search.not_before.since(self.time(now))));
         }
     }
 

@@ -26,8 +26,8 @@ impl Submitter {
             if let Some(question) = &route.question {
                 due = due.min(question.asked_at.plus(self.options.connect_timeout));
             }
-            let slot = &self.slots[self.slots.of_shard(route.member, *shard)];
-            let pauses = [route.not_before, slot.reconnect_at];
+            let slot = &self.slots[self.slots.of_shard(route.leader.member, *shard)];
+            let pauses = [route.leader.not_before, slot.reconnect_at];
             due = pauses.into_iter().filter(|end| *end > self.woken_at).fold(due, Time::min);
         }
         due
@@ -100,7 +100,7 @@ impl Submitter {
         for shard in &self.waiting_shards {
             let route = self.routes.get_mut(shard).expect("a waiting shard has a route");
             if route.question.is_some_and(|question| now >= question.asked_at.plus(self.options.connect_timeout)) {
-                let next = self.slots.next_after(self.slots.of_shard(route.member, *shard), now);
+                let next = self.slots.next_after(self.slots.of_shard(route.leader.member, *shard), now);
                 route.switch_member(next, now, self.options.retry_pause);
             }
         }

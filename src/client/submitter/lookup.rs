@@ -89,7 +89,7 @@ impl Submitter {
         let request = QUESTION | u64::from(self.next_question) << 32 | u64::from(shard.0);
         let route = self.route(shard);
         route.question = Some(Question { request, asked_at: now });
-        let question = if route.search.source.take() == Some(route.member) && !route.doubtful.is_empty() {
+        let question = if route.search.source.take() == Some(route.leader.member) && !route.doubtful.is_empty() {
             Request::Read { request, shard, from: route.search.next, bytes_max: READ_BYTES, wait: false }
         } else {
             Request::Status { request, shard }
@@ -148,7 +148,7 @@ impl Submitter {
             return;
         }
         if status.commit >= route.search.next {
-            route.search.source = Some(route.member);
+            route.search.source = Some(route.leader.member);
         } else if !leads {
             self.leave_member(shard, status.leader, now);
         } else {
@@ -158,10 +158,11 @@ impl Submitter {
 
     /// Switches to the leader that the shard's member has named, or else to the next member.
     fn leave_member(&mut self, shard: ShardId, leader: Option<NodeId>, now: Time) {
-        let route = self.routes.get_mut(&shard).expect("a shard with a question has a route");
-        let named = leader.and_then(|leader| self.slots.member_of(leader)).filter(|named| route.follows_hint(*named));
-        let next = named.unwrap_or_else(|| self.slots.next_after(self.slots.of_shard(route.member, shard), now));
-        route.switch_member(next, now, self.options.retry_pause);
+        let mut search = core::mem::take(&mut self.route(shard).leader);
+        self.continue_leader_search(&mut search, shard, leader, now);
+        let route = self.route(shard);
+        route.leader = search;
+        route.forget_member();
     }
 
     /// Handles an answer of no use, for example from a member that is busy or has a damaged entry. Another member may
@@ -175,7 +176,7 @@ impl Submitter {
     fn pause_questions(&mut self, shard: ShardId, now: Time) {
         let end = now.plus(self.options.retry_pause / 5);
         let route = self.route(shard);
-        route.not_before = route.not_before.max(end);
+        route.leader.not_before = route.leader.not_before.max(end);
     }
 
     /// Looks for the records in doubt among committed entries. Without entries, the node's log continues at `next`, and

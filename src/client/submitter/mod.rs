@@ -11,6 +11,7 @@
 //! it serves a new one, which the order of records and the lookups rely on.
 
 mod deadlines;
+mod leader;
 mod lookup;
 mod route;
 mod send;
@@ -26,7 +27,7 @@ use self::route::SubmitRoute;
 use self::slots::Slots;
 use super::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
-use crate::types::{Acks, Epoch, Index, LaneId, NodeId, ShardId, Term, Time, Timestamp};
+use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Term, Time, Timestamp};
 use crate::wire::client::{BusyReason, Outcome, Reply, Request};
 
 /// Number of payload buffers kept for later submits.
@@ -210,7 +211,7 @@ impl Submitter {
 
     /// The member that gets the shard's submits, once there was one.
     pub(crate) fn presumed_leader(&self, shard: ShardId) -> Option<usize> {
-        self.routes.get(&shard).map(|route| route.member)
+        self.routes.get(&shard).map(|route| route.leader.member)
     }
 
     /// Whether submits of the shard are in doubt.
@@ -263,20 +264,16 @@ impl Submitter {
         }
         let next = self.slots.next_after(slot, now);
         for (shard, route) in &mut self.routes {
-            if self.slots.of_shard(route.member, *shard) == slot {
+            if self.slots.of_shard(route.leader.member, *shard) == slot {
                 route.try_next_member(next, now, self.options.retry_pause);
             }
         }
     }
 
-    /// Returns the member to try after this one: the next in turn that is not silent.
-    pub(crate) fn next_member(&self, member: usize, lane: LaneId, now: Time) -> usize {
-        self.slots.next_after(self.slot_index(member, lane), now)
-    }
-
     fn add_route(&mut self, shard: ShardId) -> &mut SubmitRoute {
         self.watch_shard(shard);
-        self.routes.entry(shard).or_insert(SubmitRoute::new(self.slots.first_guess(shard)))
+        let search = self.start_leader_search(shard);
+        self.routes.entry(shard).or_insert(SubmitRoute::new(search))
     }
 
     fn route(&mut self, shard: ShardId) -> &mut SubmitRoute {

@@ -11,6 +11,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use super::leader::LeaderSearch;
 use super::lookup::{LogSearch, Question};
 use crate::types::{EntryId, Term, Time};
 use crate::wire::client::ShardStatus;
@@ -18,11 +19,8 @@ use crate::wire::client::ShardStatus;
 /// Route of one shard. Submits are identified by ascending numbers.
 #[derive(Debug, Default)]
 pub(super) struct SubmitRoute {
-    /// Index of the presumed leader among the members.
-    pub(super) member: usize,
+    pub(super) leader: LeaderSearch,
     pub(super) queue: VecDeque<u64>,
-    /// Nothing is sent before this time.
-    pub(super) not_before: Time,
     in_flight: usize,
     rejected: Vec<u64>,
     /// Whether the rejected submits wait for another member.
@@ -33,9 +31,6 @@ pub(super) struct SubmitRoute {
     /// The question that the member has yet to answer.
     pub(super) question: Option<Question>,
     hint: Option<usize>,
-    /// The member before this one.
-    previous: usize,
-    attempts: u32,
     /// Whether the member has accepted a submit, and so leads. Until then it gets one submit at a time. Otherwise a
     /// member elected between two submits could reject the first and accept the second.
     is_leader_confirmed: bool,
@@ -54,8 +49,8 @@ pub(super) struct SubmitRoute {
 }
 
 impl SubmitRoute {
-    pub(super) fn new(member: usize) -> SubmitRoute {
-        SubmitRoute { member, ..SubmitRoute::default() }
+    pub(super) fn new(leader: LeaderSearch) -> SubmitRoute {
+        SubmitRoute { leader, ..SubmitRoute::default() }
     }
 
     /// Whether the member must report its term and the end of its log before it gets a submit. A lookup starts at that
@@ -142,7 +137,8 @@ impl SubmitRoute {
 
     /// The member has accepted a submit, or has rejected it as only a leader does.
     pub(super) fn confirm_leader(&mut self) {
-        (self.attempts, self.is_leader_confirmed) = (0, true);
+        self.leader.finish();
+        self.is_leader_confirmed = true;
     }
 
     /// Handles the status of a member that leads.
@@ -179,7 +175,7 @@ impl SubmitRoute {
     pub(super) fn requeue_rejected(&mut self, next: usize, now: Time, pause_max: Duration) {
         if core::mem::take(&mut self.is_redirected) {
             // A member that names itself leads in a newer term.
-            let is_useful = |hint: &usize| *hint != self.member || self.leader_end.is_some();
+            let is_useful = |hint: &usize| *hint != self.leader.member || self.leader_end.is_some();
             let hint = self.hint.take().filter(is_useful);
             self.switch_member(hint.unwrap_or(next), now, pause_max);
         }
@@ -206,13 +202,6 @@ impl SubmitRoute {
         }
     }
 
-    /// Whether to try the member that this one names as the leader. A node that is cut off or removed may name a dead
-    /// leader for ever, and the search must get past the two.
-    pub(super) fn follows_hint(&self, named: usize) -> bool {
-        let is_circle = named == self.previous && self.attempts > 2;
-        named != self.member && !is_circle
-    }
-
     /// Switches to the member `next`, because the connection to this one has ended.
     pub(super) fn try_next_member(&mut self, next: usize, now: Time, pause_max: Duration) {
         // A rejected series switches the member once, in `requeue_rejected`.
@@ -224,22 +213,20 @@ impl SubmitRoute {
     /// Switches to a member that has just reported that it leads, without a pause.
     pub(super) fn follow_leader(&mut self, member: usize, now: Time) {
         self.is_redirected = false;
-        self.attempts = 0;
+        self.leader.finish();
         self.switch_member(member, now, Duration::ZERO);
     }
 
     pub(super) fn switch_member(&mut self, member: usize, now: Time, pause_max: Duration) {
-        self.previous = core::mem::replace(&mut self.member, member);
-        self.attempts = self.attempts.saturating_add(1);
+        self.leader.turn_to(member, now, pause_max);
+        self.forget_member();
+    }
+
+    /// Forgets the answers of the member that the search for the leader has left.
+    pub(super) fn forget_member(&mut self) {
         self.is_leader_confirmed = false;
         self.leader_end = None;
         self.question = None;
-        // The first hint is followed at once. Circular hints and silence are slowed down.
-        let pause = match self.attempts {
-            1 => Duration::ZERO,
-            attempts => (pause_max / 10 * (1 << (attempts - 2).min(4))).min(pause_max),
-        };
-        self.not_before = now.plus(pause);
     }
 
     /// Removes a submit that is not in flight.
@@ -262,8 +249,8 @@ mod tests {
         core::iter::from_fn(|| route.send_next()).collect()
     }
 
-    fn led_by(member: usize) -> SubmitRoute {
-        let mut route = SubmitRoute::new(member);
+    fn with_leader() -> SubmitRoute {
+        let mut route = SubmitRoute::default();
         route.confirm_leader();
         route
     }
@@ -271,7 +258,7 @@ mod tests {
     #[test]
     fn a_rejected_series_goes_again_in_order() {
         let now = Time(0);
-        let mut route = led_by(0);
+        let mut route = with_leader();
         route.queue.extend([1, 2, 3]);
         assert_eq!(sent(&mut route), [1, 2, 3]);
         route.queue.push_back(4);
@@ -281,7 +268,7 @@ mod tests {
         assert!(!route.has_only_rejected(), "one is still in flight");
         route.rejected(3, Some(2));
         route.requeue_rejected(1, now, PAUSE);
-        assert_eq!(route.member, 2);
+        assert_eq!(route.leader.member, 2);
         assert_eq!(sent(&mut route), [1], "one at a time until it is known to lead");
         route.confirm_leader();
         assert_eq!(sent(&mut route), [2, 3, 4]);
@@ -290,7 +277,7 @@ mod tests {
     #[test]
     fn overtaken_submits_are_given_up() {
         let now = Time(0);
-        let mut route = led_by(0);
+        let mut route = with_leader();
         route.queue.extend([1, 2, 3, 4]);
         assert_eq!(sent(&mut route).len(), 4);
         route.rejected(1, None);
@@ -299,32 +286,32 @@ mod tests {
         route.rejected(4, None);
         assert_eq!(route.overtaken_by(3), [1]);
         route.requeue_rejected(1, now, PAUSE);
-        assert_eq!((route.member, sent(&mut route)), (1, vec![4]));
+        assert_eq!((route.leader.member, sent(&mut route)), (1, vec![4]));
     }
 
     #[test]
     fn redirect_loops_are_slowed_down() {
         let mut now = Time(0);
-        let mut route = SubmitRoute::new(0);
+        let mut route = SubmitRoute::default();
         route.queue.push_back(1);
         let mut waits = Vec::new();
         for _ in 0..9 {
             assert_eq!(route.send_next(), Some(1));
-            route.rejected(1, Some(1 - route.member));
+            route.rejected(1, Some(1 - route.leader.member));
             route.requeue_rejected(0, now, PAUSE);
-            let at = route.not_before;
+            let at = route.leader.not_before;
             waits.push(at.since(now).as_millis());
             now = at;
         }
         assert_eq!(waits, [0, 1, 2, 4, 8, 10, 10, 10, 10]);
         route.confirm_leader();
         route.try_next_member(0, now, PAUSE);
-        assert_eq!(route.not_before, now);
+        assert_eq!(route.leader.not_before, now);
     }
 
     #[test]
     fn waiting_submits_can_be_removed() {
-        let mut route = SubmitRoute::new(0);
+        let mut route = SubmitRoute::default();
         route.queue.extend([1, 2, 3]);
         route.remove(2);
         assert_eq!(route.send_next(), Some(1));

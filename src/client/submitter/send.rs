@@ -98,11 +98,11 @@ impl Submitter {
     fn send_shard(&mut self, shard: ShardId, sink: &mut impl RequestSink, now: Time) {
         let route = self.routes.get_mut(&shard).expect("a waiting shard has a route");
         if route.has_only_rejected() {
-            let next = self.slots.next_after(self.slots.of_shard(route.member, shard), now);
+            let next = self.slots.next_after(self.slots.of_shard(route.leader.member, shard), now);
             route.requeue_rejected(next, now, self.options.retry_pause);
         }
-        let slot = self.slots.of_shard(route.member, shard);
-        let must_wait = now < route.not_before || route.question.is_some();
+        let slot = self.slots.of_shard(route.leader.member, shard);
+        let must_wait = now < route.leader.not_before || route.question.is_some();
         let must_ask = !route.doubtful.is_empty()
             || self.slots[slot].has_terms() && route.needs_status(now, self.options.refresh_after);
         if !self.connect(slot, now) || must_wait {

@@ -142,7 +142,8 @@ impl Slots {
 
     /// Returns the first member to try for a shard. A node with an open connection is the best guess.
     pub(super) fn first_guess(&self, shard: ShardId) -> usize {
-        (0..self.members.len()).find(|&member| self[self.of_shard(member, shard)].is_ready()).unwrap_or(0)
+        let on_lane = (0..self.members.len()).find(|&member| self[self.of_shard(member, shard)].is_ready());
+        on_lane.or_else(|| Some(self.all.iter().find(|slot| slot.is_ready())?.member)).unwrap_or(0)
     }
 
     /// Returns the member to try after the member of this slot: the next in turn that is not silent.

@@ -451,3 +451,16 @@ fn long_record_that_misses_its_deadline_names_the_busy_leader() {
     script.step();
     assert_eq!(script.outcomes(), [(2, SubmitOutcome::Busy(BusyReason::Other))]);
 }
+
+#[test]
+fn two_members_that_name_a_dead_leader_do_not_hide_the_new_leader() {
+    let (mut script, _) = Script::with_submits(1);
+    script.submitter.add_slot(3, NodeId(4));
+    script.disconnect(0);
+    script.follow(1, 0, 3, 9);
+    script.expect(0, Sent::Status);
+    script.disconnect(0);
+    script.follow(1, 0, 3, 9);
+    script.follow(2, 0, 3, 9);
+    script.expect(3, Sent::Status);
+}

@@ -54,7 +54,8 @@ impl Submitter {
     /// Whether a connection holds watches, and no waiting submit is about to use it.
     #[cfg(feature = "client")]
     pub(crate) fn is_standby(&self, slot: usize) -> bool {
-        let mut used = self.waiting_shards.iter().map(|shard| self.slots.of_shard(self.routes[shard].member, *shard));
+        let mut used =
+            self.waiting_shards.iter().map(|shard| self.slots.of_shard(self.routes[shard].leader.member, *shard));
         self.slots[slot].watches.is_supported && used.all(|used| used != slot)
     }
 
@@ -118,10 +119,10 @@ impl Submitter {
             return;
         }
         route.newest_term = status.term;
-        let former = self.slots.of_shard(route.member, shard);
+        let former = self.slots.of_shard(route.leader.member, shard);
         let term = route.leader_end.map(|end| end.term);
         if former == slot && term == Some(status.term) {
-            route.not_before = route.not_before.min(now);
+            route.leader.not_before = route.leader.not_before.min(now);
             return;
         }
         if route.has_in_flight() {

@@ -116,6 +116,13 @@ fn early_addresses_leave_the_slots_in_order() {
     finish(client, [node]);
 }
 
+/// Returns the member that a search for a leader tries after the connected member.
+fn second_guess(client: &Client, now: Instant) -> usize {
+    let mut search = client.submitter.start_leader_search(ShardId(0));
+    client.submitter.continue_leader_search(&mut search, ShardId(0), None, client.time(now));
+    search.member
+}
+
 #[test]
 fn search_for_a_leader_avoids_a_silent_member() {
     let (one, silent) = (fake(1), fake(2));
@@ -123,14 +130,13 @@ fn search_for_a_leader_avoids_a_silent_member() {
     let node = play(one, |end, _| end.wait_until_closed());
     let mut client = Client::connect(options(&members)).unwrap();
     client.submitter.options.connect_timeout = Duration::from_millis(50);
-    let next = |client: &Client, now| client.next_member(0, LaneId(0), now);
-    assert_eq!(next(&client, Instant::now()), 1);
+    assert_eq!(second_guess(&client, Instant::now()), 1);
     let opened = Instant::now();
     while client.slots[1].failures == 0 {
         client.poll(Duration::from_millis(10), &mut Vec::new());
     }
-    assert_eq!(next(&client, opened), 0);
-    assert_eq!(next(&client, Instant::now() + PATIENCE), 1, "the member gets another chance");
+    assert_eq!(second_guess(&client, opened), 0);
+    assert_eq!(second_guess(&client, Instant::now() + PATIENCE), 1, "the member gets another chance");
     finish(client, [node]);
 }
 
@@ -154,6 +160,6 @@ fn time_without_attempts_does_not_count_as_silence() {
         client.poll(Duration::from_millis(100), &mut Vec::new());
     }
     fail(&mut client, 2);
-    assert_eq!(client.next_member(0, LaneId(0), Instant::now() + Duration::from_millis(500)), 1);
+    assert_eq!(second_guess(&client, Instant::now() + Duration::from_millis(500)), 1);
     finish(client, [node]);
 }

@@ -210,11 +210,14 @@ fn frozen_node_does_not_block_requests_to_the_leader() {
 fn node_that_names_a_dead_leader_does_not_block_requests() {
     let (one, two, three) = (fake(1), fake(2), fake(3));
     let members = [one.member, two.member, three.member];
-    let dead = play(one, |mut end, _listener| drop(end.next()));
+    let dead = play(one, |mut end, listener| {
+        drop(listener);
+        end.next();
+    });
     let cut_off = play(two, |mut end, _listener| {
-        let asked = end.next();
-        end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(1)) });
-        end.wait_until_closed();
+        while let Some(asked) = end.next_or_closed() {
+            end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(1)) });
+        }
     });
     let leader = play(three, |mut end, _listener| {
         let asked = end.next();
@@ -222,8 +225,9 @@ fn node_that_names_a_dead_leader_does_not_block_requests() {
         end.wait_until_closed();
     });
     let mut client = Client::connect(options(&members)).unwrap();
+    poll_until(&mut client, "node 1 greets", |client| client.slots[0].is_ready());
     assert_eq!(client.read_index(ShardId(1), PATIENCE), Ok((NodeId(3), Index(8))));
-    assert_eq!(client.slots[0].failures, 1, "the dead leader was asked again");
+    assert_eq!(client.slots[0].failures, 2, "the name of the dead leader is followed once");
     finish(client, [dead, cut_off, leader]);
 }
 
