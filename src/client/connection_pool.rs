@@ -12,7 +12,7 @@ use super::options::RETRY_PAUSE;
 use super::requests::PendingRequest;
 use super::submitter::RequestSink;
 use super::{Client, ClientError};
-use crate::address::Resolution;
+use crate::address::{Address, Resolution};
 use crate::compat::wire::Dialect;
 use crate::security::TlsIdentity;
 use crate::types::{LaneId, NodeId, ShardId, StoreId};
@@ -33,6 +33,8 @@ const FOUNDING_REQUEST: u64 = 1;
 pub(super) struct ConnectionSlot {
     pub(super) member: usize,
     pub(super) lane: LaneId,
+    /// The address of the member's lane 0 at the last attempt to connect.
+    pub(super) address: Address,
     pub(super) connection: Option<NodeConnection>,
     pub(super) failures: u64,
     pub(super) last_error: String,
@@ -43,10 +45,11 @@ pub(super) struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    pub(super) fn new(member: usize, lane: LaneId) -> ConnectionSlot {
+    pub(super) fn new(member: usize, lane: LaneId, address: Address) -> ConnectionSlot {
         ConnectionSlot {
             member,
             lane,
+            address,
             connection: None,
             failures: 0,
             last_error: String::new(),
@@ -95,17 +98,20 @@ impl Client {
         members.clone().for_each(|member| self.add_slots(member, 0..1));
         let asked = match only {
             Some(node) => self.member_index(node).map(|member| member..member + 1)?,
-            None => members,
+            None => members.clone(),
         };
         let until = Instant::now() + self.options.deadline;
-        while self.lanes == 0 {
+        while asked.clone().all(|member| self.slots[member].node.is_none()) {
             let now = Instant::now();
             if now >= until {
                 return Err(ClientError::AllFailed(self.connect_errors(asked)));
             }
-            for member in asked.clone() {
+            // The other members may know where the node has moved.
+            let dialled = if self.slots[asked.start].failures > 0 { &members } else { &asked };
+            for member in dialled.clone() {
                 self.ensure_open(member, LaneId(0), now);
             }
+            self.write_all(now);
             self.poll_io(until.min(now + RETRY_PAUSE));
         }
         Ok(())
@@ -156,8 +162,14 @@ impl Client {
         let ConnectionSlot { member, lane, .. } = self.slots[at];
         let lanes = if self.lanes > 0 { self.lanes } else { self.options.lanes };
         let hello = Hello::for_client(self.options.cluster, lane, lanes);
-        let hello = Hello { store: StoreId(self.session), ..hello };
-        let found = match self.resolver.resolve(&self.options.address(member, lane)) {
+        // A hello may reach another node, as through a load balancer. That node must keep its own connection to this
+        // client, so each member gets another name. Names are odd, because 0 is no name.
+        let hello = Hello { store: StoreId(self.session.wrapping_add(2 * member as u64)), ..hello };
+        if dialect == Dialect::Current {
+            self.slots[at].address.clone_from(self.addresses[member].best());
+            self.options.members[member].1.clone_from(&self.slots[at].address);
+        }
+        let found = match self.resolver.resolve(&self.slots[at].address.for_lane(lane)) {
             Resolution::Ready(address) => Ok(address),
             Resolution::Failed(error) => Err(error),
             Resolution::Pending => {
@@ -355,7 +367,7 @@ impl Client {
                         let node = self.options.members[self.slots[at].member].0;
                         self.foundings.check(node, Origin { founding, ..Origin::UNKNOWN })?;
                     }
-                    wire::Reply::Addresses { list, .. } => self.learn_addresses(list)?,
+                    wire::Reply::Addresses { list, .. } => self.learn_addresses(self.slots[at].member, list)?,
                     answer => {
                         self.submitter.on_reply(at, &answer, time);
                         self.handle_response(at, answer);
@@ -386,6 +398,7 @@ impl Client {
             ));
         }
         let slot = &mut self.slots[at];
+        self.addresses[slot.member].on_attempt(&slot.address, true);
         slot.versions = Some(extensions.versions);
         slot.node = Some(welcome.node);
         let knows_addresses = slot.knows_terms();
@@ -473,15 +486,18 @@ impl Client {
     /// Closes a connection. Submits in flight on it are in doubt, and its shards switch to another node.
     pub(super) fn close(&mut self, at: usize, why: String, now: Instant) {
         let sent_frames = self.slots.sent_frames(at);
+        let slot = &self.slots[at];
+        if !slot.is_ready() {
+            self.addresses[slot.member].on_attempt(&slot.address, false);
+        }
         if let Some(connection) = self.take_connection(at) {
             connection.abort();
         }
         let slot = &mut self.slots[at];
         slot.failures += 1;
         slot.last_error.clone_from(&why);
-        let (member, lane) = (slot.member, slot.lane);
-        let (node, address) = (self.options.members[member].0, self.options.address(member, lane));
-        let error = ClientError::Unreachable { node, address, why };
+        let node = self.options.members[slot.member].0;
+        let error = ClientError::Unreachable { node, address: slot.address.for_lane(slot.lane), why };
         for pending in self.requests.values_mut().filter(|pending| pending.slot == at) {
             pending.response.get_or_insert_with(|| Err(error.clone()));
         }

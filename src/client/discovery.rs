@@ -46,8 +46,7 @@ impl ClientOptions {
             client.poll_io(until.min(Instant::now() + RETRY_PAUSE));
         }
         // The caller's addresses come first, because they may lead through a proxy.
-        let answered =
-            client.slots.iter().filter_map(|slot| Some((slot.node?, client.options.members[slot.member].1.clone())));
+        let answered = client.slots.iter().filter_map(|slot| Some((slot.node?, slot.address.clone())));
         let mut members: Vec<(NodeId, Address)> = answered.chain(client.options.members.iter().cloned()).collect();
         members.retain(|(node, _)| *node != UNKNOWN_NODE);
         members.sort_by_key(|(node, _)| *node);

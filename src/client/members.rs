@@ -1,8 +1,9 @@
 //! The members that the client knows: those that its caller has configured, and those that nodes have reported since.
-//! Members change while the cluster runs, so the client requests their addresses once over every connection.
+//! Members change while the cluster runs, so the client subscribes to their addresses over every connection.
 
 use core::time::Duration;
 
+use super::addresses::MemberAddresses;
 use super::connection_pool::ConnectionSlot;
 use super::{Client, ClientError, SubmitOutcome};
 use crate::address::Address;
@@ -55,24 +56,29 @@ impl Client {
     pub(super) fn add_slots(&mut self, member: usize, lanes: core::ops::Range<u16>) {
         for lane in lanes {
             self.submitter.add_slot(member, self.options.members[member].0);
-            self.slots.push(ConnectionSlot::new(member, LaneId(lane)));
+            self.slots.push(ConnectionSlot::new(member, LaneId(lane), self.options.members[member].1.clone()));
         }
     }
 
-    /// Adds the members that a node has reported. Configured addresses stay, because they may lead through a proxy.
-    pub(super) fn learn_addresses(&mut self, list: &str) -> Result<(), String> {
+    /// Whether the slot's member has an address that has not failed.
+    pub(super) fn has_other_address(&self, at: usize) -> bool {
+        self.addresses[self.slots[at].member].has_untried()
+    }
+
+    /// Adds the members and addresses that the member `reporter` has reported.
+    pub(super) fn learn_addresses(&mut self, reporter: usize, list: &str) -> Result<(), String> {
         self.has_learnt_addresses = true;
         for (node, address) in wire::decode_addresses(list).flatten() {
             let invalid = |error: String| format!("it sent invalid data: {error}");
             let address: Address = address.parse().map_err(invalid)?;
-            match self.member_index(node) {
-                Ok(member) if member < self.configured => {}
-                Ok(member) => self.options.members[member].1 = address,
-                Err(_) => {
-                    self.options.members.push((node, address));
-                    self.add_slots(self.options.members.len() - 1, 0..self.lanes);
-                }
+            let member = self.member_index(node).unwrap_or(self.addresses.len());
+            if member == self.addresses.len() {
+                self.options.members.push((node, address.clone()));
+                self.addresses.push(MemberAddresses::default());
+                self.add_slots(member, 0..self.lanes);
             }
+            self.addresses[member].on_reported(reporter, address);
+            self.options.members[member].1.clone_from(self.addresses[member].best());
         }
         Ok(())
     }

@@ -45,6 +45,7 @@
 // `submitter/` decides all of this, as a state machine without I/O that the simulator runs too. `Client` gives it
 // sockets and a clock.
 
+mod addresses;
 #[cfg(feature = "async")]
 mod asynchronous;
 mod changes;
@@ -78,6 +79,7 @@ use std::time::Instant;
 
 use rustix::event::epoll;
 
+use self::addresses::MemberAddresses;
 #[cfg(feature = "async")]
 pub use self::asynchronous::{AppendError, AsyncClient, OwnedRecord, RecordStream};
 use self::connection_pool::ConnectionSlot;
@@ -107,6 +109,8 @@ pub struct Client {
     options: ClientOptions,
     /// Number of members that the caller has configured.
     configured: usize,
+    /// The addresses at which each member may be. `options` has the address that is in use.
+    addresses: Vec<MemberAddresses>,
     /// Whether a node has reported the members.
     has_learnt_addresses: bool,
     epoll: std::os::fd::OwnedFd,
@@ -136,7 +140,7 @@ impl Client {
         Client::connect_through(options, None)
     }
 
-    /// Like [`Client::connect`], but connects only to the node `only`, if given.
+    /// Like [`Client::connect`], but waits for the node `only`, if given.
     fn connect_through(options: ClientOptions, only: Option<NodeId>) -> Result<Client, ClientError> {
         Client::connect_to_members(options.discover()?, only)
     }
@@ -153,6 +157,11 @@ impl Client {
         let mut client = Client {
             identity,
             configured: options.members.len(),
+            addresses: options
+                .members
+                .iter()
+                .map(|(_, address)| MemberAddresses::configured(address.clone()))
+                .collect(),
             has_learnt_addresses: false,
             slots: Vec::new(),
             lanes: 0,

@@ -21,7 +21,7 @@ pub struct ClientOptions {
     /// The cluster. Nodes of other clusters reject the client.
     pub cluster: ClusterId,
     /// Nodes, each with the address of its lane 0 for clients. One node that can be reached is enough, because it
-    /// reports the addresses of the others.
+    /// reports the addresses of the others. If an address here fails, the client tries the reported addresses.
     pub members: Vec<(NodeId, Address)>,
     /// The client's identity, for nodes that accept only sealed connections. `None`: connections are plain.
     pub credentials: Option<Credentials>,

@@ -338,10 +338,10 @@ impl Client {
     }
 
     /// Returns whether a slot's connection is ready, and starts to open it if not. Fails once the slot has more than
-    /// this number of `failures`, so the caller waits for the next attempt after an earlier failure.
+    /// this number of `failures`, and no other address is left. Earlier failures thus do not count.
     pub(super) fn try_open(&mut self, at: usize, failures: u64) -> Result<bool, ClientError> {
         let ConnectionSlot { member, lane, .. } = self.slots[at];
-        if self.slots[at].failures > failures && self.slots[at].connection.is_none() {
+        if self.slots[at].failures > failures && self.slots[at].connection.is_none() && !self.has_other_address(at) {
             return Err(self.silence_error(at));
         }
         Ok(self.ensure_open(member, lane, Instant::now()))
@@ -351,7 +351,7 @@ impl Client {
     pub(super) fn silence_error(&self, at: usize) -> ClientError {
         let slot = &self.slots[at];
         let node = self.options.members[slot.member].0;
-        let address = self.options.address(slot.member, slot.lane);
+        let address = slot.address.for_lane(slot.lane);
         if slot.connection.is_none() && !slot.last_error.is_empty() {
             return ClientError::Unreachable { node, address, why: slot.last_error.clone() };
         }

@@ -17,20 +17,20 @@ use crate::{assert_done, binary, cluster, stable, wait_for};
 const NODE_1: NodeId = NodeId(1);
 const NODE_3: NodeId = NodeId(3);
 
-fn started(name: &str, shape: ClusterOptions) -> Cluster {
+pub(crate) fn started(name: &str, shape: ClusterOptions) -> Cluster {
     let mut cluster = cluster(name, &ClusterOptions { admin: true, sealed: false, ..shape });
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     cluster
 }
 
-fn run(cluster: &Cluster, arguments: &[&str]) -> Output {
+pub(crate) fn run(cluster: &Cluster, arguments: &[&str]) -> Output {
     Command::new(binary()).args(arguments).arg("--config").arg(cluster.config_path(NODE_1)).output().unwrap()
 }
 
 /// Waits until `status` finds exactly these problems at these nodes. Returns its exit code and its JSON.
 #[track_caller]
-fn await_findings(cluster: &Cluster, expected: &[(&str, &[u32])]) -> (Option<i32>, Value) {
+pub(crate) fn await_findings(cluster: &Cluster, expected: &[(&str, &[u32])]) -> (Option<i32>, Value) {
     let mut last = (None, Value::Null);
     wait_for(format!("status finds {expected:?}"), || {
         let output = run(cluster, &["status", "--json"]);
@@ -52,7 +52,7 @@ pub(crate) fn await_page(cluster: &Cluster, node: NodeId, path: &str, status: u1
     });
 }
 
-fn submit(client: &mut Client, payload: &[u8]) -> SubmitOutcome {
+pub(crate) fn submit(client: &mut Client, payload: &[u8]) -> SubmitOutcome {
     client.submit(Submit::new(ShardId(0), payload)).unwrap();
     let mut ends = Vec::new();
     while ends.is_empty() {
@@ -129,18 +129,23 @@ fn full_log_is_an_outage_until_entries_are_released() {
 
 #[test]
 fn client_that_reaches_only_one_node_claims_no_outage() {
-    let cluster = started("health-reach", stable());
-    await_findings(&cluster, &[]);
-    // The HTTP server of a node is no node to this client.
-    let address = |node: NodeId, is_right: bool| match (cluster.config(node), is_right) {
-        (config, true) => format!("{node}={}", config.own_member().unwrap().client),
-        (config, false) => format!("{node}={}", config.admin.listen.unwrap()),
-    };
+    let mut cluster = cluster("health-reach", &ClusterOptions { admin: true, sealed: false, ..stable() });
+    // Each node reports the HTTP servers of the others, which are no nodes to a client.
+    let servers: Vec<_> = cluster.ids().into_iter().map(|node| cluster.config(node).admin.listen.unwrap()).collect();
+    for node in cluster.ids() {
+        let misled = cluster.reconfigure(node, |config| {
+            for member in config.members.iter_mut().filter(|member| member.id != node.0) {
+                member.client = servers[member.id as usize - 1].into();
+            }
+        });
+        misled.unwrap();
+    }
+    cluster.start_all().unwrap();
     for reached in cluster.ids() {
-        let members: Vec<String> = cluster.ids().into_iter().map(|node| address(node, node == reached)).collect();
+        let member = format!("{reached}={}", cluster.config(reached).own_member().unwrap().client);
         wait_for("the one node vouches for the commits", || {
             let mut status = Command::new(binary());
-            status.args(["status", "--timeout", "1", "--members", &members.join(",")]);
+            status.args(["status", "--timeout", "1", "--members", &member]);
             let output = status.args(["--cluster", &cluster.config(reached).cluster]).output().unwrap();
             let printed = String::from_utf8_lossy(&output.stdout);
             assert!(!printed.contains("cannot commit"), "{printed}");

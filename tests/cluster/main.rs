@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod acks;
+mod addresses;
 mod asynchronous;
 mod backups;
 mod cores;

@@ -36,7 +36,7 @@ fn set_voters(config: &Path, ids: &[&str]) {
 }
 
 /// Sends SIGHUP, and waits for this answer in the node's log.
-fn reload(cluster: &mut Cluster, id: NodeId, answer: &str) {
+pub(crate) fn reload(cluster: &mut Cluster, id: NodeId, answer: &str) {
     cluster.signal(id, Signal::HUP).unwrap();
     crate::wait_for(answer, || cluster.log(id).contains(answer));
 }

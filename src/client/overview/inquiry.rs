@@ -102,6 +102,10 @@ impl LaneInquiry {
     }
 
     fn poll(&mut self, client: &mut Client, elapsed: Duration, deadline: Duration) {
+        // Another node may report the node's new address only after the connection to its former address has failed.
+        if self.unanswered.is_empty() && elapsed - self.heard_at <= deadline && client.has_other_address(self.slot) {
+            self.error = None;
+        }
         if !self.has_ended()
             && let Err(error) = self.exchange(client, elapsed, deadline)
         {

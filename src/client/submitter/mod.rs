@@ -7,8 +7,8 @@
 //! 3. It calls [`Submitter::expire`], and closes the connections that this names.
 //! 4. It passes [`Submitter::completions`] to its caller.
 //!
-//! A shell greets with the same session on every connection. A lane then drops the client's earlier connection before
-//! it serves a new one, which the order of records and the lookups rely on.
+//! A shell greets with the same session on every connection to a member. A lane then drops the client's earlier
+//! connection before it serves a new one, which the order of records and the lookups rely on.
 
 mod deadlines;
 mod leader;

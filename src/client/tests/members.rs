@@ -53,9 +53,9 @@ fn configured_addresses_win_over_learned_ones() {
     let (mut client, node) = connect(options(&[]), |end, _| end.wait_until_closed());
     let configured = client.options.members[0].1.to_string();
     let addresses = |client: &Client| client.options.members.iter().map(|(_, it)| it.to_string()).collect::<Vec<_>>();
-    client.learn_addresses("1=db1:7200,2=db2:7200").unwrap();
+    client.learn_addresses(0, "1=db1:7200,2=db2:7200").unwrap();
     assert_eq!(addresses(&client), [&configured, "db2:7200"]);
-    client.learn_addresses("2=db9:7200,3=db3:7200").unwrap();
+    client.learn_addresses(0, "2=db9:7200,3=db3:7200").unwrap();
     assert_eq!(addresses(&client), [&configured, "db9:7200", "db3:7200"], "the node has moved");
     finish(client, [node]);
 }
@@ -81,7 +81,7 @@ fn every_member_and_lane_has_its_own_slot() {
     let (mut client, node) = connect(options(&[]), |end, _| end.wait_until_closed());
     client.lanes = 3;
     (1..3).for_each(|lane| client.add_slots(0, lane..lane + 1));
-    client.learn_addresses("2=db2:7200,3=db3:7200").unwrap();
+    client.learn_addresses(0, "2=db2:7200,3=db3:7200").unwrap();
     assert_eq!(client.slots.len(), 9);
     for (member, lane) in (0..3).flat_map(|member| (0..3).map(move |lane| (member, LaneId(lane)))) {
         let slot = &client.slots[client.slot_index(member, lane)];

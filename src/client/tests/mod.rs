@@ -210,7 +210,7 @@ fn connect<T: Send + 'static>(
 fn connect_to_first(members: &[(NodeId, SocketAddr); 2]) -> Client {
     let mut client = Client::connect(options(&members[..1])).unwrap();
     let (node, address) = members[1];
-    client.learn_addresses(&format!("{node}={address}")).unwrap();
+    client.learn_addresses(0, &format!("{node}={address}")).unwrap();
     // The scripts expect no further request for the status, however slow the machine is.
     client.submitter.options.refresh_after = Duration::MAX;
     client
