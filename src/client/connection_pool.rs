@@ -114,6 +114,9 @@ impl Client {
             self.write_all(now);
             self.poll_io(until.min(now + RETRY_PAUSE));
         }
+        if only.is_none() {
+            self.await_majority(until);
+        }
         Ok(())
     }
 
@@ -160,7 +163,8 @@ impl Client {
 
     fn open(&mut self, at: usize, dialect: Dialect, now: Instant) {
         let ConnectionSlot { member, lane, .. } = self.slots[at];
-        let lanes = if self.lanes > 0 { self.lanes } else { self.options.lanes };
+        // Lane 0 of a node with another number of lanes must still greet, because that number may be right.
+        let lanes = if lane != LaneId(0) { self.lanes } else { self.options.lanes };
         let hello = Hello::for_client(self.options.cluster, lane, lanes);
         // A hello may reach another node, as through a load balancer. That node must keep its own connection to this
         // client, so each member gets another name. Names are odd, because 0 is no name.
@@ -379,24 +383,12 @@ impl Client {
 
     fn handle_greeting(&mut self, at: usize, lane: LaneId, frame: &[u8]) -> Result<(), String> {
         let node = self.options.members[self.slots[at].member].0;
-        let welcome @ Welcome { lanes, shards, extensions, .. } = check_greeting(frame, node, lane)?;
+        let welcome @ Welcome { extensions, .. } = check_greeting(frame, node, lane)?;
         if !self.slots[at].dialect().accepts(&welcome) {
             return Err("it closed a connection without answering the hello".to_owned());
         }
         self.foundings.check(node, extensions.origin)?;
-        if self.lanes == 0 {
-            (self.lanes, self.shards) = (lanes, shards);
-            for lane in 1..lanes {
-                (0..self.configured).for_each(|member| self.add_slots(member, lane..lane + 1));
-            }
-            self.submitter.set_shards(shards);
-        }
-        if (lanes, shards) != (self.lanes, self.shards) {
-            return Err(format!(
-                "it has {lanes} lanes and {shards} shards where others have {} and {}",
-                self.lanes, self.shards
-            ));
-        }
+        self.check_shape(welcome)?;
         let slot = &mut self.slots[at];
         self.addresses[slot.member].on_attempt(&slot.address, true);
         slot.versions = Some(extensions.versions);

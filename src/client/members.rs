@@ -53,6 +53,11 @@ impl Client {
         self.submitter.slot_index(member, lane)
     }
 
+    /// Returns the highest number of lanes that the client has believed so far.
+    pub(super) fn slots_per_member(&self) -> u16 {
+        (self.slots.len() / self.options.members.len()) as u16
+    }
+
     pub(super) fn add_slots(&mut self, member: usize, lanes: core::ops::Range<u16>) {
         for lane in lanes {
             self.submitter.add_slot(member, self.options.members[member].0);
@@ -73,9 +78,10 @@ impl Client {
             let address: Address = address.parse().map_err(invalid)?;
             let member = self.member_index(node).unwrap_or(self.addresses.len());
             if member == self.addresses.len() {
+                let lanes = self.slots_per_member();
                 self.options.members.push((node, address.clone()));
                 self.addresses.push(MemberAddresses::default());
-                self.add_slots(member, 0..self.lanes);
+                self.add_slots(member, 0..lanes);
             }
             self.addresses[member].on_reported(reporter, address);
             self.options.members[member].1.clone_from(self.addresses[member].best());

@@ -65,6 +65,7 @@ mod reader;
 mod records;
 mod requests;
 pub mod ring;
+mod shape;
 mod states;
 pub(crate) mod submit;
 pub(crate) mod submitter;
@@ -101,6 +102,7 @@ use crate::security::{Credentials, TlsIdentity};
 use crate::types::{NodeId, ShardId, Time};
 pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
 pub use crate::wire::hello::Versions;
+use crate::wire::hello::Welcome;
 
 /// A client of one cluster.
 #[derive(Debug)]
@@ -119,6 +121,8 @@ pub struct Client {
     slots: Vec<ConnectionSlot>,
     lanes: u16,
     shards: u32,
+    /// The last welcome of each node. The welcomes decide on `lanes` and `shards`: see `shape.rs`.
+    welcomes: BTreeMap<NodeId, Welcome>,
     foundings: foundings::Foundings,
     submitter: Submitter,
     /// Origin of the submitter's clock.
@@ -166,6 +170,7 @@ impl Client {
             slots: Vec::new(),
             lanes: 0,
             shards: 0,
+            welcomes: BTreeMap::new(),
             foundings: foundings::Foundings::default(),
             submitter: Submitter::new(options.for_submitter(), session),
             created: Instant::now(),

@@ -25,7 +25,7 @@ pub struct ClientOptions {
     pub members: Vec<(NodeId, Address)>,
     /// The client's identity, for nodes that accept only sealed connections. `None`: connections are plain.
     pub credentials: Option<Credentials>,
-    /// The cluster's number of lanes. 0: reported by the first node that answers.
+    /// The cluster's number of lanes. 0: reported by the nodes.
     pub lanes: u16,
     /// Time limit for finding a leader, and again for the leader's answer. It starts with the first
     /// [`super::Client::flush`] or [`super::Client::poll`] after the submit.

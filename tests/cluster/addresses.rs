@@ -103,3 +103,23 @@ fn refused_lifelines_are_reported_until_they_are_back() {
     wait_for("the lifelines return", || cluster.log(NODE_2).contains("the lifelines to node 3 are back"));
     await_findings(&cluster, &[]);
 }
+
+#[test]
+fn client_believes_the_majority_instead_of_the_first_node() {
+    let mut cluster = cluster("addresses-odd", &ClusterOptions { lanes: 2, shards: 8, sealed: false, ..stable() });
+    for node in [NODE_1, NODE_2] {
+        cluster.reconfigure(node, |config| (config.lanes, config.shards) = (1, 4)).unwrap();
+    }
+    cluster.start(NODE_3).unwrap();
+    let odd = address(&cluster, NODE_3);
+    let options = ClientOptions { members: vec![(NODE_3, odd.into())], ..options_with(&cluster, odd) };
+    let mut early = Client::connect(options.clone()).unwrap();
+    assert_eq!((early.lanes(), early.shards()), (2, 8));
+    for node in [NODE_1, NODE_2] {
+        cluster.start(node).unwrap();
+    }
+    assert!(submit(&mut early, b"record").is_committed());
+    early.read_index(ShardId(3), PATIENCE).unwrap();
+    let late = Client::connect(options).unwrap();
+    assert_eq!((late.lanes(), late.shards()), (1, 4));
+}

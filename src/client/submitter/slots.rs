@@ -5,7 +5,9 @@ use core::time::Duration;
 
 use super::Submitter;
 use super::watch::SlotWatches;
-use crate::types::{LaneId, NodeId, ShardId, Time};
+#[cfg(feature = "client")]
+use crate::types::LaneId;
+use crate::types::{NodeId, ShardId, Time};
 
 /// The slots of all members. A slot keeps its number for ever.
 #[derive(Debug, Default)]
@@ -13,6 +15,8 @@ pub(super) struct Slots {
     all: Vec<SlotState>,
     /// Each member with the numbers of its slots, by lane.
     members: Vec<(NodeId, Vec<usize>)>,
+    /// The cluster's number of lanes. `None`: as many as a member has slots.
+    lanes: Option<u16>,
     /// Slots whose connection the shell has yet to open.
     dials: Vec<usize>,
 }
@@ -76,7 +80,17 @@ impl Submitter {
         }
     }
 
+    /// Sets the cluster's number of lanes, while no connection is ready. Further slots of a member stay unused.
+    #[cfg(feature = "client")]
+    pub(crate) fn set_lanes(&mut self, lanes: u16) {
+        self.slots.lanes = Some(lanes);
+        for slot in 0..self.slots.len() {
+            self.reset_watches(slot);
+        }
+    }
+
     /// Returns the slot for one lane of a member.
+    #[cfg(feature = "client")]
     pub(crate) fn slot_index(&self, member: usize, lane: LaneId) -> usize {
         self.slots.members[member].1[usize::from(lane.0)]
     }
@@ -137,7 +151,7 @@ impl Slots {
     /// Returns the member's slot for the lane of a shard.
     pub(super) fn of_shard(&self, member: usize, shard: ShardId) -> usize {
         let lanes = &self.members[member].1;
-        lanes[usize::from(shard.lane(lanes.len() as u16).0)]
+        lanes[usize::from(shard.lane(self.lanes.unwrap_or(u16::MAX).min(lanes.len() as u16)).0)]
     }
 
     /// Returns the first member to try for a shard. A node with an open connection is the best guess.
