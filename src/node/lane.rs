@@ -339,7 +339,7 @@ impl LaneBuilder {
 
     fn logger(&self) -> LaneObserver {
         let has_first_shard = self.lane == ShardId(0).lane(self.config.lanes);
-        let aligner = has_first_shard.then(|| AlignerHandle::start(&self.config)).flatten();
+        let aligner = has_first_shard.then(|| AlignerHandle::start(&self.roster)).flatten();
         let mut logger = LaneObserver::new(self.config.node_id(), self.lane, aligner);
         logger.log_usage.reserved = self.config.first_reserved_shard().0..self.config.shards;
         logger

@@ -5,11 +5,12 @@
 //! directory of one. The node that leads shard 0 therefore compares them, some seconds after shard 0 has changed its
 //! members or its leader.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use crate::client::{Client, ClientError, ClientOptions};
-use crate::config::Config;
+use super::roster::Roster;
+use crate::client::{Client, ClientError};
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::use_all_cores;
 use crate::raft::Role;
@@ -33,13 +34,13 @@ pub(super) struct AlignerHandle {
 
 impl AlignerHandle {
     /// Starts the thread, which ends by itself after this handle. Clusters of one shard need none.
-    pub(super) fn start(config: &Config) -> Option<AlignerHandle> {
+    pub(super) fn start(roster: &Arc<Roster>) -> Option<AlignerHandle> {
+        let config = roster.config();
         if config.shards == 1 {
             return None;
         }
         let (sender, changes) = channel();
-        let options = ClientOptions { deadline: REQUEST_TIMEOUT, ..config.client_options() };
-        let mut aligner = Aligner { node: config.node_id(), options, changes, has_reported: false };
+        let mut aligner = Aligner { node: config.node_id(), roster: Arc::clone(roster), changes, has_reported: false };
         let thread = crate::os::thread::spawn("members", move || {
             use_all_cores();
             aligner.run();
@@ -65,7 +66,7 @@ impl AlignerHandle {
 
 struct Aligner {
     node: NodeId,
-    options: ClientOptions,
+    roster: Arc<Roster>,
     changes: Receiver<()>,
     /// Whether a line about the latest change has been logged.
     has_reported: bool,
@@ -88,7 +89,7 @@ impl Aligner {
 
     /// As the leader of shard 0, starts to give its members to the shards that lack them. Returns when to look again.
     fn align_shards(&mut self) -> Result<Duration, ClientError> {
-        let mut client = Client::connect(self.options.clone())?;
+        let mut client = Client::connect(self.roster.client_options(REQUEST_TIMEOUT))?;
         let (leader, wanted) = client.members(ShardId(0), REQUEST_TIMEOUT)?;
         if leader != self.node {
             return Ok(Duration::MAX);

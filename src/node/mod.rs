@@ -214,7 +214,7 @@ impl Node {
             collect::node(&node_config.cluster, node_config.node_id(), validity, watermarks.as_deref(), sink);
             gateway.iter().for_each(|gateway| gateway.collect(sink));
         };
-        let overview = OverviewFeed::new(config);
+        let overview = OverviewFeed::new(Arc::clone(&self.roster));
         let registry = MetricRegistry::new(lanes, wake, node_metrics, move || overview.newest());
         let cores = config.cpu.cores.clone();
         let https = self.security.as_ref().and_then(|security| security.https(config.admin.access));

@@ -2,18 +2,20 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
 use super::stopper::Stopper;
 use crate::address::Address;
+use crate::client::ClientOptions;
 use crate::config::{Config, ConfigError, Member, invalid};
 use crate::os::fork::{ForkGeneration, INHERITED};
 use crate::types::{LaneId, NodeId};
 
 /// The configuration of the node's start, with the addresses that were loaded since.
 #[derive(Debug)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     /// Number of changes. Every lane reads it in every turn.
     changes: CachePadded<AtomicU32>,
     config: Mutex<Arc<Config>>,
@@ -42,6 +44,11 @@ impl Roster {
     /// Returns the present configuration. Waits for a lock, so lanes use a [`RosterView`].
     pub(super) fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns a client's options with the members' present addresses. The nodes report later changes to the client.
+    pub(super) fn client_options(&self, deadline: Duration) -> ClientOptions {
+        ClientOptions { deadline, ..self.config().client_options() }
     }
 
     /// Returns the client addresses of this lane of the other members.

@@ -10,7 +10,9 @@ use crate::types::NodeId;
 impl Node {
     /// Returns the options for the [takeover](crate::engine) of an engine in this process.
     pub fn takeover_options(&self) -> TakeoverOptions {
-        options(&self.config, NodeTarget::Embedded(self.attach_point()))
+        // In a forked child, a thread of the parent may hold the roster's lock for ever.
+        let present = (!self.roster.generation.is_inherited()).then(|| self.roster.config());
+        options(present.as_ref().unwrap_or(&self.config), NodeTarget::Embedded(self.attach_point()))
     }
 }
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::client::diagnosis::Diagnosis;
 use crate::client::overview::{NodeActivity, Overview};
-use crate::client::{Client, ClientError, ClientOptions};
-use crate::config::Config;
+use crate::client::{Client, ClientError};
+use crate::node::roster::Roster;
 use crate::os::affinity::use_all_cores;
 use crate::types::NodeId;
 
@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct OverviewFeed {
     cluster: Arc<str>,
     node: NodeId,
-    options: ClientOptions,
+    roster: Arc<Roster>,
     state: Arc<Mutex<FeedState>>,
 }
 
@@ -42,10 +42,10 @@ struct FeedState {
 }
 
 impl OverviewFeed {
-    pub(crate) fn new(config: &Config) -> OverviewFeed {
-        let options = ClientOptions { deadline: REQUEST_TIMEOUT, ..config.client_options() };
+    pub(crate) fn new(roster: Arc<Roster>) -> OverviewFeed {
+        let config = roster.config();
         let cluster = Arc::from(config.cluster.as_str());
-        OverviewFeed { cluster, node: config.node_id(), options, state: Arc::default() }
+        OverviewFeed { cluster, node: config.node_id(), roster, state: Arc::default() }
     }
 
     /// Returns the newest overview as JSON, or `null` if there is none yet.
@@ -83,7 +83,7 @@ impl OverviewFeed {
     ) -> Result<(Client, VecDeque<Overview>), ClientError> {
         let (mut client, mut earlier) = match before {
             Some(before) => before,
-            None => (Client::connect(self.options.clone())?, VecDeque::new()),
+            None => (Client::connect(self.roster.client_options(REQUEST_TIMEOUT))?, VecDeque::new()),
         };
         let shards = 0..client.shards();
         let after = Overview::collect(&mut client, shards, REQUEST_TIMEOUT);
