@@ -47,7 +47,7 @@ impl BlockedWatch {
 }
 
 impl Raft {
-    /// Returns the sum of the unfit followers' indexes, if a commit waits for them and silent voters could replace them.
+    /// Returns the sum of the unfit followers' indexes, if a commit waits for them while others are silent.
     fn blocking_progress(&self, now: Time) -> Option<u64> {
         let RoleState::Leader(leader) = &self.state else { return None };
         let is_unfit = |follower: &Progress| follower.fitness != Fitness::Fit && self.is_peer_alive(follower.id, now);
