@@ -197,8 +197,8 @@ pub trait PeerTransport {
         false
     }
 
-    /// Returns the bytes that are on their way to a peer. With `is_urgent`, entries wait for that number to fall. `None`:
-    /// the link cannot tell, and gets entries without a bound. A link that wraps others must forward the call.
+    /// Returns the bytes that are on their way to a peer. With `is_urgent`, entries wait for that number to fall.
+    /// `None`: the link cannot tell, and gets entries without a bound. A link that wraps others must forward the call.
     fn queue_to(&mut self, _to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
         None
     }

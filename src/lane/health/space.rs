@@ -36,8 +36,8 @@ impl SpaceWatch {
         }
     }
 
-    /// Whether the log has learned which of its recovered entries are needed. A wrapped log looks full until the first turn
-    /// has applied the commits. With an engine, the streams must be scanned and the checkpoint found, too.
+    /// Whether the log has learned which of its recovered entries are needed. A wrapped log looks full until the first
+    /// turn has applied the commits. With an engine, the streams must be scanned and the checkpoint found, too.
     fn has_recovered<P: Platform>(&mut self, cx: &mut Context<P>) -> bool {
         if self.recovered_at.is_none() && cx.due_streams.is_empty() {
             let wait = if cx.streams.is_some() { cx.options.election_timeout } else { Duration::ZERO };

@@ -37,8 +37,8 @@ pub(crate) struct FoundingSearch {
 }
 
 impl FoundingSearch {
-    /// Looks for the id, and passes it to the peers and clients that wait for it. Called once per heartbeat, and after the
-    /// first commit.
+    /// Looks for the id, and passes it to the peers and clients that wait for it. Called once per heartbeat, and after
+    /// the first commit.
     #[cold]
     pub(crate) fn advance<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
         if self.is_done && self.askers.is_empty() {
