@@ -90,7 +90,7 @@ fn lines_of(node: &impl Spanned) -> RangeInclusive<usize> {
 }
 
 impl SourceFile {
-    fn parse(path: &str, raw: &str) -> SourceFile {
+    pub(crate) fn parse(path: &str, raw: &str) -> SourceFile {
         let mut file =
             SourceFile { path: path.into(), module: module_of(path), raw: raw.into(), ..SourceFile::default() };
         let stream: TokenStream = raw.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
