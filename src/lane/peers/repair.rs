@@ -27,8 +27,9 @@ const TICKS_PER_TIMEOUT: u32 = 2;
 /// Ticks without a commit after which a leader steps down, if a follower waits for an overdue entry.
 const STUCK_TICKS: u32 = 2;
 
-/// Election timeouts for which a leader that has stepped down leaves the election to the others.
-const ABSTAIN_TIMEOUTS: u32 = 4;
+/// Election timeouts for which a leader that has stepped down leaves the election to the others. Their timers may have
+/// grown to five timeouts.
+const ABSTAIN_TIMEOUTS: u32 = 6;
 
 /// Election timeouts between two attempts to transfer leadership. The shard accepts no records during an attempt.
 const RETRY_TIMEOUTS: u32 = 8;
@@ -178,6 +179,8 @@ impl LaneRepairs {
         for shard in shards {
             let misses_epochs = is_any_scan_stuck(cx) && cx.is_stream(shard.id);
             if !misses_epochs && overdue.iter().all(|damage| damage.shard != shard.id) {
+                // After its repair, this node may be the only one that can win an election.
+                shard.raft.abstain_until(cx.now);
                 continue;
             }
             // A resting shard reports nothing.

@@ -81,7 +81,7 @@ fn former_leader_with_a_damaged_entry_abstains_although_the_term_rises() {
         bench.turn().unwrap();
     }
     assert_eq!(bench.lane.status(ShardId(0)).unwrap().term, Term(2));
-    assert!(abstained > 3 * TIMEOUT, "{abstained:?}");
+    assert!(abstained >= 6 * TIMEOUT, "{abstained:?}");
 }
 
 #[test]
