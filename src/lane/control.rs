@@ -1,23 +1,15 @@
 //! Calls of the node between two turns: settings, new peers and addresses, and findings of the scrubber.
 
-use alloc::boxed::Box;
 use alloc::string::String;
 use core::ops::Range;
 
 use super::Platform;
-use super::host::LaneHost;
 use super::turn::Lane;
 use crate::log::decay::FoundDamage;
 use crate::types::NodeId;
 use crate::wire::client::UNMATCHED_REQUEST;
 
 impl<P: Platform> Lane<P> {
-    /// Sets the node around this lane. Call it right after [`Lane::new`].
-    pub fn set_host(&mut self, host: Box<dyn LaneHost>) {
-        self.context.host = Some(host);
-        self.context.refresh_features();
-    }
-
     /// Adds a node that the transport reaches from now on, unless it is known.
     pub fn add_peer(&mut self, peer: NodeId) {
         let (cx, shards) = (&mut self.context, self.shards.len());

@@ -6,7 +6,7 @@ use crate::types::{Incarnation, NodeId, NodeSet};
 use crate::wire::features::{Feature, PeerFeatures};
 use crate::wire::founding::FoundingState;
 
-/// The node around a lane: see [`Lane::set_host`](super::Lane::set_host). No record waits for these calls.
+/// The node around a lane: see [`Observer::host`]. No record waits for these calls.
 pub trait LaneHost {
     /// Returns the tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
     fn tag_of(&self, peer: NodeId) -> u32;
@@ -87,7 +87,7 @@ impl<O: Observer> LaneHost for O {
     }
 
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
-        let mut features = self.with_founding(|state| state.features).unwrap_or_default();
+        let mut features = O::with_founding(self, |state| state.features).unwrap_or_default();
         for &peer in peers {
             features.set(peer, Feature::Releases, !self.is_legacy(peer));
             features.set(peer, Feature::LaneFrames, self.speaks_version_4(peer));
@@ -108,7 +108,7 @@ impl<O: Observer> LaneHost for O {
     }
 
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
-        self.with_founding(change);
+        O::with_founding(self, change);
     }
 
     fn allows_founding(&mut self) -> bool {

@@ -133,7 +133,21 @@ pub trait Observer {
         let _ = (peer, what);
     }
 
-    // Only a lane without a `LaneHost` calls the methods below.
+    /// Returns the node around the lane. By default, the methods after [`Observer::host_mut`] stand in for it.
+    fn host(&self) -> &dyn LaneHost
+    where
+        Self: Sized,
+    {
+        self
+    }
+
+    /// Returns [`Observer::host`] for changes.
+    fn host_mut(&mut self) -> &mut dyn LaneHost
+    where
+        Self: Sized,
+    {
+        self
+    }
 
     /// The tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
     fn store_tag(&self, peer: NodeId) -> u32 {

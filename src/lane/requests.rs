@@ -227,9 +227,7 @@ fn on_request<P: Platform>(
         Request::Addresses { request, .. } => shard.report_addresses(cx, client, request),
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
-        Request::Status { request, .. } => {
-            cx.clients.reply(client, &Reply::Status { request, status: shard.status(cx) });
-        }
+        Request::Status { request, .. } => shard.report_status(cx, client, request),
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);
             cx.clients.answer(client, request, outcome);
@@ -256,7 +254,7 @@ fn on_request<P: Platform>(
             Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
             Err(outcome) => cx.clients.answer(client, request, outcome),
         },
-        Request::Leadership { request, after, .. } => shard.watch(cx, client, request, after),
+        Request::Leadership { request, after, .. } => shard.watch_leadership(cx, client, request, after),
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
             let outcome = shard.set_target(cx, voters, learners);

@@ -238,9 +238,8 @@ impl LaneBuilder {
         let (rings, attach_queue) = RingClientTransport::new(reactor.waker(), self.config.cpu.busy_poll);
         let clients = ClientMux::new(tcp, rings);
         let host = self.host(&registry, &link);
-        let logger = self.logger();
+        let logger = self.logger(host);
         let mut lane: Lane<Production> = Lane::new(self.lane_options(), log, link, clients, clock, reactor, logger);
-        lane.set_host(Box::new(host));
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
@@ -337,10 +336,10 @@ impl LaneBuilder {
         }
     }
 
-    fn logger(&self) -> LaneObserver {
+    fn logger(&self, host: NodeHost) -> LaneObserver {
         let has_first_shard = self.lane == ShardId(0).lane(self.config.lanes);
         let aligner = has_first_shard.then(|| AlignerHandle::start(&self.roster)).flatten();
-        let mut logger = LaneObserver::new(self.config.node_id(), self.lane, aligner);
+        let mut logger = LaneObserver::new(self.config.node_id(), self.lane, Box::new(host), aligner);
         logger.log_usage.reserved = self.config.first_reserved_shard().0..self.config.shards;
         logger
     }

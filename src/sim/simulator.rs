@@ -21,7 +21,7 @@ use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
 use crate::io::pool::BufferPool;
 use crate::io::{Parker, PeerTransport};
-use crate::lane::{EngineEvent, Lane, LaneOptions, Observer, StopReason};
+use crate::lane::{EngineEvent, Lane, LaneHost, LaneOptions, Observer, StopReason};
 use crate::log::record::RecordKind;
 use crate::log::{self, Log, OpenError, RepairNote};
 use crate::raft::effects::LostCommit;
@@ -59,9 +59,18 @@ impl Parker for SimParker {
 pub(super) struct SimObserver {
     env: SharedEnvironment,
     node: usize,
+    host: SimHost,
 }
 
 impl Observer for SimObserver {
+    fn host(&self) -> &dyn LaneHost {
+        &self.host
+    }
+
+    fn host_mut(&mut self) -> &mut dyn LaneHost {
+        &mut self.host
+    }
+
     fn role_changed(&mut self, shard: ShardId, change: RoleChange) {
         let mut env = self.env.borrow_mut();
         env.record_event(self.node, TraceEvent::RoleChanged { shard, change });
@@ -444,9 +453,8 @@ impl Simulator {
             SimClientTransport { env: env(), node },
             SimClock { env: env(), node },
             SimParker,
-            SimObserver { env: env(), node },
+            SimObserver { env: env(), node, host: SimHost { env: env(), node } },
         );
-        lane.set_host(Box::new(SimHost { env: env(), node }));
         if let Some(reserved) = plan.reserved_shard() {
             lane.reserve_shards(reserved.0..plan.shards);
         }

@@ -206,6 +206,8 @@ fn node_with_a_full_filesystem_rejects_submits_serves_reads_and_recovers() {
     assert!((100..640).contains(&committed), "{printed}");
     assert!(errors.contains("the log is full"), "{printed}{errors}");
     let count = |cluster: &Cluster, line: &str| cluster.log(NODE_1).matches(line).count();
+    // Another thread writes the log lines.
+    wait_for("the node has logged the full filesystem", || count(&cluster, "the filesystem is full") > 0);
     assert_eq!(count(&cluster, "no room for the next segment of the log"), 1, "{}", cluster.log_tail(NODE_1));
     assert_eq!(count(&cluster, "the filesystem is full"), 1, "{}", cluster.log_tail(NODE_1));
     let found = |config: &str| run_expecting(0, &["read", "--config", config, "--output", "raw"]).len() >> 16;

@@ -4,7 +4,7 @@ use crate::source::{SourceFile, product_files};
 
 /// The modules of `lane`. Each may use the modules before it.
 const ROOMS: [&str; 13] = [
-    "events", "host", "context", "shard", "streams", "peers", "health", "drain", "requests", "metrics", "turn",
+    "events", "host", "context", "shard", "streams", "peers", "health", "drain", "requests", "turn", "metrics",
     "control", "inspect",
 ];
 

@@ -13,7 +13,7 @@ use plimsoll::disk::{BACKEND_VARIABLE, DiskBackend, DiskLocation, DiskOptions, F
 use plimsoll::engine::TakeoverOptions;
 use plimsoll::io::Clock;
 use plimsoll::io::pool::BufferPool;
-use plimsoll::lane::{FixedHost, Lane, LaneOptions, Observer, Platform};
+use plimsoll::lane::{FixedHost, Lane, LaneHost, LaneOptions, Observer, Platform};
 use plimsoll::limits::{CLIENT_MEMORY_BYTES_MIN, CLIENTS_MAX, RING_MEMORY_BYTES_MAX};
 use plimsoll::link::failover::FailoverLink;
 use plimsoll::link::tcp::{ConnectionSource, Identity, TcpClientOptions, TcpClientTransport};
@@ -90,9 +90,18 @@ impl Clock for ShiftedClock {
     }
 }
 
-struct SilentObserver;
+#[derive(Default)]
+struct SilentObserver(FixedHost);
 
-impl Observer for SilentObserver {}
+impl Observer for SilentObserver {
+    fn host(&self) -> &dyn LaneHost {
+        &self.0
+    }
+
+    fn host_mut(&mut self) -> &mut dyn LaneHost {
+        &mut self.0
+    }
+}
 
 pub(super) fn peers_of(node: NodeId) -> impl Iterator<Item = NodeId> {
     NODES.into_iter().filter(move |peer| *peer != node)
@@ -129,8 +138,8 @@ impl RackNode {
         let clients = StampedClients { clients: ClientMux::new(tcp, rings), stamps: Rc::clone(stamps) };
         let shift_ns = Rc::new(Cell::new(0));
         let clock = ShiftedClock { clock: LaneClock::choose().0, shift_ns: Rc::clone(&shift_ns) };
-        let mut lane = Lane::new(lane_options(node, options), log, link, clients, clock, reactor, SilentObserver);
-        lane.set_host(Box::new(FixedHost::default()));
+        let mut lane =
+            Lane::new(lane_options(node, options), log, link, clients, clock, reactor, SilentObserver::default());
         if options.streams {
             lane.serve_engine(Arc::new(WatermarkTable::new(shards)));
         }

@@ -15,10 +15,10 @@ pub(super) mod rests;
 pub(super) mod shard_set;
 pub(super) mod streams;
 pub(super) mod timers;
+pub(super) mod turn_stats;
 mod usage;
 pub(super) mod window;
 
-use alloc::boxed::Box;
 use core::ops::Range;
 
 use self::backlogs::CatchUps;
@@ -33,7 +33,7 @@ use self::shard_set::ShardSet;
 use self::streams::LaneStreams;
 use self::timers::Timers;
 use super::host::LaneHost;
-use super::{LaneOptions, Platform};
+use super::{LaneOptions, Observer, Platform};
 use crate::log::{Log, NoRoom};
 use crate::raft::{Effects, ReadId};
 use crate::types::{NodeSet, Time};
@@ -47,8 +47,6 @@ pub(super) struct Context<P: Platform> {
     pub(super) options: LaneOptions,
     pub(super) log: Log<P::Disk>,
     pub(super) observer: P::Observer,
-    /// `None`: the observer stands in for it.
-    pub(super) host: Option<Box<dyn LaneHost>>,
     pub(super) outbox: Outbox,
     pub(super) catch_ups: CatchUps,
     pub(super) heartbeats: Heartbeats,
@@ -88,7 +86,6 @@ impl<P: Platform> Context<P> {
             now,
             log,
             observer,
-            host: None,
             outbox: Outbox::new(&options, shards),
             catch_ups: CatchUps::new(&options, shards),
             heartbeats: Heartbeats::new(&options, shards, now),
@@ -111,14 +108,11 @@ impl<P: Platform> Context<P> {
     }
 
     pub(super) fn host(&self) -> &dyn LaneHost {
-        self.host.as_deref().unwrap_or(&self.observer)
+        self.observer.host()
     }
 
     pub(super) fn host_mut(&mut self) -> &mut dyn LaneHost {
-        match &mut self.host {
-            Some(host) => &mut **host,
-            None => &mut self.observer,
-        }
+        self.observer.host_mut()
     }
 
     /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.

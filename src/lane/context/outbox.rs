@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::window::{SendWindow, WindowUser};
+use super::window::{LinkWindow, WindowUser};
 use crate::io::{Disk, PeerTransport};
 use crate::lane::LaneOptions;
 use crate::limits::FRAME_BYTES_MAX;
@@ -25,7 +25,7 @@ struct PeerOutbox {
     id: NodeId,
     head: FrameBuilder,
     messages: Vec<PeerMessage>,
-    window: SendWindow,
+    window: LinkWindow,
 }
 
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ impl PeerOutbox {
             id,
             head: FrameBuilder::new(FrameKind::Peer),
             messages: Vec::with_capacity(256),
-            window: SendWindow::new(shards),
+            window: LinkWindow::new(shards),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Outbox {
     }
 
     #[inline]
-    pub(crate) fn window(&mut self, peer: NodeId) -> Option<&mut SendWindow> {
+    pub(crate) fn window(&mut self, peer: NodeId) -> Option<&mut LinkWindow> {
         self.peers.iter_mut().find(|known| known.id == peer).map(|known| &mut known.window)
     }
 

@@ -43,7 +43,7 @@ impl WindowUser {
     }
 }
 
-pub(crate) struct SendWindow {
+pub(crate) struct LinkWindow {
     window_bytes: u64,
     /// The link's queue at the last look, and everything sent since.
     queued_bytes: u64,
@@ -68,9 +68,9 @@ struct DeliveryInterval {
     delivered_bytes: u64,
 }
 
-impl SendWindow {
-    pub(super) fn new(shards: usize) -> SendWindow {
-        SendWindow {
+impl LinkWindow {
+    pub(super) fn new(shards: usize) -> LinkWindow {
+        LinkWindow {
             window_bytes: UNBOUNDED,
             queued_bytes: 0,
             look_at_bytes: UNBOUNDED,
@@ -191,7 +191,7 @@ mod tests {
 
     /// Lets three shards send as much as they may for a second. Returns their bytes, and the link's last queue.
     fn saturate(bytes_per_ms: u64) -> ([u64; 3], u64) {
-        let mut window = SendWindow::new(3);
+        let mut window = LinkWindow::new(3);
         window.restart(Time(0));
         for position in 0..3 {
             window.waiting.insert(WindowUser::Shard(position).number());

@@ -4,7 +4,7 @@ use super::catch_up;
 use crate::io::PeerTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::window::{SendWindow, WindowUser};
+use crate::lane::context::window::{LinkWindow, WindowUser};
 use crate::lane::shard::Shard;
 
 /// Looks at each link that is due. The outbox must have passed all its frames to the links.
@@ -21,7 +21,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: 
     }
     for peer in due.iter() {
         while with_room.contains(peer)
-            && let Some(user) = cx.outbox.window(peer).and_then(SendWindow::next_turn)
+            && let Some(user) = cx.outbox.window(peer).and_then(LinkWindow::next_turn)
         {
             match user {
                 WindowUser::Rounds => catch_up::on_room(shards, cx, peer),

@@ -110,6 +110,10 @@ impl Shard {
         report
     }
 
+    pub(crate) fn report_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
+        cx.clients.reply(client, &Reply::Status { request, status: self.status(cx) });
+    }
+
     /// Answers with the shard's status, and with the use of the log by all shards.
     pub(crate) fn report_lane_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
         let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..self.status(cx) };

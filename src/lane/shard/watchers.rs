@@ -34,7 +34,13 @@ impl Watchers {
 impl Shard {
     /// Answers with the shard's status as soon as this node leads in a term after `after`. Replaces the client's
     /// earlier request.
-    pub(crate) fn watch<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64, after: Term) {
+    pub(crate) fn watch_leadership<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        after: Term,
+    ) {
         self.watchers.remove_client(Some(client));
         let term = self.raft.term();
         if self.raft.role() == Role::Leader && self.watchers.announced == term && term > after {

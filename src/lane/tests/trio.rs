@@ -39,9 +39,17 @@ impl PeerTransport for TrioLink {
     }
 }
 
-pub(super) struct TrioObserver;
+pub(super) struct TrioObserver(FixedHost);
 
 impl Observer for TrioObserver {
+    fn host(&self) -> &dyn LaneHost {
+        &self.0
+    }
+
+    fn host_mut(&mut self) -> &mut dyn LaneHost {
+        &mut self.0
+    }
+
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         panic!("node {peer} sent a malformed frame: {what}");
     }
@@ -217,7 +225,5 @@ fn open(node: usize, shards: u32, old: NodeSet, clients: MockClientTransport, cl
     let link = TrioLink { connecting: peers, frames: MockLink::default() };
     let mut host = FixedHost::default();
     host.older = old;
-    let mut lane = Lane::new(options, log, link, clients, clock.clone(), MockParker, TrioObserver);
-    lane.set_host(Box::new(host));
-    lane
+    Lane::new(options, log, link, clients, clock.clone(), MockParker, TrioObserver(host))
 }

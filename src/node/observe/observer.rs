@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::log_usage::LogUsageMonitor;
 use crate::io::DiskError;
-use crate::lane::{EngineEvent, Impairment, Observer};
+use crate::lane::{EngineEvent, Impairment, LaneHost, Observer};
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
 use crate::node::members::AlignerHandle;
@@ -15,8 +15,8 @@ use crate::raft::{LostEntries, Role, RoleChange};
 use crate::types::{LaneId, NodeId, ShardId};
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
-#[derive(Debug)]
 pub(crate) struct LaneObserver {
+    host: Box<dyn LaneHost>,
     node: NodeId,
     lane: LaneId,
     changes: Cell<RoleChanges>,
@@ -53,8 +53,14 @@ impl RoleChanges {
 }
 
 impl LaneObserver {
-    pub(crate) fn new(node: NodeId, lane: LaneId, aligner: Option<AlignerHandle>) -> LaneObserver {
+    pub(crate) fn new(
+        node: NodeId,
+        lane: LaneId,
+        host: Box<dyn LaneHost>,
+        aligner: Option<AlignerHandle>,
+    ) -> LaneObserver {
         LaneObserver {
+            host,
             node,
             lane,
             changes: Cell::default(),
@@ -116,6 +122,14 @@ impl LaneObserver {
 }
 
 impl Observer for LaneObserver {
+    fn host(&self) -> &dyn LaneHost {
+        &*self.host
+    }
+
+    fn host_mut(&mut self) -> &mut dyn LaneHost {
+        &mut *self.host
+    }
+
     fn role_changed(&mut self, shard: ShardId, change: RoleChange) {
         self.log_change(Instant::now(), shard, change);
         if shard == ShardId(0)
@@ -234,7 +248,7 @@ mod tests {
 
     #[test]
     fn excess_role_changes_are_counted_by_kind() {
-        let mut lines = LaneObserver::new(NodeId(1), LaneId(0), None);
+        let mut lines = LaneObserver::new(NodeId(1), LaneId(0), Box::new(crate::lane::FixedHost::default()), None);
         let begun = Instant::now();
         for number in 0..1000 {
             let (role, leader) = match number % 4 {
