@@ -14,7 +14,7 @@ pub enum Impairment {
     LogFull,
     /// The disk has finished no write for an election timeout.
     DiskStalled,
-    /// The disk has been much slower than those of a majority.
+    /// The disk has been much slower than the disks of a majority.
     DiskSlow,
     /// The lane has been getting its core too late to keep its timers.
     CoreOverloaded,

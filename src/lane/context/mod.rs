@@ -60,7 +60,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) reserved: Range<u32>,
     /// Shards with something to replicate or to apply.
     pub(super) active: ShardSet,
-    /// Shards whose streams the next update visits, besides those of active shards.
+    /// Shards whose streams the next update visits, besides the active shards.
     pub(super) due_streams: ShardSet,
     /// Shards that are appending a large record.
     pub(super) large_records: ShardSet,
