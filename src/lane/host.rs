@@ -11,6 +11,9 @@ pub trait LaneHost {
     /// Returns the tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
     fn tag_of(&self, peer: NodeId) -> u32;
 
+    /// Returns the incarnation of this node's data directory at the start. It is stored outside the log.
+    fn own_incarnation(&self) -> u32;
+
     /// Returns the features of these peers.
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures;
 
@@ -39,11 +42,16 @@ pub struct FixedHost {
     founding: FoundingState,
     /// Peers of release 6ba5879.
     pub(crate) older: NodeSet,
+    pub(crate) incarnation: u32,
 }
 
 impl LaneHost for FixedHost {
     fn tag_of(&self, _: NodeId) -> u32 {
         0
+    }
+
+    fn own_incarnation(&self) -> u32 {
+        self.incarnation
     }
 
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
@@ -84,6 +92,10 @@ impl LaneHost for FixedHost {
 impl<O: Observer> LaneHost for O {
     fn tag_of(&self, peer: NodeId) -> u32 {
         self.store_tag(peer)
+    }
+
+    fn own_incarnation(&self) -> u32 {
+        Incarnation::UNKNOWN.number
     }
 
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {

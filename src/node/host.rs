@@ -17,6 +17,7 @@ use crate::wire::features::PeerFeatures;
 use crate::wire::founding::FoundingState;
 
 pub(super) struct NodeHost {
+    pub(super) incarnation: u32,
     pub(super) peers: SharedPeerRecords,
     pub(super) event_sender: Sender<LaneEvent>,
     /// Peers whose last greeting this lane has rejected. The lane's links write it.
@@ -29,6 +30,10 @@ pub(super) struct NodeHost {
 impl LaneHost for NodeHost {
     fn tag_of(&self, peer: NodeId) -> u32 {
         self.peers.lock().store_tag(peer)
+    }
+
+    fn own_incarnation(&self) -> u32 {
+        self.incarnation
     }
 
     fn features_of(&mut self, _: &[NodeId]) -> PeerFeatures {

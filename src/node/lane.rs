@@ -328,6 +328,7 @@ impl LaneBuilder {
 
     fn host(&self, registry: &LanePeerRegistry, links: &Links) -> NodeHost {
         NodeHost {
+            incarnation: self.identity.incarnation.number,
             peers: self.peers.clone(),
             event_sender: self.event_sender.clone(),
             rejected: Rc::clone(&registry.rejected),

@@ -18,6 +18,10 @@ impl LaneHost for SimHost {
         self.env.borrow().nodes[node_index(peer)].store(node_index(peer)).tag()
     }
 
+    fn own_incarnation(&self) -> u32 {
+        self.env.borrow().nodes[self.node].incarnation().number
+    }
+
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
         let env = self.env.borrow();
         let mut features = env.nodes[self.node].founding.borrow().features;

@@ -25,7 +25,7 @@ use crate::lane::{Observer, Platform};
 use crate::log::{ChainMeans, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, ShardDamage};
 use crate::raft::{InitialState, Input, Role};
 use crate::types::random::mix;
-use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId};
+use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId, Term};
 use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
@@ -196,9 +196,7 @@ impl Surveys {
         let (shard, round) = (shards[position].id, survey.round);
         // These sketches must be recent: a peer may have got further entries, or dropped some.
         let from = cx.log.unlinked_from(shard).or(survey.overdue);
-        if from.is_none() && survey.answered.contains(peer)
-            || !cx.connected_peers.features.with(Feature::Surveys).contains(peer)
-        {
+        if from.is_none() && survey.answered.contains(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
         }
         let is_sent = send(link, peer, RepairMessage::Survey { shard, round, from: from.unwrap_or(Index(u64::MAX)) });
@@ -358,11 +356,19 @@ impl ShardSurvey {
             return surveys.ask_all(cx, shard.position);
         };
         shard.raft.set_floor(previous.max(highest));
-        if core::mem::take(&mut shard.is_suspended) {
-            let term = self.answers.values().map(LogSketch::term_max).max().unwrap_or_default();
+        if shard.is_suspended {
+            let term = self.term_max(shard, cx);
+            shard.is_suspended = false;
             shard.raft.forgo_term(term, &mut cx.effects);
             shard.step(cx, Input::Tick, &[]);
         }
+    }
+
+    /// Returns the highest term in which a suspended shard may have voted. Another suspended node may have taken its
+    /// lost term from this node's sketch, so that sketch then counts, too.
+    fn term_max<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> Term {
+        let own = self.answers.values().any(|sketch| sketch.is_suspended).then(|| shard.sketch(cx));
+        self.answers.values().chain(&own).map(LogSketch::term_max).max().unwrap_or_default()
     }
 }
 
@@ -370,7 +376,9 @@ impl Shard {
     fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
-        sketch.is_suspended = self.is_suspended && cx.log.is_in_doubt(self.id);
+        if self.is_suspended && cx.log.is_in_doubt(self.id) {
+            sketch.suspend(cx.host().own_incarnation());
+        }
         if sketch.in_force.index == 0 {
             sketch.in_force.members = cx.options.members;
         }

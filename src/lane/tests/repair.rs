@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 use super::peers::{THREE, TWO};
-use super::trio::TIMEOUT;
+use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::raft::Role;
 use crate::raft::message::{Ack, Message};
@@ -159,4 +159,24 @@ fn stream_whose_survey_nobody_answers_counts_as_a_stuck_scan() {
     assert!(bench.lane.is_suspended(ShardId(0)) && !table.has_stuck_scan());
     bench.run_turns(100, &[]);
     assert!(table.has_stuck_scan());
+}
+
+/// Starts three nodes whose logs have lost everything. Returns the term in which they elect a leader.
+fn term_after_loss_of_all_votes(incarnations: [u32; 3]) -> Term {
+    let mut trio = Trio::open(1, |node, host| {
+        host.incarnation = incarnations[node];
+        log::ClosingMark { incarnation: 1, sequence: 100 }
+    });
+    assert!(trio.lanes.iter().all(|lane| lane.is_suspended(ShardId(0))));
+    trio.run_until(100 * TIMEOUT, |trio| (0..3).any(|node| trio.leads_all(node)));
+    (0..3).flat_map(|node| trio.statuses(node)).map(|status| status.term).max().unwrap()
+}
+
+#[test]
+fn term_does_not_return_after_all_disks_have_lost_it() {
+    for incarnations in [[1, 1, 1], [1, 2, 90], [90, 2, 1]] {
+        let first = term_after_loss_of_all_votes(incarnations);
+        let second = term_after_loss_of_all_votes(incarnations.map(|number| number + 1));
+        assert!(second > first, "{incarnations:?}: {first}, then {second}");
+    }
 }

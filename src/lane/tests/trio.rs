@@ -86,14 +86,15 @@ fn id(node: usize) -> NodeId {
 }
 
 impl Trio {
-    pub(super) fn new(shards: u32, old: NodeSet) -> Trio {
+    /// Opens three lanes on empty disks. `prepare` may change the host of a node, and returns the mark of its last stop.
+    pub(super) fn open(shards: u32, prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark) -> Trio {
         let clients = MockClientTransport::default();
         let clock = MockClock::default();
         clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
         let transports = [clients.clone(), MockClientTransport::default(), MockClientTransport::default()];
-        let lanes = (0..3).zip(transports).map(|(node, it)| open(node, shards, old, it, &clock)).collect();
+        let lanes = (0..3).zip(transports).map(|(node, it)| open(node, shards, &prepare, it, &clock)).collect();
         let step = Duration::from_millis(1);
-        let mut trio = Trio {
+        Trio {
             lanes,
             shards,
             clients,
@@ -103,7 +104,14 @@ impl Trio {
             drops_entries_of: None,
             arrivals: Vec::new(),
             read_bytes: 0,
-        };
+        }
+    }
+
+    pub(super) fn new(shards: u32, old: NodeSet) -> Trio {
+        let mut trio = Trio::open(shards, |_, host| {
+            host.older = old;
+            log::ClosingMark::default()
+        });
         let Lane { shards: own, context: cx, .. } = &mut trio.lanes[0];
         for shard in own {
             shard.step(cx, Input::Peer { from: id(1), message: Message::TimeoutNow { term: Term(0) } }, &[]);
@@ -209,10 +217,19 @@ impl Trio {
     }
 }
 
-fn open(node: usize, shards: u32, old: NodeSet, clients: MockClientTransport, clock: &MockClock) -> Lane<TrioPlatform> {
+fn open(
+    node: usize,
+    shards: u32,
+    prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
+    clients: MockClientTransport,
+    clock: &MockClock,
+) -> Lane<TrioPlatform> {
+    let mut host = FixedHost::default();
+    let closed = prepare(node, &mut host);
     let peers: Vec<NodeId> = (0..3).filter(|other| *other != node).map(id).collect();
     let log_options = log::LogOptions { node: id(node), ..log_options(shards, 64) };
-    let log = Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(log::POOL_CHUNKS_MIN), log_options).unwrap();
+    let disk = MemDisk::new(512, SEGMENT_BYTES);
+    let log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
     let options = LaneOptions {
         node: id(node),
         members: Members::of_voters((0..3).map(id)),
@@ -223,7 +240,5 @@ fn open(node: usize, shards: u32, old: NodeSet, clients: MockClientTransport, cl
         ..Bench::with_voters(3, 16).lane.context.options.clone()
     };
     let link = TrioLink { connecting: peers, frames: MockLink::default() };
-    let mut host = FixedHost::default();
-    host.older = old;
     Lane::new(options, log, link, clients, clock.clone(), MockParker, TrioObserver(host))
 }

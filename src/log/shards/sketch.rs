@@ -32,6 +32,9 @@ const IS_SUSPENDED: u32 = 4;
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
 
+/// Terms that one incarnation of a data directory stands for: see [`LogSketch::suspend`].
+const TERMS_PER_INCARNATION: u64 = 64 * LOST_TERMS_MAX;
+
 /// Maximum number of runs, and of members, in an encoded sketch. It keeps the newest.
 const ROWS_MAX: usize = 4096;
 
@@ -125,6 +128,13 @@ impl LogSketch {
             }
             flags |= CONTINUES;
         }
+    }
+
+    /// States that the node may have lost a later term. That term may itself have skipped lost terms, and every disk may
+    /// have lost it. So the stated term grows with the incarnation, which no damage of the log lowers.
+    pub(crate) fn suspend(&mut self, incarnation: u32) {
+        self.is_suspended = true;
+        self.term = self.term.max(Term(u64::from(incarnation) * TERMS_PER_INCARNATION));
     }
 
     /// Returns the highest term in which the node may have asked for votes.
