@@ -119,17 +119,21 @@ impl Simulator {
         let leader = self.env.borrow().oracle.leader(BULK_SHARD).ok_or("a shard without faults has no leader")?;
         let follower = (leader + 1) % 3;
         let third = (leader + 2) % 3;
-        self.crash(follower, false);
+        self.kill_without_restart(follower);
         let records = self.plan.bandwidth.map_or(0, |plan| plan.heartbeat_bytes / RECORD_BYTES);
         for _ in 0..BACKLOG_HEARTBEATS {
             self.submit_bulk(leader, records);
             self.run_for(self.plan.heartbeat_ns);
         }
         self.run_for(4 * self.plan.election_ns);
-        self.crash(third, false);
+        self.kill_without_restart(third);
         self.start(follower);
         let until_ns = self.env.borrow().now_ns + 20 * self.plan.election_ns;
         self.run_until(until_ns, |simulator| simulator.view(follower, BULK_SHARD).last.index > Index(16));
+        let backlog = self.view(leader, BULK_SHARD).last.index.0 - self.view(follower, BULK_SHARD).last.index.0;
+        if backlog < BACKLOG_HEARTBEATS * records / 2 {
+            return Err(format!("the drill has built a backlog of only {backlog} entries"));
+        }
         self.watch_catch_up(leader, follower, records / 4)?;
         self.start(third);
         let last = self.view(leader, BULK_SHARD).last;

@@ -112,17 +112,26 @@ impl Simulator {
     }
 
     pub(super) fn crash(&mut self, node: usize, power: bool) {
+        self.end_abruptly(node, if power { "power lost" } else { "killed" }, true);
+        if power {
+            let env = &mut *self.env.borrow_mut();
+            env.nodes[node].disk.lose_power(&mut env.random);
+        }
+    }
+
+    /// Kills a node, which stays down until the caller starts it.
+    pub(super) fn kill_without_restart(&mut self, node: usize) {
+        self.end_abruptly(node, "killed", false);
+    }
+
+    fn end_abruptly(&mut self, node: usize, why: &'static str, restarts: bool) {
         if self.lanes[node].is_some() {
             let env = &mut *self.env.borrow_mut();
             env.oracle.counts.crashes += 1;
             // From here on the node sends nothing, not even that it closes.
             env.nodes[node].up = false;
         }
-        self.stop(node, if power { "power lost" } else { "killed" }, true);
-        if power {
-            let env = &mut *self.env.borrow_mut();
-            env.nodes[node].disk.lose_power(&mut env.random);
-        }
+        self.stop(node, why, restarts);
     }
 }
 
