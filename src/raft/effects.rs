@@ -18,8 +18,8 @@ pub enum Input {
         /// Its message.
         message: Message,
     },
-    /// A [`Message::AppendRejected`] that overtook the appends before it: the link still carries the oldest append in
-    /// flight to the sender ([`super::Raft::oldest_sent_at`]). It proves that the follower is alive. The entries that
+    /// A [`Message::AppendRejected`] that overtook the appends before it: the link still carries the oldest append
+    /// that the sender lacks ([`super::Raft::oldest_sent_at`]). It proves that the follower is alive. The entries that
     /// the follower misses are on their way and are not sent again.
     ReorderedReject {
         /// The sender.

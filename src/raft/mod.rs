@@ -304,8 +304,13 @@ impl Raft {
     /// Returns when [`Raft::replicate`] emitted the oldest append in flight to this follower. Returns `None` if nothing
     /// is in flight, if the leader still probes for the point where the logs diverge, or if this node does not lead.
     pub fn oldest_sent_at(&self, to: NodeId) -> Option<Time> {
+        self.next_sent_at(to, Index::ZERO)
+    }
+
+    /// Like [`Raft::oldest_sent_at`], for the oldest append in flight with an entry after `held`.
+    pub(crate) fn next_sent_at(&self, to: NodeId, held: Index) -> Option<Time> {
         let RoleState::Leader(leader) = &self.state else { return None };
-        leader.followers.iter().find(|follower| follower.id == to)?.oldest_sent_at()
+        leader.followers.iter().find(|follower| follower.id == to)?.next_sent_at(held)
     }
 
     /// Extends all deadlines for peers by a time during which this node itself did not run.

@@ -10,7 +10,7 @@
 //! accepts it and receives nothing twice. Unanswered appends need no timer.
 //!
 //! *Reordering.* Where a heartbeat can overtake appends, its rejection proves nothing while the link still carries the
-//! oldest of them. The caller detects that with [`Progress::oldest_sent_at`] and reports a
+//! oldest append that the follower lacks. The caller detects that with [`Progress::next_sent_at`] and reports a
 //! [`super::Input::ReorderedReject`].
 
 use alloc::collections::VecDeque;
@@ -130,6 +130,11 @@ impl Progress {
     /// Returns when the oldest append in flight was sent. Returns `None` during a probe, which nothing can overtake.
     pub(super) fn oldest_sent_at(&self) -> Option<Time> {
         self.inflight.front().map(|sent| sent.at)
+    }
+
+    /// Returns when the oldest append in flight with an entry after `held` was sent.
+    pub(super) fn next_sent_at(&self, held: Index) -> Option<Time> {
+        self.inflight.iter().find(|sent| sent.last > held).map(|sent| sent.at)
     }
 
     /// Returns the bytes in flight, and when the oldest of them were sent. That is `NEVER` if there are none.

@@ -1,6 +1,7 @@
 //! The work between all shards of the lane and its peers. This file passes each frame to its owner.
 
 pub(super) mod catch_up;
+mod early;
 pub(super) mod flow;
 pub(super) mod founding;
 pub(super) mod heartbeats;
@@ -11,6 +12,7 @@ pub(super) mod survey;
 
 use alloc::vec::Vec;
 
+use self::early::EarlyAppends;
 use self::founding::FoundingSearch;
 use self::lifelines::PeerLifelines;
 use self::relay::GatewayRelay;
@@ -31,6 +33,7 @@ use crate::wire::repair::RepairMessage;
 pub(crate) struct Peers {
     /// Rejected appends of this turn. Only after its poll can the link tell whether their entries are still in transit.
     rejections: Vec<(NodeId, ShardId, Message)>,
+    early: EarlyAppends,
     pub(super) founding: FoundingSearch,
     pub(super) lifelines: PeerLifelines,
     pub(super) relay: GatewayRelay,
@@ -111,6 +114,23 @@ impl Peers {
             _ => {}
         }
         shards[at].step(cx, Input::Peer { from, message }, records);
+        if !records.is_empty() {
+            if !self.early.is_empty() {
+                self.process_early_appends(&mut shards[at], cx);
+            }
+            self.early.note(cx.now, &shards[at], (from, message), records);
+        }
+    }
+
+    /// Processes the early appends that now follow the shard's log.
+    #[cold]
+    fn process_early_appends<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        self.early.forget_older(cx.now, cx.options.election_timeout);
+        while let Some((from, message, records)) = self.early.take_next(shard) {
+            if let Some(message) = shard.check_append(cx, from, message, records) {
+                shard.step(cx, Input::Peer { from, message }, records);
+            }
+        }
     }
 
     /// Processes the rejected appends of this turn. Over datagrams a short frame can overtake a long one, so the
@@ -126,7 +146,8 @@ impl Peers {
         }
         for (from, id, message) in self.rejections.drain(..) {
             let at = position_of(shards, id).expect("looked up when the message arrived");
-            let sent_at = shards[at].raft.oldest_sent_at(from);
+            let Message::AppendRejected { hint, .. } = message else { unreachable!("only rejections are queued") };
+            let sent_at = shards[at].raft.next_sent_at(from, hint.index);
             let is_reordered = sent_at.is_some_and(|sent_at| link.is_carrying(from, sent_at));
             let input =
                 if is_reordered { Input::ReorderedReject { from, message } } else { Input::Peer { from, message } };

@@ -300,6 +300,63 @@ fn append_in_flight_is_not_sent_again() {
     assert_eq!(beat(&mut bench), 1, "the append was lost");
 }
 
+#[test]
+fn rejection_repeats_nothing_while_the_first_missing_append_is_in_transit() {
+    let mut bench = Bench::leader();
+    bench.settle();
+    for serial in 1..=2 {
+        bench.advance_clock(Duration::from_millis(1));
+        bench.send(ALICE, &[Request::Submit(submit(serial, &[7; 100_000]))]);
+        bench.turn().unwrap();
+    }
+    let second_given_at = Time(bench.clock.0.get());
+    bench.lane.link_mut().carrying.push(second_given_at);
+    bench.sent();
+
+    let EntryId { term, index: rejected } = bench.lane.status(ShardId(0)).unwrap().last;
+    let hint = EntryId { term, index: rejected.previous() };
+    bench.deliver(TWO, &Message::AppendRejected { term, rejected, hint, round: 0 }, &[]);
+    bench.turn().unwrap();
+    let sent = bench.sent();
+    assert!(!sent.iter().any(|(_, message)| matches!(message, Message::Append { count: 1.., .. })), "{sent:?}");
+}
+
+fn deliver_entry(bench: &mut Bench, term: u64, previous: (u64, u64), payload: &[u8]) {
+    let previous = EntryId { term: Term(previous.0), index: Index(previous.1) };
+    let records = entries(Term(term), previous.index.0 + 1, &[payload]);
+    bench.deliver(NodeId(term as u32 + 1), &append(Term(term), previous, 1, 0), &records);
+    bench.take_turns(8);
+}
+
+#[test]
+fn appends_that_overtake_another_need_not_be_sent_again() {
+    let mut bench = Bench::with_voters(3, 16);
+    deliver_entry(&mut bench, 1, (0, 0), &[1; 100]);
+    // Together these exceed the room for early appends, so the room of the processed appends must come back.
+    for first in (2..62).step_by(3) {
+        for index in [first + 2, first + 1, first] {
+            deliver_entry(&mut bench, 1, (1, index - 1), &vec![index as u8; 120_000]);
+        }
+        assert_eq!(bench.sent_acks().pop().map(|(_, ack)| ack.matched()), Some(Index(first + 2)));
+        for index in first..first + 3 {
+            let header = bench.lane.peek(ShardId(0), Index(index)).unwrap();
+            assert_eq!(header.payload_crc, payload_crc(&vec![index as u8; 120_000]));
+        }
+        if first == 2 {
+            deliver_entry(&mut bench, 1, (1, 1000), b"its gap never closes");
+        }
+    }
+}
+
+#[test]
+fn early_append_of_a_former_leader_stays_out_of_the_log() {
+    let mut bench = Bench::with_voters(3, 16);
+    deliver_entry(&mut bench, 1, (0, 0), b"first");
+    deliver_entry(&mut bench, 1, (1, 2), b"early");
+    deliver_entry(&mut bench, 2, (1, 1), b"of the new leader");
+    assert_eq!(bench.lane.status(ShardId(0)).unwrap().last, EntryId { term: Term(2), index: Index(2) });
+}
+
 /// A follower with the maximum of writes in flight heard of a new leader in an append. There was room for the records,
 /// but appending the term first started a batch in which they did not fit. An assertion then stopped the node during
 /// the change of leader.
