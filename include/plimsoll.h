@@ -348,6 +348,14 @@ typedef struct plimsoll_takeover plimsoll_takeover;
 // Wakes the thread that waits for a stream or a replica. Any number of threads may use a waker at once.
 typedef struct plimsoll_waker plimsoll_waker;
 
+// The only writer of a shard. Its records have the numbers 1, 2, 3 and so on, over all writers that the shard ever
+// has. A reader finds a record's number in `stamp.timestamp`. A record that is repeated with its number is not
+// appended again.
+//
+// PLIMSOLL_EPOCH_CLOSED: another writer has replaced this writer, which appends nothing any more. After
+// PLIMSOLL_UNKNOWN or PLIMSOLL_LOG_FULL the writer keeps its records, and its next call tries again.
+typedef struct plimsoll_writer plimsoll_writer;
+
 // Receives a log line without a line end. The line is valid until the callback returns. Calls come from one thread of
 // the library, one at a time. The callback must not call back into the library. An exception or longjmp that leaves it
 // ends the process.
@@ -1161,6 +1169,12 @@ plimsoll_status plimsoll_client_poll(struct plimsoll_client *client,
                                      size_t capacity,
                                      size_t *count);
 
+// Lets all nodes drop the shard's entries up to the index `through`, which must be committed. Waits until the release
+// has committed. A node keeps the entries until its log needs the space.
+plimsoll_status plimsoll_client_release(struct plimsoll_client *client,
+                                        uint32_t shard,
+                                        uint64_t through);
+
 // Writes a descriptor that is readable when plimsoll_client_poll has work, for an event loop. It does not signal
 // timers: poll every few milliseconds while records are outstanding, and again after a poll that filled its array.
 plimsoll_status plimsoll_client_descriptor(struct plimsoll_client *client,
@@ -1170,9 +1184,10 @@ plimsoll_status plimsoll_client_descriptor(struct plimsoll_client *client,
 // PLIMSOLL_REENTERED and closes nothing if the client is in use.
 plimsoll_status plimsoll_client_close(struct plimsoll_client *client);
 
-// Opens a reader of the client's cluster, from this index on; the first is 1. Asks the shard's leader how much is
-// committed. On PLIMSOLL_OK, `*reader` is a new handle: free it with plimsoll_reader_close. It has connections of its
-// own, so it may outlive the client, and run on another thread.
+// Opens a reader of the client's cluster, from this index on; the first is 1. With 0, it begins at the oldest record
+// that a node still has. Asks the shard's leader how much is committed. On PLIMSOLL_OK, `*reader` is a new handle:
+// free it with plimsoll_reader_close. It has connections of its own, so it may outlive the client, and run on another
+// thread.
 plimsoll_status plimsoll_reader_open(struct plimsoll_client *client,
                                      uint32_t shard,
                                      uint64_t from_index,
@@ -1189,6 +1204,48 @@ plimsoll_status plimsoll_reader_next(struct plimsoll_reader *reader,
 // Closes the connections and frees the handle; null is allowed. Returns PLIMSOLL_REENTERED and closes nothing if the
 // reader is in use.
 plimsoll_status plimsoll_reader_close(struct plimsoll_reader *reader);
+
+// Opens a writer in the client's cluster, and replaces the shard's earlier writer. From then on, the shard takes no
+// records of plain clients. On PLIMSOLL_OK, `*last` is the number of the shard's last record, or 0. `*writer` is a new
+// handle with connections of its own: free it with plimsoll_writer_close. PLIMSOLL_REFUSED_VERSION: a member runs an
+// earlier release.
+plimsoll_status plimsoll_writer_open(struct plimsoll_client *client,
+                                     uint32_t shard,
+                                     uint64_t *last,
+                                     struct plimsoll_writer **writer);
+
+// Appends the record with this number, and waits until it has committed. Returns PLIMSOLL_OK at once if the shard has
+// that number already. PLIMSOLL_BAD_ARGUMENT: the number leaves a gap, or the writer holds other bytes with it.
+plimsoll_status plimsoll_writer_append(struct plimsoll_writer *writer,
+                                       uint64_t number,
+                                       const uint8_t *bytes,
+                                       size_t len);
+
+// Like plimsoll_writer_append, but only copies the record. The next plimsoll_writer_poll sends it. PLIMSOLL_BUSY: 4096
+// records or 80 MiB are outstanding; poll, then retry.
+plimsoll_status plimsoll_writer_submit(struct plimsoll_writer *writer,
+                                       uint64_t number,
+                                       const uint8_t *bytes,
+                                       size_t len);
+
+// Sends the submitted records, and waits up to `timeout_us` until further records commit. Sets `*committed` to the
+// number of the last committed record, also after an error.
+plimsoll_status plimsoll_writer_poll(struct plimsoll_writer *writer,
+                                     uint64_t timeout_us,
+                                     uint64_t *committed);
+
+// Writes the number of a recent committed record, and an index. plimsoll_client_release up to that index covers the
+// records up to that number, and no later record.
+plimsoll_status plimsoll_writer_last_entry(struct plimsoll_writer *writer,
+                                           uint64_t *number,
+                                           uint64_t *index);
+
+// Like plimsoll_client_descriptor, for plimsoll_writer_poll.
+plimsoll_status plimsoll_writer_descriptor(struct plimsoll_writer *writer, int32_t *descriptor);
+
+// Closes the connections and frees the handle; null is allowed. Outstanding records may commit until another writer
+// opens the shard. Returns PLIMSOLL_REENTERED and closes nothing if the writer is in use.
+plimsoll_status plimsoll_writer_close(struct plimsoll_writer *writer);
 
 // Reads Mako's YAML files in this order. Each `run` has clusters and logs of its own; null for those without a name.
 // It may have letters, digits, `-`, `_` and `.`, and must be the same in all processes. On PLIMSOLL_OK, `*mako` is a

@@ -6,6 +6,7 @@
 //! | To | Start at | Overview | Feature |
 //! |---|---|---|---|
 //! | append and read records | [`Client`], [`Reader`] | [`client`] | `client` |
+//! | append each record once, also after a restart | [`Writer`] | [`client`] | `client` |
 //! | do the same with tokio | [`AsyncClient`] | [`client`] | `async` |
 //! | run a node inside a program | [`Node`], [`Config`] | [`node`], [`config`] | `node` |
 //! | replicate a transaction engine | [`Engine`], [`Takeover`] | [`engine`] | `client` |
@@ -48,7 +49,7 @@ extern crate alloc;
 
 #[cfg(feature = "async")]
 #[doc(inline)]
-pub use self::client::{AppendError, AsyncClient};
+pub use self::client::{AppendError, AsyncClient, AsyncWriter};
 #[doc(inline)]
 pub use self::types::{Acks, ClusterId, EntryId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
 #[cfg(feature = "client")]
@@ -58,7 +59,7 @@ pub use self::{
     checkpoint::CheckpointStore,
     client::ring::{AttachOptions, Attachment, EngineStream, ReadError, Replica, RingError, StreamEvent},
     client::{Client, ClientError, ClientOptions, CommittedItem, CommittedRecord, Reader},
-    client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome},
+    client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome, Writer, WriterError},
     engine::{Bookmark, ConfirmError, EngineState, PinnedView},
     engine::{
         Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,

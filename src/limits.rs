@@ -162,7 +162,7 @@ pub const JUMP_MAX: u64 = 1 << 40;
 pub const INDEX_MAX: u64 = 1 << 62;
 
 /// The newest log format version that this build reads. A log has the oldest version that can hold its records.
-pub const LOG_FORMAT_VERSION: u8 = 3;
+pub const LOG_FORMAT_VERSION: u8 = 4;
 
 /// The first log format version with rewritten entries.
 pub(crate) const REWRITTEN_LOG_VERSION: u8 = 3;

@@ -47,7 +47,7 @@ struct Arguments {
 enum Command {
     /// Commit latency and throughput of a cluster on this machine, beside its disk and its network
     Commit(commit::Arguments),
-    /// Commits per second of the client for tokio, beside the polled client
+    /// Commits per second of the client for tokio and of a writer, beside the polled client
     Tasks(tasks::Arguments),
     /// Load on a cluster that runs already, with the cause of its latency
     Load(load::Arguments),

@@ -1,18 +1,21 @@
-//! `plimsoll-bench tasks`: commits per second of the client for tokio, beside the polled client.
+//! `plimsoll-bench tasks`: commits per second of the client for tokio and of a writer, beside the polled client.
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use plimsoll::client::{AsyncClient, Client, ClientOptions, Submit};
+use plimsoll::client::{AsyncClient, Client, ClientOptions, Submit, Writer, WriterError};
 use plimsoll::local::ClusterOptions;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
-use plimsoll::types::ShardId;
+use plimsoll::types::{NodeId, ShardId};
 use serde_json::json;
 use tokio::task::JoinSet;
 
 const RECORD: [u8; 64] = [7; 64];
+
+/// A writer keeps the other clients out of its shard.
+const WRITER_SHARD: ShardId = ShardId(1);
 
 /// Duration of one client's run.
 const RUN: Duration = Duration::from_secs(1);
@@ -21,7 +24,7 @@ const RUN: Duration = Duration::from_secs(1);
 pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: LocalClusterArgs,
-    /// Tasks with one record of 64 bytes each in flight; the polled client has as many records in flight
+    /// Tasks with one record of 64 bytes each in flight; the other clients have as many records in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     tasks: u16,
     /// Runs of a second for each client, in turn
@@ -35,21 +38,29 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     let tune = |config: &mut Config| config.log.reclaim = Reclaim::Oldest;
-    let mut cluster = arguments.cluster.start("tasks", ClusterOptions { tune, ..ClusterOptions::default() })?;
-    cluster.await_leaders().map_err(CommandError::new)?;
+    let mut cluster = arguments.cluster.start("tasks", ClusterOptions { shards: 2, tune, ..Default::default() })?;
+    let leader: NodeId = cluster.await_leaders().map_err(CommandError::new)?[0];
+    let options = cluster.client_options();
+    Client::connect(options.clone())?.transfer(WRITER_SHARD, leader, options.deadline)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CommandError::new)?;
-    let (mut polled, mut tasks) = (Vec::new(), Vec::new());
+    let (mut polled, mut tasks, mut writer) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..arguments.rounds {
         interrupt.check()?;
         polled.push(run_polled(cluster.client_options(), arguments.tasks.into())?);
         tasks.push(runtime.block_on(run_tasks(cluster.client_options(), arguments.tasks))?);
+        writer.push(run_writer(cluster.client_options(), arguments.tasks.into()).map_err(CommandError::new)?);
     }
-    let [polled, tasks] = [polled, tasks].map(median);
-    let ratio = tasks / polled;
+    let [polled, tasks, writer] = [polled, tasks, writer].map(median);
+    let (ratio, writer_ratio) = (tasks / polled, writer / polled);
     print_line(&if arguments.json {
-        json!({ "polled_per_s": polled, "async_per_s": tasks, "ratio": ratio }).to_string()
+        json!({ "polled_per_s": polled, "async_per_s": tasks, "ratio": ratio,
+                "writer_per_s": writer, "writer_ratio": writer_ratio })
+        .to_string()
     } else {
-        format!("commits per second, medians: polled {polled:.0}, async {tasks:.0}; ratio {ratio:.2}")
+        format!(
+            "commits per second, medians: polled {polled:.0}, async {tasks:.0}; ratio {ratio:.2}; writer {writer:.0}, \
+             ratio {writer_ratio:.2}"
+        )
     });
     Ok(CommandResult::Passed)
 }
@@ -73,6 +84,18 @@ fn run_polled(options: ClientOptions, in_flight: usize) -> Result<f64, CommandEr
             commits += 1;
         }
     }
+}
+
+fn run_writer(options: ClientOptions, in_flight: u64) -> Result<f64, WriterError> {
+    let mut writer = Writer::open(options, WRITER_SHARD)?;
+    let (started, before) = (Instant::now(), writer.committed());
+    while started.elapsed() < RUN {
+        for number in writer.next_number()..=writer.committed() + in_flight {
+            writer.submit(number, &RECORD)?;
+        }
+        writer.poll(RUN)?;
+    }
+    Ok((writer.flush()? - before) as f64 / started.elapsed().as_secs_f64())
 }
 
 async fn run_tasks(options: ClientOptions, tasks: u16) -> Result<f64, CommandError> {

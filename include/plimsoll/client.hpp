@@ -1,5 +1,5 @@
-// The client over TCP for C++17, for programs on any machine. Header only. The comments on plimsoll_client and
-// plimsoll_reader in plimsoll.h hold here, too.
+// The client over TCP for C++17, for programs on any machine. Header only. The comments on plimsoll_client,
+// plimsoll_reader and plimsoll_writer in plimsoll.h hold here, too.
 #ifndef PLIMSOLL_CLIENT_HPP
 #define PLIMSOLL_CLIENT_HPP
 
@@ -11,6 +11,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 namespace plimsoll {
@@ -32,6 +33,52 @@ class Reader {
     explicit Reader(plimsoll_reader *reader) : reader_(reader, plimsoll_reader_close) {}
 
     std::unique_ptr<plimsoll_reader, decltype(&plimsoll_reader_close)> reader_;
+};
+
+/// The only writer of a shard. A call throws `Error` with PLIMSOLL_EPOCH_CLOSED once another writer has replaced it.
+class Writer {
+  public:
+    /// The number of the last record that is known to be committed. After the opening, that is the shard's last record.
+    uint64_t committed() const { return committed_; }
+
+    /// Appends the record with this number unless the shard has it, and waits for its commit. May be repeated.
+    void append(uint64_t number, std::string_view record) {
+        check(plimsoll_writer_append(get(), number, bytes_of(record), record.size()));
+        committed_ = std::max(committed_, number);
+    }
+
+    /// Copies a record, which the next `poll` sends. Returns false if too many are outstanding: poll, then retry.
+    bool submit(uint64_t number, std::string_view record) {
+        const plimsoll_status status = plimsoll_writer_submit(get(), number, bytes_of(record), record.size());
+        if (status == PLIMSOLL_BUSY) return false;
+        check(status);
+        return true;
+    }
+
+    /// Sends the submitted records, and waits until further records commit. Returns `committed()`.
+    uint64_t poll(std::chrono::microseconds timeout) {
+        check(plimsoll_writer_poll(get(), std::max<int64_t>(timeout.count(), 0), &committed_));
+        return committed_;
+    }
+
+    /// Returns the number of a recent committed record, and the index for its release.
+    std::pair<uint64_t, uint64_t> last_entry() const {
+        std::pair<uint64_t, uint64_t> last;
+        check(plimsoll_writer_last_entry(get(), &last.first, &last.second));
+        return last;
+    }
+
+    plimsoll_writer *get() const { return writer_.get(); }
+
+  private:
+    friend class Client;
+
+    Writer(plimsoll_writer *writer, uint64_t last) : writer_(writer, plimsoll_writer_close), committed_(last) {}
+
+    static const uint8_t *bytes_of(std::string_view text) { return reinterpret_cast<const uint8_t *>(text.data()); }
+
+    std::unique_ptr<plimsoll_writer, decltype(&plimsoll_writer_close)> writer_;
+    uint64_t committed_;
 };
 
 /// A client of a cluster. One thread at a time uses it.
@@ -56,13 +103,14 @@ class Client {
     /// PLIMSOLL_UNKNOWN may the record be in the log.
     uint64_t append(uint32_t shard, std::string_view record) {
         uint64_t index = 0;
-        check(plimsoll_client_append(get(), shard, bytes_of(record), record.size(), &index));
+        check(plimsoll_client_append(get(), shard, Writer::bytes_of(record), record.size(), &index));
         return index;
     }
 
     /// Copies a record, which the next `poll` sends. Returns false if too many are outstanding: poll, then retry.
     bool submit(uint32_t shard, std::string_view record, uint64_t user_data, plimsoll_acks acks = PLIMSOLL_ACKS_QUORUM) {
-        const plimsoll_status status = plimsoll_client_submit(get(), shard, bytes_of(record), record.size(), acks, user_data);
+        const plimsoll_status status =
+            plimsoll_client_submit(get(), shard, Writer::bytes_of(record), record.size(), acks, user_data);
         if (status == PLIMSOLL_BUSY) return false;
         check(status);
         return true;
@@ -77,7 +125,18 @@ class Client {
         return completions_;
     }
 
-    /// Opens a reader of a shard, from this index on.
+    /// Lets all nodes drop the shard's entries up to this index.
+    void release(uint32_t shard, uint64_t through) { check(plimsoll_client_release(get(), shard, through)); }
+
+    /// Opens the writer of a shard, which replaces the earlier writer.
+    Writer writer(uint32_t shard) {
+        plimsoll_writer *writer = nullptr;
+        uint64_t last = 0;
+        check(plimsoll_writer_open(get(), shard, &last, &writer));
+        return {writer, last};
+    }
+
+    /// Opens a reader of a shard, from this index on. With 0, it begins at the oldest record that a node still has.
     Reader read(uint32_t shard, uint64_t from_index = 1) {
         plimsoll_reader *reader = nullptr;
         check(plimsoll_reader_open(get(), shard, from_index, &reader));
@@ -88,8 +147,6 @@ class Client {
 
   private:
     static constexpr size_t COMPLETIONS_MAX = 256;
-
-    static const uint8_t *bytes_of(std::string_view text) { return reinterpret_cast<const uint8_t *>(text.data()); }
 
     std::unique_ptr<plimsoll_client, decltype(&plimsoll_client_close)> client_{nullptr, plimsoll_client_close};
     std::vector<plimsoll_completion> completions_;

@@ -42,6 +42,9 @@ const FORMAT: u32 = 1;
 /// Format of a backup with stand-ins for lost entries. Earlier releases would restore them as if nothing were missing.
 const FORMAT_WITH_LOSSES: u32 = 2;
 
+/// Format of a backup with a writer. Earlier releases would restore its shard as open to every client.
+const FORMAT_WITH_WRITERS: u32 = 3;
+
 /// Directory of the engine's checkpoint.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 
@@ -91,10 +94,10 @@ impl Backup {
             return Err(format!("{} is damaged, or {STOPPED} beside it: the checksum differs", path.display()));
         }
         let backup: Backup = toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        if !(FORMAT..=FORMAT_WITH_LOSSES).contains(&backup.format) {
+        if !(FORMAT..=FORMAT_WITH_WRITERS).contains(&backup.format) {
             let found = backup.format;
             let path = path.display();
-            return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_LOSSES}"));
+            return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_WRITERS}"));
         }
         Ok(backup)
     }

@@ -9,10 +9,11 @@ use serde::Serialize;
 
 use super::stopped::STOPPED;
 use super::{
-    Backup, CHECKPOINT, FORMAT_WITH_LOSSES, MANIFEST, ShardContent, StoppedNode, checksum_line, shard_path, verify,
+    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MANIFEST, ShardContent, StoppedNode,
+    checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
-use crate::log::record;
+use crate::log::record::{self, WriterState};
 use crate::types::{Index, ShardId};
 
 /// Length up to which entries are joined to one piece.
@@ -31,8 +32,8 @@ pub(crate) struct BackupOutput {
     directory: PathBuf,
     shards: Vec<ShardFile>,
     pending_bytes: usize,
-    /// Whether an entry stands in for a lost one.
-    has_losses: bool,
+    /// The oldest format that holds the entries and bases so far.
+    format: u32,
     is_finished: bool,
 }
 
@@ -54,12 +55,16 @@ impl BackupOutput {
         // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
         let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
         let directory = directory.to_owned();
-        Ok(BackupOutput { directory, shards: Vec::new(), pending_bytes: 0, has_losses: false, is_finished: false })
+        Ok(BackupOutput { directory, shards: Vec::new(), pending_bytes: 0, format: FORMAT, is_finished: false })
     }
 
     /// Starts the file of the next shard, whose entries follow `before`. `base` is empty if its log is whole.
     pub(crate) fn add_shard(&mut self, before: Index, base: &[u8]) -> Result<(), String> {
-        let path = shard_path(&self.directory, ShardId(self.shards.len() as u32));
+        let shard = ShardId(self.shards.len() as u32);
+        if WriterState::of_base(decode_base(base, shard)?.1) != WriterState::Plain {
+            self.format = FORMAT_WITH_WRITERS;
+        }
+        let path = shard_path(&self.directory, shard);
         let content = ShardContent { first: before.next().0, last: before.0, bytes: 0 };
         let mut file = ShardFile { path, content, pending: base.to_vec() };
         let written = file.write_piece();
@@ -79,7 +84,11 @@ impl BackupOutput {
         }
         let mut rest = records;
         while let Ok((header, span_bytes)) = record::decode_header(rest) {
-            self.has_losses |= header.lost_through().is_some();
+            if header.is_numbered() {
+                self.format = FORMAT_WITH_WRITERS;
+            } else if header.lost_through().is_some() {
+                self.format = self.format.max(FORMAT_WITH_LOSSES);
+            }
             rest = &rest[span_bytes..];
         }
         file.pending.extend_from_slice(records);
@@ -102,9 +111,7 @@ impl BackupOutput {
         stopped: Option<&StoppedNode>,
     ) -> Result<Backup, String> {
         self.write_pending()?;
-        if self.has_losses {
-            backup.format = FORMAT_WITH_LOSSES;
-        }
+        backup.format = self.format;
         for ShardFile { path, content, .. } in &self.shards {
             sync(path)?;
             backup.shard.push(*content);

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::{Backup, BackupOutput, check_entries, decode_base, last_dropped};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::log::record::{self, encode_base};
-use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId};
+use crate::log::record::{self, RecordHeader, WriterState, encode_base};
+use crate::types::{ClusterId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
 
 /// Attempts to copy entries that the log drops meanwhile.
@@ -133,14 +133,15 @@ impl Copy<'_> {
         let scanned = StreamBase::decode(state).map_or(Index::ZERO, |stream| stream.scanned);
         let unneeded = if self.has_streams { unneeded.min(scanned) } else { unneeded };
         if unneeded > last.index {
-            last = self.id_at(shard, unneeded)?;
-            let state = if self.has_streams { state } else { &[] };
-            output.add_shard(last.index, &encode_base(self.cluster, shard, last, state))?;
+            let state =
+                if self.has_streams { state.to_vec() } else { self.state_at(shard, unneeded, (last.index, state))? };
+            last = self.header_at(shard, unneeded)?.id();
+            output.add_shard(last.index, &encode_base(self.cluster, shard, last, &state))?;
         } else {
             output.add_shard(last.index, &base.bytes)?;
         }
         while last.index < end {
-            let records = self.read(shard, last.index.next())?;
+            let records = self.read(shard, last.index.next(), READ_BYTES)?;
             let len_bytes = check_entries(&records, shard, &mut last, end.0)
                 .map_err(|what| format!("node {} sends damaged entries: {what}", self.node))?;
             output.append(shard, &records[..len_bytes], last.index)?;
@@ -149,16 +150,35 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Returns the id of a committed entry.
-    fn id_at(&mut self, shard: ShardId, index: Index) -> Result<EntryId, Failure> {
-        let records = self.read(shard, index)?;
-        let first = record::decode(&records).ok().map(|(entry, _)| entry.header.id()).filter(|id| id.index == index);
+    /// Returns the state for a base after the entry `index`, in a log that begins after `before` with `base_state`.
+    fn state_at(
+        &mut self,
+        shard: ShardId,
+        index: Index,
+        (before, base_state): (Index, &[u8]),
+    ) -> Result<Vec<u8>, Failure> {
+        let mut writer = WriterState::of_base(base_state);
+        for index in (before.next().0..=index.0).rev().map(Index) {
+            if let Some(found) = WriterState::of_entry(&self.header_at(shard, index)?) {
+                writer = found;
+                break;
+            }
+        }
+        let mut state = Vec::new();
+        writer.encode(&mut state);
+        Ok(state)
+    }
+
+    /// Returns the header of a committed entry.
+    fn header_at(&mut self, shard: ShardId, index: Index) -> Result<RecordHeader, Failure> {
+        let records = self.read(shard, index, 1)?;
+        let first = record::decode(&records).ok().map(|(entry, _)| entry.header).filter(|it| it.index == index.0);
         Ok(first.ok_or_else(|| format!("node {} sends a damaged entry {index} of shard {shard}", self.node))?)
     }
 
     /// Reads entries from `from` on, of which there are some.
-    fn read(&mut self, shard: ShardId, from: Index) -> Result<Vec<u8>, Failure> {
-        match self.client.read(self.node, shard, from, READ_BYTES, Some(self.deadline)) {
+    fn read(&mut self, shard: ShardId, from: Index, bytes_max: u32) -> Result<Vec<u8>, Failure> {
+        match self.client.read(self.node, shard, from, bytes_max, Some(self.deadline)) {
             Ok(Some(records)) if !records.bytes.is_empty() => Ok(records.bytes),
             Err(ClientError::Compacted { .. }) => Err(Failure::Dropped),
             Ok(Some(records)) if records.next > from => Err(Failure::Dropped),

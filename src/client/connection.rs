@@ -66,14 +66,24 @@ pub(super) struct NodeConnection {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     /// Received bytes before this offset are opened.
     plain_until: usize,
+    is_aborted: bool,
+}
+
+/// A client that ends in an orderly way lets the kernel send the rest of its submits.
+impl Drop for NodeConnection {
+    fn drop(&mut self) {
+        if !self.is_aborted {
+            // Closing works without this option too.
+            let _ = sockopt::set_socket_linger(&self.stream, None);
+        }
+    }
 }
 
 impl NodeConnection {
     /// Closes the connection and discards unsent data. The kernel would otherwise retransmit it for minutes. It could
     /// arrive after submits that were sent later over another connection.
-    pub(super) fn abort(self) {
-        // Closing works without this option too.
-        let _ = sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO));
+    pub(super) fn abort(mut self) {
+        self.is_aborted = true;
     }
 
     /// Starts to connect. The hello waits in `outgoing`.
@@ -92,6 +102,8 @@ impl NodeConnection {
         }
         let stream = TcpStream::from(socket);
         stream.set_nodelay(true)?;
+        // The socket of a killed process must not send its records after a successor has read the shard.
+        sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_keepintvl(&stream, Duration::from_secs(1))?;
@@ -116,6 +128,7 @@ impl NodeConnection {
             keys: None,
             certificates: Vec::new(),
             plain_until: 0,
+            is_aborted: false,
         })
     }
 

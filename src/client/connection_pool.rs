@@ -400,6 +400,9 @@ impl Client {
         if extensions.versions.wire_max >= wire::LEADERSHIP_SINCE {
             self.submitter.enable_watches(at);
         }
+        if extensions.versions.wire_max >= wire::WRITERS_SINCE {
+            self.submitter.enable_writers(at);
+        }
         if knows_addresses {
             // Shard i belongs to lane i.
             let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(lane.0.into()));

@@ -3,7 +3,8 @@
 //!
 //! [`Client`] submits records, many at a time, and reports the outcome of each exactly once, through [`Client::poll`].
 //! It finds the leader of each shard and keeps one connection per node and lane. [`Reader`] reads the committed records
-//! of a shard, from one node or from any. With the feature `async`, `AsyncClient` offers both to tokio.
+//! of a shard, from one node or from any. [`Writer`] numbers its records, so that a program that restarts appends each
+//! of them once. With the feature `async`, `AsyncClient` offers all three to tokio.
 //!
 //! ```no_run
 //! use core::time::Duration;
@@ -71,6 +72,7 @@ pub(crate) mod submit;
 pub(crate) mod submitter;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use core::hash::BuildHasher as _;
 use core::time::Duration;
@@ -82,7 +84,7 @@ use rustix::event::epoll;
 
 use self::addresses::MemberAddresses;
 #[cfg(feature = "async")]
-pub use self::asynchronous::{AppendError, AsyncClient, OwnedRecord, RecordStream};
+pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};
 use self::connection_pool::ConnectionSlot;
 pub use self::fate::RecordFate;
 pub use self::options::{ClientError, ClientOptions};
@@ -93,6 +95,8 @@ use self::requests::{FIRST_REQUEST, ParkedRead, PendingRequest};
 pub(crate) use self::states::Retention;
 pub use self::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use self::submitter::Submitter;
+pub use self::submitter::writer::WriterError;
+pub use self::writer::Writer;
 use crate::address::Resolver;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::client::*;
@@ -291,6 +295,12 @@ impl Client {
     /// The last error of a connection. It may explain failed submits.
     pub fn last_error(&self) -> Option<&ClientError> {
         self.last_error.as_ref()
+    }
+
+    /// Returns options with which another client reaches the members that this client knows.
+    #[cfg(feature = "async")]
+    pub(crate) fn present_options(&self) -> ClientOptions {
+        self.options.clone()
     }
 
     /// Converts a time to the submitter's clock.

@@ -52,6 +52,8 @@ pub struct Reader {
     confirmed: Index,
     /// Number of times that the reader has passed over dropped entries.
     gaps: u64,
+    /// Whether the next record is the oldest one that a node still has.
+    seeks_oldest: bool,
     cursor: Cursor,
 }
 
@@ -94,6 +96,7 @@ impl Reader {
             commit,
             confirmed,
             gaps: 0,
+            seeks_oldest: false,
             cursor,
         })
     }
@@ -120,13 +123,21 @@ impl Reader {
         super::inherited::check_process(self.client.generation)?;
         let until = Instant::now() + wait;
         loop {
-            if self.cursor.is_empty() && !self.fill(until)? {
-                return Ok(None);
+            if self.cursor.is_empty() {
+                match self.fill(until) {
+                    Ok(true) => {}
+                    Ok(false) => return Ok(None),
+                    Err(error) => {
+                        self.cursor.seek(error.first_index().filter(|_| self.seeks_oldest).ok_or(error)?);
+                        continue;
+                    }
+                }
             }
             match self.cursor.advance() {
                 Ok(found) => {
                     self.errors.clear();
                     if let Some(found) = found.filter(|found| found.is_record()) {
+                        self.seeks_oldest = false;
                         let CommittedItem::Record(record) = self.cursor.item(found) else {
                             unreachable!("the item is a record")
                         };
@@ -144,6 +155,13 @@ impl Reader {
     /// Continues at `from`, for example after [`ClientError::Compacted`].
     pub fn seek(&mut self, from: Index) {
         self.cursor.seek(from.max(Index(1)));
+        self.seeks_oldest = false;
+    }
+
+    /// Continues at the oldest record that any of its nodes still has.
+    pub fn seek_oldest(&mut self) {
+        self.seek(Index(1));
+        self.seeks_oldest = true;
     }
 
     /// The node that it currently reads from.

@@ -27,6 +27,11 @@ pub struct CommittedRecord<'a> {
 }
 
 impl CommittedRecord<'_> {
+    /// The record's number, if a [`Writer`](super::Writer) has appended it. The number is also its timestamp.
+    pub fn number(&self) -> Option<u64> {
+        (self.session == record::WRITER_SESSION).then_some(self.timestamp.0)
+    }
+
     /// The record's meaning for its stream. `None` if it has no stamp, and so belongs to no stream.
     pub fn control_record(&self) -> Option<ControlRecord> {
         let stamp = Stamp::new(self.epoch, self.timestamp);

@@ -75,7 +75,8 @@ pub enum SubmitOutcome {
     /// Rejected: the stamp's epoch accepts no records. `open` accepts them, or will once the end of the previous epoch
     /// is settled.
     EpochClosed { open: Epoch },
-    /// Rejected: the client's certificate has no role that allows the submit.
+    /// Rejected: the client's certificate has no role that allows the submit, or the shard is reserved for Kafka or has
+    /// a writer.
     Forbidden,
     /// Not sent: an earlier submit of the shard failed
     /// ([`ClientOptions::strict_order`](super::ClientOptions::strict_order)), or the client was inherited over
@@ -162,14 +163,12 @@ impl fmt::Display for SubmitOutcome {
                     "rejected: the log is full; release old entries with `plimsoll release`, or raise log.capacity_mib"
                 )
             }
-            SubmitOutcome::Unknown => write!(
-                f,
-                "unknown: the leader was lost before it answered; `plimsoll read` shows whether the record is in the log"
-            ),
-            SubmitOutcome::Deadline => write!(
-                f,
-                "unknown: no answer before the deadline; `plimsoll read` shows whether the record is in the log"
-            ),
+            SubmitOutcome::Unknown => {
+                write!(f, "unknown: the leader was lost before it answered; the record may be in the log, now or later")
+            }
+            SubmitOutcome::Deadline => {
+                write!(f, "unknown: no answer before the deadline; the record may be in the log, now or later")
+            }
             SubmitOutcome::Invalid => write!(
                 f,
                 "rejected: no such shard on this node, or the request's checksum, stamp or target is not valid"
@@ -188,7 +187,8 @@ impl fmt::Display for SubmitOutcome {
                 write!(
                     f,
                     "rejected: this client may not do that. With TLS, its role in `security.roles` decides: records need \
-                     \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients"
+                     \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
+                     A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`"
                 )
             }
             SubmitOutcome::Withdrawn => {

@@ -15,7 +15,7 @@ use crate::client::{self, Client, ClientError, ClientOptions, RequestId, Submit,
 use crate::config::load_client;
 use crate::os::fork::ForkGeneration;
 use crate::security::Credentials;
-use crate::types::{self, ShardId};
+use crate::types::{self, Index, ShardId};
 
 /// Longest wait of one call.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(86_400);
@@ -47,7 +47,6 @@ pub struct TlsFiles {
 #[derive(Debug)]
 pub(super) struct ClientState {
     client: Client,
-    pub(super) options: ClientOptions,
     user_data: BTreeMap<RequestId, u64>,
     /// Completions that the caller has not fetched.
     ended: VecDeque<client::Completion>,
@@ -55,10 +54,13 @@ pub(super) struct ClientState {
 
 impl ClientState {
     fn boxed(options: ClientOptions) -> Result<*mut ClientHandle, CallError> {
-        let options = options.discover()?;
-        let client = Client::connect(options.clone())?;
-        let state = ClientState { client, options, user_data: BTreeMap::new(), ended: VecDeque::new() };
+        let state =
+            ClientState { client: Client::connect(options)?, user_data: BTreeMap::new(), ended: VecDeque::new() };
         Ok(Box::into_raw(Box::new(ClientHandle { cell: HandleCell::new(state) })))
+    }
+
+    pub(super) fn present_options(&self) -> ClientOptions {
+        self.client.present_options()
     }
 
     fn poll(&mut self, timeout: Duration) {
@@ -242,6 +244,19 @@ pub unsafe extern "C" fn plimsoll_client_poll(
             }
             count.set(array.len());
             Ok(())
+        })
+    })
+}
+
+/// Lets all nodes drop the shard's entries up to the index `through`, which must be committed. Waits until the release
+/// has committed. A node keeps the entries until its log needs the space.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_client_release(client: *mut ClientHandle, shard: u32, through: u64) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a valid pointer or null.
+        unsafe { reference(client)? }.cell.with(|state| {
+            let deadline = state.present_options().deadline;
+            Ok(state.client.release(ShardId(shard), Index(through), deadline).map(drop)?)
         })
     })
 }

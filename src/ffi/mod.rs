@@ -37,11 +37,13 @@ mod test_hook;
 mod tests;
 mod types;
 mod waker;
+mod writer;
 
 pub use self::checkpoint::{plimsoll_checkpoint_begin, plimsoll_checkpoint_save, plimsoll_replica_resume};
 pub use self::client::{
     ClientHandle, TlsFiles, plimsoll_client_append, plimsoll_client_close, plimsoll_client_connect,
-    plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_submit,
+    plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_release,
+    plimsoll_client_submit,
 };
 pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeRecord, StopReason};
 pub use self::error::{
@@ -93,3 +95,7 @@ pub use self::types::{
     StreamStamp,
 };
 pub use self::waker::{WakerHandle, plimsoll_stream_waker, plimsoll_wake, plimsoll_waker_close};
+pub use self::writer::{
+    WriterHandle, plimsoll_writer_append, plimsoll_writer_close, plimsoll_writer_descriptor,
+    plimsoll_writer_last_entry, plimsoll_writer_open, plimsoll_writer_poll, plimsoll_writer_submit,
+};

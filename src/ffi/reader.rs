@@ -23,9 +23,10 @@ impl ProcessBound for ReaderHandle {
     }
 }
 
-/// Opens a reader of the client's cluster, from this index on; the first is 1. Asks the shard's leader how much is
-/// committed. On PLIMSOLL_OK, `*reader` is a new handle: free it with plimsoll_reader_close. It has connections of its
-/// own, so it may outlive the client, and run on another thread.
+/// Opens a reader of the client's cluster, from this index on; the first is 1. With 0, it begins at the oldest record
+/// that a node still has. Asks the shard's leader how much is committed. On PLIMSOLL_OK, `*reader` is a new handle:
+/// free it with plimsoll_reader_close. It has connections of its own, so it may outlive the client, and run on another
+/// thread.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_reader_open(
     client: *mut ClientHandle,
@@ -36,9 +37,12 @@ pub unsafe extern "C" fn plimsoll_reader_open(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (client, mut out) = unsafe { (reference(client)?, OutParam::new(reader)?) };
-        let options = client.cell.with(|state| Ok(state.options.clone()))?;
+        let options = client.cell.with(|state| Ok(state.present_options()))?;
         let deadline = options.deadline;
         let mut reader = Reader::open_any(options, ShardId(shard), Index(from_index))?;
+        if from_index == 0 {
+            reader.seek_oldest();
+        }
         reader.confirm(deadline)?;
         out.set(Box::into_raw(Box::new(ReaderHandle { cell: HandleCell::new(reader) })));
         Ok(())

@@ -128,6 +128,11 @@ pub trait Observer {
         let _ = (shard, to);
     }
 
+    /// A peer of a release without writers has connected. It gets no entries of the shards that have a writer.
+    fn peer_lacks_writers(&mut self, peer: NodeId) {
+        let _ = peer;
+    }
+
     /// A frame of a peer was dropped because its content is invalid.
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn core::fmt::Display) {
         let _ = (peer, what);

@@ -17,7 +17,8 @@ use super::streams::engines;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
 use crate::log::RecordClass;
-use crate::types::{ShardId, SharedBytes};
+use crate::log::record::WRITER_SESSION;
+use crate::types::{Acks, ShardId, SharedBytes};
 use crate::wire;
 use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
 
@@ -168,6 +169,8 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
     match *request {
         Request::Submit(SubmitRequest { request, shard, .. })
         | Request::Shrink(SubmitRequest { request, shard, .. })
+        | Request::Numbered(SubmitRequest { request, shard, .. })
+        | Request::OpenWriter { request, shard, .. }
         | Request::Read { request, shard, .. }
         | Request::Status { request, shard }
         | Request::Transfer { request, shard, .. }
@@ -210,9 +213,30 @@ fn on_request<P: Platform>(
         cx.clients.answer(client, number, Outcome::Invalid);
         return Admission::Done;
     };
+    dispatch(shards, at, cx, peers, (client, number), request)
+}
+
+/// Passes an allowed request to the shard at position `at`.
+fn dispatch<P: Platform>(
+    shards: &mut [Shard],
+    at: usize,
+    cx: &mut Context<P>,
+    peers: &mut Peers,
+    (client, number): (ClientRef, u64),
+    request: &Request<'_>,
+) -> Admission {
     let shard = &mut shards[at];
     match *request {
+        Request::Submit(SubmitRequest { session: WRITER_SESSION, .. })
+        | Request::Shrink(SubmitRequest { session: WRITER_SESSION, .. }) => {
+            cx.clients.reject_submit(client, number, Outcome::Invalid);
+        }
         Request::Submit(ref submit) => return on_submit(shards, at, cx, client, submit),
+        Request::Numbered(submit) => {
+            let submit = SubmitRequest { session: WRITER_SESSION, acks: Acks::Quorum, ..submit };
+            return on_submit(shards, at, cx, client, &submit);
+        }
+        Request::OpenWriter { request, generation, .. } => return shard.open_writer(cx, client, request, generation),
         Request::Shrink(ref submit) => return on_shrink(shard, cx, client, submit),
         Request::Read { request, from, bytes_max, wait, .. } => {
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);

@@ -123,6 +123,9 @@ impl SimClients {
         if plan.needs_releases() && env.random.chance(50_000) {
             let kept = env.random.below(30);
             self.release(env, client, leader, shard, kept);
+            if let Some(shard) = plan.writer_shard() {
+                self.release(env, client, self.clients[client].hints[shard.0 as usize], shard, kept / 10);
+            }
         } else if env.random.chance(load.read_ppm) {
             let node = env.random.below(plan.nodes as u64) as usize;
             let from = Index(env.random.below(env.oracle.committed_index(shard).0 + 2));
@@ -158,7 +161,7 @@ impl SimClients {
     }
 
     fn release_all(&mut self, env: &mut Environment) {
-        for shard in (0..env.plan.plain_shards()).map(ShardId) {
+        for shard in (0..env.plan.plain_shards()).map(ShardId).chain(env.plan.writer_shard()) {
             let hint = self.clients[0].hints[shard.0 as usize];
             self.release(env, 0, hint, shard, 0);
         }

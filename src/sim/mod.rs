@@ -9,6 +9,7 @@
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
 //! - `takeover` runs the production takeover, with an engine beside every node.
 //! - `stores` runs the production copies of key-value stores, beside a reserved shard.
+//! - `writers` runs production writers that compete for a shard.
 //! - `members` and `founding` are an operator who makes mistakes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
 //! - `link_drill` checks how fast a datagram link recovers.
@@ -29,6 +30,7 @@ mod checkpoints;
 mod client_transport;
 mod clients;
 mod clock;
+mod counts;
 mod datagrams;
 mod disk;
 mod engine;
@@ -56,6 +58,7 @@ mod simulator;
 mod stores;
 mod takeover;
 mod trace;
+mod writers;
 
 #[cfg(test)]
 mod tests;
@@ -64,11 +67,12 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 pub use self::bandwidth::BandwidthPlan;
+pub use self::counts::RunCounts;
 use self::environment::SharedEnvironment;
-pub use self::oracle::RunCounts;
 pub use self::plan::{Bounds, Plan};
 use self::simulator::Simulator;
 pub use self::stores::StoresPlan;
+pub use self::writers::WritersPlan;
 
 /// The result of a run.
 #[derive(Clone, Debug)]

@@ -56,6 +56,7 @@ impl Simulator {
             env.oracle.fail(why);
         }
         self.producer.check(&mut env.oracle);
+        self.writers.check(&self.plan, &mut env.oracle);
         self.takeovers.check(env);
         if let Err(why) = self.engine.check(env) {
             env.oracle.fail(why);
@@ -258,6 +259,7 @@ impl Simulator {
         self.takeovers.quiet = true;
         let all: Vec<usize> = (0..self.plan.nodes).collect();
         self.heal(&all);
+        self.writers.finish(&mut self.env.borrow_mut());
         let now_ns = self.env.borrow().now_ns;
         let until_ns = now_ns + SETTLE_TIMEOUTS * self.plan.election_ns + 20 * SECOND;
         let mut turns = 0_u32;
@@ -292,6 +294,7 @@ impl Simulator {
         self.leaders_are_settled(&env)?;
         self.streams_are_settled(&env)?;
         self.producer.is_settled()?;
+        self.writers.is_settled()?;
         self.takeovers.is_settled(&env)?;
         self.clients.unanswered().map_or(Ok(()), Err)
     }

@@ -164,6 +164,8 @@ pub struct Plan {
     pub stores: Option<super::StoresPlan>,
     /// The rates and queues of the links, if they are narrow.
     pub bandwidth: Option<super::BandwidthPlan>,
+    /// The writers, if the run has any.
+    pub writers: Option<super::WritersPlan>,
 }
 
 /// The network without injected faults. Shares are in parts per million.
@@ -304,10 +306,17 @@ impl Plan {
             has_link_drill: false,
             stores: None,
             bandwidth: None,
+            writers: None,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
         }
+        plan.draw_further_parts(bounds)
+    }
+
+    /// Draws the parts that have their own sequences of random numbers.
+    fn draw_further_parts(self, bounds: &Bounds) -> Plan {
+        let (seed, mut plan) = (self.seed, self);
         plan.draw_datagrams();
         plan.engine = bounds.graph.is_none() && Random::new(seed ^ 0x656e_6769).chance(300_000);
         let random = &mut Random::new(seed ^ 0x666f_7267);
@@ -327,6 +336,7 @@ impl Plan {
         plan.draw_quiet_shard();
         plan.draw_stores(bounds);
         plan.draw_bandwidth(bounds);
+        plan.draw_writers(bounds);
         plan.apply_bounds(bounds);
         plan
     }

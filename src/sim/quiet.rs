@@ -28,7 +28,7 @@ impl Plan {
     }
 
     fn is_quiet(&self, shard: ShardId) -> bool {
-        self.load.quiet_bytes.is_some() && shard.0 + 1 == self.shards
+        self.load.quiet_bytes.is_some() && shard.0 + 1 == self.plain_shards()
     }
 }
 

@@ -19,6 +19,7 @@ use super::producer::SimProducer;
 use super::stores::SimStores;
 use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
+use super::writers::SimWriters;
 use crate::io::pool::BufferPool;
 use crate::io::{Parker, PeerTransport};
 use crate::lane::{EngineEvent, Lane, LaneHost, LaneOptions, Observer, StopReason};
@@ -139,6 +140,7 @@ pub(super) struct Simulator {
     pub(super) producer: SimProducer,
     pub(super) takeovers: SimTakeovers,
     pub(super) stores: SimStores,
+    pub(super) writers: SimWriters,
     pub(super) watermark_tables: Vec<Option<Arc<WatermarkTable>>>,
     pub(super) lanes: Vec<Option<Lane<SimPlatform>>>,
     pools: Vec<BufferPool>,
@@ -153,6 +155,7 @@ impl Simulator {
         let producer = SimProducer::new(&mut env);
         let takeovers = SimTakeovers::new(&mut env);
         let stores = SimStores::new(&mut env);
+        let writers = SimWriters::new(&mut env);
         for (node, &at_ns) in plan.start_ns.iter().enumerate() {
             env.schedule(at_ns, SimEvent::Start { node });
         }
@@ -174,7 +177,7 @@ impl Simulator {
         let lanes = plan.start_ns.iter().map(|_| None).collect();
         let watermark_tables = vec![None; plan.nodes];
         let env = Rc::new(RefCell::new(env));
-        Simulator { env, clients, engine, producer, takeovers, stores, watermark_tables, lanes, pools, plan }
+        Simulator { env, clients, engine, producer, takeovers, stores, writers, watermark_tables, lanes, pools, plan }
     }
 
     /// Processes events up to `until_ns`, until `done` returns true, or until a violation. Returns whether `done` did.
@@ -222,6 +225,7 @@ impl Simulator {
                 self.producer.on_input(&mut self.env.borrow_mut(), event);
             }
             event if self.stores.handles(&event) => self.stores.on_event(&self.env, event),
+            event if self.writers.handles(&event) => self.writers.on_event(&mut self.env.borrow_mut(), event),
             event if self.takeovers.handles(&event) => {
                 self.takeovers.on_event(&mut self.env.borrow_mut(), &mut self.clients, event);
             }

@@ -22,10 +22,12 @@ pub enum Feature {
     Rewrites,
     /// Notes on engines, and surveys of logs.
     Surveys,
+    /// Writers, and log format 4.
+    Writers,
 }
 
 impl Feature {
-    const ALL: [Feature; 7] = [
+    const ALL: [Feature; 8] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -33,6 +35,7 @@ impl Feature {
         Feature::Lifelines,
         Feature::Rewrites,
         Feature::Surveys,
+        Feature::Writers,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -45,6 +48,7 @@ impl Feature {
             Feature::Lifelines => versions.wire_max >= LIFELINES_SINCE,
             Feature::Rewrites => versions.format_max >= REWRITTEN_LOG_VERSION,
             Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
+            Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
         }
     }
 }

@@ -73,6 +73,8 @@ pub(crate) struct SavedFounding {
     pub(crate) exists: bool,
     /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
     pub(crate) rewrite_readers: NodeSet,
+    /// Peers that have supported writers when they connected last.
+    pub(crate) writer_peers: NodeSet,
     /// Whether an engine of the cluster has ever held a lease.
     pub(crate) has_takeover: bool,
 }
@@ -100,6 +102,9 @@ impl FoundingState {
     pub(crate) fn new(saved: SavedFounding, peers: NodeSet) -> FoundingState {
         let mut state = FoundingState { saved, peers, ..FoundingState::default() };
         state.trust_as_readers(saved.rewrite_readers);
+        for peer in saved.writer_peers.iter() {
+            state.features.set(peer, Feature::Writers, true);
+        }
         state
     }
 
@@ -171,6 +176,7 @@ impl FoundingState {
     pub(crate) fn connected(&mut self, peer: NodeId, extensions: &Extensions) {
         self.rival.take_if(|(rival, _)| *rival == peer);
         self.features.note_greeting(peer, extensions);
+        self.saved.writer_peers = self.features.with(Feature::Writers);
         self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
     }
 

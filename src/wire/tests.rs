@@ -104,6 +104,8 @@ fn sample_requests() -> Vec<Request<'static>> {
         Request::Base { request: 8, shard: ShardId(2) },
         Request::Members { request: 9, shard: ShardId(2) },
         Request::SetMembers { request: 9, shard: ShardId(2), voters: NodeSet(u64::MAX), learners: NodeSet(1) },
+        Request::OpenWriter { request: 10, shard: ShardId(2), generation: Epoch(7) },
+        Request::Numbered(SubmitRequest { acks: Acks::None, session: 0, serial: 0, ..submit(b"numbered") }),
     ]
 }
 
@@ -112,11 +114,8 @@ fn stream(command: StreamRequest) -> Request<'static> {
 }
 
 fn request_frame() -> Vec<u8> {
-    let body = |request: &Request<'_>| match request {
-        Request::Submit(submit) => submit.payload.to_vec(),
-        _ => Vec::new(),
-    };
-    frame_of(FrameKind::Request, &sample_requests().iter().map(|r| (r.encode(), body(r))).collect::<Vec<_>>())
+    let body = |it| if let Request::Submit(s) | Request::Numbered(s) = it { s.payload.to_vec() } else { Vec::new() };
+    frame_of(FrameKind::Request, &sample_requests().into_iter().map(|it| (it.encode(), body(it))).collect::<Vec<_>>())
 }
 
 fn sample_outcomes() -> [Outcome; 20] {

@@ -55,6 +55,26 @@ void append_keeps_other_completions(plimsoll::Client &client) {
     expect(ended.size() == 1 && ended[0].user_data == 7 && ended[0].index < index, "the earlier completion");
 }
 
+void writer_continues_after_its_predecessor(plimsoll::Client &client) {
+    plimsoll::Writer first = client.writer(6);
+    for (uint64_t number = 1; number <= 100; number++) expect(first.submit(number, std::to_string(number)), "room");
+    while (first.committed() < 100) first.poll(1s);
+    plimsoll::Writer second = client.writer(6);
+    expect(second.committed() == 100, "the last number");
+    for (uint64_t number = 99; number <= 101; number++) second.append(number, std::to_string(number));
+    expect_error(PLIMSOLL_EPOCH_CLOSED, "replaced", [&] { first.append(101, "late"); });
+    expect_error(PLIMSOLL_BAD_ARGUMENT, "next number is 102", [&] { second.append(103, "gap"); });
+    expect_error(PLIMSOLL_INVALID, "writer", [&] { client.append(6, "plain"); });
+    client.release(6, second.last_entry().second);
+    plimsoll::Reader reader = client.read(6, 0);
+    for (uint64_t number = 1; number <= 101; number++) {
+        const auto record = reader.next();
+        expect(record && record->stamp.timestamp == number && plimsoll::text_of(*record) == std::to_string(number),
+               "each number once");
+    }
+    expect(!reader.next(), "no further record");
+}
+
 } // namespace
 
 int main(int argc, char **argv) try {
@@ -64,6 +84,7 @@ int main(int argc, char **argv) try {
     plimsoll::Client client = client_as(address, folder, "client");
     submits_end_once_and_in_order(client);
     append_keeps_other_completions(client);
+    writer_continues_after_its_predecessor(client);
     int descriptor = -1;
     expect(plimsoll_client_descriptor(client.get(), &descriptor) == PLIMSOLL_OK && descriptor >= 0, "a descriptor");
     expect(plimsoll_client_append(nullptr, 0, nullptr, 0, nullptr) == PLIMSOLL_NULL_ARGUMENT, "a null pointer");

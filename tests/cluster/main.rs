@@ -45,6 +45,7 @@ mod survivors;
 mod system_calls;
 mod takeover;
 mod traffic;
+mod writers;
 
 use std::path::Path;
 

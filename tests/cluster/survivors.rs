@@ -87,7 +87,7 @@ fn await_records(cluster: &Cluster, records: &str) {
 }
 
 /// Restores a cluster of one node, and starts it.
-fn restored_from(backup: &Path, name: &str) -> Cluster {
+pub(crate) fn restored_from(backup: &Path, name: &str) -> Cluster {
     let mut restored = cluster(name, &shape(1));
     assert_done(&run(&restored, ONE, &["restore", text(backup)], ""));
     restored.start_all().unwrap();

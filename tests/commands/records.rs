@@ -49,6 +49,33 @@ fn append_and_read_support_every_format() {
 }
 
 #[test]
+fn append_resumes_only_the_input_of_the_earlier_run() {
+    let (_cluster, config) = cluster("resume", &ClusterOptions { shards: 2, ..small(1) });
+    let append = |input: &str, more: &[&str]| {
+        let output =
+            run_with_input(input.as_bytes(), &[&["append", "--config", &config, "--timeout", "60"], more].concat());
+        let (printed, errors) = output_texts(&output);
+        format!("{}: {printed}{errors}", output.status.code().unwrap())
+    };
+    for (input, expected) in [
+        ("a\nb\n", "0: records in shard 0: 2, of which 2 are new"),
+        ("a\nb\nc\n", "0: records in shard 0: 3, of which 1 are new"),
+        ("a\nb\nc\n", "0: records in shard 0: 3, of which 0 are new"),
+        ("a\nb\nx\ny\n", "record 3 of the input differs"),
+        ("a\n", "the input ends after 1 records, but shard 0 has 3"),
+    ] {
+        let said = append(input, &["--resume"]);
+        assert!(said.contains(expected), "{said}");
+    }
+    assert!(append("plain\n", &[]).contains("writer"));
+    assert_eq!(run_expecting(0, &["read", "--config", &config]), "a\nb\nc\n");
+    assert!(run_expecting(0, &["read", "--config", &config, "--json"]).contains(r#""number":3"#));
+
+    assert!(append("plain\n", &["--shard", "1"]).starts_with("0: "));
+    assert!(append("a\n", &["--shard", "1", "--resume"]).contains("would lock its clients out"));
+}
+
+#[test]
 fn append_reports_committed_records_if_its_input_fails() {
     let (cluster, config) = cluster("breaks-off", &small(1));
     let input = cluster.directory().join("input");

@@ -57,6 +57,9 @@ struct Arguments {
     /// Runs only the seeds with key-value stores
     #[arg(long)]
     stores: bool,
+    /// Runs only the seeds with writers
+    #[arg(long)]
+    writers: bool,
     /// Continues after a violation
     #[arg(long)]
     keep_going: bool,
@@ -149,6 +152,10 @@ impl Totals {
         all.finished_states += one.finished_states;
         all.contested_parts += one.contested_parts;
         all.shrinks += one.shrinks;
+        all.opened_writers += one.opened_writers;
+        all.replaced_writers += one.replaced_writers;
+        all.writer_crashes += one.writer_crashes;
+        all.numbered_records += one.numbered_records;
         self.hash = mix(self.hash ^ run.hash);
     }
 
@@ -196,6 +203,10 @@ impl Totals {
             ("lost ranges of sectors", counts.lost_ranges, seconds / 10),
             ("starts of shards with a hole", counts.surveys, seconds / 100),
             ("salvaged disks", counts.salvages, seconds / 100),
+            ("opened writers", counts.opened_writers, seconds / 50),
+            ("replaced writers", counts.replaced_writers, seconds / 500),
+            ("writers that crashed with records in doubt", counts.writer_crashes, seconds / 500),
+            ("records of writers", counts.numbered_records, seconds / 10),
             ("fetched checkpoints", counts.fetched, seconds / 10_000),
         ];
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
@@ -213,23 +224,10 @@ impl Totals {
         let RunCounts {
             passes, confirmed, states, abandoned_states, finished_states, contested_parts, shrinks, ..
         } = self.counts;
-        let RunCounts {
-            replayed,
-            dead,
-            epochs,
-            deaths,
-            cuts,
-            drops,
-            rewrites,
-            restarts,
-            checkpoints,
-            fetched,
-            changes,
-            refused,
-            replacements,
-            ..
-        } = self.counts;
+        let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
+        let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
         let RunCounts { lost_ranges, surveys, salvages, .. } = self.counts;
+        let RunCounts { opened_writers, replaced_writers, writer_crashes, numbered_records, .. } = self.counts;
         let simulated_s = self.simulated_ns as f64 / 1e9;
         let ratio = simulated_s / took.as_secs_f64();
         let hash = format!("{:016x}", self.hash);
@@ -247,6 +245,8 @@ impl Totals {
                 "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
                 "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
+                "opened_writers": opened_writers, "replaced_writers": replaced_writers,
+                "writer_crashes": writer_crashes, "numbered_records": numbered_records,
             });
             println!("{all}");
         } else {
@@ -262,7 +262,9 @@ impl Totals {
                  {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
                  {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
                  {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
-                 {contested_parts} contested parts, {shrinks} deletions in full logs; hash {hash}",
+                 {contested_parts} contested parts, {shrinks} deletions in full logs; \
+                 {opened_writers} writers, {replaced_writers} replaced, {writer_crashes} crashed in doubt, \
+                 {numbered_records} numbered records; hash {hash}",
                 self.seeds,
                 self.violations,
                 took.as_secs_f64(),
@@ -343,6 +345,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
     let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
     let seeds = seeds.filter(|seed| !arguments.narrow || Plan::draw(*seed, &arguments.bounds).bandwidth.is_some());
+    let seeds = seeds.filter(|seed| !arguments.writers || Plan::draw(*seed, &arguments.bounds).writers.is_some());
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -356,9 +359,9 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let too_little = totals.insufficient_activity().filter(|_| {
-        totals.violations == 0 && !(arguments.takeovers || arguments.stores || arguments.sectors || arguments.narrow)
-    });
+    let is_selection =
+        arguments.takeovers || arguments.stores || arguments.sectors || arguments.narrow || arguments.writers;
+    let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !is_selection);
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
     }

@@ -1,6 +1,7 @@
 //! `plimsoll append`: appends records from a file or standard input, split by line or by length.
 
 use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,10 @@ use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_lin
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    target: ClusterArgs,
+    pub(crate) target: ClusterArgs,
     /// Shard to append to
     #[arg(long, default_value_t = 0)]
-    shard: u32,
+    pub(crate) shard: u32,
     /// File with the records; "-" is standard input
     #[arg(long, value_name = "FILE", default_value = "-")]
     input: PathBuf,
@@ -38,6 +39,10 @@ pub(crate) struct Arguments {
     /// Epoch of the records
     #[arg(long, default_value_t = 0)]
     epoch: u32,
+    /// Number the records, and skip those that the shard has: the same command continues after a kill or an error.
+    /// The shard then takes records only from such runs and from writers
+    #[arg(long, conflicts_with_all = ["acks", "epoch"])]
+    resume: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -77,6 +82,9 @@ struct AppendCounts {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     let mut input = RecordInput::open(&arguments.input, arguments.record_bytes)?;
+    if arguments.resume {
+        return crate::resume::run(arguments, input, interrupt);
+    }
     let mut options = arguments.target.options()?;
     options.strict_order = true;
     let mut client = Client::connect(options)?;
@@ -113,7 +121,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 }
 
 /// Checks a line of the input. Records are bytes, so nothing is converted. `--lines` takes any encoding.
-fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), String> {
+pub(crate) fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), String> {
     if line.len() > RECORD_BYTES_MAX {
         return Err(format!("the line has over {} MiB; split the input with --record-bytes", RECORD_BYTES_MAX >> 20));
     }
@@ -162,19 +170,23 @@ fn await_input(
 ) -> Result<(), CommandError> {
     while counts.failed.is_none() && !interrupt.is_set() {
         counts.poll(client, Duration::ZERO);
-        // The client's descriptor does not become readable when a deadline expires.
-        let wait_ms = if client.outstanding() > 0 { 10 } else { 500 };
-        let wait = Timespec { tv_sec: 0, tv_nsec: wait_ms * 1_000_000 };
-        let mut ready = [PollFd::new(input, PollFlags::IN), PollFd::new(client, PollFlags::IN)];
-        match poll(&mut ready, Some(&wait)) {
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => return Err(CommandError(format!("waiting for input: {error}"))),
-        }
-        if !ready[0].revents().is_empty() {
+        if is_readable(input, client, client.outstanding() > 0)? {
             return input.fill();
         }
     }
     Ok(())
+}
+
+/// Waits for a while until the input or the client is readable. Returns whether the input is.
+pub(crate) fn is_readable(input: &RecordInput, client: &impl AsFd, is_busy: bool) -> Result<bool, CommandError> {
+    // The client's descriptor does not become readable when a deadline expires.
+    let wait_ms = if is_busy { 10 } else { 500 };
+    let wait = Timespec { tv_sec: 0, tv_nsec: wait_ms * 1_000_000 };
+    let mut ready = [PollFd::new(input, PollFlags::IN), PollFd::new(client, PollFlags::IN)];
+    match poll(&mut ready, Some(&wait)) {
+        Ok(_) | Err(Errno::INTR) => Ok(!ready[0].revents().is_empty()),
+        Err(error) => Err(CommandError(format!("waiting for input: {error}"))),
+    }
 }
 
 fn submit<'a>(arguments: &Arguments, number: u64, payload: &'a [u8]) -> Submit<'a> {
@@ -187,7 +199,7 @@ fn submit<'a>(arguments: &Arguments, number: u64, payload: &'a [u8]) -> Submit<'
     Submit { acks, timestamp, epoch, ..Submit::new(ShardId(arguments.shard), payload) }
 }
 
-fn progress(len_bytes: Option<u64>) -> ProgressBar {
+pub(crate) fn progress(len_bytes: Option<u64>) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

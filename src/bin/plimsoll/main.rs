@@ -23,6 +23,7 @@ mod node;
 mod places;
 mod read;
 mod release;
+mod resume;
 mod source;
 mod status;
 mod top;

@@ -49,7 +49,8 @@ enum OutputFormat {
     Lines,
     /// Index, term, timestamp, epoch, and the payload in hex
     Hex,
-    /// A JSON object on each line: index, term, timestamp, epoch, and `payload`, or `payload_hex` if that is no UTF-8
+    /// A JSON object on each line: index, term, timestamp, epoch, a writer's number, and `payload`, or `payload_hex` if
+    /// that is no UTF-8
     Json,
 }
 
@@ -61,6 +62,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         Some(node) => Reader::open(options.clone(), NodeId(node), shard, next)?,
         None => Reader::open_any(options.clone(), shard, next)?,
     };
+    if arguments.from.is_none() {
+        reader.seek_oldest();
+    }
     let mut out = BufWriter::with_capacity(256 << 10, io::stdout().lock());
     let copied = copy(arguments, &mut reader, &mut next, &options, &interrupt, &mut out);
     let flushed = out.flush();
@@ -101,18 +105,7 @@ fn copy(
     let wait = if arguments.follow { Duration::from_millis(100) } else { Duration::ZERO };
     let mut confirmed = Instant::now();
     while !interrupt.is_set() {
-        let found = match reader.next_record(wait) {
-            Err(error)
-                if let (Some(first), None) = (error.first_index(), arguments.from)
-                    && *next == Index(1) =>
-            {
-                *next = first;
-                reader.seek(first);
-                continue;
-            }
-            found => found.map_err(|error| advise(&error, *next))?,
-        };
-        let written = match found {
+        let written = match reader.next_record(wait).map_err(|error| advise(&error, *next))? {
             Some(record) => {
                 *next = record.id.index.next();
                 write(out, if arguments.json { OutputFormat::Json } else { arguments.output }, &record)
@@ -191,6 +184,9 @@ fn write(out: &mut impl Write, output: OutputFormat, record: &CommittedRecord<'_
         OutputFormat::Json => {
             let (id, timestamp, epoch) = (record.id, record.timestamp.0, record.epoch.0);
             let mut object = json!({ "index": id.index.0, "term": id.term.0, "timestamp": timestamp, "epoch": epoch });
+            if let Some(number) = record.number() {
+                object["number"] = number.into();
+            }
             insert_bytes(&mut object, "payload", record.payload);
             writeln!(out, "{object}")
         }

@@ -15,7 +15,7 @@ use crate::os::fork;
 use crate::types::EntryId;
 
 /// Longest wait while submits are outstanding. The client's descriptor does not signal the end of a DNS lookup.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(5);
 
 type ReplySender = oneshot::Sender<Result<EntryId, AppendError>>;
 
@@ -40,12 +40,16 @@ pub(super) struct ClientDriver {
     completions: Vec<Completion>,
 }
 
+/// Registers a copy of the client's descriptor with the runtime.
+pub(super) fn watch(client: &Client) -> io::Result<AsyncFd<std::os::fd::OwnedFd>> {
+    #[allow(deprecated, reason = "it is unsound only for a descriptor that it does not own")]
+    AsyncFd::with_interest(fork::own(|| client.epoll.try_clone())?, Interest::READABLE)
+}
+
 impl ClientDriver {
     pub(super) fn new(client: Client, queue: mpsc::Receiver<QueuedSubmit>) -> io::Result<ClientDriver> {
-        #[allow(deprecated, reason = "it is unsound only for a descriptor that it does not own")]
-        let events = AsyncFd::with_interest(fork::own(|| client.epoll.try_clone())?, Interest::READABLE)?;
         Ok(ClientDriver {
-            events,
+            events: watch(&client)?,
             client,
             queue,
             is_open: true,

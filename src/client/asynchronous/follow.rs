@@ -28,6 +28,8 @@ pub struct OwnedRecord {
     pub timestamp: Timestamp,
     /// The engine's epoch.
     pub epoch: Epoch,
+    /// The record's number, if a writer has appended it.
+    pub number: Option<u64>,
     /// The submitted bytes.
     pub payload: Vec<u8>,
 }
@@ -99,6 +101,7 @@ impl From<CommittedRecord<'_>> for OwnedRecord {
             id: record.id,
             timestamp: record.timestamp,
             epoch: record.epoch,
+            number: record.number(),
             payload: record.payload.to_vec(),
         }
     }

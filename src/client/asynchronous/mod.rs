@@ -2,6 +2,7 @@
 
 mod driver;
 mod follow;
+mod writer;
 
 use core::fmt;
 
@@ -9,8 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
+pub use self::writer::AsyncWriter;
 use super::inherited::check_process;
-use super::{Client, ClientError, ClientOptions, Reader, Submit, SubmitError, SubmitOutcome};
+use super::{Client, ClientError, ClientOptions, Reader, Submit, SubmitError, SubmitOutcome, Writer, WriterError};
 use crate::os::fork::ForkGeneration;
 use crate::types::{EntryId, Index, ShardId};
 
@@ -53,7 +55,7 @@ impl AsyncClient {
     pub async fn connect(options: ClientOptions) -> Result<AsyncClient, ClientError> {
         let client =
             unblock(move || Client::connect(ClientOptions { spin: core::time::Duration::ZERO, ..options })).await?;
-        let options = client.options.clone().into();
+        let options = client.present_options().into();
         let (queue, submits) = mpsc::channel(QUEUED_MAX);
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
         tokio::spawn(driver.run());
@@ -81,6 +83,31 @@ impl AsyncClient {
         check_process(self.generation)?;
         let options = ClientOptions::clone(&self.options);
         RecordStream::start(unblock(move || Reader::open_any(options, shard, from)).await?)
+    }
+
+    /// Like [`AsyncClient::follow`], from the oldest record that a node still has.
+    pub async fn follow_oldest(&self, shard: ShardId) -> Result<RecordStream, ClientError> {
+        check_process(self.generation)?;
+        let options = ClientOptions::clone(&self.options);
+        let mut reader = unblock(move || Reader::open_any(options, shard, Index(1))).await?;
+        reader.seek_oldest();
+        RecordStream::start(reader)
+    }
+
+    /// Opens the shard's writer, as [`Writer::open`] does.
+    pub async fn writer(&self, shard: ShardId) -> Result<AsyncWriter, WriterError> {
+        check_process(self.generation)?;
+        let options = ClientOptions::clone(&self.options);
+        Ok(AsyncWriter::new(unblock(move || Ok(Writer::open(options, shard))).await??)?)
+    }
+
+    /// Lets all nodes drop the shard's entries up to `through`, as [`Client::release`] does. Each call has connections
+    /// of its own.
+    pub async fn release(&self, shard: ShardId, through: Index) -> Result<(), ClientError> {
+        check_process(self.generation)?;
+        let options = ClientOptions::clone(&self.options);
+        let deadline = options.deadline;
+        unblock(move || Client::connect(options)?.release(shard, through, deadline).map(drop)).await
     }
 
     async fn send(&self, fields: Submit<'static>, payload: Vec<u8>) -> Result<EntryId, AppendError> {

@@ -19,6 +19,7 @@ mod slots;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watch;
+pub(crate) mod writer;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,8 +28,8 @@ use self::route::SubmitRoute;
 use self::slots::Slots;
 use super::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
-use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Term, Time, Timestamp};
-use crate::wire::client::{BusyReason, Outcome, Reply, Request};
+use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
+use crate::wire::client::{BusyReason, EarlierMember, Outcome, Reply, Request};
 
 /// Number of payload buffers kept for later submits.
 const SPARE_BUFFERS_MAX: usize = 64;
@@ -86,12 +87,16 @@ pub(crate) struct Submitter {
     spare_buffers: Vec<Vec<u8>>,
     /// Whether any node has supported watches.
     has_watches: bool,
+    /// The member for which the last request of a writer has ended as invalid, until the writer takes it.
+    earlier_member: Option<EarlierMember>,
 }
 
 #[derive(Debug)]
 struct PendingSubmit {
     shard: ShardId,
     payload: Vec<u8>,
+    /// Whether it is a writer's record, or without a payload its opening. Such a submit is never looked up.
+    is_numbered: bool,
     acks: Acks,
     timestamp: Timestamp,
     epoch: Epoch,
@@ -140,6 +145,7 @@ impl Submitter {
             woken_at: Time(0),
             spare_buffers: Vec::new(),
             has_watches: false,
+            earlier_member: None,
         }
     }
 
@@ -151,27 +157,43 @@ impl Submitter {
     /// Accepts a record for the next [`Submitter::send`].
     pub(crate) fn submit(&mut self, submit: Submit<'_>, now: Time) -> Result<RequestId, SubmitError> {
         let len_bytes = submit.payload.len();
-        if len_bytes == 0 || len_bytes > RECORD_BYTES_MAX.min(self.options.outstanding_bytes_max) {
-            return Err(SubmitError::Size { len_bytes });
-        }
-        if submit.shard.0 >= self.shards {
-            return Err(SubmitError::Shard { shard: submit.shard, shards: self.shards });
-        }
+        self.check_length(len_bytes)?;
+        self.check_shard(submit.shard)?;
         if self.outstanding() >= self.options.outstanding_max
             || self.pending_bytes + len_bytes > self.options.outstanding_bytes_max
         {
             return Err(SubmitError::Full);
         }
+        Ok(self.enqueue(submit, false, now))
+    }
+
+    /// Accepts a writer's record with its generation and number, or without a payload its opening. The writer keeps the
+    /// limits.
+    fn submit_numbered(&mut self, shard: ShardId, Stamp { epoch, timestamp }: Stamp, payload: &[u8], now: Time) {
+        self.enqueue(Submit { epoch, timestamp, ..Submit::new(shard, payload) }, true, now);
+    }
+
+    fn check_length(&self, len_bytes: usize) -> Result<(), SubmitError> {
+        let is_valid = (1..=RECORD_BYTES_MAX.min(self.options.outstanding_bytes_max)).contains(&len_bytes);
+        if is_valid { Ok(()) } else { Err(SubmitError::Size { len_bytes }) }
+    }
+
+    fn check_shard(&self, shard: ShardId) -> Result<(), SubmitError> {
+        if shard.0 < self.shards { Ok(()) } else { Err(SubmitError::Shard { shard, shards: self.shards }) }
+    }
+
+    fn enqueue(&mut self, submit: Submit<'_>, is_numbered: bool, now: Time) -> RequestId {
         let id = self.next_id;
         self.next_id += 1;
         let mut payload = self.spare_buffers.pop().unwrap_or_default();
         payload.extend_from_slice(submit.payload);
-        self.pending_bytes += len_bytes;
+        self.pending_bytes += payload.len();
         let Submit { shard, acks, timestamp, epoch, session, serial, .. } = submit;
         let (session, serial) = if session == 0 { (self.session, id) } else { (session, serial) };
         let pending = PendingSubmit {
             shard,
             payload,
+            is_numbered,
             acks,
             timestamp,
             epoch,
@@ -191,7 +213,7 @@ impl Submitter {
             None => self.add_route(shard).queue.push_back(id),
         }
         self.waiting_shards.insert(shard);
-        Ok(RequestId(id))
+        RequestId(id)
     }
 
     /// The number of submits whose outcome the shell has not taken yet.
@@ -230,6 +252,10 @@ impl Submitter {
             }
             Reply::Status { request, ref status } if watch::is_watch(request) => self.on_new_leader(slot, status, now),
             Reply::Outcome { request, outcome } => self.on_outcome(slot, request, outcome, now),
+            Reply::Records { request, records, .. } if self.pending.contains_key(&(request >> 8)) => {
+                self.earlier_member = EarlierMember::decode(records);
+                self.on_outcome(slot, request, Outcome::Invalid, now);
+            }
             _ => {}
         }
     }

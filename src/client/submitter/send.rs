@@ -7,7 +7,7 @@ use super::{RequestSink, SubmitOutcome, SubmitStage, Submitter, wire_id};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::payload_crc;
 use crate::types::{ShardId, Time};
-use crate::wire::client::{Request, SubmitRequest};
+use crate::wire::client::{EarlierMember, Request, SubmitRequest};
 
 impl Submitter {
     /// Whether submits wait to be sent or looked up.
@@ -82,7 +82,14 @@ impl Submitter {
                 term: pending.term,
                 payload: part.into(),
             };
-            let last_frame = sink.push(slot, &Request::Submit(submit), part);
+            let request = match (pending.is_numbered, part.is_empty()) {
+                (false, _) => Request::Submit(submit),
+                (true, false) => Request::Numbered(submit),
+                (true, true) => {
+                    Request::OpenWriter { request: submit.request, shard: submit.shard, generation: submit.epoch }
+                }
+            };
+            let last_frame = sink.push(slot, &request, part);
             if let (0, SubmitStage::InFlight { frame, .. }) = (more_bytes, &mut pending.stage) {
                 *frame = last_frame;
             }
@@ -114,6 +121,12 @@ impl Submitter {
         while sink.has_room(slot) && !self.has_parts(slot) {
             let Some(id) = self.route(shard).send_next() else { return };
             self.start_flight(id, slot, now);
+            // A node closes the connection after a request that it does not know.
+            if self.pending[&id].is_numbered && !self.slots[slot].has_writers {
+                self.slots[slot].partial = None;
+                self.earlier_member = Some(EarlierMember { node: self.slots.node_of(slot), is_known: true });
+                return self.complete_in_flight(id, SubmitOutcome::Invalid, now);
+            }
             self.send_parts(slot, sink, now);
         }
     }
@@ -121,7 +134,10 @@ impl Submitter {
     fn start_flight(&mut self, id: u64, slot: usize, now: Time) {
         let pending = self.pending.get_mut(&id).expect("a queued submit is pending");
         let state = &mut self.slots[slot];
-        let end = self.routes[&pending.shard].leader_end.filter(|_| state.has_terms()).unwrap_or_default();
+        let end = self.routes[&pending.shard]
+            .leader_end
+            .filter(|_| state.has_terms() && !pending.is_numbered)
+            .unwrap_or_default();
         pending.term = end.term;
         pending.rejection = SubmitOutcome::NotLeader { leader: None };
         pending.after = end.index;

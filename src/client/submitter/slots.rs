@@ -41,6 +41,8 @@ pub(super) struct SlotState {
     /// Whether the shell was asked to close the connection because an answer is overdue.
     pub(super) is_overdue: bool,
     pub(super) watches: SlotWatches,
+    /// Whether the node is connected, and supports writers.
+    pub(super) has_writers: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,6 +126,11 @@ impl Submitter {
         state.silence = Duration::ZERO;
     }
 
+    /// Notes that a node supports writers. Follows [`Submitter::on_connected`].
+    pub(crate) fn enable_writers(&mut self, slot: usize) {
+        self.slots[slot].has_writers = true;
+    }
+
     /// Notes that bytes have arrived on a connection.
     pub(crate) fn on_received(&mut self, slot: usize, now: Time) {
         self.slots[slot].quiet_since = now;
@@ -142,6 +149,10 @@ impl Slots {
     /// Whether the slot is for the lane of this shard.
     pub(super) fn serves(&self, slot: usize, shard: ShardId) -> bool {
         self.of_shard(self[slot].member, shard) == slot
+    }
+
+    pub(super) fn node_of(&self, slot: usize) -> NodeId {
+        self.members[self[slot].member].0
     }
 
     pub(super) fn member_of(&self, node: NodeId) -> Option<usize> {
@@ -206,6 +217,7 @@ impl SlotState {
         self.phase = SlotPhase::Closed;
         self.reconnect_at = reconnect_at;
         self.partial = None;
+        self.has_writers = false;
         core::mem::take(&mut self.is_overdue)
     }
 

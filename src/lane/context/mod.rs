@@ -64,6 +64,8 @@ pub(super) struct Context<P: Platform> {
     pub(super) due_streams: ShardSet,
     /// Shards that are appending a large record.
     pub(super) large_records: ShardSet,
+    /// Shards whose search for a writer's state waits for a read. They are active at each check of health.
+    pub(super) searching: ShardSet,
     pub(super) timers: Timers,
     pub(super) admission: AdmissionState,
     pub(super) connected_peers: ConnectedPeers,
@@ -98,6 +100,7 @@ impl<P: Platform> Context<P> {
             active,
             due_streams: ShardSet::new(shards),
             large_records: ShardSet::new(shards),
+            searching: ShardSet::new(shards),
             timers: Timers::new(shards, now),
             admission: AdmissionState::default(),
             connected_peers: ConnectedPeers::new(),

@@ -33,6 +33,8 @@ impl<P: Platform> Context<P> {
             Request::Stream { command: StreamRequest::Register(shard), .. }
             | Request::Submit(SubmitRequest { shard, .. })
             | Request::Shrink(SubmitRequest { shard, .. })
+            | Request::Numbered(SubmitRequest { shard, .. })
+            | Request::OpenWriter { shard, .. }
             | Request::Release { shard, .. } => self.is_reserved(shard) && !self.clients.is_gateway(client),
             _ => false,
         }

@@ -22,6 +22,7 @@ pub(crate) struct SpaceWatch {
 impl SpaceWatch {
     /// Reviews the log's space. Called once per heartbeat.
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
+        cx.active.take_members(&mut cx.searching);
         if !self.has_recovered(cx) {
             return;
         }

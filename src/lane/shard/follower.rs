@@ -25,7 +25,7 @@ impl Shard {
         if count == 0 {
             // An engine's entries are dropped only once a checkpoint covers them.
             if released > Index::ZERO && !cx.is_stream(self.id) {
-                cx.log.set_released(self.id, released.min(self.applied));
+                self.note_released(cx, released);
             }
             return if is_beginning { self.check_beginning(cx, from, message, records) } else { Some(message) };
         }

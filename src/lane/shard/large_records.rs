@@ -4,6 +4,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use super::writer::WriterObstacle;
 use super::{Shard, entry_of, position_of};
 use crate::lane::Platform;
 use crate::lane::context::assembly::{RecordAssembly, RecordParts};
@@ -172,6 +173,13 @@ impl Shard {
     fn append_parts<P: Platform>(&mut self, cx: &mut Context<P>) -> usize {
         cx.large_records.remove(self.position);
         let Some(mut record) = self.large_record.take() else { return 0 };
+        if record.appended_parts == 0
+            && self.raft.can_propose().is_ok()
+            && let Err(obstacle) = self.check_writer(cx, record.parts.entry.session, record.parts.stamp())
+        {
+            self.on_obstacle_of_large_record(cx, record, obstacle);
+            return 0;
+        }
         let (mut appended, mut appended_bytes) = (0, 0);
         while let Some((entry, payload)) = record.next_part() {
             // No checkpoint covers an unfinished record, so its parts would keep a stream's log full for good.
@@ -208,6 +216,19 @@ impl Shard {
         }
         release(cx, &record);
         appended
+    }
+
+    fn on_obstacle_of_large_record<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        record: LargeRecord,
+        obstacle: WriterObstacle,
+    ) {
+        if self.on_obstacle(cx, record.client, record.parts.request, obstacle) == Admission::Done {
+            return release(cx, &record);
+        }
+        self.large_record = Some(record);
+        cx.large_records.insert(self.position);
     }
 
     /// Rejects an unfinished record after a change of leader. Its last part is in no log, so it stays incomplete.

@@ -18,11 +18,13 @@ mod legacy;
 mod members;
 pub(super) mod noop;
 pub(super) mod reads;
+mod release;
 pub(super) mod report;
 pub(super) mod rest;
 pub(super) mod stream;
 pub(super) mod transfer;
 mod watchers;
+mod writer;
 
 use alloc::collections::VecDeque;
 
@@ -35,6 +37,7 @@ use self::rest::{Rest, RestState};
 use self::stream::ShardStream;
 use self::transfer::TransferAttempts;
 use self::watchers::Watchers;
+use self::writer::ShardWriter;
 use super::context::clients::{AcceptedSubmit, ClientRef, has_share};
 use super::context::outbox::{AppendSpan, Gate, Pass, ShardEntries};
 use super::context::{Admission, Context};
@@ -74,6 +77,7 @@ pub(super) struct Shard {
     pub(super) reads: Reads,
     pub(super) watchers: Watchers,
     pub(super) stream: ShardStream,
+    pub(super) writer: ShardWriter,
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
     pub(super) blocked: BlockedWatch,
@@ -121,6 +125,7 @@ impl Shard {
             reads: Reads::default(),
             watchers: Watchers::default(),
             stream: ShardStream::default(),
+            writer: ShardWriter::default(),
             transfer_attempts: TransferAttempts::default(),
             blocked: BlockedWatch::default(),
             balance: LeaderBalance::default(),
@@ -142,6 +147,12 @@ impl Shard {
             return Admission::Deferred;
         }
         let rejection = self.submit_rejection(cx, client, submit.term);
+        let &SubmitRequest { request, timestamp, epoch, acks, session, .. } = submit;
+        if rejection.is_none()
+            && let Err(obstacle) = self.check_writer(cx, session, Stamp::new(epoch, timestamp))
+        {
+            return self.on_obstacle(cx, client, request, obstacle);
+        }
         let accepted = match rejection.or_else(|| self.class_rejection(cx, class, submit)) {
             Some(rejection) => Err(rejection),
             None => match cx.room_for_record(class, submit) {
@@ -153,7 +164,6 @@ impl Shard {
                 }
             },
         };
-        let &SubmitRequest { request, timestamp, epoch, acks, .. } = submit;
         match accepted {
             Ok(id) => self.await_acks(cx, acks, AcceptedSubmit { id, client, request, timestamp }),
             Err(outcome) => {
@@ -211,6 +221,7 @@ impl Shard {
             Ok(id) => {
                 cx.log.append_reserved(reserved, NewEntry { id, ..entry });
                 self.note_appended(Stamp::new(entry.epoch, entry.timestamp));
+                self.writer.note_appended(&entry);
                 Ok(id)
             }
             Err(rejection) => {
@@ -351,7 +362,9 @@ impl Shard {
                 let requested = if term == self.raft.term() { requested } else { Index::ZERO };
                 *released = cx.log.released(self.id).max(requested);
             }
-            cx.outbox.push(to, self.id, message, spans, &cx.log);
+            if !cx.log.has_writers() || self.writer.admits(&cx.connected_peers.features, to, &mut message) {
+                cx.outbox.push(to, self.id, message, spans, &cx.log);
+            }
         }
         self.reads.answer_indexes(cx, self.raft.leader());
     }
@@ -385,6 +398,7 @@ impl Shard {
             self.elections = self.elections.saturating_add(1);
         }
         self.abandon_large_record(cx, change.leader);
+        self.end_writer_term(cx, change.leader);
         if change.role == Role::Leader {
             self.transfer_attempts = TransferAttempts::of_new_leader(cx.now, &cx.options);
             self.balance.on_elected(cx.now, self.raft.election_requested_by());
@@ -402,15 +416,15 @@ impl Shard {
         assert!(commit >= self.applied, "shard {}: commit went back to {commit}", self.id);
         if commit > self.applied {
             self.applied = commit;
-            // Entries of streams must be scanned before they are dropped.
-            if cx.streams.is_none() {
-                cx.log.set_committed(self.id, commit);
-            }
             // A new leader takes records after the first commit.
             self.report_leadership(cx);
             self.announce_leadership(cx);
             cx.connected_peers.have_peers_promised = true;
             cx.observer.committed(self.id, commit);
+        }
+        // Entries of streams must be scanned before they are dropped.
+        if cx.streams.is_none() {
+            self.follow_writer(cx);
         }
         let mut answered = 0;
         while let Some(submit) = self.awaiting_commit.pop_front_if(|submit| submit.id.index <= commit) {
@@ -441,7 +455,7 @@ impl Shard {
     }
 
     pub(super) fn pending_submits(&self) -> usize {
-        self.awaiting_commit.len() + self.awaiting_durable.len()
+        self.awaiting_commit.len() + self.awaiting_durable.len() + self.writer.refusals.len()
     }
 
     pub(super) fn status<P: Platform>(&self, cx: &Context<P>) -> ShardStatus {
@@ -456,44 +470,6 @@ impl Shard {
             elections: self.elections,
             log_used_permille: cx.log_used_permille(self.id),
         }
-    }
-
-    /// Appends a release: no node needs the committed entries up to `through` any more. The streams of an
-    /// engine accept none.
-    pub(super) fn release<P: Platform>(
-        &mut self,
-        cx: &mut Context<P>,
-        client: ClientRef,
-        request: u64,
-        through: Index,
-    ) {
-        let is_invalid = through > self.raft.last().index || cx.is_stream(self.id);
-        if self.raft.role() == Role::Leader && !is_invalid {
-            // A new leader does not know yet that all of it is committed. If logs are full, the release or what comes
-            // before it finds room only after they have dropped the rest. Heartbeats tell the followers, which may know
-            // of more commits than the leader.
-            cx.log.set_released(self.id, through.min(self.applied));
-            self.requested_release = self.requested_release.max((self.raft.term(), through));
-            self.keep_awake(cx);
-        }
-        let rejection = self.append_rejection(cx).or(is_invalid.then_some(Outcome::Invalid));
-        // A full log must accept a release, so the room that leaders leave to followers counts, too.
-        let has_room = self.large_record.is_none() && cx.log.room_for_release().is_ok();
-        if rejection.is_none() && (through > self.applied || !has_room) {
-            let reason = if has_room { BusyReason::Earlier } else { BusyReason::Room };
-            return cx.clients.answer(client, request, Outcome::Busy(reason));
-        }
-        let id = match rejection {
-            Some(outcome) => return cx.clients.answer(client, request, outcome),
-            None if self.last_release >= (self.raft.term(), through) && self.applied == self.raft.last().index => {
-                return cx.clients.answer(client, request, Outcome::Accepted);
-            }
-            None => self.raft.propose().expect("this node leads and transfers nothing"),
-        };
-        cx.log.append(NewEntry { serial: through.0, ..empty_entry(self.id, id, RecordKind::Release) }, &[]);
-        self.last_release = self.last_release.max((id.term, through));
-        cx.active.insert(self.position);
-        self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) });
     }
 
     pub(super) fn transfer<P: Platform>(&mut self, cx: &mut Context<P>, to: NodeId) -> Outcome {

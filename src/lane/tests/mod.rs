@@ -21,6 +21,7 @@ mod space;
 mod states;
 mod streams;
 mod trio;
+mod writers;
 
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -261,7 +262,10 @@ impl Bench {
         let mut head = FrameBuilder::new(FrameKind::Request);
         let mut body = Vec::new();
         for request in requests {
-            let payload = if let Request::Submit(submit) = request { submit.payload } else { [][..].into() };
+            let payload = match request {
+                Request::Submit(submit) | Request::Numbered(submit) => submit.payload,
+                _ => [][..].into(),
+            };
             head.push(&request.encode(), payload.len());
             payload.append_to(&mut body);
         }

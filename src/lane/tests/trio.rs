@@ -86,7 +86,8 @@ fn id(node: usize) -> NodeId {
 }
 
 impl Trio {
-    /// Opens three lanes on empty disks. `prepare` may change the host of a node, and returns the mark of its last stop.
+    /// Opens three lanes on empty disks. `prepare` may change the host of a node, and returns the mark of its last
+    /// stop.
     pub(super) fn open(shards: u32, prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark) -> Trio {
         let clients = MockClientTransport::default();
         let clock = MockClock::default();
@@ -128,6 +129,12 @@ impl Trio {
             lane.link_mut().connecting = lane.context.options.peers.clone();
         }
         self.turn();
+    }
+
+    /// Connects the peers of node 0 anew. Those in `older` then run an earlier release.
+    pub(super) fn reconnect(&mut self, older: NodeSet) {
+        self.lanes[0].context.observer.0.older = older;
+        self.lanes[0].link_mut().connecting = vec![id(1), id(2)];
     }
 
     pub(super) fn now(&self) -> Time {

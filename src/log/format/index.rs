@@ -3,7 +3,7 @@
 //! A log writes a segment's index when its last entry has left memory. The last part of each segment is kept for it.
 //! ```text
 //!  0  crc           u32   CRC32C of bytes 4..len_bytes
-//!  4  magic         u32   "PLI2"; "PLI3" if the segment's last batch has version 3
+//!  4  magic         u32   "PLI2"; "PLI3" if the segment's last batch has version 3 or a later one
 //!  8  len_bytes     u32   of the index
 //! 12  segment       u32
 //! 16  shards        u32   number of shards with something in this segment

@@ -6,3 +6,4 @@ pub(super) mod index;
 pub(super) mod loose;
 pub(super) mod members;
 pub mod record;
+mod writer;

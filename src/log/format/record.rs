@@ -39,6 +39,7 @@
 
 use bytemuck::{Pod, Zeroable};
 
+pub(crate) use super::writer::{WRITER_BASE_BYTES, WRITER_SESSION, WriterState};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::log::record::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES};
@@ -391,6 +392,11 @@ impl RecordHeader {
     /// Returns whether the entry is a part of a stored state: see [`STATE_SESSION`].
     pub(crate) fn is_state_part(&self) -> bool {
         self.session == STATE_SESSION && self.flags == FLAG_MORE && self.kind == RecordKind::Data as u8
+    }
+
+    /// Returns whether a writer has appended the entry.
+    pub(crate) fn is_numbered(&self) -> bool {
+        self.session == WRITER_SESSION && self.kind == RecordKind::Data as u8
     }
 
     /// Returns whether the entry is a client's record, or its first part.

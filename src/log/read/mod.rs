@@ -196,7 +196,7 @@ impl<D: Disk> Log<D> {
         None
     }
 
-    /// Returns the header of one entry if it is in memory. Fetches nothing. For the simulator and tests.
+    /// Returns the header of one entry if it is in memory. Fetches nothing.
     pub fn peek(&self, shard: ShardId, index: Index) -> Option<record::RecordHeader> {
         let position = self.shards.position_of(shard);
         if index == Index::ZERO || index > self.shards.logs[position].last.index {

@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::log::format::batch::NUMBERED_LOG;
 use crate::log::open::recovery::recovered_shard;
 use crate::log::shards::Shards;
 use crate::log::shards::chain::{ChainMeans, TermChain};
@@ -63,6 +64,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn sketch(&self, shard: ShardId, overdue_ticks: u32) -> LogSketch {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         let mut sketch = log.sketch();
+        sketch.has_writers = self.has_writers();
         let overdue = self.shard_damage().filter(|damage| damage.shard == shard && damage.ticks >= overdue_ticks);
         if let Some(first) = overdue.map(|damage| damage.first).filter(|first| *first > log.committed).min() {
             let index = first.previous();
@@ -90,6 +92,10 @@ impl<D: Disk> Log<D> {
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
         self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
         self.doubts.unlinked -= 1;
+        // The hole may have held the first entries of a writer, and all batches that say so.
+        if peers.iter().any(|peer| peer.has_writers) {
+            self.head.require_version(NUMBERED_LOG);
+        }
         self.shards.is_restarted = false;
         self.indexes.note_restarted(self.head.sequence);
         let log = &self.shards.logs[position];

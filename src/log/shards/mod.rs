@@ -20,11 +20,11 @@ use core::ops::Range;
 use crate::limits::SHARDS_MAX;
 use crate::log::OpenError;
 use crate::log::format::members::{BaseContent, MembersHistory};
-use crate::log::record::{self, LogTail, RecordHeader};
+use crate::log::record::{self, LogTail, RecordHeader, WriterState};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
 use crate::log::shards::fragments::ShardFragments;
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
-use crate::log::shards::non_records::NonRecords;
+use crate::log::shards::non_records::{NonRecords, RUN_BYTES};
 use crate::log::shards::patches::ShardPatches;
 use crate::log::shards::rewritten::ReplayedCopies;
 use crate::log::space::retention::ShardRetention;
@@ -216,14 +216,17 @@ impl ShardLog {
     }
 
     /// Sets the newest base, which is after `before`. Returns its payload: the members there, and `state`. An empty
-    /// state is replaced by the last dropped entries that are no records.
+    /// state is replaced by the last dropped entries that are no records, and the state of a writer begins with them.
     pub(in crate::log) fn set_base(&mut self, cluster: ClusterId, before: EntryId, state: &[u8]) -> Vec<u8> {
         self.non_records.adopt(state);
-        let run = self.non_records.encode(before.index).filter(|_| state.is_empty());
-        let state = run.as_ref().map_or(state, |run| run.as_slice());
+        let run = self.non_records.encode(before.index);
         let members = self.members.at(before.index);
         let mut payload = members.as_ref().map_or(Vec::new(), |members| bytemuck::bytes_of(members).to_vec());
-        payload.extend_from_slice(state);
+        if WriterState::of_base(state) != WriterState::Plain {
+            payload.extend(run.unwrap_or_default().iter().chain(&state[RUN_BYTES..]));
+        } else {
+            payload.extend_from_slice(run.as_ref().filter(|_| state.is_empty()).map_or(state, |run| run));
+        }
         self.base.resize(record::span_bytes(payload.len()), 0);
         let header = record::RecordHeader::base(cluster, self.shard, before, members.is_some(), &payload);
         record::encode(header, &payload, &mut self.base);

@@ -5,6 +5,7 @@
 
 use alloc::collections::VecDeque;
 
+use crate::log::record::WriterState;
 use crate::types::Index;
 
 /// Maximum number of runs of a shard. Beyond that, a new run replaces the previous one: the oldest runs are dropped
@@ -78,7 +79,8 @@ impl NonRecords {
 
     /// Adds the run in the state of a base. Ignores any other state: the state of an engine's stream is longer.
     pub(in crate::log) fn adopt(&mut self, state: &[u8]) {
-        let Ok([first, last]) = bytemuck::try_pod_read_unaligned::<[u64; 2]>(state) else { return };
+        let run = if WriterState::of_base(state) == WriterState::Plain { state } else { &state[..RUN_BYTES] };
+        let Ok([first, last]) = bytemuck::try_pod_read_unaligned::<[u64; 2]>(run) else { return };
         if first == 0 || first > last || last > crate::limits::INDEX_MAX {
             return;
         }

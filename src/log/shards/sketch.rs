@@ -28,6 +28,7 @@ pub(in crate::log) const NAMED: u64 = 16;
 const IS_LINKED: u32 = 1;
 const IS_LEADER: u32 = 2;
 const IS_SUSPENDED: u32 = 4;
+const HAS_WRITERS: u32 = 8;
 
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
@@ -81,6 +82,8 @@ pub(crate) struct LogSketch {
     pub(crate) is_leader: bool,
     /// Whether the node may have lost a later term.
     pub(crate) is_suspended: bool,
+    /// Whether any shard of its log may have a writer.
+    pub(in crate::log) has_writers: bool,
     /// The members that its log names last. The index is 0 if it names none.
     pub(crate) in_force: NamedMembers,
     pub(crate) base: Vec<u8>,
@@ -130,8 +133,8 @@ impl LogSketch {
         }
     }
 
-    /// States that the node may have lost a later term. That term may itself have skipped lost terms, and every disk may
-    /// have lost it. So the stated term grows with the incarnation, which no damage of the log lowers.
+    /// States that the node may have lost a later term. That term may itself have skipped lost terms, and every disk
+    /// may have lost it. So the stated term grows with the incarnation, which no damage of the log lowers.
     pub(crate) fn suspend(&mut self, incarnation: u32) {
         self.is_suspended = true;
         self.term = self.term.max(Term(u64::from(incarnation) * TERMS_PER_INCARNATION));
@@ -168,7 +171,12 @@ impl LogSketch {
         if let Some(first) = runs.first_mut() {
             first.flags &= !CONTINUES;
         }
-        let flags = [(self.is_linked, IS_LINKED), (self.is_leader, IS_LEADER), (self.is_suspended, IS_SUSPENDED)];
+        let flags = [
+            (self.is_linked, IS_LINKED),
+            (self.is_leader, IS_LEADER),
+            (self.is_suspended, IS_SUSPENDED),
+            (self.has_writers, HAS_WRITERS),
+        ];
         let head = SketchHead {
             term: self.term.0,
             last_term: self.last.term.0,
@@ -194,6 +202,7 @@ impl LogSketch {
             is_linked: head.flags & IS_LINKED != 0,
             is_leader: head.flags & IS_LEADER != 0,
             is_suspended: head.flags & IS_SUSPENDED != 0,
+            has_writers: head.flags & HAS_WRITERS != 0,
             in_force: head.in_force,
             base: base.to_vec(),
             last_state: Index(head.last_state),

@@ -4,10 +4,13 @@
 //! the files. Review the diff: a changed format needs a new version.
 
 use super::*;
+use crate::log::record::{WRITER_SESSION, WriterState};
+use crate::types::Stamp;
 
 const V1: &[u8] = include_bytes!("../../../tests/formats/v1/segment-0.bin");
 const V1_WITH_TAILS: &[u8] = include_bytes!("../../../tests/formats/v1-tails/segment-0.bin");
 const V2: &[u8] = include_bytes!("../../../tests/formats/v2/segment-0.bin");
+const V4: &[u8] = include_bytes!("../../../tests/formats/v4/segment-0.bin");
 
 fn image(bytes: &[u8]) -> Image {
     let mut image = Image::default();
@@ -47,6 +50,25 @@ fn write_circular_sample() -> Vec<u8> {
     log.append(NewEntry { kind: RecordKind::Release, serial: 1, ..new_entry(1, id(1, 2), b"") }, b"");
     log.restart_after(ShardId(4), id(2, 40), BaseContent { members: None, state: b"state" });
     append_durably(&mut log, 4, 2, b"after the base");
+    first_segment(&log)
+}
+
+fn writer_state(generation: u32, number: u64) -> WriterState {
+    WriterState::Numbered(Stamp::new(Epoch(generation), Timestamp(number)))
+}
+
+/// Writes the opening and a record of a writer, and the base of another shard with a writer.
+fn write_numbered_sample() -> Vec<u8> {
+    let mut log = new_log();
+    append_durably(&mut log, 1, 1, b"in version 1");
+    for (index, flags, payload) in [(2, record::FLAG_MORE, &b""[..]), (3, 0, b"record 1")] {
+        let numbered = NewEntry { timestamp: Timestamp(1), epoch: Epoch(1), ..new_entry(1, id(1, index), payload) };
+        log.append(NewEntry { flags, session: WRITER_SESSION, serial: 0, ..numbered }, payload);
+    }
+    let mut state = Vec::new();
+    writer_state(7, 31).encode(&mut state);
+    log.restart_after(ShardId(4), id(2, 40), BaseContent { members: None, state: &state });
+    submit_and_poll(&mut log);
     first_segment(&log)
 }
 
@@ -99,9 +121,24 @@ fn a_file_of_version_2_opens() {
 }
 
 #[test]
+fn a_file_of_version_4_opens() {
+    let (mut log, shards) = open(image(V4), &BufferPool::new(4)).unwrap();
+    assert!(log.has_writers());
+    assert_eq!((shards[1].before, WriterState::of_base(log.base_state(ShardId(4)))), (id(2, 40), writer_state(7, 31)));
+    let states = [1, 2, 3].map(|index| {
+        while log.span(ShardId(1), Index(index), 1 << 20) == Span::Fetching {
+            poll(&mut log);
+        }
+        WriterState::of_entry(&log.peek(ShardId(1), Index(index)).unwrap()).unwrap()
+    });
+    assert_eq!(states, [WriterState::Plain, writer_state(1, 0), writer_state(1, 1)]);
+}
+
+#[test]
 fn the_same_is_written_as_in_released_versions() {
     check_sample("v1-tails", &write_sample(), V1_WITH_TAILS);
     check_sample("v2", &write_circular_sample(), V2);
+    check_sample("v4", &write_numbered_sample(), V4);
 }
 
 /// Earlier releases write these fields of a vote as zero, and do not read them.

@@ -8,7 +8,7 @@ use crate::limits::{
 };
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, HEADER_BYTES};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
-use crate::log::record::{self, RecordKind};
+use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
@@ -239,7 +239,8 @@ impl<D: Disk> Log<D> {
         let span_bytes = record::span_bytes(payload.len());
         let Some(place) = self.allocate(span_bytes, priority, "a base") else { return };
         // Older builds do not know bases, and must not mistake them for an incomplete write.
-        self.head.require_version(batch::CIRCULAR_LOG);
+        let has_writer = WriterState::of_base(state) != WriterState::Plain;
+        self.head.require_version(if has_writer { batch::NUMBERED_LOG } else { batch::CIRCULAR_LOG });
         let log = &mut self.shards.logs[position];
         let is_restart = priority == Priority::High || log.has_void_entries();
         if is_restart {

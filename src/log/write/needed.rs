@@ -2,6 +2,7 @@
 
 use crate::io::Disk;
 use crate::log::Log;
+use crate::log::format::batch::NUMBERED_LOG;
 use crate::log::record::RecordHeader;
 use crate::log::shards::ShardLog;
 use crate::log::space::retention::{RetentionEvent, ShardRetention};
@@ -105,6 +106,9 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(super) fn note_appended(&mut self, position: usize, header: &RecordHeader) {
         self.shards.logs[position].note_entry(header);
+        if header.is_numbered() {
+            self.head.require_version(NUMBERED_LOG);
+        }
         self.update_state_room(position);
     }
 
@@ -154,6 +158,17 @@ impl<D: Disk> Log<D> {
     pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         log.non_records.last_record(log.before.index)
+    }
+
+    /// Returns the shard's last entry up to `through` that may be a record.
+    pub(crate) fn last_record_through(&self, shard: ShardId, through: Index) -> Index {
+        self.shards.logs[self.shards.position_of(shard)].non_records.last_record(through)
+    }
+
+    /// Returns whether any shard of the log may have a writer.
+    #[inline]
+    pub(crate) fn has_writers(&self) -> bool {
+        self.head.version >= NUMBERED_LOG
     }
 
     /// Returns the last entry that the shard's log may drop, or has dropped.

@@ -17,9 +17,8 @@ use crate::io::{Disk, SegmentId};
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
-use crate::log::record::{self, RecordError};
+use crate::log::record::{self, RecordError, WRITER_BASE_BYTES};
 use crate::log::shards::ShardLog;
-use crate::log::shards::non_records::RUN_BYTES;
 use crate::log::write::head::Priority;
 use crate::log::{Health, Log, LogEvent, Reclaim};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
@@ -28,7 +27,7 @@ use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 pub(in crate::log) const COPIES_PER_TURN: usize = 64;
 
 /// Bytes of a vote, and of a base with members and without the state of a stream.
-pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + RUN_BYTES;
+pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + WRITER_BASE_BYTES;
 
 /// Maximum number of shards that are checked for needed entries in one turn.
 const CHECKS_PER_TURN: usize = 1024;

@@ -232,6 +232,17 @@ impl Observer for LaneObserver {
         }
     }
 
+    fn peer_lacks_writers(&mut self, peer: NodeId) {
+        let lane = self.lane;
+        log(
+            Level::Warning,
+            format_args!(
+                "lane {lane}: node {peer} runs a release without writers, and gets no entries of shards with a writer. \
+                 Upgrade it"
+            ),
+        );
+    }
+
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn fmt::Display) {
         self.malformed_frames += 1;
         if self.malformed_frames <= MALFORMED_LINES_MAX {

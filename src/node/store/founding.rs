@@ -38,7 +38,7 @@ const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Time for which clients hear of a peer with another founding, after the last greeting with that peer.
 const RIVAL_MEMORY: Duration = Duration::from_secs(4);
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct HistoryFile {
     format: u32,
     /// Hexadecimal; 0 if it is not known.
@@ -47,6 +47,9 @@ struct HistoryFile {
     /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
     #[serde(default)]
     rewrite_readers: Vec<u32>,
+    /// Peers that have supported writers when they connected last.
+    #[serde(default)]
+    writer_peers: Vec<u32>,
     #[serde(default)]
     run: Vec<RunEntry>,
 }
@@ -82,10 +85,13 @@ impl TimedFounding {
 /// content have another founding, and are rejected.
 pub(crate) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
-    let file =
-        HistoryFile { format: FORMAT, founding, cluster_exists: true, rewrite_readers: Vec::new(), run: Vec::new() };
+    let file = HistoryFile { format: FORMAT, founding, cluster_exists: true, ..HistoryFile::default() };
     let text = toml::to_string(&file).map_err(io::Error::other)?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
+}
+
+fn members_among(config: &Config, nodes: &[u32]) -> NodeSet {
+    config.members.iter().map(Member::node_id).filter(|node| nodes.contains(&node.0)).collect()
 }
 
 impl SharedFounding {
@@ -104,11 +110,13 @@ impl SharedFounding {
                 return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
             }
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
-            let known =
-                config.members.iter().map(Member::node_id).filter(|node| file.rewrite_readers.contains(&node.0));
-            let has_takeover = config.data_dir.join(TAKEOVER_FILE).exists();
-            saved =
-                SavedFounding { founding, exists: file.cluster_exists, rewrite_readers: known.collect(), has_takeover };
+            saved = SavedFounding {
+                founding,
+                exists: file.cluster_exists,
+                rewrite_readers: members_among(config, &file.rewrite_readers),
+                writer_peers: members_among(config, &file.writer_peers),
+                has_takeover: config.data_dir.join(TAKEOVER_FILE).exists(),
+            };
             for entry in &file.run {
                 let incarnation = Incarnation { number: entry.incarnation, run: parse_store(&path, &entry.run)?.0 };
                 records.connected(NodeId(entry.node), parse_store(&path, &entry.store)?, incarnation);
@@ -128,14 +136,21 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, exists, rewrite_readers, has_takeover } = self.lock().state.saved;
+        let SavedFounding { founding, exists, rewrite_readers, writer_peers, has_takeover } = self.lock().state.saved;
         if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
             durable_file::replace(&directory.join(TAKEOVER_FILE), &[])?;
         }
         let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
+        let writer_peers = writer_peers.iter().map(|node| node.0).collect();
         let founding = hex(founding.map_or(0, FoundingId::get));
-        let mut file =
-            HistoryFile { format: FORMAT, founding, cluster_exists: exists, rewrite_readers, run: Vec::new() };
+        let mut file = HistoryFile {
+            format: FORMAT,
+            founding,
+            cluster_exists: exists,
+            rewrite_readers,
+            writer_peers,
+            run: Vec::new(),
+        };
         for record in &records.0 {
             for seen in &record.seen {
                 let (node, store) = (record.node.0, hex(seen.store.0));

@@ -9,7 +9,7 @@ use std::ops::Range;
 use crate::backup::BackupOutput;
 use crate::config::Config;
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::record::{self, RecordHeader, encode_base};
+use crate::log::record::{self, RecordHeader, WriterState, encode_base};
 use crate::log::salvage::SalvagedShard;
 use crate::types::{ClusterId, EntryId, Index, Term};
 use crate::watermark::StreamBase;
@@ -23,6 +23,9 @@ pub(super) struct ShardPlan {
     pub(super) end: Index,
     /// The lost entries after `before`, ascending.
     lost: Vec<Range<u64>>,
+    /// The state of the shard's writer after the last whole entry so far, and that state at `before`.
+    writer: WriterState,
+    writer_before: WriterState,
     cluster: ClusterId,
     /// Whether the shard's base needs the state of a stream, as in every shard of a cluster with an engine.
     has_stream_base: bool,
@@ -35,6 +38,8 @@ impl ShardPlan {
             before: found.before,
             end: if committed_only { found.committed.min(found.last.index) } else { found.last.index },
             lost: Vec::new(),
+            writer: WriterState::of_base(&found.state),
+            writer_before: WriterState::Plain,
             cluster: config.cluster_id(),
             has_stream_base: config.engine.streams,
             is_stream: config.engine.streams && found.shard < config.first_reserved_shard(),
@@ -42,10 +47,16 @@ impl ShardPlan {
         }
     }
 
+    /// Notes the next whole entry.
+    pub(super) fn add_entry(&mut self, header: &RecordHeader) {
+        self.writer = WriterState::of_entry(header).unwrap_or(self.writer);
+    }
+
     /// Notes the next lost entries.
     pub(super) fn add_loss(&mut self, term: Term, mut indexes: Range<u64>) {
         if indexes.start <= self.found.released.0 && !self.has_stream_base {
             self.before = EntryId { term, index: self.found.released.min(Index(indexes.end - 1)) };
+            self.writer_before = self.writer;
             indexes.start = self.before.index.next().0;
         }
         match self.lost.last_mut() {
@@ -73,7 +84,9 @@ impl ShardPlan {
 
     /// Returns the shard's base as a record. Empty if the shard is whole.
     pub(super) fn base(&self) -> Vec<u8> {
-        let state = if self.before == self.found.before { &self.found.state[..] } else { &[] };
+        let mut writer = Vec::new();
+        self.writer_before.encode(&mut writer);
+        let state = if self.before == self.found.before { &self.found.state } else { &writer };
         encode_base(self.cluster, self.found.shard, self.before, state)
     }
 

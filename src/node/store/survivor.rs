@@ -79,8 +79,9 @@ fn plan_shards(
     shards.sort_unstable_by_key(|shard| shard.found.shard);
     for log in logs {
         log.each_entry(|shard, entry| {
-            if let SalvagedEntry::Lost(term, indexes) = entry {
-                shards[shard.0 as usize].add_loss(term, indexes);
+            match entry {
+                SalvagedEntry::Whole(header, _) => shards[shard.0 as usize].add_entry(header),
+                SalvagedEntry::Lost(term, indexes) => shards[shard.0 as usize].add_loss(term, indexes),
             }
             Ok(())
         })?;

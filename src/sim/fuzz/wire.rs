@@ -4,8 +4,8 @@ use super::{TargetParts, any_message};
 use crate::compat::wire::{Dialect, LegacyClient, to_legacy_peer};
 use crate::limits::FRAME_HEADER_BYTES;
 use crate::log::record;
-use crate::types::{Index, ShardId, crc32c, crc32c_append};
-use crate::wire::client::{self, HealthReport, Reply, Request};
+use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp, crc32c, crc32c_append};
+use crate::wire::client::{self, EarlierMember, HealthReport, Reply, Request, SubmitRequest};
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::{
     DecodeError, checkpoint, founding, heartbeat, hello, incarnation, peer, rdma_handshake, relay, repair,
@@ -28,7 +28,29 @@ fn samples() -> Vec<Vec<u8>> {
     let messages = (0..9).map(|kind| peer::encode(ShardId(1), &any_message(kind, |at| u64::from(at != 8)), 0));
     let read = frame_of(FrameKind::Request, &LEGACY_READ.encode());
     let reply = frame_of(FrameKind::Reply, &Reply::GoAway.encode(0));
-    messages.map(|row| frame_of(FrameKind::Peer, &row)).chain([read, reply]).collect()
+    messages.map(|row| frame_of(FrameKind::Peer, &row)).chain([read, reply, writer_frame()]).collect()
+}
+
+/// Returns a frame that opens a writer and appends its first record.
+fn writer_frame() -> Vec<u8> {
+    let (shard, generation, payload) = (ShardId(1), Epoch(1), b"record");
+    let first = SubmitRequest {
+        request: 2,
+        shard,
+        acks: Acks::Quorum,
+        timestamp: Timestamp(1),
+        epoch: generation,
+        session: 0,
+        serial: 0,
+        payload_crc: crc32c(payload),
+        more_bytes: 0,
+        term: Term(0),
+        payload: payload[..].into(),
+    };
+    let mut frame = FrameBuilder::new(FrameKind::Request);
+    frame.push(&Request::OpenWriter { request: 1, shard, generation }.encode(), 0);
+    frame.push(&Request::Numbered(first).encode(), payload.len());
+    [frame.finish(), payload].concat()
 }
 
 /// Corrects the length and the checksum of a frame.
@@ -106,6 +128,7 @@ fn try_reply(reply: Reply<'_>) -> [u8; 64] {
             if let Ok(report) = HealthReport::decode(records) {
                 assert_eq!(HealthReport::decode(&report.encode()), Ok(report));
             }
+            assert!(EarlierMember::decode(records).iter().all(|member| member.encode() == records));
             #[cfg(feature = "node")]
             {
                 use crate::types::ChangeStatus;

@@ -72,7 +72,8 @@ impl RequestSink for ProducerConnections {
         let connection = self.open[slot].as_mut().expect("the submitter uses only connected slots");
         let mut frame = FrameBuilder::new(FrameKind::Request);
         frame.push(&request.encode(), payload.len());
-        connection.unwritten.push(([frame.finish(), payload].concat(), matches!(request, Request::Submit(_))));
+        let is_submit = matches!(request, Request::Submit(_) | Request::Numbered(_) | Request::OpenWriter { .. });
+        connection.unwritten.push(([frame.finish(), payload].concat(), is_submit));
         connection.frames += 1;
         if let Request::Submit(submit) = request
             && submit.more_bytes == 0
@@ -117,6 +118,12 @@ impl ProducerConnections {
             self.disturbed_until_ns = self.disturbed_until_ns.max(env.now_ns);
         }
         connection.sent_frames
+    }
+
+    /// Forgets all connections without closing them, as a machine does that loses power.
+    pub(super) fn abandon(&mut self) {
+        self.open.fill_with(|| None);
+        self.pushed.clear();
     }
 
     /// The node of a connection whose answers reach the client.

@@ -82,9 +82,9 @@ impl Plan {
         self.load.quiet_bytes = None;
     }
 
-    /// The number of shards that are neither a store nor reserved. They come first.
+    /// The number of shards that are no store, not reserved, and not for writers. They come first.
     pub(super) fn plain_shards(&self) -> u32 {
-        self.shards - self.stores.as_ref().map_or(0, |plan| plan.stores + 1)
+        self.shards - self.stores.as_ref().map_or(self.writers.is_some().into(), |plan| plan.stores + 1)
     }
 
     /// The shard that is reserved for a gateway.

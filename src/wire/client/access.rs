@@ -9,9 +9,10 @@ impl Request<'_> {
         let writes = |shard: ShardId| access.may_write(shard);
         let operates = matches!(access, Access::Gateway | Access::All | Access::Operate);
         match *self {
-            Request::Submit(SubmitRequest { shard, .. }) | Request::Shrink(SubmitRequest { shard, .. }) => {
-                writes(shard)
-            }
+            Request::Submit(SubmitRequest { shard, .. })
+            | Request::Shrink(SubmitRequest { shard, .. })
+            | Request::Numbered(SubmitRequest { shard, .. })
+            | Request::OpenWriter { shard, .. } => writes(shard),
             Request::Stream { command: StreamRequest::Register(stream), .. } => writes(stream),
             Request::Stream { command: StreamRequest::EndOfStream, shard, .. }
             | Request::Transfer { shard, .. }

@@ -5,7 +5,8 @@
 //!                              8 release, 9 base, 10 members, 11 set members, 12 addresses (since wire version 2),
 //!                              13 latencies (since wire version 3), 14 health, 15 change of members, 16 founding,
 //!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
-//!                              25 lease, 26 confirm (see `lease.rs`), 29 shrink (with the fields of 1)
+//!                              25 lease, 26 confirm (see `lease.rs`), 29 shrink (with the fields of 1),
+//!                              30 open writer, 31 numbered (see `writer.rs`)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -66,6 +67,7 @@ mod role;
 mod status;
 mod stream;
 mod submit;
+mod writer;
 
 use bytemuck::{Pod, Zeroable};
 
@@ -89,6 +91,7 @@ pub use self::status::ShardStatus;
 pub use self::stream::{StreamRequest, StreamStatus};
 use self::stream::{epoch_closed_from_row, epoch_closed_row};
 pub use self::submit::{SNAPSHOT_SERIAL, SubmitRequest};
+pub(crate) use self::writer::{EarlierMember, WRITERS_SINCE};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX, RECORD_ALIGN_BYTES};
@@ -174,6 +177,12 @@ pub enum Request<'a> {
     /// Like [`Request::Submit`], for a command of one entry that makes the state of a machine shorter. A log that is
     /// full for other records accepts it.
     Shrink(SubmitRequest<'a>),
+    /// Begins the shard's next writer. The outcome is `Committed`, with the number of the last record as its timestamp.
+    /// It is `Behind` if the generation does not follow the last generation.
+    OpenWriter { request: u64, shard: ShardId, generation: Epoch },
+    /// Appends a writer's record, whose epoch is the generation and whose timestamp is the number. The outcome is
+    /// `Behind` unless the record follows the shard's last record.
+    Numbered(SubmitRequest<'a>),
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -207,7 +216,8 @@ pub enum Outcome {
     EpochClosed { open: Epoch },
     /// This node has dropped the requested entries. Its log begins with `first`.
     Compacted { first: Index },
-    /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka.
+    /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka
+    /// or has a writer.
     Forbidden,
 }
 
@@ -304,6 +314,8 @@ const CONFIRM: u8 = 26;
 const SUBSCRIBE_QUIETLY: u8 = 27;
 const LANE_STATUS: u8 = 28;
 const SHRINK: u8 = 29;
+const OPEN_WRITER: u8 = 30;
+const NUMBERED: u8 = 31;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -322,7 +334,7 @@ impl Request<'_> {
     /// # Panics
     /// If a submit's payload is empty or longer than [`ENTRY_PAYLOAD_BYTES_MAX`].
     pub fn encode(&self) -> [u8; 64] {
-        if let Request::Submit(submit) | Request::Shrink(submit) = self {
+        if let Request::Submit(submit) | Request::Shrink(submit) | Request::Numbered(submit) = self {
             let len = submit.payload.len();
             assert!((1..=ENTRY_PAYLOAD_BYTES_MAX).contains(&len), "a submit of {len} bytes");
         }
@@ -335,6 +347,10 @@ impl Request<'_> {
         match *self {
             Request::Submit(ref submit) => submit.row(),
             Request::Shrink(ref submit) => RequestRow { kind: SHRINK, more_bytes: 0, ..submit.row() },
+            Request::Numbered(ref submit) => writer::numbered_row(submit),
+            Request::OpenWriter { request, shard, generation } => {
+                RequestRow { number: generation.0, ..plain(OPEN_WRITER, request, shard) }
+            }
             Request::Read { request, shard, from, bytes_max, wait } => {
                 RequestRow { flag: u8::from(wait), position: from.0, number: bytes_max, ..plain(READ, request, shard) }
             }
@@ -389,7 +405,8 @@ pub fn decode_requests(frame: &[u8]) -> Result<impl Iterator<Item = Request<'_>>
 pub fn decode_request<'a>(row: &[u8; 64], body: SharedBytes<'a>) -> Result<Request<'a>, DecodeError> {
     let whole = |len_bytes| if len_bytes as usize == body.len() { Ok(body) } else { Err(DecodeError::Truncated) };
     let found = decode_request_row(row, whole)?;
-    let has_body = matches!(found, Request::Submit(_) | Request::Shrink(_) | Request::Relay { .. });
+    let has_body =
+        matches!(found, Request::Submit(_) | Request::Shrink(_) | Request::Numbered(_) | Request::Relay { .. });
     if body.is_empty() || has_body { Ok(found) } else { Err(DecodeError::Truncated) }
 }
 
@@ -423,6 +440,8 @@ fn decode_request_row<'a>(
         SUBMIT if row.reserved != 0 => return Err(DecodeError::Field("reserved")),
         SUBMIT => return SubmitRequest::from_row(&row, shard, next_bytes).map(Request::Submit),
         SHRINK => Request::Shrink(SubmitRequest::from_row(&row, shard, next_bytes)?),
+        NUMBERED => Request::Numbered(SubmitRequest::from_row(&row, shard, next_bytes)?),
+        OPEN_WRITER => Request::OpenWriter { request, shard, generation: Epoch(row.number) },
         READ => Request::Read {
             request,
             shard,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use plimsoll::client::{Writer, WriterError};
 use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
@@ -128,6 +129,27 @@ fn upgrade_and_go_back(links: &[LinkKind], sealed: bool, records_per_restart: us
 #[test]
 fn over_tcp() {
     upgrade_and_go_back(&[LinkKind::Tcp], false, 100);
+}
+
+#[test]
+fn writer_is_refused_until_the_last_member_is_upgraded() {
+    let small = ClusterOptions { segment_mib: 16, chunks: 8, tune: relax_timeouts, ..ClusterOptions::default() };
+    let mut cluster = cluster(&earlier(), &small);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    cluster.set_program(today());
+    for node in cluster.ids() {
+        if node == NodeId(3) {
+            wait_for("the refusal names node 3", || {
+                let refusal = Writer::open(cluster.client_options(), ShardId(0)).expect_err("a member is not upgraded");
+                refusal == WriterError::EarlierRelease { node }
+            });
+        }
+        cluster.kill(node).unwrap();
+        cluster.start(node).unwrap();
+        cluster.await_leaders().unwrap();
+    }
+    wait_for("a writer opens", || Writer::open(cluster.client_options(), ShardId(0)).is_ok());
 }
 
 #[test]

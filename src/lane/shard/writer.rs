@@ -1,0 +1,306 @@
+//! Writers: a leader appends a writer's record only if it has the newest generation and the next number.
+//!
+//! Nodes keep no table of writers. The last data entry of a log tells the state ([`WriterState`]), or else its base.
+//! - Every node knows the state after its committed entries before it drops them, because its bases carry that state.
+//! - A leader knows the state after its last entry before it accepts a record.
+//! - A refusal names the state. It waits until that state is committed, because a writer takes it for an answer.
+//!
+//! A log that has never held a writer's entry is not searched.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::Shard;
+use crate::io::Disk;
+use crate::lane::Platform;
+use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
+use crate::lane::context::{Admission, Context};
+use crate::limits::{ENTRY_BYTES_MAX, EPOCH_MAX};
+use crate::log::record::{FLAG_MORE, RecordKind, WRITER_SESSION, WriterState, payload_crc};
+use crate::log::{Log, NewEntry, NoRoom, RecordClass};
+use crate::raft::{Message, Role, Span};
+use crate::types::{Acks, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, Stamp, Term, Timestamp};
+use crate::wire::client::{BusyReason, EarlierMember, Outcome};
+use crate::wire::features::{Feature, PeerFeatures};
+
+/// The knowledge of a node about a shard's writer.
+#[derive(Default)]
+pub(crate) struct ShardWriter {
+    /// The search in the committed entries.
+    committed: StateSearch,
+    /// A leader's search in its whole log, until that gives `at_end`.
+    uncommitted: Option<StateSearch>,
+    /// The state after a leader's last entry.
+    at_end: Option<WriterState>,
+    /// Refusals that wait for the commit of an entry, ascending, each with the state there.
+    pub(super) refusals: VecDeque<(AcceptedSubmit, Stamp)>,
+}
+
+/// Finds the state after an entry. It reads backwards, and usually needs only that entry.
+#[derive(Clone, Debug, Default)]
+struct StateSearch {
+    /// The last entry after which the state is known.
+    through: Index,
+    state: WriterState,
+    /// Later entries that leave the state unchanged.
+    passed: Range<u64>,
+}
+
+/// The entry that a search cannot read yet.
+struct UnreadEntry(Index);
+
+/// The reason why a record is not appended now.
+pub(super) enum WriterObstacle {
+    /// The leader is reading its last record.
+    Searching,
+    Rejected(Outcome),
+    /// The record does not follow this state.
+    Mismatch(Stamp),
+}
+
+impl StateSearch {
+    fn advance<D: Disk>(&mut self, log: &mut Log<D>, shard: ShardId, to: Index) -> Result<(), UnreadEntry> {
+        if to <= self.through {
+            return Ok(());
+        }
+        if log.has_writers() {
+            self.state = self.read_back(log, shard, to)?;
+        }
+        self.through = to;
+        Ok(())
+    }
+
+    fn read_back<D: Disk>(&mut self, log: &mut Log<D>, shard: ShardId, to: Index) -> Result<WriterState, UnreadEntry> {
+        let before = log.first(shard).previous();
+        let mut index = to;
+        loop {
+            index = log.last_record_through(shard, index);
+            if index <= self.through.max(before) {
+                let is_known = self.through > before;
+                return Ok(if is_known { self.state } else { WriterState::of_base(log.base_state(shard)) });
+            }
+            if self.passed.contains(&index.0) {
+                index = Index(self.passed.start - 1);
+                continue;
+            }
+            let header = match log.span(shard, index, ENTRY_BYTES_MAX) {
+                Span::Ready { .. } => log.peek(shard, index),
+                Span::Fetching => log.unreadable_header(shard, index),
+            };
+            let Some(header) = header else {
+                self.passed = index.next().0..to.next().0;
+                return Err(UnreadEntry(index));
+            };
+            if let Some(state) = WriterState::of_entry(&header) {
+                return Ok(state);
+            }
+            index = index.previous();
+        }
+    }
+}
+
+impl ShardWriter {
+    /// Returns the last committed entry that the log may drop without losing the state.
+    pub(super) fn covered(&self) -> Index {
+        self.committed.through
+    }
+
+    /// Appends the state for a base.
+    pub(crate) fn encode_base(&self, into: &mut Vec<u8>) {
+        self.committed.state.encode(into);
+    }
+
+    /// Returns whether a message may go to a peer. A peer of an earlier release gets no entry and no base of a shard
+    /// with a writer. That peer could otherwise lead the shard, and would accept any record.
+    pub(super) fn admits(&self, features: &PeerFeatures, to: NodeId, message: &mut Message) -> bool {
+        let is_barred = self.at_end != Some(WriterState::Plain) && features.without(Feature::Writers).contains(to);
+        let (true, Message::Append { is_beginning, count, .. }) = (is_barred, message) else { return true };
+        *is_beginning = false;
+        *count == 0
+    }
+
+    /// Notes a data entry that this leader has appended.
+    #[inline]
+    pub(super) fn note_appended(&mut self, entry: &NewEntry) {
+        self.at_end = Some(WriterState::after(entry.session, entry.flags, Stamp::new(entry.epoch, entry.timestamp)));
+    }
+}
+
+impl Shard {
+    /// Follows the commit index, and tells the log how far it has. Continues after a read of the log.
+    #[inline]
+    pub(super) fn follow_writer<P: Platform>(&mut self, cx: &mut Context<P>) {
+        if self.writer.covered() < self.applied {
+            match self.writer.committed.advance(&mut cx.log, self.id, self.applied) {
+                Ok(()) => cx.log.set_committed(self.id, self.applied),
+                Err(_) => cx.searching.insert(self.position),
+            }
+        }
+        if cx.log.has_writers() && self.raft.role() == Role::Leader && self.find_state_at_end(cx).is_err() {
+            cx.searching.insert(self.position);
+        }
+        let commit = self.applied;
+        while let Some((submit, last)) = self.writer.refusals.pop_front_if(|(submit, _)| submit.id.index <= commit) {
+            cx.clients.complete_submit(&submit, Outcome::Behind { last });
+        }
+    }
+
+    /// Forgets the state that this node had as a leader.
+    pub(super) fn end_writer_term<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
+        self.writer.uncommitted = None;
+        self.writer.at_end = None;
+        for (submit, _) in self.writer.refusals.drain(..) {
+            cx.clients.complete_submit(&submit, Outcome::NotLeader { leader });
+        }
+    }
+
+    /// Returns the state after this leader's last entry.
+    #[inline]
+    fn find_state_at_end<P: Platform>(&mut self, cx: &mut Context<P>) -> Result<WriterState, WriterObstacle> {
+        let ShardWriter { committed, uncommitted, at_end, .. } = &mut self.writer;
+        if let Some(state) = *at_end {
+            return Ok(state);
+        }
+        let search = uncommitted.get_or_insert_with(|| committed.clone());
+        match search.advance(&mut cx.log, self.id, self.raft.last().index) {
+            Ok(()) => Ok(*at_end.insert(search.state)),
+            Err(UnreadEntry(index)) if cx.log.is_unreadable(self.id, index) => {
+                Err(WriterObstacle::Rejected(Outcome::Busy(BusyReason::Damaged)))
+            }
+            Err(_) => Err(WriterObstacle::Searching),
+        }
+    }
+
+    /// Checks that a record with this session and stamp may be this leader's next record.
+    #[inline]
+    pub(super) fn check_writer<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        session: u64,
+        stamp: Stamp,
+    ) -> Result<(), WriterObstacle> {
+        match (self.find_state_at_end(cx)?, session == WRITER_SESSION) {
+            (WriterState::Plain, false) => Ok(()),
+            (WriterState::Plain, true) => Err(WriterObstacle::Mismatch(Stamp::ZERO)),
+            (WriterState::Numbered(_), false) => Err(WriterObstacle::Rejected(Outcome::Forbidden)),
+            (WriterState::Numbered(last), true) if stamp == next_record(last) => Ok(()),
+            (WriterState::Numbered(last), true) => Err(WriterObstacle::Mismatch(last)),
+        }
+    }
+
+    /// Answers a request that has met an obstacle, or defers it.
+    #[cold]
+    pub(super) fn on_obstacle<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        obstacle: WriterObstacle,
+    ) -> Admission {
+        match obstacle {
+            WriterObstacle::Searching => return Admission::Deferred,
+            WriterObstacle::Rejected(outcome) => cx.clients.reject_submit(client, request, outcome),
+            WriterObstacle::Mismatch(last) if self.applied == self.raft.last().index || cx.streams.is_some() => {
+                cx.clients.answer(client, request, Outcome::Behind { last });
+            }
+            WriterObstacle::Mismatch(last) => {
+                let submit = AcceptedSubmit { id: self.raft.last(), client, request, timestamp: last.timestamp };
+                self.writer.refusals.push_back((submit, last));
+                if let Some(client) = cx.clients.slot(client) {
+                    client.pending_submits += 1;
+                }
+            }
+        }
+        Admission::Done
+    }
+
+    /// Begins the writer of this generation, if that is the next generation.
+    pub(crate) fn open_writer<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        generation: Epoch,
+    ) -> Admission {
+        if self.large_record.is_some() {
+            return Admission::Deferred;
+        }
+        let last = match self.check_opening(cx, client, generation) {
+            Ok(last) => last,
+            Err(obstacle) => return self.on_obstacle(cx, client, request, obstacle),
+        };
+        if last == Stamp::ZERO
+            && let Some(member) = self.find_earlier_member(cx)
+        {
+            cx.clients.reply_with_body(client, request, &member.encode());
+            return Admission::Done;
+        }
+        // A log that is full for records still lets a writer start, because that writer may have to release them.
+        let appended = match cx.log.room_for_class(RecordClass::Catalog, 0) {
+            Ok(()) => self.append(cx, opening_entry(self.id, generation, last), [][..].into()),
+            Err(NoRoom::Full) => Err(self.reject_log_full(cx, 0)),
+            Err(NoRoom::Busy) => return Admission::Deferred,
+        };
+        match appended {
+            Ok(id) => {
+                self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: last.timestamp });
+            }
+            Err(outcome) => cx.clients.reject_submit(client, request, outcome),
+        }
+        Admission::Done
+    }
+
+    /// Returns the state that a writer of this generation would continue.
+    fn check_opening<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        generation: Epoch,
+    ) -> Result<Stamp, WriterObstacle> {
+        // A writer would lock out the engine or the state machine that uses the shard.
+        let is_unsuitable = cx.streams.is_some() || cx.log.holds_state(self.id) || generation.0 > EPOCH_MAX;
+        if let Some(outcome) = self.submit_rejection(cx, client, Term(0)).or(is_unsuitable.then_some(Outcome::Invalid))
+        {
+            return Err(WriterObstacle::Rejected(outcome));
+        }
+        let last = match self.find_state_at_end(cx)? {
+            WriterState::Plain => Stamp::ZERO,
+            WriterState::Numbered(last) => last,
+        };
+        let is_next = last.epoch.0.checked_add(1) == Some(generation.0);
+        if is_next { Ok(last) } else { Err(WriterObstacle::Mismatch(last)) }
+    }
+
+    /// Returns a member that may be of a release without writers. A new log waits for no member that it has never met,
+    /// because it has no earlier release to go back to.
+    fn find_earlier_member<P: Platform>(&self, cx: &mut Context<P>) -> Option<EarlierMember> {
+        cx.refresh_features();
+        let features = cx.connected_peers.features;
+        let others = self.raft.members().all().without(cx.options.node);
+        let earlier = others.intersection(features.without(Feature::Writers));
+        let unknown =
+            if cx.log.is_new() { NodeSet::default() } else { others.difference(features.with(Feature::Writers)) };
+        let node = earlier.iter().chain(unknown.iter()).next()?;
+        Some(EarlierMember { node, is_known: earlier.contains(node) })
+    }
+}
+
+fn next_record(last: Stamp) -> Stamp {
+    Stamp::new(last.epoch, Timestamp(last.timestamp.0.saturating_add(1)))
+}
+
+/// Returns the entry with which a generation begins, without its index and term.
+fn opening_entry(shard: ShardId, generation: Epoch, last: Stamp) -> NewEntry {
+    NewEntry {
+        shard,
+        id: EntryId::default(),
+        kind: RecordKind::Data,
+        flags: FLAG_MORE,
+        timestamp: next_record(last).timestamp,
+        epoch: generation,
+        session: WRITER_SESSION,
+        serial: 0,
+        payload_crc: payload_crc(&[]),
+    }
+}
