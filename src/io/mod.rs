@@ -213,8 +213,10 @@ pub trait PeerTransport {
 pub struct LinkQueue {
     /// Their length.
     pub bytes: u64,
-    /// The round-trip time of the path without any queue.
+    /// The shortest round-trip time so far: that of the path without any queue.
     pub round_trip: Duration,
+    /// The smoothed round-trip time of late. Zero if the link does not measure it.
+    pub recent_round_trip: Duration,
 }
 
 /// The peers that a lane reaches only over a later link than the first of its configuration.

@@ -414,7 +414,7 @@ impl PeerTransport for FrameLink {
     fn queue_to(&mut self, to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
         let env = self.env.borrow();
         let bytes = env.net.port(self.node, node_index(to)).map_or(0, |port| port.queued_bytes(env.now_ns));
-        Some(LinkQueue { bytes, round_trip: Duration::ZERO })
+        Some(LinkQueue { bytes, ..LinkQueue::default() })
     }
 
     fn next_wake(&self) -> Time {

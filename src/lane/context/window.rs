@@ -16,6 +16,9 @@ const INITIAL_BYTES: u64 = 256 << 10;
 /// The smallest window. Any room admits one entry, however long.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 
+/// The number of intervals at the smallest window after which a slow round trip counts as that of the path.
+const STARVED_INTERVALS: u8 = 8;
+
 /// The longest append that passes the waiting shards.
 const SHORT_BYTES: u64 = 4 << 10;
 
@@ -53,6 +56,7 @@ pub(crate) struct LinkWindow {
     /// The last look that has found room.
     had_room_at: Time,
     interval: DeliveryInterval,
+    detour: Detour,
     /// The users that have found no room, by number.
     waiting: ShardSet,
     /// The number of the user that has had the last turn, and whether that turn lasts.
@@ -68,6 +72,29 @@ struct DeliveryInterval {
     delivered_bytes: u64,
 }
 
+/// Notices that the path has become longer than an interval, as after a change of route. The link still reports its
+/// shortest round trip then, and each interval would shrink the window.
+#[derive(Default)]
+struct Detour {
+    /// The round trip of the longer path.
+    round_trip: Duration,
+    /// The number of intervals in which users have waited at the smallest window, and their shortest round trip. Such a
+    /// window causes little of that delay itself.
+    starved_intervals: u8,
+    starved_round_trip: Duration,
+}
+
+impl Detour {
+    fn end_interval(&mut self, length: Duration, recent: Duration, is_starved: bool) {
+        self.starved_round_trip =
+            if self.starved_intervals == 0 { recent } else { self.starved_round_trip.min(recent) };
+        self.starved_intervals = if recent > length { self.starved_intervals + u8::from(is_starved) } else { 0 };
+        if self.starved_intervals == STARVED_INTERVALS {
+            *self = Detour { round_trip: self.starved_round_trip, ..Detour::default() };
+        }
+    }
+}
+
 impl LinkWindow {
     pub(super) fn new(shards: usize) -> LinkWindow {
         LinkWindow {
@@ -77,6 +104,7 @@ impl LinkWindow {
             look_at: Time::NEVER,
             had_room_at: Time(0),
             interval: DeliveryInterval::default(),
+            detour: Detour::default(),
             waiting: ShardSet::new(shards + 1),
             last_turn: 0,
             is_in_turn: false,
@@ -88,6 +116,7 @@ impl LinkWindow {
         self.window_bytes = INITIAL_BYTES;
         self.queued_bytes = 0;
         self.interval = DeliveryInterval { began_at: now, ..DeliveryInterval::default() };
+        self.detour = Detour::default();
         self.look_at = now;
     }
 
@@ -138,14 +167,15 @@ impl LinkWindow {
 
     /// Adapts the window to the link's queue. Returns whether there is enough room for turns.
     pub(crate) fn begin_look(&mut self, now: Time, queue: Option<LinkQueue>, heartbeat: Duration) -> bool {
-        let Some(LinkQueue { bytes, round_trip }) = queue else {
+        let Some(LinkQueue { bytes, round_trip, recent_round_trip }) = queue else {
             self.window_bytes = UNBOUNDED;
             self.queued_bytes = 0;
             return true;
         };
         self.interval.delivered_bytes += core::mem::replace(&mut self.queued_bytes, bytes).saturating_sub(bytes);
         let DeliveryInterval { began_at, queued_bytes, delivered_bytes } = self.interval;
-        let length = heartbeat / 2 + 2 * round_trip;
+        self.detour.round_trip = self.detour.round_trip.min(recent_round_trip);
+        let length = heartbeat / 2 + (2 * round_trip).max(self.detour.round_trip * 3 / 2);
         let passed = now.since(began_at);
         if passed <= length {
             self.window_bytes = self.window_bytes.max(delivered_bytes);
@@ -156,6 +186,8 @@ impl LinkWindow {
             let least_bytes = if has_kept_up { self.window_bytes.min(INITIAL_BYTES) } else { WINDOW_BYTES_MIN };
             self.window_bytes = measured_bytes.max(least_bytes);
             self.interval = DeliveryInterval { began_at: now, queued_bytes: bytes, delivered_bytes: 0 };
+            let is_starved = self.has_waiting() && measured_bytes < WINDOW_BYTES_MIN;
+            self.detour.end_interval(length, recent_round_trip, is_starved);
         }
         let has_room = bytes <= self.window_bytes / 4 * 3;
         if has_room || self.look_at == Time(0) {
@@ -189,8 +221,9 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(20);
 
-    /// Lets three shards send as much as they may for a second. Returns their bytes, and the link's last queue.
-    fn saturate(bytes_per_ms: u64) -> ([u64; 3], u64) {
+    /// Lets three shards send as much as they may for three seconds, over a path that has become longer by `detour_ms`.
+    /// Returns their bytes, and the link's last queue.
+    fn saturate(bytes_per_ms: u64, detour_ms: usize) -> ([u64; 3], u64) {
         let mut window = LinkWindow::new(3);
         window.restart(Time(0));
         for position in 0..3 {
@@ -198,8 +231,12 @@ mod tests {
         }
         let mut sent = [0; 3];
         let mut queue = LinkQueue::default();
-        for now in (1..=1000).map(|ms| Time(ms * 1_000_000)) {
-            queue.bytes = queue.bytes.saturating_sub(bytes_per_ms);
+        let mut in_flight = std::collections::VecDeque::from(vec![0; detour_ms]);
+        for now in (1..=3000).map(|ms| Time(ms * 1_000_000)) {
+            let waiting_bytes = queue.bytes - in_flight.iter().sum::<u64>();
+            in_flight.push_back(waiting_bytes.min(bytes_per_ms));
+            queue.bytes -= in_flight.pop_front().unwrap_or(0);
+            queue.recent_round_trip = Duration::from_millis(detour_ms as u64 + waiting_bytes / bytes_per_ms);
             let has_room = window.begin_look(now, Some(queue), HEARTBEAT);
             while has_room && let Some(user) = window.next_turn() {
                 while let Some(room) = window.room_or_wait(user) {
@@ -217,9 +254,22 @@ mod tests {
     #[test]
     fn shards_share_the_whole_rate_of_a_link_whose_queue_stays_short() {
         for bytes_per_ms in [5_000, 120_000, 3_000_000] {
-            let (sent, queued_bytes) = saturate(bytes_per_ms);
-            assert!(sent.iter().all(|bytes| *bytes > 300 * bytes_per_ms), "{bytes_per_ms}: {sent:?}");
+            let (sent, queued_bytes) = saturate(bytes_per_ms, 0);
+            assert!(sent.iter().all(|bytes| *bytes > 900 * bytes_per_ms), "{bytes_per_ms}: {sent:?}");
             assert!(queued_bytes <= 11 * bytes_per_ms, "{bytes_per_ms}: {queued_bytes}");
         }
+    }
+
+    #[test]
+    fn window_fills_a_path_that_has_become_longer() {
+        let (sent, queued_bytes) = saturate(25_000, 40);
+        assert!(sent.iter().sum::<u64>() > 2000 * 25_000, "{sent:?}");
+        assert!(queued_bytes <= 80 * 25_000, "{queued_bytes}");
+    }
+
+    #[test]
+    fn delay_of_its_own_queue_does_not_raise_the_window_without_end() {
+        let (_, queued_bytes) = saturate(500, 0);
+        assert!(queued_bytes <= 2 * WINDOW_BYTES_MIN, "{queued_bytes}");
     }
 }

@@ -137,7 +137,8 @@ impl<C: Carrier> DatagramLink<C> {
             peer.session.request_credits(peer.out.now);
         }
         let bytes = (retransmit.unsent_bytes() + in_flight_bytes) as u64;
-        Some(LinkQueue { bytes, round_trip: peer.session.shortest_rtt.min(peer.session.rtt) })
+        let recent_round_trip = peer.session.rtt;
+        Some(LinkQueue { bytes, round_trip: peer.session.shortest_rtt.min(recent_round_trip), recent_round_trip })
     }
 
     /// Sends the credits, probes and echoes that are due.
