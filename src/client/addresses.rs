@@ -24,7 +24,10 @@ impl MemberAddresses {
     }
 
     pub(super) fn on_reported(&mut self, reporter: usize, address: Address) {
-        self.reported.insert(reporter, address);
+        // The node has left this address, which may also be the configured one.
+        if let Some(left) = self.reported.insert(reporter, address.clone()).filter(|left| *left != address) {
+            self.on_attempt(&left, false);
+        }
         self.failed = self.failed.iter().filter(|failed| self.all().any(|known| known == *failed)).cloned().collect();
     }
 
@@ -74,5 +77,14 @@ mod tests {
             address.to_string()
         });
         assert_eq!(tried, ["proxy:1", "new:1", "old:1", "proxy:1", "new:1", "new:1"]);
+    }
+
+    #[test]
+    fn address_that_a_member_has_left_comes_last() {
+        let mut addresses = MemberAddresses::configured("old:1".parse().unwrap());
+        for (reporter, address) in [(0, "old:1"), (1, "old:1"), (1, "new:1")] {
+            addresses.on_reported(reporter, address.parse().unwrap());
+        }
+        assert_eq!(addresses.best().to_string(), "new:1");
     }
 }

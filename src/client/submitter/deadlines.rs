@@ -40,7 +40,9 @@ impl Submitter {
         if let Some(slot) = (0..self.slots.len()).find(|&slot| now >= self.silence_deadline(&self.slots[slot])) {
             return Some(self.give_up_connection(slot));
         }
-        self.expire_questions(now);
+        if let Some(slot) = self.expire_questions(now) {
+            return Some(OverdueConnection { slot, why: "no answer to a request in time" });
+        }
         if now < self.oldest_expiry() {
             return None;
         }
@@ -95,15 +97,22 @@ impl Submitter {
         OverdueConnection { slot, why: "no answer to a submit in time" }
     }
 
-    /// Leaves members that do not say whether they lead. They may be frozen.
-    fn expire_questions(&mut self, now: Time) {
+    /// Leaves members that do not say whether they lead. They may be frozen. Returns the slot of such a member if it is
+    /// silent and has no submits: its machine may have vanished, and only a new connection finds the node again.
+    fn expire_questions(&mut self, now: Time) -> Option<usize> {
         for shard in &self.waiting_shards {
             let route = self.routes.get_mut(shard).expect("a waiting shard has a route");
-            if route.question.is_some_and(|question| now >= question.asked_at.plus(self.options.connect_timeout)) {
-                let next = self.slots.next_after(self.slots.of_shard(route.leader.member, *shard), now);
-                route.switch_member(next, now, self.options.retry_pause);
+            let Some(asked_at) = route.question.map(|question| question.asked_at) else { continue };
+            if now >= asked_at.plus(self.options.connect_timeout) {
+                let slot = self.slots.of_shard(route.leader.member, *shard);
+                route.switch_member(self.slots.next_after(slot, now), now, self.options.retry_pause);
+                let state = &self.slots[slot];
+                if state.is_ready() && state.in_flight == 0 && state.quiet_since <= asked_at {
+                    return Some(slot);
+                }
             }
         }
+        None
     }
 
     fn next_expiry(&self, now: Time) -> Time {

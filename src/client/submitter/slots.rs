@@ -196,7 +196,7 @@ impl IndexMut<usize> for Slots {
 }
 
 impl SlotState {
-    fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         matches!(self.phase, SlotPhase::Ready { .. })
     }
 

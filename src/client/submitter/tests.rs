@@ -411,6 +411,15 @@ fn without_any_answer_the_client_sleeps_and_reports_unknown_at_the_deadline() {
 }
 
 #[test]
+fn connection_is_given_up_if_a_question_gets_no_answer() {
+    let (mut script, _) = Script::with_submits(1);
+    script.disconnect(0);
+    script.expect(1, Sent::Status);
+    let overdue = script.submitter.expire(&script.wire, script.now.plus(OPTIONS.connect_timeout));
+    assert_eq!(overdue.map(|connection| connection.slot), Some(1));
+}
+
+#[test]
 fn pause_that_has_ended_meanwhile_wakes_the_client() {
     let (mut script, _) = Script::with_submits(1);
     script.disconnect(0);
