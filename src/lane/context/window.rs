@@ -10,10 +10,10 @@ use super::shard_set::ShardSet;
 use crate::io::LinkQueue;
 use crate::types::Time;
 
-/// The window of a new connection, and of a link that has been quiet.
-const INITIAL_BYTES: u64 = 256 << 10;
+/// The largest window that a link keeps while it is quiet.
+const QUIET_BYTES_MAX: u64 = 256 << 10;
 
-/// The smallest window. Any room admits one entry, however long.
+/// The smallest window, and that of a new connection. Any room admits one entry, however long.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 
 /// The number of intervals at the smallest window after which a slow round trip counts as that of the path.
@@ -113,7 +113,7 @@ impl LinkWindow {
 
     /// Forgets the measurements, because the peer has connected anew.
     pub(crate) fn restart(&mut self, now: Time) {
-        self.window_bytes = INITIAL_BYTES;
+        self.window_bytes = WINDOW_BYTES_MIN;
         self.queued_bytes = 0;
         self.interval = DeliveryInterval { began_at: now, ..DeliveryInterval::default() };
         self.detour = Detour::default();
@@ -183,7 +183,7 @@ impl LinkWindow {
             let measured_bytes = (u128::from(delivered_bytes) * length.as_nanos() / passed.as_nanos()) as u64;
             // A link that has kept up may only have lacked entries.
             let has_kept_up = delivered_bytes >= queued_bytes;
-            let least_bytes = if has_kept_up { self.window_bytes.min(INITIAL_BYTES) } else { WINDOW_BYTES_MIN };
+            let least_bytes = if has_kept_up { self.window_bytes.min(QUIET_BYTES_MAX) } else { WINDOW_BYTES_MIN };
             self.window_bytes = measured_bytes.max(least_bytes);
             self.interval = DeliveryInterval { began_at: now, queued_bytes: bytes, delivered_bytes: 0 };
             let is_starved = self.has_waiting() && measured_bytes < WINDOW_BYTES_MIN;
@@ -208,7 +208,7 @@ impl LinkWindow {
     /// Ends the turns, and plans the next look. The pauses grow while the link stays full.
     pub(crate) fn end_look(&mut self, now: Time, heartbeat: Duration) {
         self.is_in_turn = false;
-        self.look_at_bytes = self.queued_bytes + self.window_bytes.min(2 * INITIAL_BYTES) / 2;
+        self.look_at_bytes = self.queued_bytes + self.window_bytes.min(2 * QUIET_BYTES_MAX) / 2;
         let is_filling = self.has_waiting() || self.queued_bytes > self.window_bytes / 2;
         let pause = (now.since(self.had_room_at) / 4).min(heartbeat).max(PAUSE_MIN);
         self.look_at = if is_filling { now.plus(pause) } else { Time::NEVER };
@@ -258,6 +258,18 @@ mod tests {
             assert!(sent.iter().all(|bytes| *bytes > 900 * bytes_per_ms), "{bytes_per_ms}: {sent:?}");
             assert!(queued_bytes <= 11 * bytes_per_ms, "{bytes_per_ms}: {queued_bytes}");
         }
+    }
+
+    #[test]
+    fn light_traffic_earns_no_room_for_a_burst() {
+        let mut window = LinkWindow::new(1);
+        window.restart(Time(0));
+        for now in (1..=100).map(|ms| Time(ms * 1_000_000)) {
+            window.on_sent(100);
+            window.begin_look(now, Some(LinkQueue::default()), HEARTBEAT);
+            window.end_look(now, HEARTBEAT);
+        }
+        assert_eq!(window.room_or_wait(WindowUser::Shard(0)), Some(WINDOW_BYTES_MIN as usize));
     }
 
     #[test]
