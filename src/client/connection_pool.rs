@@ -463,6 +463,16 @@ impl Client {
         }
     }
 
+    /// Closes a connection without submits that has been silent for long since a request. Its node's machine may have
+    /// vanished, and only a new connection finds the node again.
+    pub(super) fn close_if_silent(&mut self, at: usize, asked_at: Instant, now: Instant) {
+        let connection = self.slots[at].connection.as_ref().filter(|_| self.slots[at].is_ready());
+        let is_silent = connection.is_some_and(|connection| connection.last_received < asked_at);
+        if is_silent && now >= asked_at + self.options.connect_timeout / 4 && !self.submitter.has_in_flight(at) {
+            self.close(at, "no answer to a request in time".to_owned(), now);
+        }
+    }
+
     fn close_if_open(&mut self, at: usize, why: String, now: Instant) {
         if self.slots[at].connection.is_some() {
             self.close(at, why, now);

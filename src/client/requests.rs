@@ -273,7 +273,8 @@ impl Client {
         let mut errors = BTreeMap::new();
         loop {
             let node = self.options.members[search.member].0;
-            let error = match ask(self, node, until.min(Instant::now() + part)) {
+            let asked_at = Instant::now();
+            let error = match ask(self, node, until.min(asked_at + part)) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -284,6 +285,7 @@ impl Client {
             };
             errors.insert(node, error);
             let now = Instant::now();
+            self.close_if_silent(self.slot_index(search.member, shard.lane(self.lanes)), asked_at, now);
             if now >= until {
                 return Err(ClientError::combine(errors.into_values().collect()));
             }

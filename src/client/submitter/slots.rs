@@ -131,6 +131,12 @@ impl Submitter {
         self.slots[slot].has_writers = true;
     }
 
+    /// Returns whether submits are in flight on a connection.
+    #[cfg(feature = "client")]
+    pub(crate) fn has_in_flight(&self, slot: usize) -> bool {
+        self.slots[slot].in_flight > 0
+    }
+
     /// Notes that bytes have arrived on a connection.
     pub(crate) fn on_received(&mut self, slot: usize, now: Time) {
         self.slots[slot].quiet_since = now;

@@ -183,6 +183,7 @@ fn frozen_node_does_not_block_requests_to_the_leader() {
         requests.filter(|asked| matches!(asked, ReceivedRequest::ReadIndex { .. })).count()
     });
     let mut client = connect_to_first(&members);
+    client.options.connect_timeout = 4 * PATIENCE;
     let leader = play(two, |mut end, _listener| {
         while let Some(asked) = end.next_or_closed() {
             assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }), "{asked:?}");
@@ -203,6 +204,22 @@ fn frozen_node_does_not_block_requests_to_the_leader() {
     assert_eq!(answer, (NodeId(2), Index(8)));
     finish(client, [leader]);
     assert_eq!(frozen.join().unwrap(), attempts, "each attempt begins with the frozen node");
+}
+
+#[test]
+fn leader_is_found_over_a_new_connection_if_the_old_one_is_silent() {
+    let (mut client, node) = connect(options(&[]), |mut end, listener| {
+        while end.next_or_closed().is_some() {}
+        let mut end = FakeConnection::accept(&listener, 1);
+        let asked = end.next();
+        end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(8) }, &[]);
+        end.wait_until_closed();
+    });
+    let connect_timeout = core::mem::take(&mut client.options.connect_timeout);
+    assert!(client.read_index(ShardId(1), Duration::from_millis(50)).is_err());
+    client.options.connect_timeout = connect_timeout;
+    assert_eq!(client.read_index(ShardId(1), PATIENCE), Ok((NodeId(1), Index(8))));
+    finish(client, [node]);
 }
 
 /// Regression: the client went back and forth between a dead leader and a node that still named it.
