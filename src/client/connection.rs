@@ -342,7 +342,7 @@ pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Re
                 .to_owned())
         }
         Greeting::Reject(HelloError::Lanes { expected, found }) => {
-            Err(format!("the cluster has {expected} lanes, not {found}"))
+            Err(format!("it has {expected} lanes, not {found}"))
         }
         Greeting::Reject(HelloError::Lane { expected, found }) => {
             Err(format!("lane {expected} listens there, not lane {found}"))

@@ -504,6 +504,16 @@ impl<D: Disk> Log<D> {
         self.in_flight.oldest()
     }
 
+    /// Returns the length of that write, and of the later writes that the disk has finished before it.
+    pub(crate) fn oldest_work_bytes(&self) -> usize {
+        self.in_flight.oldest_work_bytes()
+    }
+
+    /// Returns the length of all writes that are not durable yet.
+    pub(crate) fn in_flight_bytes(&self) -> usize {
+        self.in_flight.len_bytes()
+    }
+
     /// Returns the token of the oldest read in flight.
     pub fn oldest_read(&self) -> Option<u64> {
         self.read_cache.oldest()

@@ -28,6 +28,10 @@ use crate::types::Time;
 /// Election timeouts for which a disk must be slow before it counts as slow.
 const SLOW_TIMEOUTS: u32 = 2;
 
+/// The time for which a disk may write one KiB before it counts as stalled or slow. A long record would otherwise make
+/// all disks seem stalled whose batches outlast an election timeout.
+const TIME_PER_KIB: Duration = Duration::from_micros(250);
+
 /// Election timeouts after which an unfinished read counts as hung. Followers that wait for the entries get nothing
 /// meanwhile, so their disks cannot show that they are faster.
 const READ_STALL_TIMEOUTS: u32 = 3;
@@ -112,7 +116,9 @@ impl HealthCheck {
         let is_same = read.is_some() && read == self.oldest_read;
         self.read_stall = if is_same { self.read_stall + passed } else { Duration::ZERO };
         self.oldest_read = read;
-        let slow_max = SLOW_TIMEOUTS * options.election_timeout;
+        let time_for = |len_bytes: usize| TIME_PER_KIB * (len_bytes >> 10) as u32;
+        let stall_max = options.election_timeout + time_for(log.oldest_work_bytes());
+        let slow_max = SLOW_TIMEOUTS * options.election_timeout + time_for(log.in_flight_bytes());
         let late_max = OVERLOAD_TIMEOUTS * options.election_timeout;
         // Bad intervals add up and good ones subtract, so no single interval decides.
         let grown = |so_far: Duration, is_bad: bool, most: Duration| {
@@ -124,7 +130,7 @@ impl HealthCheck {
         let is_full = is_full(log);
         self.full_time = if is_full { self.full_time + passed } else { Duration::ZERO };
 
-        self.impairment = if self.write_stall >= options.election_timeout || self.cannot_read(options) {
+        self.impairment = if self.write_stall >= stall_max || self.cannot_read(options) {
             Some(Impairment::DiskStalled)
         } else if is_full {
             Some(Impairment::LogFull)

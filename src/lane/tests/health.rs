@@ -61,6 +61,16 @@ fn leader_with_hung_disk_transfers_leadership_or_steps_down() {
     assert!(bench.sent().iter().any(|(_, message)| matches!(message, Message::PreVote { .. })));
 }
 
+#[test]
+fn disk_that_writes_a_long_record_has_time_for_its_bytes() {
+    let mut bench = settled_leader(16);
+    bench.disk().eager = false;
+    bench.send(ALICE, &[Request::Submit(submit(1, &vec![1; ENTRY_PAYLOAD_BYTES_MAX]))]);
+    assert_eq!(bench.run_turns(35, &[TWO, THREE]), []);
+    assert_eq!(bench.lane.impairment(), None);
+    assert!(!bench.run_turns(15, &[TWO, THREE]).is_empty());
+}
+
 /// A regression test: the idle time counted as time that the other disks took, and the leader waited three times that.
 #[test]
 fn leader_whose_disk_hung_while_idle_transfers_leadership_soon_after_a_submit() {

@@ -458,7 +458,7 @@ impl<D: Disk> Log<D> {
         head.writes += 1;
         head.written_bytes += span_bytes as u64;
         self.indexes.add_batch(&header);
-        self.in_flight.push(open.sequence, open.shards);
+        self.in_flight.push(open.sequence, span_bytes, open.shards);
         self.window.on_write(open.sequence);
         self.recent.push(open.sequence, BatchRange::new(&header), bytes.clone());
         self.start_write(DiskWrite {

@@ -22,6 +22,7 @@ pub(in crate::log) struct BatchShard {
 #[derive(Debug)]
 struct InFlightWrite {
     sequence: u64,
+    len_bytes: usize,
     shards: Vec<BatchShard>,
     done: Option<FlushProof>,
 }
@@ -56,16 +57,26 @@ impl InFlightWrites {
         self.writes.front().map(|write| write.sequence)
     }
 
+    pub(in crate::log) fn len_bytes(&self) -> usize {
+        self.writes.iter().map(|write| write.len_bytes).sum()
+    }
+
+    /// Returns the length of the oldest write, and of the later writes that have overtaken it.
+    pub(in crate::log) fn oldest_work_bytes(&self) -> usize {
+        let writes = self.writes.iter().enumerate();
+        writes.filter(|(place, write)| *place == 0 || write.done.is_some()).map(|(_, write)| write.len_bytes).sum()
+    }
+
     pub(in crate::log) fn list(&mut self) -> Vec<BatchShard> {
         self.lists.pop().unwrap_or_default()
     }
 
-    pub(in crate::log) fn push(&mut self, sequence: u64, shards: Vec<BatchShard>) {
+    pub(in crate::log) fn push(&mut self, sequence: u64, len_bytes: usize, shards: Vec<BatchShard>) {
         assert!(
             self.writes.back().is_none_or(|last| last.sequence + 1 == sequence),
             "writes are numbered without gaps"
         );
-        self.writes.push_back(InFlightWrite { sequence, shards, done: None });
+        self.writes.push_back(InFlightWrite { sequence, len_bytes, shards, done: None });
     }
 
     pub(in crate::log) fn complete(&mut self, proof: FlushProof) {
@@ -80,7 +91,7 @@ impl InFlightWrites {
     pub(in crate::log) fn pop_durable(&mut self, logs: &[ShardLog], sink: &mut impl FnMut(LogEvent)) -> Option<u64> {
         self.writes.front()?.done.as_ref()?;
         let mut durable = None;
-        while let Some(InFlightWrite { sequence, mut shards, done: Some(proof) }) =
+        while let Some(InFlightWrite { sequence, mut shards, done: Some(proof), .. }) =
             self.writes.pop_front_if(|write| write.done.is_some())
         {
             durable = Some(sequence);
