@@ -151,7 +151,8 @@ impl Raft {
 
     pub(super) fn on_timeout_now(&mut self, now: Time, from: NodeId, effects: &mut Effects) {
         let follows = matches!(self.state, RoleState::Follower(_)) && self.may_campaign();
-        if follows && self.leader.is_none_or(|leader| leader == from) {
+        // Two nodes that cannot read the same entry would otherwise pass the leadership back and forth.
+        if follows && now >= self.abstains_until && self.leader.is_none_or(|leader| leader == from) {
             self.start_election(now, Some(from), effects);
         }
     }

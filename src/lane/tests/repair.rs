@@ -85,6 +85,17 @@ fn former_leader_with_a_damaged_entry_abstains_although_the_term_rises() {
 }
 
 #[test]
+fn former_leader_with_a_damaged_entry_does_not_take_the_leadership_back() {
+    let mut bench = damaged_leader(&[]);
+    while bench.lane.status(ShardId(0)).unwrap().role == Role::Leader {
+        turn_with_lagging_peer(&mut bench, &[]);
+    }
+    bench.deliver(TWO, &Message::TimeoutNow { term: Term(2) }, &[]);
+    bench.take_turns(4);
+    assert_eq!(bench.lane.status(ShardId(0)).unwrap().role, Role::Follower);
+}
+
+#[test]
 fn engine_is_sent_to_the_checkpoint_that_covers_an_irreparable_entry() {
     let mut bench = Bench::new();
     bench.send(ALICE, &[Request::Submit(submit(1, b"needle"))]);
