@@ -26,7 +26,7 @@ fn shape(nodes: u32) -> ClusterOptions {
 }
 
 /// Runs a command with a node's configuration and this input.
-fn run(cluster: &Cluster, id: NodeId, arguments: &[&str], input: &str) -> Output {
+pub(crate) fn run(cluster: &Cluster, id: NodeId, arguments: &[&str], input: &str) -> Output {
     let mut command = Command::new(binary());
     command.args(arguments).arg("--config").arg(cluster.config_path(id));
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -35,7 +35,7 @@ fn run(cluster: &Cluster, id: NodeId, arguments: &[&str], input: &str) -> Output
 }
 
 /// Asserts the exit code, and returns everything that the command has printed.
-fn printed(output: &Output, code: i32) -> String {
+pub(crate) fn printed(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text

@@ -2,18 +2,19 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use plimsoll::client::{AsyncClient, Client, ClientOptions, Reader, Submit, SubmitOutcome, Writer, WriterError};
-use plimsoll::limits::ENTRY_PAYLOAD_BYTES_MAX;
+use plimsoll::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
+use plimsoll::wire::client::ShardStatus;
 
-use crate::survivors::{restored_from, started};
-use crate::{PATIENCE, assert_done, binary, stable, wait_for};
+use crate::survivors::{printed, restored_from, run, started, stop_cleanly};
+use crate::{PATIENCE, assert_done, small, stable, wait_for};
 
 const SHARD: ShardId = ShardId(0);
+const ONE: NodeId = NodeId(1);
 
 /// A backup with the records 1 and 2 of a first writer, and record 3 of a second writer.
 const BACKUP_WITH_A_WRITER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/backup-3");
@@ -117,14 +118,10 @@ fn numbers_go_on_after_all_records_are_dropped_and_after_a_restore() {
     assert_eq!(submit_plain(&mut client, SHARD, b"plain"), SubmitOutcome::Forbidden);
 
     let backup = cluster.directory().join("backup");
-    let run = |command: &str, cluster: &Cluster| {
-        let config = cluster.config_path(NodeId(1));
-        assert_done(&Command::new(binary()).arg(command).arg(&backup).arg("--config").arg(config).output().unwrap());
-    };
-    run("backup", &cluster);
+    assert_done(&run(&cluster, ONE, &["backup", backup.to_str().unwrap()], ""));
     assert!(fs::read_to_string(backup.join("manifest.toml")).unwrap().contains("format = 3"));
     let mut restored = crate::cluster("writer-restored", &ClusterOptions { nodes: 1, ..shape });
-    run("restore", &restored);
+    assert_done(&run(&restored, ONE, &["restore", backup.to_str().unwrap()], ""));
     restored.start_all().unwrap();
     for cluster in [&cluster, &restored] {
         let mut successor = open(cluster);
@@ -133,6 +130,46 @@ fn numbers_go_on_after_all_records_are_dropped_and_after_a_restore() {
         assert_eq!(numbers(cluster), [6]);
     }
     assert_eq!(writer.append(6, b"too late"), Err(WriterError::Replaced { shard: SHARD, committed: 5 }));
+}
+
+#[test]
+fn record_that_finds_no_room_leaves_no_parts() {
+    let cluster = started("writer-full", &ClusterOptions { nodes: 1, segment_mib: 8, capacity_mib: 32, ..stable() });
+    let mut writer = open(&cluster);
+    let full = WriterError::Stalled { shard: SHARD, number: 1, outcome: SubmitOutcome::LogFull };
+    assert_eq!(writer.append(1, &vec![1; 40 << 20]), Err(full));
+    let status = Client::connect(options(&cluster)).unwrap().status(ONE, SHARD, PATIENCE).unwrap();
+    assert_eq!(status.last.index, writer.last_entry().1);
+}
+
+#[test]
+fn loss_of_every_copy_of_the_last_record_is_reported_and_stops_nothing() {
+    let mut cluster = started("writer-loss", &ClusterOptions { segment_mib: 8, capacity_mib: 32, ..small() });
+    let mut writer = open(&cluster);
+    for number in 1..=2 {
+        writer.append(number, &record(number)).unwrap();
+    }
+    writer.release(writer.last_entry().1).unwrap();
+    let mut client = Client::connect(options(&cluster)).unwrap();
+    for id in cluster.ids() {
+        let has_release = |status: ShardStatus| status.commit > writer.last_entry().1;
+        wait_for("the node has the release", || client.status(id, SHARD, PATIENCE).is_ok_and(has_release));
+    }
+    for id in cluster.ids() {
+        stop_cleanly(&mut cluster, id);
+        let path = cluster.lane_directories(id)[0].join("segment-00000000.log");
+        let mut bytes = fs::read(&path).unwrap();
+        let at = bytes.windows(20).position(|bytes| bytes == record(2)).unwrap();
+        bytes[at - RECORD_HEADER_BYTES..at + 20].fill(0);
+        fs::write(path, bytes).unwrap();
+    }
+    let backup = cluster.directory().join("backup");
+    let said = printed(&run(&cluster, ONE, &["backup", backup.to_str().unwrap()], ""), 1);
+    assert!(said.contains("may be the last record of a writer in shard 0"), "{said}");
+
+    cluster.start_all().unwrap();
+    assert_eq!(open(&cluster).committed(), 1);
+    assert!(cluster.ids().iter().any(|id| cluster.log(*id).contains("the last record of shard 0")));
 }
 
 #[test]

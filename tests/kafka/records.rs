@@ -139,6 +139,20 @@ fn topics_are_created_only_with_settings_that_hold() {
 }
 
 #[test]
+fn shard_of_a_writer_cannot_be_reserved() {
+    let mut cluster = start(&shape(1));
+    let options = plimsoll::ClientOptions { deadline: CROWDED_PATIENCE, ..cluster.client_options() };
+    let mut writer = plimsoll::Writer::open(options, ShardId(1)).unwrap();
+    writer.append(1, b"a record").unwrap();
+    writer.release(writer.last_entry().1).unwrap();
+    cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    cluster.kill(NodeId(1)).unwrap();
+    cluster.start(NodeId(1)).unwrap();
+    let refusal = "reserves shard 1, which takes records only from writers";
+    crate::support::wait_for("the node refuses to start", || cluster.log(NodeId(1)).contains(refusal));
+}
+
+#[test]
 fn gateway_and_other_clients_never_share_a_shard() {
     let mut cluster = start(&shape(1));
     let submit = |cluster: &Cluster, shard| {

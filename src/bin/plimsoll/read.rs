@@ -138,12 +138,13 @@ fn copy(
 
 /// Adds the index at which reading can go on.
 fn advise(error: &ClientError, next: Index) -> CommandError {
-    let what = error.to_string();
-    let from = match what.rsplit_once("read on from entry ") {
-        Some((_, after_loss)) => after_loss.to_owned(),
-        None => error.first_index().unwrap_or(next).to_string(),
-    };
-    CommandError(format!("{what}. Continue with --from {from}"))
+    let from = index_after_loss(error).or(error.first_index()).unwrap_or(next);
+    CommandError(format!("{error}. Continue with --from {from}"))
+}
+
+/// Returns the entry that follows those which a restore has lost, if the error reports such entries.
+pub(crate) fn index_after_loss(error: &ClientError) -> Option<Index> {
+    error.to_string().rsplit_once("read on from entry ")?.1.parse().ok().map(Index)
 }
 
 /// Warns if a stale read has ended before the last entry of its node. Without `--node`, also warns if another node has

@@ -10,6 +10,7 @@ use plimsoll::types::{Index, ShardId};
 use crate::append::{Arguments, check_line, is_readable, progress};
 use crate::common::print_error;
 use crate::input::{InputStatus, RecordInput};
+use crate::read::index_after_loss;
 
 const POLL_WAIT: Duration = Duration::from_millis(100);
 
@@ -36,17 +37,12 @@ pub(crate) fn run(
     let bar = progress(input.len_bytes());
     let mut input = NumberedInput { arguments, input, interrupt, bar, record: Vec::new(), number: 0 };
     // These checks come first, because opening a writer stops the earlier writer and all plain clients.
-    if let Some((number, payload)) = last_record(&options, shard)? {
-        input.skip_through(number, None)?;
-        if input.record != payload {
-            return Err(CommandError(format!(
-                "record {number} of the input differs from the last record of shard {shard}; give the input and the \
-                 options of the earlier run, or another shard"
-            )));
-        }
-    }
-    let mut writer = Writer::open(options, shard).map_err(CommandError::new)?;
+    input.compare_last_record(&options, shard)?;
+    let mut writer = Writer::open(options.clone(), shard).map_err(CommandError::new)?;
     let (present, started) = (writer.committed(), Instant::now());
+    if present > input.number {
+        input.compare_last_record(&options, shard)?;
+    }
     input.skip_through(present, Some(&mut writer))?;
     let copied = copy(&mut input, &mut writer);
     // The records before an invalid record or an interrupt still commit.
@@ -100,8 +96,8 @@ fn last_record(options: &ClientOptions, shard: ShardId) -> Result<Option<(u64, V
                 Ok(Some(record)) => last = Some((record.number(), record.payload.to_vec())),
                 Ok(None) => break,
                 Err(error) => {
-                    reader.seek(error.first_index().ok_or(error)?);
-                    is_whole = true;
+                    is_whole |= error.first_index().is_some();
+                    reader.seek(error.first_index().or(index_after_loss(&error)).ok_or(error)?);
                 }
             }
         }
@@ -120,6 +116,19 @@ fn last_record(options: &ClientOptions, shard: ShardId) -> Result<Option<(u64, V
 }
 
 impl NumberedInput<'_> {
+    /// Reads up to the shard's last record, and checks that it is equal.
+    fn compare_last_record(&mut self, options: &ClientOptions, shard: ShardId) -> Result<(), CommandError> {
+        let Some((number, payload)) = last_record(options, shard)? else { return Ok(()) };
+        self.skip_through(number, None)?;
+        if self.record == payload {
+            return Ok(());
+        }
+        Err(CommandError(format!(
+            "record {number} of the input differs from the last record of shard {shard}; give the input and the options \
+             of the earlier run, or another shard"
+        )))
+    }
+
     /// Reads up to the record with this number, which the shard has already.
     fn skip_through(&mut self, number: u64, mut writer: Option<&mut Writer>) -> Result<(), CommandError> {
         while self.number < number {

@@ -8,7 +8,7 @@
 //! 3. The doubt ends when the log has reached the floor.
 //!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
-//! with that peer's base.
+//! with that peer's base. If every voter lacks the last record, the shard's writer goes on without that record.
 //!
 //! A floor comes from two rounds of answers in a row. A leader can commit an entry and lose it in a crash between the
 //! answer of another voter and its own; the second round then finds the entry at that voter.
@@ -258,6 +258,7 @@ impl Surveys {
             survey.link(shard, cx, self.ticks);
         } else if let Some(lost) = survey.overdue {
             survey.skip_dropped(shard, cx, lost);
+            survey.give_up_last_record(shard, cx);
         }
         if !cx.log.is_unlinked(shard.id) && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
             survey.finish_round(shard, cx, self);
@@ -345,6 +346,22 @@ impl ShardSurvey {
         cx.observer.log_repair(&RepairNote::Repaired(what));
     }
 
+    /// Lets the search for the shard's writer pass over an entry that every voter lacks. The log could otherwise drop
+    /// nothing of the shard, and no leader would accept a record.
+    fn give_up_last_record<P: Platform>(&self, shard: &mut Shard, cx: &mut Context<P>) {
+        let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
+        let lacks = |sketch: &LogSketch| sketch.lacks_last_record || sketch.is_linked && sketch.last.index < lost;
+        let lacking = self.answers.iter().filter(|(_, sketch)| lacks(sketch)).map(|(node, _)| *node).collect();
+        if self.has_all(lacking, shard, cx) {
+            shard.writer.give_up(lost);
+            cx.observer.log_repair(&RepairNote::Failed(format!(
+                "no node has entry {lost}, the last record of shard {}. If the shard has a writer, its numbers go on \
+                 after the record before",
+                shard.id
+            )));
+        }
+    }
+
     /// Sets the floor of a shard in doubt and begins the next round, if every voter has answered in this one.
     fn finish_round<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, surveys: &mut Surveys) {
         if !self.has_all(self.answered, shard, cx) {
@@ -376,6 +393,7 @@ impl Shard {
     fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
+        sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
         if self.is_suspended && cx.log.is_in_doubt(self.id) {
             sketch.suspend(cx.host().own_incarnation());
         }

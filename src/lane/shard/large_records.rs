@@ -11,7 +11,7 @@ use crate::lane::context::assembly::{RecordAssembly, RecordParts};
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
 use crate::limits::{ASSEMBLY_BYTES_MAX, BATCH_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
-use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
+use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, WRITER_SESSION};
 use crate::log::{NewEntry, NoRoom, record};
 use crate::types::{EntryId, NodeId, Stamp};
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
@@ -182,8 +182,9 @@ impl Shard {
         }
         let (mut appended, mut appended_bytes) = (0, 0);
         while let Some((entry, payload)) = record.next_part() {
-            // No checkpoint covers an unfinished record, so its parts would keep a stream's log full for good.
-            let needs_all = record.appended_parts == 0 && cx.is_stream(self.id);
+            // No checkpoint and no release of a writer covers an unfinished record, so its parts would keep the log
+            // full.
+            let needs_all = record.appended_parts == 0 && (cx.is_stream(self.id) || entry.session == WRITER_SESSION);
             let room = if needs_all { cx.log.room_for_all(record.parts.len_bytes()) } else { Ok(()) };
             match room.and_then(|()| cx.log.room_for(payload.len())) {
                 Ok(()) if appended_bytes < BATCH_BYTES_MAX => {}

@@ -5,7 +5,8 @@
 //! - A leader knows the state after its last entry before it accepts a record.
 //! - A refusal names the state. It waits until that state is committed, because a writer takes it for an answer.
 //!
-//! A log that has never held a writer's entry is not searched.
+//! A log that has never held a writer's entry is not searched. A search passes over an entry only if no node has a
+//! copy.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
 use crate::limits::{ENTRY_BYTES_MAX, EPOCH_MAX};
 use crate::log::record::{FLAG_MORE, RecordKind, WRITER_SESSION, WriterState, payload_crc};
-use crate::log::{Log, NewEntry, NoRoom, RecordClass};
+use crate::log::{Log, NewEntry, NoRoom, OVERDUE_TICKS, RecordClass};
 use crate::raft::{Message, Role, Span};
 use crate::types::{Acks, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, Stamp, Term, Timestamp};
 use crate::wire::client::{BusyReason, EarlierMember, Outcome};
@@ -35,6 +36,8 @@ pub(crate) struct ShardWriter {
     at_end: Option<WriterState>,
     /// Refusals that wait for the commit of an entry, ascending, each with the state there.
     pub(super) refusals: VecDeque<(AcceptedSubmit, Stamp)>,
+    /// The entry for which the search in the committed entries waits.
+    unread: Option<Index>,
 }
 
 /// Finds the state after an entry. It reads backwards, and usually needs only that entry.
@@ -45,6 +48,8 @@ struct StateSearch {
     state: WriterState,
     /// Later entries that leave the state unchanged.
     passed: Range<u64>,
+    /// No node has a copy of this entry. Earlier entries that have been unreadable for as long count as lost, too.
+    lost: Index,
 }
 
 /// The entry that a search cannot read yet.
@@ -89,6 +94,10 @@ impl StateSearch {
                 Span::Fetching => log.unreadable_header(shard, index),
             };
             let Some(header) = header else {
+                if index <= self.lost && is_hopeless(log, shard, index) {
+                    index = index.previous();
+                    continue;
+                }
                 self.passed = index.next().0..to.next().0;
                 return Err(UnreadEntry(index));
             };
@@ -100,7 +109,29 @@ impl StateSearch {
     }
 }
 
+/// Returns whether peers have had enough time to send a copy of an unreadable entry.
+fn is_hopeless<D: Disk>(log: &Log<D>, shard: ShardId, index: Index) -> bool {
+    log.unreadable_ticks(shard, index).is_some_and(|ticks| ticks >= 2 * OVERDUE_TICKS)
+}
+
 impl ShardWriter {
+    /// Returns the entry that hides the state, if no peer has sent its copy in time.
+    pub(crate) fn missing_entry<D: Disk>(&self, log: &Log<D>, shard: ShardId) -> Option<Index> {
+        self.unread.filter(|index| is_hopeless(log, shard, *index))
+    }
+
+    /// Returns whether this node cannot read the last data entry, or has passed over it.
+    pub(crate) fn lacks_entry<D: Disk>(&self, log: &Log<D>, shard: ShardId) -> bool {
+        self.unread.into_iter().chain([self.committed.lost]).any(|index| is_hopeless(log, shard, index))
+    }
+
+    /// Takes the state from the entries before one of which no node has a copy.
+    pub(crate) fn give_up(&mut self, lost: Index) {
+        self.committed.lost = lost;
+        self.uncommitted = None;
+        self.unread = None;
+    }
+
     /// Returns the last committed entry that the log may drop without losing the state.
     pub(super) fn covered(&self) -> Index {
         self.committed.through
@@ -132,9 +163,11 @@ impl Shard {
     #[inline]
     pub(super) fn follow_writer<P: Platform>(&mut self, cx: &mut Context<P>) {
         if self.writer.covered() < self.applied {
-            match self.writer.committed.advance(&mut cx.log, self.id, self.applied) {
-                Ok(()) => cx.log.set_committed(self.id, self.applied),
-                Err(_) => cx.searching.insert(self.position),
+            let found = self.writer.committed.advance(&mut cx.log, self.id, self.applied);
+            self.writer.unread = found.err().map(|UnreadEntry(index)| index);
+            match self.writer.unread {
+                None => cx.log.set_committed(self.id, self.applied),
+                Some(_) => cx.searching.insert(self.position),
             }
         }
         if cx.log.has_writers() && self.raft.role() == Role::Leader && self.find_state_at_end(cx).is_err() {

@@ -11,7 +11,7 @@ use super::scan::{BatchStatus, Evidence, ScanPosition, ScanStep, Scanner, descri
 use crate::io::SegmentSource;
 use crate::limits::INDEX_MAX;
 use crate::log::OpenError;
-use crate::log::format::batch::{BatchHeader, HEADER_BYTES, REWRITTEN_LOG};
+use crate::log::format::batch::{BatchHeader, HEADER_BYTES, NUMBERED_LOG, REWRITTEN_LOG};
 use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::format::members::BaseContent;
 use crate::log::record::{self, RecordError, RecordHeader, RecordKind, RecordRef};
@@ -247,6 +247,7 @@ fn replay_records<'a>(
     // The number of copies that follow the last marker, and the index that it names as committed.
     let (mut copies_left, mut committed) = (0, 0);
     shards.begins_late |= header.version >= REWRITTEN_LOG;
+    shards.has_writers |= header.version >= NUMBERED_LOG;
     for record in records {
         let entry = record.map_err(|malformed| corrupt(place, malformed))?;
         let RecordRef { header: record, payload } = entry;

@@ -62,6 +62,8 @@ pub(crate) struct SalvagedShard {
     pub(crate) has_records: bool,
     /// Whether damage may have taken further entries.
     pub(crate) is_in_doubt: bool,
+    /// Whether any shard of its log may have a writer.
+    pub(crate) has_writers: bool,
 }
 
 /// An entry of a [`SalvagedLog`], or several lost ones.
@@ -155,6 +157,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             last: log.last,
             has_records: log.retention.last_data > log.retention.released.max(log.before.index),
             is_in_doubt: log.is_in_doubt || self.is_cut_short,
+            has_writers: self.shards.has_writers,
         })
     }
 

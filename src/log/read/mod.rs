@@ -182,6 +182,27 @@ impl<D: Disk> Log<D> {
     pub(crate) fn read_last_record(&mut self, shard: ShardId) -> Option<Vec<u8>> {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         let first = log.retention.released.max(log.before.index).next();
+        self.read_last(shard, first, |header, payload| header.begins_record().then(|| payload.to_vec()))
+    }
+
+    /// Returns whether a writer has opened the shard. Blocks like [`Log::read_last_record`].
+    #[cfg(feature = "node")]
+    pub(crate) fn read_has_writer(&mut self, shard: ShardId) -> bool {
+        use record::WriterState;
+        let first = self.first(shard);
+        let found = self.has_writers().then(|| self.read_last(shard, first, |header, _| WriterState::of_entry(header)));
+        found.flatten().unwrap_or(WriterState::of_base(self.base_state(shard))) != WriterState::Plain
+    }
+
+    /// Returns the last value that `pick` finds among the whole entries from `first` up to the last data entry.
+    #[cfg(feature = "node")]
+    fn read_last<T>(
+        &mut self,
+        shard: ShardId,
+        first: Index,
+        pick: impl Fn(&record::RecordHeader, &[u8]) -> Option<T>,
+    ) -> Option<T> {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
         let extents = if first <= log.retention.last_data.min(log.last.index) { log.on_disk_from(first) } else { &[] };
         for extent in extents.iter().rev().skip_while(|extent| extent.first > log.retention.last_data.0) {
             let (begin, bytes) = search::read_region(&mut self.disk, extent).ok()?;
@@ -189,8 +210,8 @@ impl<D: Disk> Log<D> {
             let found = region.find(&self.head.identity, shard, &[extent.starting_at(first.0)]);
             let pieces = found.extents.iter().map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]);
             let entries = pieces.flat_map(record::records).flatten();
-            if let Some(last) = entries.filter(|entry| entry.header.begins_record()).last() {
-                return Some(last.payload.to_vec());
+            if let Some(last) = entries.filter_map(|entry| pick(&entry.header, entry.payload)).last() {
+                return Some(last);
             }
         }
         None

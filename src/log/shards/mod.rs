@@ -476,6 +476,8 @@ pub(in crate::log) struct Shards {
     order: VecDeque<(LogPosition, u32)>,
     /// Whether first entries may be missing: recovery began after segment 0, or the log has rewritten entries.
     pub(in crate::log) begins_late: bool,
+    /// Whether a replayed batch has the version of writers.
+    pub(in crate::log) has_writers: bool,
     /// First segment of which recovery has replaced entries, and whether a base has replaced a shard's whole log.
     pub(in crate::log) replaced_from: Option<u32>,
     pub(in crate::log) is_restarted: bool,
@@ -492,6 +494,7 @@ impl Shards {
             logs: shards.iter().map(|&shard| ShardLog::new(shard)).collect(),
             order: VecDeque::new(),
             begins_late: false,
+            has_writers: false,
             replaced_from: None,
             is_restarted: false,
             holes: Vec::new(),

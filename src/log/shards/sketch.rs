@@ -29,6 +29,7 @@ const IS_LINKED: u32 = 1;
 const IS_LEADER: u32 = 2;
 const IS_SUSPENDED: u32 = 4;
 const HAS_WRITERS: u32 = 8;
+const LACKS_LAST_RECORD: u32 = 16;
 
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
@@ -84,6 +85,8 @@ pub(crate) struct LogSketch {
     pub(crate) is_suspended: bool,
     /// Whether any shard of its log may have a writer.
     pub(in crate::log) has_writers: bool,
+    /// Whether it cannot read the entry that tells the state of the shard's writer.
+    pub(crate) lacks_last_record: bool,
     /// The members that its log names last. The index is 0 if it names none.
     pub(crate) in_force: NamedMembers,
     pub(crate) base: Vec<u8>,
@@ -176,6 +179,7 @@ impl LogSketch {
             (self.is_leader, IS_LEADER),
             (self.is_suspended, IS_SUSPENDED),
             (self.has_writers, HAS_WRITERS),
+            (self.lacks_last_record, LACKS_LAST_RECORD),
         ];
         let head = SketchHead {
             term: self.term.0,
@@ -203,6 +207,7 @@ impl LogSketch {
             is_leader: head.flags & IS_LEADER != 0,
             is_suspended: head.flags & IS_SUSPENDED != 0,
             has_writers: head.flags & HAS_WRITERS != 0,
+            lacks_last_record: head.flags & LACKS_LAST_RECORD != 0,
             in_force: head.in_force,
             base: base.to_vec(),
             last_state: Index(head.last_state),

@@ -26,6 +26,8 @@ pub(super) struct ShardPlan {
     /// The state of the shard's writer after the last whole entry so far, and that state at `before`.
     writer: WriterState,
     writer_before: WriterState,
+    /// The last lost entry, unless a whole data entry follows it.
+    lost_last: Option<Index>,
     cluster: ClusterId,
     /// Whether the shard's base needs the state of a stream, as in every shard of a cluster with an engine.
     has_stream_base: bool,
@@ -40,6 +42,7 @@ impl ShardPlan {
             lost: Vec::new(),
             writer: WriterState::of_base(&found.state),
             writer_before: WriterState::Plain,
+            lost_last: None,
             cluster: config.cluster_id(),
             has_stream_base: config.engine.streams,
             is_stream: config.engine.streams && found.shard < config.first_reserved_shard(),
@@ -49,11 +52,15 @@ impl ShardPlan {
 
     /// Notes the next whole entry.
     pub(super) fn add_entry(&mut self, header: &RecordHeader) {
-        self.writer = WriterState::of_entry(header).unwrap_or(self.writer);
+        if let Some(state) = WriterState::of_entry(header) {
+            self.writer = state;
+            self.lost_last = None;
+        }
     }
 
     /// Notes the next lost entries.
     pub(super) fn add_loss(&mut self, term: Term, mut indexes: Range<u64>) {
+        self.lost_last = Some(Index(indexes.end - 1));
         if indexes.start <= self.found.released.0 && !self.has_stream_base {
             self.before = EntryId { term, index: self.found.released.min(Index(indexes.end - 1)) };
             self.writer_before = self.writer;
@@ -149,6 +156,12 @@ impl ShardPlan {
             let (first, last) = (entries.start, entries.end - 1);
             losses.push(format!(
                 "entries {first} to {last} of shard {shard} may never have committed: a new leader followed"
+            ));
+        }
+        if let Some(index) = self.lost_last.filter(|_| self.found.has_writers) {
+            losses.push(format!(
+                "the lost entry {index} may be the last record of a writer in shard {shard}, whose next writer would \
+                 then get an earlier number"
             ));
         }
         if self.found.is_in_doubt {

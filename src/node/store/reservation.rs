@@ -15,6 +15,13 @@ const GATEWAY_PREFIX: &[u8] = b"kafka\0\0";
 /// the gateway's already.
 pub(crate) fn check(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> Result<(), StartError> {
     for shard in config.shards_of(lane).filter(|shard| *shard >= config.first_reserved_shard()) {
+        if log.read_has_writer(shard) {
+            return Err(StartError::Kafka(io::Error::other(format!(
+                "kafka.shards = {} reserves shard {shard}, which takes records only from writers. Reserve only the \
+                 shards after it",
+                config.kafka.shards
+            ))));
+        }
         if log.read_last_record(shard).is_some_and(|payload| !payload.starts_with(GATEWAY_PREFIX)) {
             return Err(StartError::Kafka(io::Error::other(format!(
                 "kafka.shards = {} reserves shard {shard}, which holds records of other clients. If nobody needs \
