@@ -504,7 +504,17 @@ impl<D: Disk> Log<D> {
         self.in_flight.oldest()
     }
 
-    /// Returns the length of that write, and of the later writes that the disk has finished before it.
+    /// Returns the sequence of the write that has the last appended record.
+    pub(crate) fn newest_write(&self) -> u64 {
+        self.open_batch.as_ref().map_or(self.head.sequence, |open| open.sequence)
+    }
+
+    /// Returns whether the write with this sequence is durable.
+    pub(crate) fn is_written(&self, sequence: u64) -> bool {
+        sequence <= self.head.durable
+    }
+
+    /// Returns the length of the oldest write in flight, and of the later writes that the disk has finished before it.
     pub(crate) fn oldest_work_bytes(&self) -> usize {
         self.in_flight.oldest_work_bytes()
     }

@@ -75,6 +75,8 @@ struct ShardSurvey {
     previous: Option<EntryId>,
     /// The first entry that no peer has sent in time.
     overdue: Option<Index>,
+    /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
+    base_write: Option<u64>,
 }
 
 impl Surveys {
@@ -253,23 +255,26 @@ impl Surveys {
     /// Takes the steps of a shard's survey that its answers allow.
     fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(mut survey) = self.open.remove(&shard.position) else { return };
-        let was_unsure = is_unsure(cx, shard);
+        let was_unsure = is_unsure(cx, shard) || survey.base_write.is_some();
+        survey.base_write.take_if(|sequence| cx.log.is_written(*sequence));
         if cx.log.is_unlinked(shard.id) {
             survey.link(shard, cx, self.ticks);
         } else if let Some(lost) = survey.overdue {
             survey.skip_dropped(shard, cx, lost);
             survey.give_up_last_record(shard, cx);
         }
-        if !cx.log.is_unlinked(shard.id) && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
+        let is_linked = !cx.log.is_unlinked(shard.id) && survey.base_write.is_none();
+        if is_linked && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
             survey.finish_round(shard, cx, self);
             if !shard.raft.is_below_floor() && cx.log.room_for_vote().is_ok() {
                 cx.log.end_doubt(shard.id);
             }
         }
-        if is_unsure(cx, shard) || survey.overdue.is_some() {
+        let is_sure = is_linked && !is_unsure(cx, shard);
+        if !is_sure || survey.overdue.is_some() {
             self.open.insert(shard.position, survey);
         }
-        if was_unsure && !is_unsure(cx, shard) {
+        if was_unsure && is_sure {
             shard.is_suspended = false;
             shard.raft.set_floor(EntryId::default());
             self.unsure -= 1;
@@ -307,7 +312,7 @@ impl ShardSurvey {
     }
 
     /// Builds the log of an unlinked shard, if the answers suffice.
-    fn link<P: Platform>(&self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
+    fn link<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
         let means = match self.has_all(self.answers.keys().copied().collect(), shard, cx) {
             true => ChainMeans::All,
             false if ticks > BASE_TICKS => ChainMeans::Bases,
@@ -321,6 +326,7 @@ impl ShardSurvey {
             return;
         }
         let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
+        self.base_write = base.map(|_| cx.log.newest_write());
         (shard.durable, shard.applied) = (last.get().index, before.index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
         shard.update_members(cx);
