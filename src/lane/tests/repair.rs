@@ -191,3 +191,27 @@ fn term_does_not_return_after_all_disks_have_lost_it() {
         assert!(second > first, "{incarnations:?}: {first}, then {second}");
     }
 }
+
+#[cfg(feature = "node")]
+#[test]
+fn shard_stays_suspended_until_the_base_of_a_peer_is_durable() {
+    let mut trio = Trio::new(1, crate::types::NodeSet::default());
+    for payload in [&b"needle"[..], b"later", b"last"] {
+        trio.submit(0, payload);
+        trio.run_for(TIMEOUT);
+    }
+    let (shard, before) = (ShardId(0), EntryId { term: Term(1), index: Index(3) });
+    for lane in &mut trio.lanes[..2] {
+        lane.context.log.adopt_base(shard, before, &record::encode_base(ClusterId(7), shard, before, &[]));
+        lane.shards[0].raft.drop_through(before);
+    }
+    let mut image = trio.lanes[2].context.log.disk().image.clone();
+    image.erase_sector_with(b"needle");
+    trio.restart(2, MemDisk::with(image, 512, SEGMENT_BYTES));
+    trio.lanes[2].context.log.disk_mut().eager = false;
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes[2].before(shard) == Some(before));
+    trio.run_for(2 * TIMEOUT);
+    assert!(trio.lanes[2].is_suspended(shard));
+    trio.lanes[2].context.log.disk_mut().eager = true;
+    trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(shard));
+}

@@ -93,7 +93,8 @@ impl Trio {
         let clock = MockClock::default();
         clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
         let transports = [clients.clone(), MockClientTransport::default(), MockClientTransport::default()];
-        let lanes = (0..3).zip(transports).map(|(node, it)| open(node, shards, &prepare, it, &clock)).collect();
+        let open_empty = |(node, it)| open((node, MemDisk::new(512, SEGMENT_BYTES)), shards, &prepare, it, &clock);
+        let lanes = (0..3).zip(transports).map(open_empty).collect();
         let step = Duration::from_millis(1);
         Trio {
             lanes,
@@ -129,6 +130,13 @@ impl Trio {
             lane.link_mut().connecting = lane.context.options.peers.clone();
         }
         self.turn();
+    }
+
+    /// Starts a follower again after a crash, from this disk.
+    #[cfg(feature = "node")]
+    pub(super) fn restart(&mut self, node: usize, disk: MemDisk) {
+        let prepare = |_, _: &mut FixedHost| log::ClosingMark::default();
+        self.lanes[node] = open((node, disk), self.shards, prepare, MockClientTransport::default(), &self.clock);
     }
 
     /// Connects the peers of node 0 anew. Those in `older` then run an earlier release.
@@ -225,7 +233,7 @@ impl Trio {
 }
 
 fn open(
-    node: usize,
+    (node, disk): (usize, MemDisk),
     shards: u32,
     prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
     clients: MockClientTransport,
@@ -235,7 +243,6 @@ fn open(
     let closed = prepare(node, &mut host);
     let peers: Vec<NodeId> = (0..3).filter(|other| *other != node).map(id).collect();
     let log_options = log::LogOptions { node: id(node), ..log_options(shards, 64) };
-    let disk = MemDisk::new(512, SEGMENT_BYTES);
     let log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
     let options = LaneOptions {
         node: id(node),

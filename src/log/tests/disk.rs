@@ -12,6 +12,14 @@ use crate::types::{FlushProof, WriteSequence};
 pub(crate) struct Image(pub(super) BTreeMap<u64, Vec<u8>>);
 
 impl Image {
+    /// Fills the sector of segment 0 with zeros in which these bytes begin first.
+    #[cfg(feature = "node")]
+    pub(crate) fn erase_sector_with(&mut self, bytes: &[u8]) {
+        let segment = self.0.get_mut(&0).unwrap();
+        let sector = segment.windows(bytes.len()).position(|found| found == bytes).unwrap() / 512;
+        segment[sector * 512..][..512].fill(0);
+    }
+
     /// Flips a bit in the last place that holds these bytes.
     pub(crate) fn flip_last(&mut self, bytes: &[u8]) {
         for segment in self.0.values_mut().rev() {
