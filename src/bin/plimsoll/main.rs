@@ -23,7 +23,6 @@ mod node;
 mod places;
 mod read;
 mod release;
-mod resume;
 mod source;
 mod status;
 mod top;

@@ -7,7 +7,7 @@ use plimsoll::client::{ClientOptions, Reader, SubmitError, Writer, WriterError};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::types::{Index, ShardId};
 
-use crate::append::{Arguments, check_line, is_readable, progress};
+use super::{Arguments, check_line, is_readable, progress};
 use crate::common::print_error;
 use crate::input::{InputStatus, RecordInput};
 use crate::read::index_after_loss;
@@ -28,7 +28,7 @@ struct NumberedInput<'a> {
     number: u64,
 }
 
-pub(crate) fn run(
+pub(super) fn run(
     arguments: &Arguments,
     input: RecordInput,
     interrupt: Interrupt,

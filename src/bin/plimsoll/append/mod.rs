@@ -1,5 +1,7 @@
 //! `plimsoll append`: appends records from a file or standard input, split by line or by length.
 
+mod resume;
+
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -20,10 +22,10 @@ use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_lin
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    pub(crate) target: ClusterArgs,
+    target: ClusterArgs,
     /// Shard to append to
     #[arg(long, default_value_t = 0)]
-    pub(crate) shard: u32,
+    shard: u32,
     /// File with the records; "-" is standard input
     #[arg(long, value_name = "FILE", default_value = "-")]
     input: PathBuf,
@@ -83,7 +85,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let interrupt = Interrupt::listen()?;
     let mut input = RecordInput::open(&arguments.input, arguments.record_bytes)?;
     if arguments.resume {
-        return crate::resume::run(arguments, input, interrupt);
+        return resume::run(arguments, input, interrupt);
     }
     let mut options = arguments.target.options()?;
     options.strict_order = true;
@@ -121,7 +123,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 }
 
 /// Checks a line of the input. Records are bytes, so nothing is converted. `--lines` takes any encoding.
-pub(crate) fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), String> {
+fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), String> {
     if line.len() > RECORD_BYTES_MAX {
         return Err(format!("the line has over {} MiB; split the input with --record-bytes", RECORD_BYTES_MAX >> 20));
     }
@@ -178,7 +180,7 @@ fn await_input(
 }
 
 /// Waits for a while until the input or the client is readable. Returns whether the input is.
-pub(crate) fn is_readable(input: &RecordInput, client: &impl AsFd, is_busy: bool) -> Result<bool, CommandError> {
+fn is_readable(input: &RecordInput, client: &impl AsFd, is_busy: bool) -> Result<bool, CommandError> {
     // The client's descriptor does not become readable when a deadline expires.
     let wait_ms = if is_busy { 10 } else { 500 };
     let wait = Timespec { tv_sec: 0, tv_nsec: wait_ms * 1_000_000 };
@@ -199,7 +201,7 @@ fn submit<'a>(arguments: &Arguments, number: u64, payload: &'a [u8]) -> Submit<'
     Submit { acks, timestamp, epoch, ..Submit::new(ShardId(arguments.shard), payload) }
 }
 
-pub(crate) fn progress(len_bytes: Option<u64>) -> ProgressBar {
+fn progress(len_bytes: Option<u64>) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
