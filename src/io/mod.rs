@@ -213,7 +213,7 @@ pub trait PeerTransport {
 pub struct LinkQueue {
     /// Their length.
     pub bytes: u64,
-    /// The shortest round-trip time so far: that of the path without any queue.
+    /// The shortest round-trip time so far, when the path had no queue.
     pub round_trip: Duration,
     /// The smoothed round-trip time of late. Zero if the link does not measure it.
     pub recent_round_trip: Duration,

@@ -13,10 +13,10 @@ use crate::types::Time;
 /// The largest window that a link keeps while it is quiet.
 const QUIET_BYTES_MAX: u64 = 256 << 10;
 
-/// The smallest window, and that of a new connection. Any room admits one entry, however long.
+/// The smallest window, with which a connection begins. Any room admits one entry, however long.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 
-/// The number of intervals at the smallest window after which a slow round trip counts as that of the path.
+/// The number of intervals at the smallest window after which a slow round trip counts as the path's own.
 const STARVED_INTERVALS: u8 = 8;
 
 /// The longest append that passes the waiting shards.
