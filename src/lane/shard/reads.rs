@@ -294,7 +294,8 @@ fn serve_read<P: Platform>(
             return send_whole(&cx.clients, client, &reply, &source.health_report(cx).encode(), transport);
         }
     }
-    if from < first && from <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
+    // Entry 1 is a no-op. A log that has started from an index may not know that.
+    if from < first && from.max(Index(2)) <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
         cx.clients.answer(client, request, Outcome::Compacted { first });
         return true;
     }

@@ -271,3 +271,16 @@ fn follower_keeps_no_ops_that_its_state_counts_as_used() {
     assert_eq!(follower.bench.lane.status(ShardId(0)).unwrap().commit, Index(41));
     assert_eq!(follower.bench.lane.context.log.last_droppable(ShardId(0)), Index(40));
 }
+
+#[test]
+fn reader_passes_over_the_first_entry_although_the_base_counts_it_as_a_record() {
+    let mut follower = LateFollower { bench: Bench::with_voters(3, 16), table: None };
+    follower.deliver(1, true, 0, 0, &base_after(1, &[]));
+    assert_eq!(follower.bench.lane.context.log.last_dropped_record(ShardId(0)), Index(1));
+    let read = Request::Read { request: 1, shard: ShardId(0), from: Index(1), bytes_max: 1, wait: false };
+    follower.bench.send(ALICE, &[read]);
+    follower.bench.take_turns(4);
+    let (_, frame) = follower.bench.transport.0.borrow_mut().outbox.pop().unwrap();
+    let reply = decode_replies(&frame).unwrap().next();
+    assert!(matches!(reply, Some(Reply::Records { next: Index(2), .. })), "{reply:?}");
+}
