@@ -107,6 +107,7 @@ impl Shard {
         let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
         if is_due && !cx.drain.is_requested() && self.raft.can_take_over(home, cx.now) {
             self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
+            self.stream.follows_again_at = cx.now.plus(cx.options.heartbeat);
             self.step(cx, Input::Transfer { to: home }, &[]);
         }
     }

@@ -39,6 +39,8 @@ pub(crate) struct ShardStream {
     pub(crate) subscribers: Vec<Subscriber>,
     /// This leader does not transfer the stream to the leader of shard 0 before this time.
     pub(crate) follows_at: Time,
+    /// That time for a stream that has come back. Two nodes may each take the other for the leader of shard 0.
+    pub(crate) follows_again_at: Time,
     /// The first and the last time at which this leader has found its log full, while it waited for a checkpoint.
     pub(crate) full_during: Option<(Time, Time)>,
 }
@@ -55,7 +57,7 @@ impl ShardStream {
     /// Handles a change of leadership. `last` is a new leader's first entry.
     pub(crate) fn role_changed(&mut self, role: Role, last: Index) {
         self.leader = (role == Role::Leader).then(|| StreamLeader::new(last));
-        self.follows_at = Time(0);
+        self.follows_at = self.follows_again_at;
     }
 
     /// Returns for how many ticks of repair the next header to scan has been unreadable, if it is.
