@@ -11,6 +11,7 @@ use crate::raft::Role;
 use crate::types::ShardId;
 use crate::types::random::Random;
 use crate::watermark::table::StreamsSummary;
+use crate::wire::client::ShardStatus;
 
 /// Election timeouts within which a fully connected majority must serve every shard. A member may first need a whole
 /// log over a slow link: see [`super::plan::Plan::backlog_ns`].
@@ -212,7 +213,11 @@ impl Simulator {
             let is_leader = |node: usize| {
                 let mut shards = (0..simulator.plan.shards).map(ShardId);
                 let lane = simulator.lanes[node].as_ref()?;
-                shards.find(|shard| lane.status(*shard).is_some_and(|status| status.role == Role::Leader))
+                // No probe appends to the writers' shard. Its leader cannot compare its disk without an entry.
+                let is_idle = |status: &ShardStatus| {
+                    Some(status.shard) == simulator.plan.writer_shard() && status.durable == status.last.index
+                };
+                shards.find(|shard| lane.status(*shard).is_some_and(|it| it.role == Role::Leader && !is_idle(&it)))
             };
             (0..simulator.plan.nodes).filter(hangs).find_map(|node| is_leader(node).map(|shard| (node, shard)))
         };
