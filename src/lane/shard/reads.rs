@@ -294,8 +294,9 @@ fn serve_read<P: Platform>(
             return send_whole(&cx.clients, client, &reply, &source.health_report(cx).encode(), transport);
         }
     }
-    // Entry 1 is a no-op. A log that has started from an index may not know that.
-    if from < first && from.max(Index(2)) <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
+    // Entry 1 is a no-op, which an index does not tell. In an engine's stream it may stand for an imported database.
+    let first_record = if cx.streams.is_some() { from } else { from.max(Index(2)) };
+    if from < first && first_record <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
         cx.clients.answer(client, request, Outcome::Compacted { first });
         return true;
     }
