@@ -8,7 +8,7 @@ use plimsoll::local::ClusterOptions;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
-use plimsoll::types::{NodeId, ShardId};
+use plimsoll::types::ShardId;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -38,8 +38,10 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     let tune = |config: &mut Config| config.log.reclaim = Reclaim::Oldest;
-    let mut cluster = arguments.cluster.start("tasks", ClusterOptions { shards: 2, tune, ..Default::default() })?;
-    let leader: NodeId = cluster.await_leaders().map_err(CommandError::new)?[0];
+    let shape =
+        LocalClusterArgs { shards: arguments.cluster.shards.max(WRITER_SHARD.0 + 1), ..arguments.cluster.clone() };
+    let mut cluster = shape.start("tasks", ClusterOptions { tune, ..ClusterOptions::default() })?;
+    let leader = cluster.await_leaders().map_err(CommandError::new)?[0];
     let options = cluster.client_options();
     Client::connect(options.clone())?.transfer(WRITER_SHARD, leader, options.deadline)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CommandError::new)?;
