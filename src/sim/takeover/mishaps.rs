@@ -1,7 +1,6 @@
 //! The faults of engines whose nodes keep running.
 
 use super::SimTakeovers;
-use crate::engine::ledger::ApplierTask;
 use crate::engine::ledger::lock;
 use crate::sim::environment::Environment;
 use crate::sim::plan::Plan;
@@ -45,10 +44,7 @@ impl LastMishap {
 impl SimTakeovers {
     /// Lets the leading engine end after all other faults.
     pub(super) fn cause_last_mishap(&mut self, env: &mut Environment, node: usize) {
-        let Some(process) = &mut self.processes[node] else { return };
-        // No timeout limits a `save`, so an engine that hangs there is not replaced.
-        let is_saving = lock(&process.state.ledger).task == ApplierTask::Saving;
-        let Some(mishap) = self.last_mishap.take_if(|mishap| *mishap != LastMishap::Hang || !is_saving) else { return };
+        let (Some(mishap), Some(process)) = (self.last_mishap.take(), &mut self.processes[node]) else { return };
         env.record_event(node, TraceEvent::Mishap { name: "has its last mishap" });
         self.last_record = None;
         if !matches!(mishap, LastMishap::Restart | LastMishap::KillAll) {
