@@ -435,9 +435,9 @@ typedef struct plimsoll_safe_record {
 // The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
 // beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
 // failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
-// longer than `timeout_ms`, unless it is `last_bookmark`, `load`, `save` or `write_view`. An exception or longjmp that
-// leaves a callback ends the process. All but `apply` may be null. Callbacks submit with plimsoll_takeover_try_submit,
-// because a full log waits for `save`.
+// longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
+// exception or longjmp that leaves a callback ends the process. All but `apply` may be null. Callbacks submit with
+// plimsoll_takeover_try_submit, because a full log waits for `save`.
 typedef struct plimsoll_engine {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;

@@ -16,6 +16,9 @@ const UNANSWERED_MAX: u32 = 8;
 /// The limit for `start_leading` doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 10;
 
+/// The limit for the `save` of a leading engine, in timeouts.
+const SAVE_TIMEOUTS: u32 = 4;
+
 /// The state of a lease, as the takeover sees it.
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
@@ -75,11 +78,20 @@ impl Lease {
         self.stepped_at = now;
         self.silent_for = if is_owed { self.silent_for + passed } else { Duration::ZERO };
         let has_moved = core::mem::replace(&mut self.steps, steps) != steps;
-        let is_watched = matches!(ledger.task, ApplierTask::Applying | ApplierTask::Starting);
+        let is_watched = match ledger.task {
+            ApplierTask::Applying | ApplierTask::Starting => true,
+            // A long `save` harms only in the leading engine, and only a ready engine can help.
+            ApplierTask::Saving => self.is_hung || ledger.granted.is_some() && has_successor(ledger),
+            ApplierTask::Loading => false,
+        };
         self.stalled_for = if is_watched && !has_moved { self.stalled_for + passed } else { Duration::ZERO };
         // If every engine needs longer than the timeout to start leading, one of them must still succeed.
         let is_starting = ledger.task == ApplierTask::Starting;
-        let factor = if is_starting { 1 << self.slow_starts.min(DOUBLINGS_MAX) } else { 1 };
+        let factor = match ledger.task {
+            ApplierTask::Starting => 1 << self.slow_starts.min(DOUBLINGS_MAX),
+            ApplierTask::Saving => SAVE_TIMEOUTS,
+            ApplierTask::Applying | ApplierTask::Loading => 1,
+        };
         self.is_hung = self.stalled_for >= options.timeout.saturating_mul(factor);
         if self.is_hung {
             self.hangs_at_start = is_starting;
@@ -126,5 +138,53 @@ impl Lease {
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
         Some(LeaseRequest { note, timeout: options.timeout, patience: options.patience, is_lifeline: false })
+    }
+}
+
+/// Whether another engine could lead at once.
+fn has_successor(ledger: &Ledger) -> bool {
+    !ledger.engines.ready.intersection(ledger.engines.eligible).is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Epoch, NodeId};
+
+    /// Lets a `save` run for this many seconds, with a timeout of one second. Returns whether the engine then hangs.
+    fn hangs_after(seconds: u64, leads: bool, has_successor: bool) -> bool {
+        let second = Duration::from_secs(1);
+        let options = LeadershipOptions {
+            node: NodeId(1),
+            streams: 1,
+            lanes: 1,
+            may_lead: true,
+            first_leader: None,
+            first_leader_wait: second,
+            patience: second,
+            timeout: second,
+            first_token: 0,
+            tick: second,
+        };
+        let mut ledger = Ledger { task: ApplierTask::Saving, granted: leads.then_some(Epoch(1)), ..Ledger::default() };
+        ledger.engines.eligible.insert(NodeId(2));
+        if has_successor {
+            ledger.engines.ready.insert(NodeId(2));
+        }
+        let mut lease = Lease::new(Time(0));
+        for passed in 1..=seconds {
+            lease.watch(Time(0).plus(Duration::from_secs(passed)), &options, &ledger, 0, false);
+            ledger.granted = ledger.granted.filter(|_| !lease.is_hung());
+        }
+        lease.is_hung()
+    }
+
+    #[test]
+    fn endless_save_ends_the_lead_only_beside_a_ready_engine() {
+        assert!(!hangs_after(3, true, true));
+        assert!(hangs_after(4, true, true));
+        assert!(hangs_after(60, true, true));
+        assert!(!hangs_after(60, true, false));
+        assert!(!hangs_after(60, false, true));
     }
 }

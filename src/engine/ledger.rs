@@ -31,7 +31,7 @@ pub(crate) enum ApplierTask {
     /// It reads a checkpoint, or waits for one. That may take any time.
     #[default]
     Loading,
-    /// It runs `save`, which may take any time.
+    /// It runs `save`. That may take any time, unless the engine leads and another one is ready.
     Saving,
     /// It runs `start_leading`.
     Starting,

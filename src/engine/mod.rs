@@ -63,8 +63,9 @@ pub use crate::wire::engine::EngineState;
 /// The functions that an engine supplies to a [`Takeover`].
 ///
 /// One thread of the takeover calls them, one at a time. An error or a panic ends the takeover: no further function is
-/// called, and the engine of another node starts to lead. `last_bookmark`, `load` and `save` may take any time. If
-/// another function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too.
+/// called, and the engine of another node starts to lead. `last_bookmark` and `load` may take any time. If another
+/// function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too. `save` gets four times
+/// as long.
 pub trait Engine: Send + 'static {
     /// Applies a safe record to the tables. Every engine gets every safe record once, in the order of the stamps.
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;

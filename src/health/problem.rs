@@ -93,7 +93,7 @@ problems! {
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
     NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"
-    EngineSaving Warning "engine_saving" "answers no transaction while its leading engine runs `save`. If that does not end, kill that engine; `prepare_save` avoids the pause"
+    EngineSaving Warning "engine_saving" "answers no transaction while its leading engine runs `save`. A ready engine takes over after four timeouts; `prepare_save` avoids the pause"
     Changing Warning "changing" "did not yet finish a change of the members. See `plimsoll members list`"
     FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     NoLifeline Warning "no_lifeline" "lacks a lifeline to a peer, so a kill of this node is noticed late. Its log names the cause"

@@ -89,7 +89,7 @@ pub struct TakeoverOptions {
     /// answered for this time. The default is 1 s.
     pub patience: Duration,
     /// Time after which another engine leads, if this engine's process is frozen or a callback does not return. `load`
-    /// and `save` may take longer. The default is 5 s, and the minimum is 200 ms.
+    /// may take any time, and `save` four times as long. The default is 5 s, and the minimum is 200 ms.
     pub timeout: Duration,
     /// Time for which [`Takeover::new`](super::Takeover::new) waits for a node in another process to start. The default
     /// is 10 s.
