@@ -103,6 +103,8 @@ use self::write::head::WriteHead;
 use self::write::in_flight::InFlightWrites;
 pub(crate) use self::write::proof::ClosingMark;
 use self::write::reclaim::ReclaimProgress;
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) use self::write::restore;
 use self::write::rewrite::Rewrites;
 #[cfg(feature = "node")]
 pub(crate) use self::write::room::record_bytes_max;

@@ -87,6 +87,8 @@ pub struct RunCounts {
     pub contested_parts: u64,
     /// Deletions that a full log has accepted.
     pub shrinks: u64,
+    /// Clusters with writers that were restored from a backup.
+    pub restores: u64,
     /// Writers that have opened.
     pub opened_writers: u64,
     /// Writers that have learnt of their replacement.

@@ -317,6 +317,17 @@ impl Environment {
         if self.nodes[node].generation != generation || !self.nodes[node].up {
             return;
         }
+        self.complete_op(node, generation, number);
+    }
+
+    /// Completes all operations in flight at once.
+    pub(super) fn complete_ops(&mut self, node: usize) {
+        while let Some(&(number, _)) = self.nodes[node].disk.in_flight.first() {
+            self.complete_op(node, self.nodes[node].generation, number);
+        }
+    }
+
+    fn complete_op(&mut self, node: usize, generation: u32, number: u64) {
         let now_ns = self.now_ns;
         let disk = &mut self.nodes[node].disk;
         if now_ns < disk.hung_until_ns {

@@ -52,6 +52,7 @@ mod phases;
 mod producer;
 mod proofs;
 mod quiet;
+mod restore;
 mod rot;
 mod sectors;
 mod simulator;

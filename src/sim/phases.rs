@@ -49,6 +49,7 @@ impl Simulator {
         self.settle();
         self.check_repairs();
         self.audit();
+        self.check_restore();
         self.check_idle_log();
         let env = &mut *self.env.borrow_mut();
         if env.oracle.violation.is_none()
@@ -264,7 +265,11 @@ impl Simulator {
         self.takeovers.quiet = true;
         let all: Vec<usize> = (0..self.plan.nodes).collect();
         self.heal(&all);
-        self.writers.finish(&mut self.env.borrow_mut());
+        self.writers.finish(&mut self.env.borrow_mut(), !self.plan.ends_with_restore());
+        self.await_settled();
+    }
+
+    fn await_settled(&mut self) {
         let now_ns = self.env.borrow().now_ns;
         let until_ns = now_ns + SETTLE_TIMEOUTS * self.plan.election_ns + 20 * SECOND;
         let mut turns = 0_u32;
@@ -334,6 +339,24 @@ impl Simulator {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a restored cluster keeps plain records out, and lets a new writer continue the numbers.
+    fn check_restore(&mut self) {
+        if !self.plan.ends_with_restore() || self.env.borrow().oracle.violation.is_some() {
+            return;
+        }
+        self.restore_cluster();
+        for node in 0..self.plan.nodes {
+            self.start(node);
+        }
+        let until_ns = self.env.borrow().now_ns + LIVENESS_TIMEOUTS * self.plan.election_ns;
+        self.run_until(until_ns, |simulator| simulator.is_settled().is_ok());
+        self.writers.submit_plain(&mut self.env.borrow_mut());
+        self.run_until(until_ns + 2 * self.plan.election_ns, |_| false);
+        self.writers.finish(&mut self.env.borrow_mut(), true);
+        self.await_settled();
+        self.audit();
     }
 
     fn audit(&mut self) {

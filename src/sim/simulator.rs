@@ -143,7 +143,7 @@ pub(super) struct Simulator {
     pub(super) writers: SimWriters,
     pub(super) watermark_tables: Vec<Option<Arc<WatermarkTable>>>,
     pub(super) lanes: Vec<Option<Lane<SimPlatform>>>,
-    pools: Vec<BufferPool>,
+    pub(super) pools: Vec<BufferPool>,
 }
 
 impl Simulator {

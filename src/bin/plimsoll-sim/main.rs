@@ -152,6 +152,7 @@ impl Totals {
         all.finished_states += one.finished_states;
         all.contested_parts += one.contested_parts;
         all.shrinks += one.shrinks;
+        all.restores += one.restores;
         all.opened_writers += one.opened_writers;
         all.replaced_writers += one.replaced_writers;
         all.writer_crashes += one.writer_crashes;
@@ -203,6 +204,7 @@ impl Totals {
             ("lost ranges of sectors", counts.lost_ranges, seconds / 10),
             ("starts of shards with a hole", counts.surveys, seconds / 100),
             ("salvaged disks", counts.salvages, seconds / 100),
+            ("restores", counts.restores, seconds / 10_000),
             ("opened writers", counts.opened_writers, seconds / 50),
             ("replaced writers", counts.replaced_writers, seconds / 500),
             ("writers that crashed with records in doubt", counts.writer_crashes, seconds / 500),
@@ -227,7 +229,8 @@ impl Totals {
         let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
         let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
         let RunCounts { lost_ranges, surveys, salvages, .. } = self.counts;
-        let RunCounts { opened_writers, replaced_writers, writer_crashes, numbered_records, .. } = self.counts;
+        let RunCounts { opened_writers, replaced_writers, writer_crashes, numbered_records, restores, .. } =
+            self.counts;
         let simulated_s = self.simulated_ns as f64 / 1e9;
         let ratio = simulated_s / took.as_secs_f64();
         let hash = format!("{:016x}", self.hash);
@@ -246,7 +249,7 @@ impl Totals {
                 "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
                 "opened_writers": opened_writers, "replaced_writers": replaced_writers,
-                "writer_crashes": writer_crashes, "numbered_records": numbered_records,
+                "writer_crashes": writer_crashes, "numbered_records": numbered_records, "restores": restores,
             });
             println!("{all}");
         } else {
@@ -264,7 +267,7 @@ impl Totals {
                  {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
                  {contested_parts} contested parts, {shrinks} deletions in full logs; \
                  {opened_writers} writers, {replaced_writers} replaced, {writer_crashes} crashed in doubt, \
-                 {numbered_records} numbered records; hash {hash}",
+                 {numbered_records} numbered records, {restores} restores; hash {hash}",
                 self.seeds,
                 self.violations,
                 took.as_secs_f64(),

@@ -6,6 +6,8 @@ pub(super) mod in_flight;
 pub(super) mod needed;
 pub(super) mod proof;
 pub(super) mod reclaim;
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) mod restore;
 pub(super) mod rewrite;
 pub(super) mod room;
 pub(super) mod window;

@@ -12,10 +12,11 @@ use std::path::Path;
 use ring::digest::{Context, SHA256};
 
 use super::directory::RestoredDirectory;
-use super::log_writer::LogWriter;
+use super::log_writer::write_log;
 use crate::checkpoint::{AtPath as _, CheckpointStore, RESERVED_NAMES};
 use crate::config::{Config, ConfigError, invalid};
 use crate::log::Reclaim;
+use crate::log::restore::ShardCopy;
 use crate::node::Node;
 use crate::node::imported::{ImportError, ImportedDatabase};
 use crate::node::store::devices::{ClaimedDevices, LogDevices};
@@ -181,14 +182,10 @@ fn write_logs(config: &Config, devices: &LogDevices) -> Result<(), String> {
     let mut state = Vec::new();
     base.encode(&mut state);
     for lane in (0..config.lanes).map(LaneId) {
-        let mut log = LogWriter::open(config, lane, devices)?;
-        for shard in config.shards_of(lane) {
-            if shard == REGISTRY_SHARD {
-                log.write_base(shard, IMPORTED, &state)?;
-            }
-            log.finish_shard(shard)?;
-        }
-        log.finish()?;
+        write_log(config, lane, devices, |shard| {
+            let before = if shard == REGISTRY_SHARD { IMPORTED } else { EntryId::default() };
+            Ok(ShardCopy { before, state: state.clone(), pieces: std::iter::empty() })
+        })?;
     }
     Ok(())
 }

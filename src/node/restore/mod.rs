@@ -5,18 +5,18 @@ mod import;
 mod log_writer;
 
 use std::fs::{self, File};
-use std::io;
 use std::path::Path;
+use std::{io, iter};
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
-use self::log_writer::LogWriter;
+use self::log_writer::write_log;
 use super::Node;
 use super::store::devices::ClaimedDevices;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::config::Config;
-use crate::log::record::{self, RecordKind};
-use crate::types::{Index, LaneId, StoreId};
+use crate::log::restore::ShardCopy;
+use crate::types::{LaneId, ShardId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -47,20 +47,7 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
         backup::verify(directory).map_err(|what| format!("{what}; restore another copy, or another backup"))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        let mut log = LogWriter::open(config, lane, &devices)?;
-        let open = |shard| BackupReader::open(directory, &verified.backup, shard);
-        // Released entries come first, so that the log can overwrite them without rewriting needed entries.
-        for shard in config.shards_of(lane) {
-            let released = last_released(open(shard)?.0)?;
-            let (entries, before, state) = open(shard)?;
-            log.write_base(shard, before, &state)?;
-            log.write_entries(shard, entries, released)?;
-        }
-        for shard in config.shards_of(lane) {
-            log.write_entries(shard, open(shard)?.0, Index(u64::MAX))?;
-            log.finish_shard(shard)?;
-        }
-        log.finish()?;
+        write_log(config, lane, &devices, |shard| open_shard(directory, &verified.backup, shard))?;
     }
     if verified.backup.checkpoint {
         restore_checkpoint(&directory.join(CHECKPOINT), config)?;
@@ -68,18 +55,17 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
     Ok(verified)
 }
 
-/// Returns the last index that an entry of a shard releases.
-fn last_released(mut entries: BackupReader) -> Result<Index, String> {
-    let mut released = Index::ZERO;
-    let mut records = Vec::new();
-    loop {
-        entries.next_entries(&mut records)?;
-        if records.is_empty() {
-            return Ok(released);
-        }
-        let releases = record::records(&records).flatten().filter(|it| it.header.kind() == Some(RecordKind::Release));
-        released = releases.fold(released, |highest, release| highest.max(Index(release.header.serial)));
-    }
+fn open_shard(
+    directory: &Path,
+    backup: &Backup,
+    shard: ShardId,
+) -> Result<ShardCopy<impl Iterator<Item = Result<Vec<u8>, String>> + use<>>, String> {
+    let (mut reader, before, state) = BackupReader::open(directory, backup, shard)?;
+    let pieces = iter::from_fn(move || {
+        let mut records = Vec::new();
+        reader.next_entries(&mut records).map(|()| (!records.is_empty()).then_some(records)).transpose()
+    });
+    Ok(ShardCopy { before, state, pieces })
 }
 
 fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {

@@ -136,15 +136,21 @@ impl SimWriters {
         self.step(env, place);
     }
 
-    /// Kills all processes, and starts the last writer once their packets have arrived.
-    pub(super) fn finish(&mut self, env: &mut Environment) {
+    /// Kills all processes, and may start the last writer.
+    pub(super) fn finish(&mut self, env: &mut Environment, starts_last: bool) {
         self.is_finishing = true;
         for place in 0..self.hosts.len() {
             self.crash(env, place);
             let host = &mut self.hosts[place];
-            host.change_ns = if place == 0 { env.now_ns } else { u64::MAX };
+            host.change_ns = if place == 0 && starts_last { env.now_ns } else { u64::MAX };
             self.step(env, place);
         }
+    }
+
+    /// Lets the plain client try to get in once more.
+    pub(super) fn submit_plain(&mut self, env: &mut Environment) {
+        self.hosts[HOSTS - 1].burst_ns = env.now_ns;
+        self.step(env, HOSTS - 1);
     }
 
     /// Checks that the last writer has committed its records.

@@ -1,0 +1,134 @@
+//! Replaces a whole cluster by a restore from the disk of one node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::disk::{DiskState, SimDisk};
+use super::environment::SharedEnvironment;
+use super::net::node_id;
+use super::plan::Plan;
+use super::simulator::Simulator;
+use super::trace::TraceEvent;
+use crate::io::Parker;
+use crate::log::Log;
+use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
+use crate::log::salvage::{SalvagedEntry, SalvagedLog};
+use crate::types::random::Random;
+use crate::types::{Members, ShardId};
+
+/// The share of the suitable runs that end with a restore, in parts per million.
+const RUNS_PPM: u32 = 700_000;
+
+/// The shards of a backup, with one entry in each piece.
+type SimBackup = BTreeMap<ShardId, ShardCopy<Vec<Vec<u8>>>>;
+
+/// Completes the operations of a stopped node's disk, while the simulated time stands still.
+struct RestoreParker {
+    env: SharedEnvironment,
+    node: usize,
+}
+
+impl Parker for RestoreParker {
+    fn poll(&mut self) {}
+    fn submit_io(&mut self) {}
+    fn park(&mut self, _timeout: Duration) {
+        self.env.borrow_mut().complete_ops(self.node);
+    }
+}
+
+impl Plan {
+    /// Whether the run's last writer opens a restored cluster.
+    pub(super) fn ends_with_restore(&self) -> bool {
+        let is_plain = !self.changes_members && !self.rots && !self.needs_checkpoints() && self.misconfigured.is_none();
+        self.writers.is_some() && is_plain && Random::new(self.seed ^ 0x7265_7374).chance(RUNS_PPM)
+    }
+}
+
+impl Simulator {
+    /// Restores a settled cluster whose nodes are all sound, and leaves them stopped.
+    pub(super) fn restore_cluster(&mut self) {
+        let plan = self.plan.clone();
+        let is_sound = self.env.borrow().nodes.iter().all(|node| node.up && !node.disk.corrupted);
+        if !is_sound || !self.await_quiet_disks() {
+            return;
+        }
+        let source = self.env.borrow_mut().random.below(plan.nodes as u64) as usize;
+        self.env.borrow_mut().record_event(source, TraceEvent::Phase { name: "all nodes are restored from one disk" });
+        for node in 0..plan.nodes {
+            self.stop(node, "its cluster is given up", false);
+        }
+        let restored = self.back_up(source).map_err(RestoreFailure::Other).and_then(|backup| self.restore_all(&backup));
+        match restored {
+            Ok(()) => self.env.borrow_mut().oracle.counts.restores += 1,
+            // The operator would raise the capacity. The cluster goes on with its old disks.
+            Err(RestoreFailure::Full { .. }) => {}
+            Err(RestoreFailure::Other(what)) => self.env.borrow_mut().oracle.fail(format!("a restore fails: {what}")),
+        }
+    }
+
+    /// Waits until every node has all committed entries on its disk, and no others.
+    fn await_quiet_disks(&mut self) -> bool {
+        let until_ns = self.env.borrow().now_ns + 10 * self.plan.election_ns;
+        self.run_until(until_ns, |simulator| {
+            let env = simulator.env.borrow();
+            let shards = (0..simulator.plan.shards).map(ShardId);
+            shards.into_iter().all(|shard| {
+                let end = env.oracle.committed_index(shard);
+                let mut statuses = simulator.lanes.iter().map(|lane| lane.as_ref()?.status(shard));
+                statuses
+                    .all(|it| it.is_some_and(|it| it.durable == end && it.last.index == end && it.term == it.last.term))
+            })
+        })
+    }
+
+    fn back_up(&mut self, node: usize) -> Result<SimBackup, String> {
+        let disk = SimDisk { env: self.env.clone(), node };
+        let closed = self.env.borrow().nodes[node].disk.closed;
+        let mut log = SalvagedLog::read(disk, &self.pools[node], &self.log_options(node), closed)?;
+        let mut backup = SimBackup::new();
+        for shard in log.shards() {
+            backup.insert(shard.shard, ShardCopy { before: shard.before, state: shard.state, pieces: Vec::new() });
+        }
+        log.each_entry(|shard, entry| match (entry, backup.get_mut(&shard)) {
+            (SalvagedEntry::Whole(_, bytes), Some(copy)) => {
+                copy.pieces.push(bytes.to_vec());
+                Ok(())
+            }
+            _ => Err(format!("a sound disk lacks entries of shard {shard}")),
+        })?;
+        Ok(backup)
+    }
+
+    /// Gives each node a new disk with the backup. After a failure, all nodes have their old disks.
+    fn restore_all(&mut self, backup: &SimBackup) -> Result<(), RestoreFailure> {
+        let mut old_disks = Vec::new();
+        for node in &mut self.env.borrow_mut().nodes {
+            old_disks.push(std::mem::replace(&mut node.disk, DiskState::new(&self.plan.disk)));
+        }
+        let restored = (0..self.plan.nodes).try_for_each(|node| self.restore(node, backup));
+        let env = &mut *self.env.borrow_mut();
+        for (node, old_disk) in old_disks.into_iter().enumerate() {
+            if restored.is_ok() {
+                env.oracle.reset_node(node);
+            } else {
+                env.nodes[node].disk = old_disk;
+            }
+        }
+        restored
+    }
+
+    fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<(), RestoreFailure> {
+        let options = self.log_options(node);
+        let shards = options.shards.clone();
+        self.env.borrow_mut().nodes[node].disk.set_opening(true);
+        let opened = Log::open(SimDisk { env: self.env.clone(), node }, self.pools[node].clone(), options);
+        self.env.borrow_mut().nodes[node].disk.set_opening(false);
+        let (log, _) = opened.map_err(|error| error.to_string())?;
+        let parker = RestoreParker { env: self.env.clone(), node };
+        let members = Members::of_voters(self.plan.members_of(node).map(node_id));
+        RestoredLog { log, parker, members }.fill(&shards, |shard| {
+            let ShardCopy { before, state, pieces } = &backup[&shard];
+            Ok(ShardCopy { before: *before, state: state.clone(), pieces: pieces.iter().cloned().map(Ok) })
+        })
+    }
+}
