@@ -14,6 +14,9 @@ pub(in crate::log) const MAGIC: u32 = u32::from_le_bytes(*b"PLMB");
 /// Newest format version that this build reads.
 pub(in crate::log) const VERSION: u8 = LOG_FORMAT_VERSION;
 
+/// No log reaches this sequence. A log may begin with any sequence after a hole, and its readers add to it.
+const SEQUENCE_MAX: u64 = 1 << 62;
+
 /// Version of a log that begins with segment 0 and holds no bases.
 pub(in crate::log) const WHOLE_LOG: u8 = 1;
 
@@ -143,7 +146,7 @@ impl BatchHeader {
         }
         let shifts = BLOCK_BYTES_MIN.trailing_zeros()..=BLOCK_BYTES_MAX.trailing_zeros();
         let bounded = shifts.contains(&u32::from(header.block_shift))
-            && header.sequence > 0
+            && (1..=SEQUENCE_MAX).contains(&header.sequence)
             && header.durable < header.sequence
             && (header.len_bytes as usize).is_multiple_of(RECORD_ALIGN_BYTES)
             && (RECORD_HEADER_BYTES..=BATCH_BYTES_MAX).contains(&(header.len_bytes as usize));
