@@ -74,15 +74,20 @@ fn templates_differ_from_their_units_only_in_the_places_of_each_cluster() {
         assert_eq!(plain, settings(name));
         for line in template.iter().filter(|line| line.contains("plimsoll")) {
             let names_a_user = line.starts_with("User=") || line.contains("Group");
-            assert!(names_a_user || line.contains("%i"), "all clusters share {line}");
+            assert!(names_a_user || line.contains("%i") || line.contains("$MAINPID"), "all clusters share {line}");
         }
     }
 }
 
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() {
-    // These have no `Family`. `tests/cluster/health.rs` and `takeover.rs` there find them on real nodes.
-    let verdicts = ["plimsoll_health_ready", "plimsoll_health_problem", "plimsoll_health_engine"];
+    // These have no `Family`. `tests/cluster/` finds them on real nodes.
+    let verdicts = [
+        "plimsoll_health_ready",
+        "plimsoll_health_problem",
+        "plimsoll_health_engine",
+        "plimsoll_client_certificate_validity_seconds",
+    ];
     let names: BTreeSet<&str> = Family::ALL.iter().map(|family| family.name()).chain(verdicts).collect();
     let metrics = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/metrics");
     let read = |file: &str| fs::read_to_string(metrics.join(file)).unwrap();

@@ -57,6 +57,10 @@ groups:
         expr: plimsoll_certificate_validity_seconds < 30 * 86400
         labels: { severity: warning }
         annotations: { summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}." }
+      - alert: PlimsollClientCertificateExpires
+        expr: min by (job, client) (plimsoll_client_certificate_validity_seconds) < 30 * 86400
+        labels: { severity: warning }
+        annotations: { summary: "The certificate of the client {{ $labels.client }} expires in {{ $value | humanizeDuration }}." }
       - alert: PlimsollClockWrong
         expr: abs(plimsoll_clock_seconds - timestamp(plimsoll_clock_seconds)) > 5
         for: 1m
@@ -99,8 +103,9 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "The log of lane {{ $labels.lane }} of {{ $labels.instance }} will reject submits within an hour." }
+      # A removed node keeps its link, but is no problem.
       - alert: PlimsollPeerUnreached
-        expr: sum by (job, instance, lane, peer) (plimsoll_link_taken) == 0
+        expr: sum by (job, instance, lane, peer) (plimsoll_link_taken) == 0 and on (job, instance, lane, peer) label_replace(plimsoll_health_problem, "peer", "$1", "member", "(.+)")
         for: 30s
         labels: { severity: warning }
         annotations: { summary: "No link of {{ $labels.instance }} reaches node {{ $labels.peer }}." }

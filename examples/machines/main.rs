@@ -6,7 +6,7 @@
 //! list        a replicated log: every item at its place
 //! lock        a lock that expires by itself
 //! ```
-//! Start the cluster of `deploy/example` first, then run `cargo run --example machines -- deploy/example/node1.toml`.
+//! Start `plimsoll local` first, then run `cargo run --example machines -- FILE` with its `client.toml`.
 
 mod counter;
 mod list;
@@ -15,7 +15,7 @@ mod register;
 
 use std::path::Path;
 
-use plimsoll::{ClientOptions, Config, MachineError, Replicated, ShardId, StateMachine};
+use plimsoll::{ClientOptions, MachineError, Replicated, ShardId, StateMachine, load_client};
 
 use crate::counter::Counter;
 use crate::list::List;
@@ -23,8 +23,8 @@ use crate::lock::{Lock, LockRequest};
 use crate::register::Register;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let path = std::env::args().nth(1).ok_or("give the configuration of a node, as in deploy/example/node1.toml")?;
-    let options = Config::load(Path::new(&path))?.client_options();
+    let path = std::env::args().nth(1).ok_or("give the configuration of a client or a node")?;
+    let options = load_client(Path::new(&path))?;
     let owner = u64::from(std::process::id());
 
     let mut counter = open::<Counter>(&options, 0)?;

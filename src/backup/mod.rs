@@ -50,6 +50,9 @@ pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 const MANIFEST: &str = "manifest.toml";
 
+/// The beginning of the manifest's line with its date. It is a comment, because earlier releases refuse further keys.
+const MADE_AT: &str = "# made at ";
+
 /// Content of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -100,6 +103,12 @@ impl Backup {
             return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_WRITERS}"));
         }
         Ok(backup)
+    }
+
+    /// Returns when the backup in this directory was completed, in UTC as in RFC 3339. Earlier releases wrote no date.
+    pub fn made_at(directory: &Path) -> Option<String> {
+        let text = fs::read_to_string(directory.join(MANIFEST)).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(MADE_AT)).map(str::to_owned)
     }
 
     /// Creates the manifest of a backup whose shards are still being written.

@@ -4,12 +4,13 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde::Serialize;
 
 use super::stopped::STOPPED;
 use super::{
-    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MANIFEST, ShardContent, StoppedNode,
+    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MADE_AT, MANIFEST, ShardContent, StoppedNode,
     checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
@@ -125,7 +126,8 @@ impl BackupOutput {
         verify::check_content(&self.directory, &backup)
             .map_err(|what| format!("the backup would not restore: {what}"))?;
         let unfinished = self.directory.join(UNFINISHED_MANIFEST);
-        let manifest = to_toml(&backup)?;
+        let now = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH));
+        let manifest = format!("{MADE_AT}{now}\n{}", to_toml(&backup)?);
         write_text(&unfinished, &format!("{}\n{manifest}", checksum_line(&self.directory, &manifest)?))?;
         sync(&self.directory)?;
         fs::rename(&unfinished, self.directory.join(MANIFEST)).map_err(|error| file_error(&unfinished, &error))?;

@@ -75,8 +75,8 @@ fn manifest_that_lists_too_little_is_found() {
     let long = vec![b'x'; 600_000];
     let directory = scratch.back_up("backup", &[&long, &long], 1).unwrap();
     let sound = fs::read_to_string(directory.join(MANIFEST)).unwrap();
-    // The manifests of earlier releases have no checksum.
-    let (_, sound) = sound.split_once('\n').unwrap();
+    // The manifests of earlier releases have no checksum and no date.
+    let sound = sound.splitn(3, '\n').last().unwrap();
     fs::write(directory.join(MANIFEST), sound).unwrap();
     verify(&directory).unwrap();
     let one_shard = &sound[..sound.rfind("[[shard]]").unwrap()];

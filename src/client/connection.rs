@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use crate::compat::wire::Dialect;
 use crate::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::os::fork;
-use crate::security::Handshake;
+use crate::security::{Handshake, TLS_RECORD};
 use crate::types::{LaneId, NodeId};
 use crate::wire::DecodeError;
 use crate::wire::client::Request;
@@ -60,6 +60,8 @@ pub(super) struct NodeConnection {
     filled: Range<usize>,
     /// The TLS handshake, until it has succeeded.
     handshake: Option<Handshake>,
+    /// The successful handshake, until the node's first bytes show that it accepts this client's certificate.
+    unconfirmed: Option<Handshake>,
     /// Keys of the frames. `None`: they are plain.
     keys: Option<FrameKeys>,
     /// The node's certificate and those between it and an authority, once the TLS handshake has succeeded.
@@ -125,6 +127,7 @@ impl NodeConnection {
             incoming: vec![0; INCOMING_START_BYTES],
             filled: 0..0,
             handshake,
+            unconfirmed: None,
             keys: None,
             certificates: Vec::new(),
             plain_until: 0,
@@ -152,7 +155,8 @@ impl NodeConnection {
         self.certificates = handshake.certificates().to_vec();
         // Only the hello waits to be sent.
         keys.seal(&mut self.outgoing);
-        (self.handshake, self.keys) = (None, Some(keys));
+        self.unconfirmed = self.handshake.take();
+        self.keys = Some(keys);
         Ok(true)
     }
 
@@ -250,14 +254,19 @@ impl NodeConnection {
         match self.stream.read(&mut self.incoming[self.filled.end..]) {
             Ok(count @ 1..) => {
                 self.filled.end += count;
+                if let Some(mut handshake) = self.unconfirmed.take()
+                    && self.incoming[0] == TLS_RECORD
+                {
+                    return Err(handshake.read_alert(&self.incoming[self.filled.clone()]));
+                }
                 self.open_frames().map_err(|malformed| io::Error::other(malformed.to_string()))?;
                 Ok(true)
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(false),
-            // The handshake succeeds here before the node has checked this client's certificate.
+            // Earlier releases state no reason.
             _ if self.keys.is_some() && self.state == ConnectionState::Greeting => Err(io::Error::other(
                 "the node closed the connection after the TLS handshake. It rejects a certificate without a role in \
-                 `security.roles` or of another authority, and any client at its port for peers; its log says which",
+                 `security.roles`, and any client at its port for peers; its log says which",
             )),
             Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection")),
             Err(error) => Err(error),
@@ -347,6 +356,7 @@ pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Re
         Greeting::Reject(HelloError::Lane { expected, found }) => {
             Err(format!("lane {expected} listens there, not lane {found}"))
         }
+        Greeting::Reject(error @ HelloError::NoRole) => Err(error.to_string()),
         Greeting::Reject(HelloError::TooManyClients) => Err("it has reached its limit of clients".to_owned()),
         Greeting::Reject(other) => Err(format!("it rejects this client: {other}")),
         Greeting::Hello(_) => Err("another client answers there".to_owned()),

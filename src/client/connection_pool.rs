@@ -14,12 +14,12 @@ use super::submitter::RequestSink;
 use super::{Client, ClientError};
 use crate::address::{Address, Resolution};
 use crate::compat::wire::Dialect;
-use crate::security::TlsIdentity;
+use crate::security::CertificateRefusal;
 use crate::types::{LaneId, NodeId, ShardId, StoreId};
 use crate::wire::client as wire;
 use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameKind};
-use crate::wire::hello::{Hello, Versions, Welcome};
+use crate::wire::hello::{Hello, HelloError, Versions, Welcome};
 
 /// A connection that was silent for this long may have ended, so it is read before the next submit uses it.
 const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
@@ -38,6 +38,8 @@ pub(super) struct ConnectionSlot {
     pub(super) connection: Option<NodeConnection>,
     pub(super) failures: u64,
     pub(super) last_error: String,
+    /// Whether the last connection has ended because one end refuses the other's certificate.
+    is_refused: bool,
     /// The versions that the node has stated in its last greeting.
     pub(super) versions: Option<Versions>,
     /// The id that the node has stated in its last greeting.
@@ -53,6 +55,7 @@ impl ConnectionSlot {
             connection: None,
             failures: 0,
             last_error: String::new(),
+            is_refused: false,
             versions: None,
             node: None,
         }
@@ -103,7 +106,10 @@ impl Client {
         let until = Instant::now() + self.options.deadline;
         while asked.clone().all(|member| self.slots[member].node.is_none()) {
             let now = Instant::now();
-            if now >= until {
+            let slots = &self.slots[asked.clone()];
+            let refusals = slots.iter().filter(|slot| slot.is_refused).count();
+            let is_hopeless = refusals > slots.len() / 2 && slots.iter().all(|slot| slot.failures > 0);
+            if now >= until || is_hopeless {
                 return Err(ClientError::AllFailed(self.connect_errors(asked)));
             }
             // The other members may know where the node has moved.
@@ -140,7 +146,7 @@ impl Client {
         let Some(identity) = &self.identity else { return false };
         let of_node = |slot: &&ConnectionSlot| self.options.members[slot.member].0 == node;
         let mut connections = self.slots.iter().filter(of_node).filter_map(|slot| slot.connection.as_ref());
-        connections.any(|connection| identity.expire_soon(&connection.certificates))
+        connections.any(|connection| identity.loaded.expire_soon(&connection.certificates))
     }
 
     /// Whether a ready connection exists. Starts to open one if not.
@@ -181,8 +187,9 @@ impl Client {
                 return self.submitter.on_postponed(at, self.time(now));
             }
         };
+        let has_failed = self.slots[at].failures > 0;
         let opened = found.and_then(|address| {
-            let handshake = self.identity.as_ref().map(TlsIdentity::dial);
+            let handshake = self.identity.as_mut().map(|identity| identity.dial(has_failed, now));
             let connection = NodeConnection::open(address, (hello, dialect), handshake, now)?;
             let data = epoll::EventData::new_u64(at as u64);
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT;
@@ -258,7 +265,7 @@ impl Client {
                 is_secured
             }
             Err(error) => {
-                self.close(at, format!("no sealed connection: {error}"), now);
+                self.close_after(at, "no sealed connection", &error, now);
                 false
             }
         }
@@ -326,7 +333,7 @@ impl Client {
                 return false;
             }
             Err(error) => {
-                self.close(at, format!("connection lost: {error}"), now);
+                self.close_after(at, "connection lost", &error, now);
                 return false;
             }
         }
@@ -338,7 +345,9 @@ impl Client {
             connection.put_incoming(incoming);
         }
         if let Err(what) = outcome {
+            let is_refused = what == HelloError::NoRole.to_string();
             self.close_if_open(at, what, now);
+            self.slots[at].is_refused = is_refused;
         }
         self.slots[at].connection.is_some()
     }
@@ -473,6 +482,13 @@ impl Client {
         }
     }
 
+    /// Closes a connection after an error. A refused certificate needs no further words.
+    fn close_after(&mut self, at: usize, what: &str, error: &std::io::Error, now: Instant) {
+        let refusal = CertificateRefusal::of(error);
+        self.close(at, refusal.map_or_else(|| format!("{what}: {error}"), ToString::to_string), now);
+        self.slots[at].is_refused = refusal.is_some();
+    }
+
     fn close_if_open(&mut self, at: usize, why: String, now: Instant) {
         if self.slots[at].connection.is_some() {
             self.close(at, why, now);
@@ -500,6 +516,7 @@ impl Client {
         }
         let slot = &mut self.slots[at];
         slot.failures += 1;
+        slot.is_refused = false;
         slot.last_error.clone_from(&why);
         let node = self.options.members[slot.member].0;
         let error = ClientError::Unreachable { node, address: slot.address.for_lane(slot.lane), why };

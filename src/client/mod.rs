@@ -56,6 +56,7 @@ pub mod diagnosis;
 mod discovery;
 mod fate;
 mod foundings;
+mod identity;
 mod inherited;
 mod legacy;
 mod lookout;
@@ -102,7 +103,6 @@ use crate::address::Resolver;
 pub use crate::compat::names::client::*;
 use crate::os::fork::{self, ForkGeneration};
 pub use crate::raft::Role;
-use crate::security::{Credentials, TlsIdentity};
 use crate::types::{NodeId, ShardId, Time};
 pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
 pub use crate::wire::hello::Versions;
@@ -120,7 +120,7 @@ pub struct Client {
     /// Whether a node has reported the members.
     has_learnt_addresses: bool,
     epoll: std::os::fd::OwnedFd,
-    identity: Option<TlsIdentity>,
+    identity: Option<identity::ClientIdentity>,
     /// Indexed by [`Client::slot_index`].
     slots: Vec<ConnectionSlot>,
     lanes: u16,
@@ -159,8 +159,7 @@ impl Client {
         if options.members.is_empty() {
             return Err(ClientError::AllFailed("no members are given".to_owned()));
         }
-        let identity = options.credentials.as_ref().map(Credentials::load).transpose();
-        let identity = identity.map_err(|error| ClientError::Credentials(error.to_string()))?;
+        let identity = identity::ClientIdentity::load(&options)?;
         let session = std::hash::RandomState::new().hash_one(std::process::id()) | 1;
         let mut client = Client {
             identity,

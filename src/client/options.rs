@@ -25,6 +25,8 @@ pub struct ClientOptions {
     pub members: Vec<(NodeId, Address)>,
     /// The client's identity, for nodes that accept only sealed connections. `None`: connections are plain.
     pub credentials: Option<Credentials>,
+    /// A DNS name that a server's certificate must have to count as a node. `None`: any server of the authorities does.
+    pub node_name: Option<String>,
     /// The cluster's number of lanes. 0: reported by the nodes.
     pub lanes: u16,
     /// Time limit for finding a leader, and again for the leader's answer. It starts with the first
@@ -106,6 +108,7 @@ impl ClientOptions {
             cluster,
             members,
             credentials: None,
+            node_name: None,
             lanes: 0,
             deadline: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(2),

@@ -24,6 +24,7 @@ struct ClientSecurity {
     ca: Vec<PathBuf>,
     certificate: PathBuf,
     key: PathBuf,
+    node_name: Option<String>,
 }
 
 /// Reads the options of a client, from a client's file or from a node's. A client's file has the key `members`.
@@ -43,7 +44,8 @@ fn parse(directory: &Path, text: &str) -> Result<ClientOptions, ConfigError> {
     let file: ClientFile = toml::convert(text, table).map_err(|what| invalid("", what))?;
     let mut options =
         ClientOptions::for_cluster(&file.cluster, &file.members).map_err(|what| invalid("members:", what))?;
-    if let Some(ClientSecurity { ca, certificate, key }) = file.security {
+    if let Some(ClientSecurity { ca, certificate, key, node_name }) = file.security {
+        options.node_name = node_name;
         let resolve = |path: &PathBuf| resolve_path(directory, path).map_err(|what| invalid("a path", what));
         let authorities = ca.iter().map(resolve).collect::<Result<_, _>>()?;
         options.credentials =

@@ -5,6 +5,7 @@
 
 mod admin;
 mod client;
+mod compatible;
 mod cpu;
 pub mod dpdk;
 mod engine;
@@ -38,6 +39,7 @@ use crate::types::{ClusterId, LaneId, NodeId, ShardId};
 
 pub use self::admin::{AdminAccess, AdminConfig};
 pub use self::client::load_client;
+pub use self::compatible::CompatibleRelease;
 pub use self::cpu::{CpuConfig, Spin};
 pub use self::engine::EngineConfig;
 pub use self::kafka::{KafkaConfig, TopicConfig};
@@ -73,6 +75,8 @@ pub struct Config {
     /// Whether this node joins an existing cluster if its data directory is empty. Otherwise all members create one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub join: bool,
+    /// The earlier release that must still open this node's data. The node holds newer formats back.
+    pub compatible_with: Option<CompatibleRelease>,
     /// All nodes, this one included. They vote when the cluster is created. Afterwards, `plimsoll members` changes the
     /// voters, and this list only says where each node is.
     #[serde(default, rename = "member")]
@@ -201,6 +205,7 @@ impl Config {
             rdma: RdmaConfig::default(),
             memory: MemoryConfig::default(),
             join: false,
+            compatible_with: None,
             warnings: Vec::new(),
             admin: AdminConfig::default(),
             kafka: KafkaConfig::default(),
@@ -424,7 +429,8 @@ impl Config {
         let members = self.members.iter().map(|member| (member.node_id(), member.client.clone())).collect();
         // While a cluster changes to sealed connections, some nodes may still accept only plain ones.
         let credentials = self.security.credentials().filter(|_| self.security.required);
-        ClientOptions { lanes: self.lanes, credentials, ..ClientOptions::new(self.cluster_id(), members) }
+        let node_name = self.security.node_name.clone();
+        ClientOptions { lanes: self.lanes, credentials, node_name, ..ClientOptions::new(self.cluster_id(), members) }
     }
 
     /// Returns this node's id.

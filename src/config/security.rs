@@ -14,12 +14,14 @@ use crate::types::ShardId;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SecurityConfig {
-    /// Certificates of the accepted authorities: two during a rotation.
+    /// Certificates of the accepted authorities, two during a rotation, and their revocation lists.
     pub ca: Vec<PathBuf>,
     /// Certificate of this node.
     pub certificate: PathBuf,
     /// Private key of the certificate.
     pub key: PathBuf,
+    /// A DNS name in the certificate of every node. Clients that use this file accept no server without it.
+    pub node_name: Option<String>,
     /// Whether all connections must be sealed. If not, plain ones are accepted, too, while a cluster changes to sealed
     /// ones.
     pub required: bool,
@@ -81,7 +83,7 @@ fn shard_number(value: &toml::Value) -> Option<u32> {
 impl Default for SecurityConfig {
     fn default() -> SecurityConfig {
         let (ca, certificate, key, roles) = (Vec::new(), PathBuf::new(), PathBuf::new(), BTreeMap::new());
-        SecurityConfig { ca, certificate, key, required: true, insecure: false, roles }
+        SecurityConfig { ca, certificate, key, node_name: None, required: true, insecure: false, roles }
     }
 }
 

@@ -392,3 +392,26 @@ fn engines_of_named_users_attach_beside_root_and_the_own_one() {
     let error = users(&["nobody here"]).uids().unwrap_err().to_string();
     assert!(error.contains("create this user"), "{error}");
 }
+
+#[test]
+fn slips_in_paths_are_refused_unless_the_path_exists() {
+    let directory = temp_dir();
+    let load = |data_dir: &str| {
+        let text = Config { data_dir: data_dir.into(), ..three() }.to_toml().unwrap();
+        Config::from_toml_in(directory.path(), &text).map_err(|error| error.to_string())
+    };
+    for (path, advice) in [("$HOME/data", "not expanded"), ("a/${HOME}b", "not expanded"), ("data ", "spaces")] {
+        assert!(load(path).unwrap_err().contains(advice), "{path}");
+        std::fs::create_dir_all(directory.path().join(path)).unwrap();
+        assert_eq!(load(path).unwrap().data_dir, directory.path().join(path));
+    }
+    assert!(load("costs in $").is_ok());
+}
+
+#[test]
+fn long_settings_are_refused_and_long_comments_are_not() {
+    let text = three().to_toml().unwrap();
+    assert!(Config::from_toml(&format!("{text}{}", "# a comment\n".repeat(200_000))).is_ok());
+    let error = Config::from_toml(&format!("a = [{}]", "1,".repeat(1 << 20))).unwrap_err();
+    assert!(error.to_string().contains("more than 1 MiB"), "{error}");
+}

@@ -11,6 +11,7 @@ mod network;
 mod processor;
 mod rdma;
 mod security;
+mod service_user;
 mod sockets;
 mod storage;
 #[cfg(test)]

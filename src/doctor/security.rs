@@ -16,7 +16,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
         // The checks of the start report the reason.
         return;
     }
-    if let Err(error) = certificate::check_own(&credentials, &config.security.roles()) {
+    if let Err(error) = certificate::check_own(&config.security) {
         return report.unmet.push(format!("no peer would accept this node: {error}"));
     }
     if let Some(address) = config.own_member().and_then(|own| config.kafka_address(own))
@@ -24,7 +24,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
     {
         let found =
             format!("Kafka clients that verify the host reject this node: its certificate lacks {}", address.host());
-        report.suboptimal(topic, found, "renew it with `plimsoll cert`, and send the node SIGHUP");
+        report.suboptimal(topic, found, "renew it with `plimsoll cert`, and run `plimsoll reload`");
     }
     let left = certificate::first_expiry(&credentials)
         .map(|expiry| expiry.duration_since(SystemTime::now()).unwrap_or_default());
@@ -32,7 +32,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
     if left.is_some_and(|left| left > EXPIRY_NOTICE) {
         report.ok(topic, format!("valid for {days} more days"));
     } else {
-        let advice = "renew them with `plimsoll cert`, and send the node SIGHUP";
+        let advice = "renew them with `plimsoll cert`, and run `plimsoll reload`";
         report.suboptimal(topic, format!("valid for {days} more days; then no new connection succeeds"), advice);
     }
 }

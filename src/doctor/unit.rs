@@ -44,6 +44,13 @@ pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
     }
 }
 
+/// Returns the user of the installed unit.
+pub(super) fn user_of(machine: &Machine, config: &Config) -> Option<String> {
+    let settings = read_settings(machine, &unit_of(config))?;
+    let mut users = settings.lines().filter_map(|line| line.trim().strip_prefix("User="));
+    Some(users.next_back().filter(|user| !user.is_empty()).unwrap_or("root").to_owned())
+}
+
 /// Returns the instance of the template whose state directory holds the data, or else the plain unit.
 fn unit_of(config: &Config) -> String {
     let state = config.data_dir.strip_prefix("/var/lib").ok().and_then(|rest| rest.iter().next()?.to_str());

@@ -166,7 +166,9 @@ mod tests {
             first_token: 0,
             tick: second,
         };
-        let mut ledger = Ledger { task: ApplierTask::Saving, granted: leads.then_some(Epoch(1)), ..Ledger::default() };
+        let mut ledger = Ledger::default();
+        ledger.task = ApplierTask::Saving;
+        ledger.granted = leads.then_some(Epoch(1));
         ledger.engines.eligible.insert(NodeId(2));
         if has_successor {
             ledger.engines.ready.insert(NodeId(2));

@@ -162,6 +162,7 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 
 /// Notes the witnesses whose own log says that they do not count. A leader's log would be more recent.
 fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
+    verdict.blame(Problem::Behind, evidence.behind_by_own_report());
     verdict.blame(Problem::NoMember, evidence.select(|it| it.report.is_some_and(|own| !own.members.contains(it.node))));
     verdict.blame(
         Problem::OtherDirectory,
@@ -244,7 +245,10 @@ fn assess_followers(
             Problem::StandingDown,
             report.stalled.intersection(report.heard).difference(verdict.blamed_for([Problem::DiskStalled])),
         ),
-        (Problem::Behind, followers.intersection(report.behind).difference(unheard)),
+        (
+            Problem::Behind,
+            followers.intersection(report.behind.union(evidence.behind_by_own_report())).difference(unheard),
+        ),
     ] {
         verdict.blame(problem, nodes.difference(blamed));
         blamed = blamed.union(nodes);
@@ -281,6 +285,10 @@ impl Witness {
 impl ShardEvidence<'_> {
     fn select(&self, is_selected: impl Fn(&Witness) -> bool) -> NodeSet {
         self.witnesses.iter().filter(|witness| is_selected(witness)).map(|witness| witness.node).collect()
+    }
+
+    fn behind_by_own_report(&self) -> NodeSet {
+        self.select(|witness| witness.report.is_some_and(|own| own.behind.contains(witness.node)))
     }
 
     /// Returns the witnesses without any entry, if entries are committed.

@@ -78,7 +78,7 @@ problems! {
     DiskStalled NodeOutage "disk_stalled" "has a disk that has finished no write for an election timeout. See `dmesg` there"
     Rejected NodeOutage "rejected" "is rejected by its peers, and does not count. Its log has the reason and the remedy"
     OtherDirectory NodeOutage "other_directory" "runs on another data directory than the members name, and does not count. Run `plimsoll members replace` for it"
-    NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members set`; after a lost disk, with `plimsoll members replace`"
+    NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members add`; after a lost disk, with `plimsoll members replace`"
 
     Unreachable Warning "unreachable" "does not answer"
     OutOfReach Warning "out_of_reach" "is heard by the leader, so only this client cannot reach it. Check the address, the network and the certificates"
@@ -103,7 +103,7 @@ problems! {
     KafkaCatalogFull Warning "kafka_catalog_full" "holds Kafka's catalog, which is full: new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
     KafkaCatalogFilling Warning "kafka_catalog_filling" "holds Kafka's catalog, which is three quarters full. Once it is full, new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
     KafkaRetention Warning "kafka_retention" "must keep records for the retention of a Kafka topic, and half of the log is used. Shorten the topic's retention.ms, delete the topic, or raise log.capacity_mib"
-    CertificateExpires Warning "certificate_expires" "has a certificate that expires within 30 days; then no new connection with it succeeds. Create a new one with `plimsoll cert`, and send the node SIGHUP"
+    CertificateExpires Warning "certificate_expires" "has a certificate that expires within 30 days; then no new connection with it succeeds. Create a new one with `plimsoll cert`, and run `plimsoll reload` there"
 }
 
 impl Problem {

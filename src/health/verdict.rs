@@ -108,12 +108,12 @@ impl Verdict {
 }
 
 impl Occurrence {
-    /// Returns whether the problem keeps a node from serving its clients.
+    /// Returns whether the problem keeps a node from serving its clients, or from standing in for another node.
     pub(crate) fn disables(&self, problem: Problem, node: NodeId) -> bool {
         match problem.effect() {
             Effect::Outage | Effect::Unknown => true,
             Effect::NodeOutage => self.nodes.contains(node),
-            Effect::Warning => false,
+            Effect::Warning => problem == Problem::Behind && self.nodes.contains(node),
         }
     }
 }

@@ -141,7 +141,8 @@ impl Broker {
 
     /// Returns a member that may not read version 2 of journals, unless the cluster uses that version already.
     pub(super) fn outdated_member(&self) -> Option<NodeId> {
-        self.cluster.view.borrow().outdated_member().filter(|_| !self.catalog.has_version_2())
+        let held = self.options.holds_version_2.then_some(self.options.node);
+        held.or_else(|| self.cluster.view.borrow().outdated_member()).filter(|_| !self.catalog.has_version_2())
     }
 
     /// Brings the catalog up to date if it lacks one of these partitions. The partition may have just been created.

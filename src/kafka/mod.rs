@@ -50,6 +50,7 @@ use crate::address::Address;
 use crate::ring::attach::AttachPoint;
 use crate::types::{Access, LaneId, NodeId};
 use crate::watermark::table::WatermarkTable;
+use crate::wire::seal::Withdrawal;
 
 /// Maximum number of shards that are reserved for the gateway.
 pub const RESERVED_SHARDS_MAX: u32 = 1024;
@@ -75,10 +76,12 @@ pub(crate) trait Authenticator: Send {
     fn tls(&self) -> Arc<rustls::ServerConfig>;
     /// Returns whether connections without TLS are accepted, too.
     fn accepts_plain(&self) -> bool;
-    /// Returns the access of a verified certificate. Fails if it has no role.
-    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> io::Result<Access>;
-    /// Returns the access of a user, if the password is correct.
-    fn check_password(&self, user: &str, password: &str) -> Option<Access>;
+    /// Returns the access of a verified certificate, and the signal that ends it. Fails if it has no role.
+    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<(Access, Withdrawal)>;
+    /// Returns the access of a user and the signal that ends it, if the password is correct.
+    fn check_password(&self, user: &str, password: &str) -> Option<(Access, Withdrawal)>;
+    /// Returns a receiver that wakes whenever such a signal may have been given.
+    fn reloads(&self) -> tokio::sync::watch::Receiver<()>;
 }
 
 pub(crate) struct GatewayOptions {
@@ -95,6 +98,8 @@ pub(crate) struct GatewayOptions {
     pub(crate) default_partitions: u32,
     /// Time for which a group that was empty waits for a further member.
     pub(crate) initial_rebalance_delay: Duration,
+    /// Whether `compatible_with` holds version 2 of the journals back.
+    pub(crate) holds_version_2: bool,
     /// `None` without an engine.
     pub(crate) watermarks: Option<Arc<WatermarkTable>>,
     /// `None`: connections are plain, and every client may do everything.

@@ -42,6 +42,12 @@ impl<P: Platform> Lane<P> {
         self.context.reserved = reserved;
     }
 
+    /// Sets the facts that the lane reports about its node. They may hold new formats back.
+    #[cfg(any(feature = "node", test))]
+    pub(crate) fn set_facts(&mut self, facts: crate::wire::client::NodeFacts) {
+        self.context.facts = facts;
+    }
+
     /// Makes followers give up a leader after this silence, which must exceed the heartbeat interval.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn suspect_leaders_after(&mut self, silence: core::time::Duration) {

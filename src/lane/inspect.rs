@@ -24,6 +24,12 @@ impl<P: Platform> Lane<P> {
         &self.client_transport
     }
 
+    /// The transport to the clients, for its creator.
+    #[cfg(feature = "node")]
+    pub(crate) fn client_transport_mut(&mut self) -> &mut P::ClientTransport {
+        &mut self.client_transport
+    }
+
     /// The observer that receives this lane's events.
     pub fn observer(&self) -> &P::Observer {
         &self.context.observer

@@ -128,6 +128,11 @@ pub trait Observer {
         let _ = (shard, to);
     }
 
+    /// From now on, only releases that read this log format open the lane's data.
+    fn way_back_ended(&mut self, needed_format: u8) {
+        let _ = needed_format;
+    }
+
     /// A peer of a release without writers has connected. It gets no entries of the shards that have a writer.
     fn peer_lacks_writers(&mut self, peer: NodeId) {
         let _ = peer;

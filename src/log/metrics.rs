@@ -3,6 +3,7 @@
 use super::Log;
 use super::space::needed::GARBAGE_DIVISOR;
 use crate::io::Disk;
+use crate::log::format::batch;
 use crate::types::ShardId;
 
 /// Used and allowed length of a log.
@@ -124,6 +125,13 @@ impl<D: Disk> Log<D> {
     pub fn is_damaged(&self) -> bool {
         let has_lost_entries = self.shard_damage().next().is_some();
         self.head.is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
+    }
+
+    /// Returns the newest format of the earliest release that opens this log. Holes and patches need this release,
+    /// until their segments are reused.
+    pub(crate) fn needed_format(&self) -> u8 {
+        let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.head.first);
+        if is_patched || self.repairs.has_holes() { batch::VERSION } else { self.head.version.max(batch::CIRCULAR_LOG) }
     }
 
     /// Returns whether the filesystem has no space for the next segment.

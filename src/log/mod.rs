@@ -267,6 +267,8 @@ pub struct Log<D> {
     pool: BufferPool,
     shards: Shards,
     head: WriteHead,
+    /// The newest segment with a patch.
+    patched_segment: Option<u32>,
     /// Batch that is being filled, at the beginning of `chunk`'s spare room.
     open_batch: Option<OpenBatch>,
     /// Whether a submit waits because too many writes are in flight.
@@ -333,6 +335,7 @@ impl<D: Disk> Log<D> {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
+            patched_segment: recovered.shards.patched_segment(),
             shards: recovered.shards,
             needed: NeededBytes::new(&head.lengths()),
             rewrites: Rewrites::default(),

@@ -5,6 +5,8 @@
 //! ([`dropped_lines`]), and the next line written reports how many are missing. Lines that other processes can trigger
 //! also go through a [`Reporter`].
 
+mod repeats;
+
 use std::fmt;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, retry_on_intr};
 
+use self::repeats::RepeatFilter;
 use crate::os::fork::{ProcessLocal, ProcessMutex};
 use crate::types::rate_limiter::RateLimiter;
 use crate::types::{Time, printable};
@@ -201,9 +204,13 @@ fn write_lines(lines: &Receiver<LogLine>, counts: &LogCounts, descriptor: Option
     // Limits the lines of the whole process, because they end up on a disk.
     let mut budget = RateLimiter::new(BUDGET_MAX, BUDGET_PERIOD);
     let start = Instant::now();
-    while let Ok(line) = lines.recv() {
-        let may_write = budget.try_acquire(Time(0).plus(start.elapsed())) || line.level == Level::Error;
-        if !may_write || !line.write(descriptor, with_level) {
+    let mut repeats = RepeatFilter::default();
+    while let Ok(mut line) = lines.recv() {
+        let now = Time(0).plus(start.elapsed());
+        let is_error = line.level == Level::Error;
+        if !is_error && !line.is_requested() && !repeats.pass(now, &mut line.text) {
+            counts.missing.fetch_add(line.missing, Ordering::Relaxed);
+        } else if !(budget.try_acquire(now) || is_error) || !line.write(descriptor, with_level) {
             counts.drop_line(&line);
         }
         counts.finished.fetch_add(1, Ordering::Release);
@@ -211,6 +218,11 @@ fn write_lines(lines: &Receiver<LogLine>, counts: &LogCounts, descriptor: Option
 }
 
 impl LogLine {
+    /// Whether the line answers a reload. An operator waits for it, however often it has said the same.
+    fn is_requested(&self) -> bool {
+        self.text.starts_with("SIGHUP") || self.text.starts_with("reload")
+    }
+
     /// Writes the line, and before it how many are missing. Returns whether that succeeded.
     fn write(&self, descriptor: Option<&impl AsFd>, with_level: bool) -> bool {
         let missing = (self.missing > 0).then(|| format!("{} lines are missing before this one", self.missing));

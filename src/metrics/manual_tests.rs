@@ -63,7 +63,8 @@ fn text_with_every_metric() -> String {
         verdict,
         engine: Some(crate::wire::engine::EngineState::Ready),
     });
-    MetricRegistry::new(vec![lane], || (), put_every_family, String::new).metrics()
+    let expiries = || vec![(String::new(), std::time::Duration::ZERO)];
+    MetricRegistry::new(vec![lane], || (), put_every_family, String::new).with_expiries(expiries).metrics()
 }
 
 fn put_every_family(sink: &mut dyn MetricSink) {

@@ -3,9 +3,9 @@
 //! - `GET /`: a page for people, with the state of the whole cluster. It reads `/overview.json` every second.
 //! - `GET /metrics`: all metrics in the Prometheus text format (version 0.0.4).
 //! - `GET /health/live`: 200 while every lane turns. For supervisors that restart processes.
-//! - `GET /health/ready`: 200 while every lane turns, this node can serve, and it knows of no shard that cannot commit.
-//!   Other problems are warnings in the body. For load balancers and people. Restarting a node that is not ready seldom
-//!   helps: without a quorum no node is ready.
+//! - `GET /health/ready`: 200 while every lane turns, this node can serve and has caught up, and it knows of no shard
+//!   that cannot commit. Other problems are warnings in the body. For load balancers and people. Restarting a node that
+//!   is not ready seldom helps: without a quorum no node is ready.
 //! - `GET /health`: an alias of `/health/ready`.
 //!
 //! A 503 response gives each reason in a line.

@@ -31,6 +31,8 @@ pub struct MetricRegistry {
     node_metrics: CollectFn,
     /// Returns the state of the cluster as JSON.
     overview: Box<dyn Fn() -> String + Send>,
+    /// Returns the time until the certificate of each client expires.
+    client_expiries: Box<dyn Fn() -> Vec<(String, Duration)> + Send>,
 }
 
 #[derive(Debug)]
@@ -59,7 +61,26 @@ impl MetricRegistry {
     ) -> MetricRegistry {
         let lanes = lanes.into_iter().map(|metrics| MonitoredLane { metrics, requested_at: None }).collect();
         let (wake, node_metrics, overview) = (Box::new(wake), Box::new(node_metrics), Box::new(overview));
-        MetricRegistry { lanes, wake, node_metrics, overview }
+        MetricRegistry { lanes, wake, node_metrics, overview, client_expiries: Box::new(Vec::new) }
+    }
+
+    /// Adds the times until the certificates of clients expire.
+    pub(crate) fn with_expiries(self, of: impl Fn() -> Vec<(String, Duration)> + Send + 'static) -> MetricRegistry {
+        MetricRegistry { client_expiries: Box::new(of), ..self }
+    }
+
+    fn render_expiries(&self) -> String {
+        const NAME: &str = "plimsoll_client_certificate_validity_seconds";
+        const HELP: &str = "Time until the certificate of a client expires that has connected within a day.";
+        let mut text = String::new();
+        for (client, left) in (self.client_expiries)() {
+            if text.is_empty() {
+                text = format!("# HELP {NAME} {HELP}\n# TYPE {NAME} gauge\n");
+            }
+            let client = client.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+            text += &format!("{NAME}{{client=\"{client}\"}} {}\n", left.as_secs());
+        }
+        text
     }
 
     /// Renders the page `/metrics`, as of the last [`MetricRegistry::refresh`].
@@ -82,7 +103,8 @@ impl MetricRegistry {
             "Bytes of needed entries that were written again, to free old segments.",
             LaneMetrics::log_rewritten_bytes,
         );
-        render(samples) + &repairs + &rewritten + &health::render(&verdicts, self.ready().is_ok())
+        let health = health::render(&verdicts, self.ready().is_ok());
+        render(samples) + &repairs + &rewritten + &self.render_expiries() + &health
     }
 
     /// Renders a counter that has no [`Family`].

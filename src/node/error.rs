@@ -37,11 +37,9 @@ pub enum StartError {
         #[source]
         error: io::Error,
     },
-    /// Another process uses the data directory. `holder` is its process id, or empty if unknown.
-    #[error(
-        "data directory {path} is held by another node (process {}); stop it, or configure another data_dir",
-        if .holder.is_empty() { "unknown" } else { .holder }
-    )]
+    /// Another process uses the data directory. `holder` is a node's process id, `readers` for a backup or a
+    /// verification, or empty if unknown.
+    #[error("data directory {path} {}", describe_holder(.holder))]
     DataDirLocked { path: PathBuf, holder: String },
     /// The data directory belongs to another node or configuration.
     #[error(
@@ -105,7 +103,23 @@ pub enum NodeError {
     Panicked { lane: LaneId },
 }
 
+/// The holder of a data directory that only readers have locked.
+pub(super) const READERS: &str = "readers";
+
+fn describe_holder(holder: &str) -> String {
+    if holder == READERS {
+        return "is being read by `plimsoll backup` or `plimsoll log verify`; a node starts after their end".to_owned();
+    }
+    let process = if holder.is_empty() { "unknown" } else { holder };
+    format!("is held by another node (process {process}); stop it, or configure another data_dir")
+}
+
 impl StartError {
+    /// Whether a backup or a verification reads the data directory. `plimsoll node` waits for its end.
+    pub fn is_being_read(&self) -> bool {
+        matches!(self, StartError::DataDirLocked { holder, .. } if holder == READERS)
+    }
+
     /// Whether this machine lacks an address of the node, as before its network is up. A later start may succeed.
     /// `plimsoll node` waits for that.
     pub fn is_address_missing(&self) -> bool {

@@ -6,7 +6,6 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
 use super::descriptors;
@@ -16,12 +15,13 @@ use super::roster::Roster;
 use super::store::running::RunningNode;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
-use crate::config::Config;
+use crate::config::{CompatibleRelease, Config};
 use crate::kafka::{Authenticator, Gateway, GatewayOptions};
 use crate::os::affinity::avoid_cores;
 use crate::ring::attach::AttachPoint;
 use crate::types::{Access, NodeId};
 use crate::watermark::table::WatermarkTable;
+use crate::wire::seal::Withdrawal;
 
 /// The default of Kafka's `group.initial.rebalance.delay.ms`.
 const INITIAL_REBALANCE_DELAY_MS: u64 = 3000;
@@ -57,6 +57,7 @@ pub(super) fn start(
         initial_rebalance_delay: Duration::from_millis(
             config.kafka.initial_rebalance_delay_ms.unwrap_or(INITIAL_REBALANCE_DELAY_MS),
         ),
+        holds_version_2: config.compatible_with == Some(CompatibleRelease::V0_1_0),
         watermarks,
         authenticator: security.map(|security| Box::new(security) as _),
         descriptor_limit: descriptors::client_descriptor_limit(config),
@@ -75,13 +76,15 @@ impl Authenticator for SharedSecurity {
         self.get().accepts_plain
     }
 
-    fn check_certificate(&self, certificate: &CertificateDer<'_>) -> io::Result<Access> {
-        self.get().access(Some(certificate), false).map(|(_, access)| access)
+    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<(Access, Withdrawal)> {
+        self.admit(chain, false).map(|admission| (admission.access, admission.withdrawal))
     }
 
-    fn check_password(&self, user: &str, password: &str) -> Option<Access> {
-        let (security, given) = (self.get(), digest(&SHA256, password.as_bytes()));
-        let (_, role) = security.roles.of([user])?;
-        security.passwords.0.get(user)?.iter().any(|known| known.as_ref() == given.as_ref()).then(|| role.access())
+    fn check_password(&self, user: &str, password: &str) -> Option<(Access, Withdrawal)> {
+        self.admit_user(user, password)
+    }
+
+    fn reloads(&self) -> tokio::sync::watch::Receiver<()> {
+        SharedSecurity::reloads(self)
     }
 }

@@ -264,7 +264,10 @@ impl LaneBuilder {
             super::tests::panic_if_doomed(&self.config.data_dir, self.lane);
             if let Some(before) = roster.update() {
                 self.apply_addresses(lane, &before, &roster.config);
-                if let Some(metrics_writer) = &mut metrics_writer {
+                lane.client_transport_mut().tcp.drop_withdrawn();
+                if let Some(metrics_writer) = &mut metrics_writer
+                    && before.members.len() != roster.config.members.len()
+                {
                     metrics_writer.register_again(self.lane, |sink| collect::lane(lane, self.config.shards, sink));
                 }
             }
@@ -301,6 +304,7 @@ impl LaneBuilder {
     /// Applies the settings that are no [`lane::LaneOptions`].
     fn configure(&self, lane: &mut Lane<Production>) {
         lane.reserve_shards(self.config.first_reserved_shard().0..self.config.shards);
+        lane.set_facts(collect::facts(&self.config));
         if let Some(silence) = self.config.raft.suspect_after() {
             lane.suspect_leaders_after(silence);
         }

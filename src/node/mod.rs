@@ -68,7 +68,7 @@ use self::listen::{listen_for_admin, listen_on_all_lanes, retry_while_in_use};
 use self::memory::MemoryBudget;
 use self::observe::collect;
 use self::observe::overview::OverviewFeed;
-pub use self::reload::{Reloader, SecurityReloader};
+pub use self::reload::{ReloadReport, Reloader, SecurityReloader};
 pub use self::roster::MemberLoader;
 use self::roster::Roster;
 pub use self::stopper::Stopper;
@@ -87,7 +87,7 @@ pub use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;
 pub use crate::lane::DRAIN_BOUND;
 pub use crate::log::{Gap, OpenError};
-pub use crate::logging::{FLUSH_BOUND, Level, LogSink, log_fatal, log_info, set_log_sink};
+pub use crate::logging::{FLUSH_BOUND, Level, LogSink, log as log_at, log_fatal, log_info, set_log_sink};
 use crate::logging::{log, start_log_writer};
 use crate::metrics;
 use crate::metrics::{LaneMetrics, MetricRegistry};
@@ -214,14 +214,17 @@ impl Node {
             collect::node(&node_config.cluster, node_config.node_id(), validity, watermarks.as_deref(), sink);
             gateway.iter().for_each(|gateway| gateway.collect(sink));
         };
-        let overview = OverviewFeed::new(Arc::clone(&self.roster));
-        let registry = MetricRegistry::new(lanes, wake, node_metrics, move || overview.newest());
-        let cores = config.cpu.cores.clone();
-        let https = self.security.as_ref().and_then(|security| security.https(config.admin.access));
-        metrics::Server::start(listener, registry, metrics::ServerLimits::default(), cores, https).map_err(|error| {
+        let failed = |error| {
             let address = config.admin.listen.expect("the listener was bound to this address");
             StartError::Listen { address: address.into(), purpose: "admin", error }
-        })
+        };
+        let overview = OverviewFeed::start(Arc::clone(&self.roster)).map_err(failed)?;
+        let security = self.security.clone();
+        let registry = MetricRegistry::new(lanes, wake, node_metrics, move || overview.newest())
+            .with_expiries(move || security.iter().flat_map(SharedSecurity::times_left_of_clients).collect());
+        let cores = config.cpu.cores.clone();
+        let https = self.security.as_ref().and_then(|security| security.https(config.admin.access));
+        metrics::Server::start(listener, registry, metrics::ServerLimits::default(), cores, https).map_err(failed)
     }
 
     /// Returns the attach point for engine threads of this process. See [`crate::client::ring::Attachment::embedded`].

@@ -1,11 +1,28 @@
 //! Loads addresses, certificates and roles again while a node runs.
 
+use std::collections::BTreeSet;
+
 use super::roster::MemberLoader;
-use super::tls::credentials::SharedSecurity;
+use super::tls::credentials::{CheckedSecurity, SharedSecurity};
+use super::tls::probe;
 use crate::config::{Config, ConfigError, invalid};
+use crate::logging::{Level, log};
 use crate::os::fork::INHERITED;
 use crate::security::SecurityError;
 use crate::types::NodeId;
+
+/// Keys that a reload applies, or that count only at the first start.
+const LOADED_KEYS: [&str; 9] = [
+    "join",
+    "member",
+    "dpdk.peer",
+    "kafka.users",
+    "security.ca",
+    "security.certificate",
+    "security.key",
+    "security.node_name",
+    "security.roles",
+];
 
 /// Gives a running node a changed configuration, from any thread. It does for an embedded node what SIGHUP does for
 /// `plimsoll node`.
@@ -15,20 +32,120 @@ pub struct Reloader {
     pub(super) members: MemberLoader,
 }
 
+/// New files of `[security]` that have passed all checks.
+struct ProbedSecurity {
+    files: CheckedSecurity,
+    lost_peers: Vec<String>,
+}
+
+/// The effects of a reload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReloadReport {
+    /// The nodes that are new or have another address.
+    pub moved: Vec<NodeId>,
+    /// The names whose connections have ended, because their certificate is withdrawn or their role has changed.
+    pub disconnected: Vec<String>,
+    /// The changed keys that take effect only at the next start, as in `log.capacity_mib`.
+    pub restart_keys: Vec<String>,
+    /// A sentence for each peer that has lost its role.
+    lost_peers: Vec<String>,
+}
+
+impl ReloadReport {
+    /// Returns a sentence for each effect that the operator may not expect.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.lost_peers.clone();
+        if !self.disconnected.is_empty() {
+            let names = self.disconnected.join(", ");
+            warnings.push(format!("ended the connections of {names}: withdrawn, or with another role"));
+        }
+        if !self.restart_keys.is_empty() {
+            warnings.push(format!("these changes need a restart of the node: {}", self.restart_keys.join(", ")));
+        }
+        warnings
+    }
+}
+
 impl Reloader {
-    /// Applies the members' addresses of `config`, and reads its certificates, roles and Kafka passwords again. New
-    /// connections use them, and established connections continue. Other keys take effect at the next start. Returns
-    /// the nodes that are new or have another address.
+    /// Like [`Reloader::apply`], but logs the warnings. Returns the nodes that are new or have another address.
     ///
     /// # Errors
-    /// If a file is invalid, `config` belongs to another node, or the change needs a restart. Nothing has changed then.
+    /// As [`Reloader::apply`].
     pub fn reload(&self, config: &Config) -> Result<Vec<NodeId>, ConfigError> {
-        self.members.load_after(config, || match (&self.security, config.security.credentials()) {
-            (Some(security), Some(_)) => security.reload(config).map_err(|error| invalid("security", error.0)),
-            (None, None) => Ok(()),
-            (None, Some(_)) => Err(invalid("security", "was not set when the node started; restart the node")),
-            (Some(_), None) => Err(invalid("security", "was set when the node started; set it, or restart the node")),
-        })
+        let report = self.apply(config)?;
+        for warning in report.warnings() {
+            log(Level::Warning, format_args!("reload: {warning}"));
+        }
+        Ok(report.moved)
+    }
+
+    /// Applies the members' addresses of `config`, and reads its certificates, roles and Kafka passwords again.
+    /// Established connections continue, unless their certificate is withdrawn or their role has changed. Other keys
+    /// take effect at the next start. With `[security]`, it first tries the files on each peer, which can take seconds.
+    ///
+    /// # Errors
+    /// If a file is invalid, `config` belongs to another node, the change needs a restart, or a running peer would no
+    /// longer connect. Nothing has changed then.
+    pub fn apply(&self, config: &Config) -> Result<ReloadReport, ConfigError> {
+        if self.members.roster.generation.is_inherited() {
+            return Err(invalid("", INHERITED));
+        }
+        let running = self.members.roster.check(config)?;
+        let checked = match (&self.security, config.security.is_enabled()) {
+            (Some(_), true) | (None, false) => {
+                self.check_security(config).map_err(|error| invalid("security", error.0))?
+            }
+            (None, true) => return Err(invalid("security", "was not set when the node started; restart the node")),
+            (Some(_), false) => {
+                return Err(invalid("security", "was set when the node started; set it, or restart the node"));
+            }
+        };
+        let moved = self.members.load(config)?;
+        let report = ReloadReport { moved, restart_keys: restart_keys(&running, config), ..ReloadReport::default() };
+        Ok(self.install(config, checked, report))
+    }
+
+    /// Loads the files of `[security]`, and tries them on the peers. Changes nothing.
+    fn check_security(&self, config: &Config) -> Result<Option<ProbedSecurity>, SecurityError> {
+        let Some(security) = &self.security else { return Ok(None) };
+        let Some(files) = security.check(config)? else { return Ok(None) };
+        let lost_peers = probe::check_peers(config, &security.get(), &files)?;
+        Ok(Some(ProbedSecurity { files, lost_peers }))
+    }
+
+    fn install(&self, config: &Config, checked: Option<ProbedSecurity>, mut report: ReloadReport) -> ReloadReport {
+        if let (Some(security), Some(checked)) = (&self.security, checked) {
+            report.lost_peers = checked.lost_peers;
+            report.disconnected = security.install(checked.files);
+            self.members.announce_security(config);
+        }
+        report
+    }
+}
+
+/// Returns the keys that differ, and that only a start applies.
+fn restart_keys(running: &Config, loaded: &Config) -> Vec<String> {
+    let mut keys = Vec::new();
+    let as_value = |config: &Config| toml::Value::try_from(config).ok();
+    compare("", as_value(running).as_ref(), as_value(loaded).as_ref(), &mut keys);
+    let deleted = running.members.iter().filter(|known| loaded.members.iter().all(|member| member.id != known.id));
+    keys.extend(deleted.map(|member| format!("member {} (deleted)", member.id)));
+    keys
+}
+
+/// Adds the keys below `path` that differ. A section with only default values may be missing on one side.
+fn compare(path: &str, running: Option<&toml::Value>, loaded: Option<&toml::Value>, keys: &mut Vec<String>) {
+    if running == loaded || LOADED_KEYS.contains(&path) {
+        return;
+    }
+    let (Some(running), Some(loaded)) = (running.and_then(|it| it.as_table()), loaded.and_then(|it| it.as_table()))
+    else {
+        return keys.push(path.to_owned());
+    };
+    for key in running.keys().chain(loaded.keys()).collect::<BTreeSet<_>>() {
+        let below = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+        compare(&below, running.get(key), loaded.get(key), keys);
     }
 }
 
@@ -37,12 +154,32 @@ impl Reloader {
 pub struct SecurityReloader(pub(super) Reloader);
 
 impl SecurityReloader {
-    /// Applies the files and roles that `config` names to new connections. Established ones continue. After an error,
-    /// those from before stay in use. Has no effect if the node started without `[security]`.
+    /// Applies the files and roles that `config` names, with the checks and effects of [`Reloader::apply`]. After an
+    /// error, those from before stay in use. Has no effect if the node started without `[security]`.
     pub fn reload(&self, config: &Config) -> Result<(), SecurityError> {
         if self.0.members.roster.generation.is_inherited() {
             return Err(SecurityError(INHERITED.to_owned()));
         }
-        self.0.security.as_ref().map_or(Ok(()), |security| security.reload(config))
+        let checked = self.0.check_security(config)?;
+        self.0.install(config, checked, ReloadReport::default());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_keys_that_a_reload_ignores_need_a_restart() {
+        let running = Config::example(1, 3);
+        let mut loaded = running.clone();
+        loaded.members[1].peer = loaded.members[1].peer.with_port(9);
+        loaded.join = true;
+        assert_eq!(restart_keys(&running, &loaded), [""; 0]);
+        loaded.members.pop();
+        loaded.raft.heartbeat_ms += 1;
+        loaded.log.capacity_mib = Some(1 << 20);
+        assert_eq!(restart_keys(&running, &loaded), ["log.capacity_mib", "raft.heartbeat_ms", "member 3 (deleted)"]);
     }
 }

@@ -9,7 +9,7 @@ use crossbeam_utils::CachePadded;
 use super::stopper::Stopper;
 use crate::address::Address;
 use crate::client::ClientOptions;
-use crate::config::{Config, ConfigError, Member, invalid};
+use crate::config::{Config, ConfigError, Member, SecurityConfig, invalid};
 use crate::os::fork::{ForkGeneration, INHERITED};
 use crate::types::{LaneId, NodeId};
 
@@ -56,15 +56,16 @@ impl Roster {
         others(&self.config()).map(|member| (member.node_id(), member.client_of(lane))).collect()
     }
 
-    /// Runs `first` once the addresses are known to be valid, and applies them if it succeeds.
-    fn load_after(
-        &self,
-        loaded: &Config,
-        first: impl FnOnce() -> Result<(), ConfigError>,
-    ) -> Result<Vec<NodeId>, ConfigError> {
+    /// Checks that the addresses of a configuration can be loaded. Returns the present configuration.
+    pub(super) fn check(&self, loaded: &Config) -> Result<Arc<Config>, ConfigError> {
+        let running = self.config();
+        merge(&running, loaded).map(|_| running)
+    }
+
+    /// Applies the addresses of a configuration. Returns the nodes that are new or have another address.
+    fn load(&self, loaded: &Config) -> Result<Vec<NodeId>, ConfigError> {
         let mut running = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = merge(&running, loaded)?;
-        first()?;
         let changed: Vec<NodeId> = changed_members(&running, &merged).map(Member::node_id).collect();
         if !changed.is_empty() {
             *running = Arc::new(merged);
@@ -100,21 +101,25 @@ impl MemberLoader {
     /// # Errors
     /// If the tables need a restart, or belong to another node. The earlier addresses then stay in use.
     pub fn load(&self, config: &Config) -> Result<Vec<NodeId>, ConfigError> {
-        self.load_after(config, || Ok(()))
-    }
-
-    /// Like [`MemberLoader::load`]. Runs `first` if the tables are valid, and applies them if it succeeds.
-    pub(super) fn load_after(
-        &self,
-        config: &Config,
-        first: impl FnOnce() -> Result<(), ConfigError>,
-    ) -> Result<Vec<NodeId>, ConfigError> {
         if self.roster.generation.is_inherited() {
             return Err(invalid("", INHERITED));
         }
-        let changed = self.roster.load_after(config, first)?;
+        let changed = self.roster.load(config)?;
         self.stopper.wake_lanes();
         Ok(changed)
+    }
+
+    /// Gives the node's own clients the files of a reload, and lets the lanes close the withdrawn connections.
+    pub(super) fn announce_security(&self, loaded: &Config) {
+        let mut running = self.roster.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = Config::clone(&running);
+        let SecurityConfig { required, insecure, .. } = config.security;
+        config.security = SecurityConfig { required, insecure, ..loaded.security.clone() };
+        config.kafka.users.clone_from(&loaded.kafka.users);
+        *running = Arc::new(config);
+        drop(running);
+        self.roster.changes.fetch_add(1, Ordering::Release);
+        self.stopper.wake_lanes();
     }
 }
 
@@ -182,11 +187,11 @@ mod tests {
         let mut view = RosterView::new(Arc::clone(&roster), roster.config());
         loaded.members[2].peer = "db3:7100".parse().unwrap();
         loaded.members.remove(1);
-        assert_eq!(roster.load_after(&loaded, || Ok(())).unwrap(), [3, 4, 5].map(NodeId));
+        assert_eq!(roster.load(&loaded).unwrap(), [3, 4, 5].map(NodeId));
         assert_eq!(view.update().unwrap().members.len(), 3);
         assert_eq!(view.config.members.iter().map(|member| member.id).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
         assert_eq!(view.config.members[2].peer.to_string(), "db3:7100");
-        assert_eq!(roster.load_after(&loaded, || Ok(())).unwrap(), []);
+        assert_eq!(roster.load(&loaded).unwrap(), []);
         assert!(view.update().is_none());
     }
 
@@ -202,7 +207,7 @@ mod tests {
             (reused, "conflicts with the settings and members"),
             (Config { node: 2, ..whole }, "but node 1 of cluster"),
         ] {
-            let error = roster.load_after(&loaded, || Ok(())).unwrap_err().to_string();
+            let error = roster.load(&loaded).unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
             assert_eq!(roster.config().members.len(), 3);
         }

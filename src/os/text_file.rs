@@ -71,11 +71,20 @@ fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, Strin
 }
 
 /// Returns a path of a file in `directory`: `~` is the home directory, and a relative path starts at `directory`.
-/// Earlier releases took `~` for a name, so an existing path below a directory with that name stays in use.
+/// Earlier releases took `~` for a name, so an existing path below a directory with that name stays in use. So does an
+/// existing path that looks like a slip.
 pub(crate) fn resolve_path(directory: &Path, path: &Path) -> Result<PathBuf, String> {
-    if let Ok(below) = path.strip_prefix("~")
-        && !directory.join(path).exists()
-    {
+    if directory.join(path).exists() {
+        return Ok(directory.join(path));
+    }
+    let text = path.to_string_lossy();
+    if text.contains("${") || text.split('/').any(|name| name.starts_with('$') && name.len() > 1) {
+        return Err(format!("is {path:?}, but variables are not expanded; write the path itself, or begin it with ~/"));
+    }
+    if text.trim() != text {
+        return Err(format!("is {path:?}; remove the spaces around it"));
+    }
+    if let Ok(below) = path.strip_prefix("~") {
         let home = std::env::home_dir().filter(|home| home.is_absolute());
         let home = home.ok_or_else(|| format!("is {path:?}, but this user has no home; write the absolute path"))?;
         return Ok(home.join(below));

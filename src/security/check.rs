@@ -1,12 +1,9 @@
 //! Checks that an identity can connect, and plain words for the errors of `rustls`.
 
-use std::sync::Arc;
-
 use rustls::pki_types::UnixTime;
-use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error};
 
-use super::{Credentials, NodeVerifier, SecurityError, in_file, pem, provider};
+use super::{Credentials, SecurityError, TrustedAuthorities, in_file, pem};
 
 impl Credentials {
     /// Checks that the files load, and that the authorities accept the certificate from a client now.
@@ -18,15 +15,12 @@ impl Credentials {
     /// the accepting end of a connection.
     pub(crate) fn check_trust(&self, is_node: bool, at: UnixTime) -> Result<(), SecurityError> {
         self.load()?;
-        let authorities = Arc::new(self.load_authorities()?);
+        let authorities = TrustedAuthorities::load(&self.authorities)?;
         let chain = pem::read_certificates(&self.certificate).map_err(in_file(&self.certificate))?;
-        let provider = Arc::new(provider());
-        let algorithms = provider.signature_verification_algorithms;
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider).build();
-        let clients = clients.map_err(in_file(&self.certificate))?;
+        let clients = authorities.for_clients().build().map_err(in_file(&self.certificate))?;
         let mut result = clients.verify_client_cert(&chain[0], &chain[1..], at).map(drop);
         if is_node && result.is_ok() {
-            result = NodeVerifier { authorities, algorithms }.verify(&chain[0], &chain[1..], at);
+            result = authorities.for_nodes(None)?.verify(&chain[0], &chain[1..], at);
         }
         result.map_err(|error| explain(&error)).map_err(in_file(&self.certificate))
     }
@@ -44,6 +38,14 @@ pub(super) fn explain(error: &Error) -> &'static str {
         }
         Error::InvalidCertificate(Cause::Expired | Cause::ExpiredContext { .. }) => {
             "has expired; renew it with `plimsoll cert`"
+        }
+        Error::InvalidCertificate(Cause::Revoked) => "was withdrawn; give its holder the new certificate and key",
+        Error::InvalidCertificate(Cause::NotValidForName | Cause::NotValidForNameContext { .. }) => {
+            "lacks the name in `node_name`, so it is no node of this cluster; check the address, or renew the nodes' \
+             certificates with `plimsoll cert`"
+        }
+        Error::InvalidCertRevocationList(_) => {
+            "meets a revocation list that its authority has not signed; remove that list from the files of `ca`"
         }
         Error::InvalidCertificate(Cause::NotValidYet | Cause::NotValidYetContext { .. }) => {
             "is not valid yet; check the clock of this machine"

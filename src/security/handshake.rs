@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use rustls::pki_types::CertificateDer;
 
+use super::CertificateRefusal;
 use crate::wire::seal::{DatagramKeys, FrameKeys, SECRET_BYTES};
 
 /// Labels of the exported secrets.
@@ -14,6 +15,9 @@ const DATAGRAMS_LABEL: &[u8] = b"EXPORTER-plimsoll-datagrams";
 
 /// Application protocol (ALPN) of handshakes that only agree on keys for datagrams.
 pub(super) const DATAGRAMS_PROTOCOL: &[u8] = b"plimsoll-datagrams";
+
+/// First byte of an encrypted TLS record. After a handshake, only an alert begins with it. A frame begins with `P`.
+pub(crate) const TLS_RECORD: u8 = 0x17;
 
 /// Length in bytes of a TLS record's header. Its last two bytes hold the length of the rest.
 const RECORD_HEADER_BYTES: usize = 5;
@@ -73,8 +77,17 @@ impl Handshake {
             if let Err(error) = self.tls.process_new_packets() {
                 // The other end learns the reason.
                 let _ = self.tls.write_tls(&mut QuietWriter(socket));
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, error));
+                return Err(CertificateRefusal::to_io(error));
             }
+        }
+    }
+
+    /// Returns the error in the alert that has followed a successful handshake. A node checks a client's certificate
+    /// only after the client has finished.
+    pub(crate) fn read_alert(&mut self, mut bytes: &[u8]) -> io::Error {
+        match self.tls.read_tls(&mut bytes).map(|_| self.tls.process_new_packets()) {
+            Ok(Err(error)) => CertificateRefusal::to_io(error),
+            _ => io::Error::other("it is a TLS server, but no node; check the address"),
         }
     }
 

@@ -8,25 +8,28 @@
 mod check;
 mod handshake;
 pub(crate) mod pem;
+mod refusal;
 mod roles;
 mod socket;
+mod trust;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::SigningKey;
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 pub use self::handshake::Handshake;
+pub(crate) use self::handshake::TLS_RECORD;
+pub(crate) use self::refusal::CertificateRefusal;
 pub use self::roles::{CertificateRole, Roles};
 pub use self::socket::FrameSocket;
+use self::trust::{ANY_NODE, NodeVerifier, TrustedAuthorities};
 
 /// Time before an expiry from which on it is reported.
 pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);
@@ -34,7 +37,7 @@ pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);
 /// Files with the identity of a node or a client, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credentials {
-    /// Certificates of the accepted authorities: two during a rotation.
+    /// Certificates of the accepted authorities, two during a rotation, and their revocation lists.
     pub authorities: Vec<PathBuf>,
     /// The own certificate, and those between it and an authority.
     pub certificate: PathBuf,
@@ -59,20 +62,24 @@ pub struct TlsIdentity {
     /// Like `https`, but asks for no certificate.
     open_https: Arc<rustls::ServerConfig>,
     verifier: Arc<NodeVerifier>,
+    /// The checks of a client's certificate, if an authority has a revocation list.
+    lists: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl Credentials {
     /// Loads the files. Fails if one is missing or invalid, or if the key does not belong to the certificate.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn load(&self) -> Result<TlsIdentity, SecurityError> {
-        let authorities = Arc::new(self.load_authorities()?);
+        self.load_for(None)
+    }
+
+    /// Like [`Credentials::load`], for a client that accepts only servers with this name in their certificate.
+    pub(crate) fn load_for(&self, node_name: Option<&str>) -> Result<TlsIdentity, SecurityError> {
+        let authorities = TrustedAuthorities::load(&self.authorities)?;
         let chain = pem::read_certificates(&self.certificate).map_err(in_file(&self.certificate))?;
         let (key, _) = load_signing_key(&self.key).map_err(in_file(&self.key))?;
         let provider = Arc::new(provider());
-        let verifier = Arc::new(NodeVerifier {
-            authorities: Arc::clone(&authorities),
-            algorithms: provider.signature_verification_algorithms,
-        });
+        let verifier = Arc::new(authorities.for_nodes(node_name)?);
         let tls13 = &[&rustls::version::TLS13];
         let unusable = |error: rustls::Error| in_file(&self.certificate)(check::explain(&error));
         let mut client = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -84,7 +91,7 @@ impl Credentials {
             .map_err(unusable)?;
         // A session that is resumed would outlive the rotation of an authority.
         client.resumption = rustls::client::Resumption::disabled();
-        let clients = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(&provider));
+        let clients = authorities.for_clients();
         let server_for = |clients: Arc<dyn ClientCertVerifier>| {
             let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_protocol_versions(tls13)
@@ -99,24 +106,16 @@ impl Credentials {
         let any_client = clients.clone().allow_unauthenticated().build().map_err(in_file(&self.certificate))?;
         let kafka = Arc::new(server_for(any_client)?);
         let open_https = Arc::new(server_for(WebPkiClientVerifier::no_client_auth())?);
-        let mut server = server_for(clients.build().map_err(in_file(&self.certificate))?)?;
+        let clients = clients.build().map_err(in_file(&self.certificate))?;
+        let lists = authorities.has_lists().then(|| Arc::clone(&clients));
+        let mut server = server_for(clients)?;
         let https = Arc::new(server.clone());
         let mut datagrams = client.clone();
         for protocols in [&mut datagrams.alpn_protocols, &mut server.alpn_protocols] {
             protocols.push(handshake::DATAGRAMS_PROTOCOL.to_vec());
         }
         let (client, datagrams) = (Arc::new(client), Arc::new(datagrams));
-        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier })
-    }
-
-    fn load_authorities(&self) -> Result<RootCertStore, SecurityError> {
-        let mut authorities = RootCertStore::empty();
-        for path in &self.authorities {
-            for certificate in pem::read_certificates(path).map_err(in_file(path))? {
-                authorities.add(certificate).map_err(|error| check::explain(&error)).map_err(in_file(path))?;
-            }
-        }
-        Ok(authorities)
+        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier, lists })
     }
 }
 
@@ -170,6 +169,13 @@ impl TlsIdentity {
         self.verifier.verify(certificate, intermediates, UnixTime::since_unix_epoch(soon)).is_err()
     }
 
+    /// Whether a revocation list names a certificate of this chain, which was valid at the time `at`.
+    pub(crate) fn is_withdrawn(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> bool {
+        let (Some(lists), Some((own, intermediates))) = (&self.lists, chain.split_first()) else { return false };
+        let verdict = lists.verify_client_cert(own, intermediates, at);
+        matches!(verdict, Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked)))
+    }
+
     /// Returns the configuration for Kafka clients. It also accepts those without a certificate, which need a password.
     pub fn kafka(&self) -> Arc<rustls::ServerConfig> {
         Arc::clone(&self.kafka)
@@ -187,69 +193,7 @@ impl TlsIdentity {
 }
 
 fn dial(config: &Arc<rustls::ClientConfig>) -> Handshake {
-    let anyone = ServerName::try_from("node.plimsoll").expect("a valid name");
+    let anyone = ServerName::try_from(ANY_NODE).expect("a valid name");
     let connection = rustls::ClientConnection::new(Arc::clone(config), anyone);
     Handshake::new(connection.expect("the configuration suits any name").into())
-}
-
-/// Accepts the certificates for servers that an authority has signed. Plimsoll's greeting names the node, so the name
-/// in the certificate need not be that of an address.
-#[derive(Debug)]
-struct NodeVerifier {
-    authorities: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl NodeVerifier {
-    fn verify(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        let (parsed, algorithms) = (ParsedCertificate::try_from(certificate)?, self.algorithms.all);
-        rustls::client::verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.authorities,
-            intermediates,
-            now,
-            algorithms,
-        )
-    }
-}
-
-impl ServerCertVerifier for NodeVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(end_entity, intermediates, now)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("TLS 1.2 is not supported".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 
 use crate::os::text_file::{read_bytes, to_plain_text};
@@ -39,6 +39,12 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
         "has no line `-----BEGIN CERTIFICATE-----`; give a certificate in the PEM format, as `plimsoll cert` creates"
     }
     .to_owned())
+}
+
+/// Reads the revocation lists of a file in the PEM format.
+pub(crate) fn read_revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+    let Contents::Pem(text) = read(path)? else { return Ok(Vec::new()) };
+    CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(damaged)
 }
 
 /// Reads the first private key of a file.

@@ -33,7 +33,7 @@
 //!
 //! reject    0 reason    u64  1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
 //!                            8 settings, 9 rolled back, 10 already running, 11 version, 12 not secured, 13 founding,
-//!                            14 shape; other numbers are valid
+//!                            14 shape, 15 no role; other numbers are valid
 //!           8 expected  u64  0 for reasons 1, 4, 6, 10 and 12: a stranger must not learn the cluster's id
 //!          16 found     u64  0 for reasons 6, 10 and 12
 //!          24 members   u32  up to ten node ids; only for reason 8
@@ -200,6 +200,12 @@ pub enum HelloError {
         ClusterSettings::describe_shape(*.expected), ClusterSettings::describe_shape(*.found)
     )]
     Shape { expected: u32, found: u32 },
+    /// The certificate has no role, or is no node's at the port for peers.
+    #[error(
+        "it rejects a certificate without a role for this port; add the certificate's name to [security.roles] of \
+         every node, and run `plimsoll reload` there"
+    )]
+    NoRole,
 }
 
 /// Both ends print this text, so it must be true at both. "Here" is the rejecting end.
@@ -456,6 +462,7 @@ impl HelloError {
             HelloError::NotSecured => (12, 0, 0),
             HelloError::Founding { expected, found } => (13, expected.get(), found.get()),
             HelloError::Shape { expected, found } => (14, u64::from(expected), u64::from(found)),
+            HelloError::NoRole => (15, 0, 0),
             HelloError::Unknown { reason } => (reason, 0, 0),
         };
         bytemuck::cast(HelloErrorRow { reason, expected, found, members })
@@ -491,6 +498,7 @@ impl HelloError {
                 found: FoundingId::new(found).ok_or(DecodeError::Field("found"))?,
             },
             14 => HelloError::Shape { expected: number("expected", expected)?, found: number("found", found)? },
+            15 => HelloError::NoRole,
             reason => HelloError::Unknown { reason },
         })
     }

@@ -55,6 +55,9 @@ pub enum DecodeError {
     /// The frame was not sealed by the other end of the connection, or is not the next one.
     #[error("the frame was changed on its way, or is not the next one")]
     Seal,
+    /// A reload has withdrawn the certificate of the other end, or has changed its role.
+    #[error("its certificate is withdrawn, or has another role")]
+    Withdrawn,
     /// The table and the body do not fill the frame's length exactly.
     #[error("the frame's parts do not add up to its length")]
     Truncated,

@@ -10,7 +10,9 @@
 //! Datagrams may be lost and reordered, so each one carries its number: see [`DatagramKeys`]. RDMA loses and reorders
 //! none: see [`QueuePairKeys`].
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::sync::atomic::{AtomicBool, Ordering};
 
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
@@ -27,11 +29,33 @@ const BYTES_PER_KEY: u64 = 256 << 30;
 /// Length in bytes of the secret from which both keys are derived.
 pub const SECRET_BYTES: usize = 64;
 
+/// The signal that the certificate of the other end no longer counts. All connections with that certificate share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Withdrawal(Arc<AtomicBool>);
+
+impl Withdrawal {
+    /// Makes the keys of all these connections useless.
+    pub(crate) fn declare(&self) {
+        self.0.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn is_declared(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Whether a connection has a clone of this signal.
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
 /// The keys of one end of a connection.
 #[derive(Debug)]
 pub struct FrameKeys {
     outgoing: FrameKey,
     incoming: FrameKey,
+    withdrawal: Option<Withdrawal>,
 }
 
 #[derive(Debug)]
@@ -48,7 +72,17 @@ impl FrameKeys {
         let (to_acceptor, to_dialler) = secret.split_at(SECRET_BYTES / 2);
         let (outgoing, incoming) = if has_dialled { (to_acceptor, to_dialler) } else { (to_dialler, to_acceptor) };
         let key = |secret| FrameKey::new(Prk::new_less_safe(HKDF_SHA256, secret));
-        FrameKeys { outgoing: key(outgoing), incoming: key(incoming) }
+        FrameKeys { outgoing: key(outgoing), incoming: key(incoming), withdrawal: None }
+    }
+
+    /// Returns the same keys, which open nothing after the withdrawal, and seal only zeros.
+    pub(crate) fn until(self, withdrawal: Withdrawal) -> FrameKeys {
+        FrameKeys { withdrawal: Some(withdrawal), ..self }
+    }
+
+    #[inline]
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.withdrawal.as_ref().is_some_and(Withdrawal::is_declared)
     }
 
     /// Seals a whole frame in place. Frames must be sent in this order.
@@ -56,6 +90,10 @@ impl FrameKeys {
         set_sealed_header(frame);
         let nonce = self.outgoing.next_nonce(frame.len());
         let (header, rest) = frame.split_at_mut(FRAME_HEADER_BYTES);
+        if self.is_withdrawn() {
+            // The missing tag makes the other end close the connection.
+            return rest.fill(0);
+        }
         let tag = self.outgoing.key.seal_in_place_separate_tag(nonce, Aad::from(&*header), rest);
         header[TAG_RANGE].copy_from_slice(tag.expect("a frame is shorter than 64 GiB").as_ref());
     }
@@ -65,6 +103,9 @@ impl FrameKeys {
     /// # Errors
     /// If any bit was changed, or if the frame is not the next one. The connection must be closed.
     pub fn open(&mut self, frame: &mut [u8]) -> Result<(), DecodeError> {
+        if self.is_withdrawn() {
+            return Err(DecodeError::Withdrawn);
+        }
         let mut tag = [0; 16];
         tag.copy_from_slice(&frame[TAG_RANGE]);
         frame[TAG_RANGE].fill(0);
@@ -118,6 +159,7 @@ pub struct DatagramKeys {
     next_number: u64,
     /// One beyond the highest number opened.
     opened_end: u64,
+    withdrawal: Option<Withdrawal>,
 }
 
 /// Keys of one direction. The upper bits of a datagram's number select its key.
@@ -143,7 +185,17 @@ impl DatagramKeys {
         };
         let (outgoing, incoming) = if has_dialled { (to_acceptor, to_dialler) } else { (to_dialler, to_acceptor) };
         let (id, outgoing, incoming) = (u32::from_le_bytes(id), key(outgoing), key(incoming));
-        DatagramKeys { id, outgoing, incoming, next_number: 0, opened_end: 0 }
+        DatagramKeys { id, outgoing, incoming, next_number: 0, opened_end: 0, withdrawal: None }
+    }
+
+    /// Returns the same keys, which their carrier no longer uses after the withdrawal.
+    pub(crate) fn until(self, withdrawal: Withdrawal) -> DatagramKeys {
+        DatagramKeys { withdrawal: Some(withdrawal), ..self }
+    }
+
+    #[inline]
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.withdrawal.as_ref().is_some_and(Withdrawal::is_declared)
     }
 
     /// Seals a datagram, given in parts, into `into`.

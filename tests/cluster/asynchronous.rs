@@ -49,3 +49,17 @@ async fn records_of_many_tasks_arrive_once_and_in_order_while_the_leader_is_kill
     let last = client.append(SHARD, "last").await.unwrap();
     assert_eq!(records.next().await.unwrap().unwrap().id, last, "no record is in the log twice");
 }
+
+#[test]
+fn dropped_runtime_does_not_wait_for_a_cancelled_connect() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let options = ClientOptions::for_cluster("silent", &[format!("1={}", silent.local_addr().unwrap())]).unwrap();
+    let options = ClientOptions { deadline: 2 * PATIENCE, ..options };
+    let program = std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.spawn(AsyncClient::connect(options));
+        runtime.block_on(tokio::task::yield_now());
+        silent.accept().unwrap()
+    });
+    crate::wait_for("the runtime is dropped", || program.is_finished());
+}

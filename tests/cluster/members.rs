@@ -157,7 +157,7 @@ fn the_cluster_grew() {
         cluster.start(id).unwrap();
     }
     let config = cluster.config_path(ids[4]).to_owned();
-    for (command, target) in [("plimsoll members set 1 2 3 4 5", &ids[..]), ("plimsoll members set 3 4 5", &ids[2..])] {
+    for (command, target) in [("plimsoll members add 4 5", &ids[..]), ("plimsoll members remove 1 2", &ids[2..])] {
         let leader = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), PATIENCE).unwrap().0;
         std::thread::scope(|scope| {
             let change = scope.spawn(|| run_with(&config, command));

@@ -8,10 +8,10 @@ use plimsoll::types::NodeId;
 use rustix::process::Signal;
 
 use crate::ledger::Ledger;
-use crate::support::wait_for;
 
 /// The pages whose commands the tests run.
-const PAGES: [&str; 4] = [
+const PAGES: [&str; 5] = [
+    include_str!("../../docs/security.md"),
     include_str!("../../docs/upgrades.md"),
     include_str!("../../docs/members.md"),
     include_str!("../../docs/disks.md"),
@@ -41,8 +41,7 @@ pub(crate) fn assert_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Does what a documented command does on the machine of a node, while the client submits. Repeats `members list` until
-/// the node has all entries and every node answers.
+/// Does what a documented command does on the machine of a node, while the client submits.
 pub(crate) fn follow(cluster: &mut Cluster, ledger: &mut Ledger, id: NodeId, command: &str) {
     match command {
         "systemctl disable --now plimsoll" => stop(cluster, ledger, id),
@@ -50,14 +49,6 @@ pub(crate) fn follow(cluster: &mut Cluster, ledger: &mut Ledger, id: NodeId, com
         "systemctl restart plimsoll" => {
             stop(cluster, ledger, id);
             cluster.start(id).unwrap();
-        }
-        _ if command.starts_with("plimsoll members list ") => {
-            let is_complete = |line: &str| line.split_whitespace().take(3).eq([&id.to_string(), "voter", "0"]);
-            wait_for("the node has all entries", || {
-                let output = run_under_load(cluster, ledger, id, command);
-                let table = String::from_utf8(output.stdout).unwrap();
-                output.status.success() && table.lines().any(is_complete) && !table.contains("no answer")
-            });
         }
         _ => assert_done(&run_under_load(cluster, ledger, id, command)),
     }
@@ -72,7 +63,13 @@ fn stop(cluster: &mut Cluster, ledger: &mut Ledger, id: NodeId) {
 fn run_under_load(cluster: &Cluster, ledger: &mut Ledger, id: NodeId, command: &str) -> Output {
     std::thread::scope(|scope| {
         let paths = [("/etc/plimsoll/", cluster.config_path(id))];
-        let run = scope.spawn(move || run_documented(cluster.program(), command, &paths));
+        // Earlier releases lack this command.
+        let program = if command.starts_with("plimsoll wait ") {
+            Path::new(env!("CARGO_BIN_EXE_plimsoll"))
+        } else {
+            cluster.program()
+        };
+        let run = scope.spawn(move || run_documented(program, command, &paths));
         ledger.load(4, |_| run.is_finished());
         run.join().unwrap()
     })

@@ -20,7 +20,7 @@ use crate::support::has_program;
 use crate::{PATIENCE, assert_done, binary, cluster, small, stable};
 
 /// Creates certificates with `plimsoll cert` for the nodes, an operator and these clients.
-fn certificates(cluster: &Cluster, name: &str, clients: &[&str]) -> PathBuf {
+pub(crate) fn certificates(cluster: &Cluster, name: &str, clients: &[&str]) -> PathBuf {
     let directory = cluster.directory().join(name);
     let create = |client: Option<&str>| {
         let mut command = Command::new(binary());
@@ -32,7 +32,7 @@ fn certificates(cluster: &Cluster, name: &str, clients: &[&str]) -> PathBuf {
     directory
 }
 
-fn credentials(directory: &Path, name: &str) -> Credentials {
+pub(crate) fn credentials(directory: &Path, name: &str) -> Credentials {
     Credentials {
         authorities: vec![directory.join("ca.pem")],
         certificate: directory.join(format!("{name}.pem")),
@@ -41,7 +41,7 @@ fn credentials(directory: &Path, name: &str) -> Credentials {
 }
 
 /// Gives a node its certificate from `directory`, and the usual roles.
-fn secure(cluster: &mut Cluster, node: NodeId, directory: &Path, required: bool) {
+pub(crate) fn secure(cluster: &mut Cluster, node: NodeId, directory: &Path, required: bool) {
     let Credentials { authorities: ca, certificate, key } = credentials(directory, &format!("node{node}"));
     cluster
         .reconfigure(node, |config| {
@@ -60,7 +60,7 @@ fn secure(cluster: &mut Cluster, node: NodeId, directory: &Path, required: bool)
 }
 
 /// Replaces the certificate of a holder by one that expires after this time.
-fn let_expire(directory: &Path, holder: &str, name: &str, after: Duration) {
+pub(crate) fn let_expire(directory: &Path, holder: &str, name: &str, after: Duration) {
     let file = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&file("ca.pem"), KeyPair::from_pem(&file("ca.key")).unwrap()).unwrap();
     let mut params = CertificateParams::new([name.to_owned()]).unwrap();
@@ -126,7 +126,7 @@ fn connect(cluster: &Cluster, credentials: Option<Credentials>) -> Result<Client
     Client::connect(ClientOptions { credentials, ..cluster.client_options() })
 }
 
-fn submit(client: &mut Client, shard: u32) -> SubmitOutcome {
+pub(crate) fn submit(client: &mut Client, shard: u32) -> SubmitOutcome {
     client.submit(Submit::new(ShardId(shard), b"a record")).unwrap();
     let mut completions = Vec::new();
     while completions.is_empty() {

@@ -8,7 +8,7 @@ use plimsoll::config::RoleConfig;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Config;
 
-use crate::support::require_success;
+use crate::support::has_program;
 use crate::{NODE_1, configured, output_texts, run, run_expecting, run_failing, small};
 
 /// The configuration of a node that does not run, with the section that `plimsoll cert` has printed.
@@ -58,13 +58,9 @@ impl Secured {
     }
 }
 
-fn has_openssl() -> bool {
-    require_success("the program openssl", Command::new("openssl").arg("version")).is_some()
-}
-
 #[test]
 fn cert_renews_what_expires_or_cannot_connect() {
-    if !has_openssl() {
+    if !has_program("openssl") {
         return;
     }
     let node = Secured::new("renewal");
@@ -129,7 +125,7 @@ fn doctor_fails_for_a_certificate_that_no_peer_accepts() {
 
 #[test]
 fn files_as_people_save_them_are_read_or_explained() {
-    if !has_openssl() {
+    if !has_program("openssl") {
         return;
     }
     let node = Secured::new("saved");
@@ -160,4 +156,68 @@ fn files_as_people_save_them_are_read_or_explained() {
         node.write("node1.pem", &pem);
         node.write("node1.key", &key);
     }
+}
+
+#[test]
+fn strict_clients_accept_the_certificates_of_two_authorities_at_once() {
+    if !has_program("openssl") {
+        return;
+    }
+    let node = Secured::new("strict");
+    run_expecting(0, &["cert", node.directory.join("new").to_str().unwrap(), "--config", &node.config]);
+    run_expecting(0, &node.cert(&["--revoke", "client"]));
+    node.write("both.pem", [node.read("ca.pem"), node.read("new/ca.pem")].concat());
+    node.openssl("verify -x509_strict -purpose sslserver -CAfile both.pem node1.pem new/node1.pem");
+    node.openssl("verify -x509_strict -purpose sslclient -CAfile both.pem client.pem new/client.pem");
+    node.openssl("verify -x509_strict -crl_check -CAfile ca.pem client.pem");
+}
+
+#[test]
+fn renewal_keeps_the_names_after_a_restore_and_a_withdrawal_covers_every_earlier_certificate() {
+    let node = Secured::new("names");
+    let name = node.load().cluster;
+    let text = fs::read_to_string(&node.config).unwrap();
+    fs::write(&node.config, text.replace(&format!("cluster = \"{name}\""), "cluster = \"restored\"")).unwrap();
+    let (first, key) = (node.read("node1.pem"), node.read("node1.key"));
+    for _ in 0..2 {
+        assert!(!run_expecting(0, &node.cert(&["--renew"])).contains("restored"));
+    }
+    assert_eq!(node.read("node1.key"), key);
+    run_expecting(0, &node.cert(&["--new-key"]));
+    assert_eq!(node.read("node1.key.old"), key);
+    assert_ne!(node.read("node1.key"), key);
+    run_expecting(0, &["doctor", "--config", &node.config]);
+
+    assert!(run_failing(&node.cert(&["--revoke", "nobody"])).contains("does not exist"));
+    run_expecting(0, &node.cert(&["--revoke", "node1"]));
+    run_expecting(0, &node.cert(&["--revoke", "client"]));
+    run_expecting(0, &["doctor", "--config", &node.config]);
+    node.write("node1.pem", first);
+    node.write("node1.key", &key);
+    assert!(node.check().unwrap_err().contains("was withdrawn"));
+    run_expecting(0, &node.cert(&[]));
+    assert_ne!(node.read("node1.key"), key, "a leaked key has got a new certificate");
+}
+
+#[test]
+fn doctor_counts_an_intermediate_and_the_rights_of_the_nodes_user() {
+    let is_root = rustix::process::geteuid().is_root().then_some(()).ok_or("another user");
+    if !has_program("openssl") || crate::support::require("root", is_root).is_none() {
+        return;
+    }
+    let node = Secured::new("chain");
+    let printed = run_expecting(1, &["doctor", "--config", &node.config, "--user", "nobody"]);
+    assert!(printed.contains("the user nobody cannot read") && printed.contains("node1.key"), "{printed}");
+
+    let name = node.load().cluster;
+    let new = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    let authority = "-addext basicConstraints=critical,CA:TRUE";
+    node.openssl(&format!("{new} -subj /CN=root -days 900 -keyout ca.key -out ca.pem {authority}"));
+    node.openssl(&format!(
+        "{new} -subj /CN=mid -days 5 -keyout mid.key -out mid.pem -CA ca.pem -CAkey ca.key {authority}"
+    ));
+    let names = format!("-subj /CN=node1.{name} -addext subjectAltName=DNS:plimsoll-node.{name}");
+    node.openssl(&format!("{new} {names} -days 400 -keyout node1.key -out node1.pem -CA mid.pem -CAkey mid.key"));
+    node.write("node1.pem", [node.read("node1.pem"), node.read("mid.pem")].concat());
+    assert!(run_expecting(0, &["doctor", "--config", &node.config]).contains("valid for 4 more days"));
 }

@@ -74,7 +74,7 @@ fn local_cluster_with_tls_takes_records_and_continues() {
     let second = shell(home, "plimsoll local").output().unwrap();
     assert!(output_texts(&second).1.contains("runs already"));
 
-    let page = local.printed.lines().find_map(|line| line.strip_prefix("  page: http://")?.strip_suffix('/')).unwrap();
+    let page = local.printed.lines().find_map(|line| line.strip_prefix("  page: http://")?.split('/').next()).unwrap();
     let (mut socket, mut response) = (TcpStream::connect(page).unwrap(), String::new());
     socket.write_all(b"GET /health/live HTTP/1.1\r\nHost: local\r\n\r\n").unwrap();
     socket.read_to_string(&mut response).unwrap();

@@ -54,7 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client::ring",    &["checkpoint", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),
     ("sim",             &["client::submit", "client::submitter", "engine", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
     ("backup",          &["checkpoint", "client", "log::record", "os::durable_file", "os::flock", "watermark"]),
-    ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client"]),
+    ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),
     ("engine",          &["raft::Role", "watermark", "wire::client", "wire::engine"]),
     ("engine::shell",   &["checkpoint", "client", "logging", "os::affinity", "ring", "watermark", "wire"]),
@@ -64,8 +64,8 @@ const ARROWS: &[(&str, &[&str])] = &[
                           "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
-    ("node::observe::overview", &["client", "config", "os::affinity"]),
-    ("doctor",          &["config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
+    ("node::observe::overview", &["address", "client", "config", "os::affinity"]),
+    ("doctor",          &["address", "config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
     ("local",           &["client", "config", "node", "raft::Role", "security"]),
     ("ffi",             &["checkpoint", "client", "config", "engine", "node", "raft::Role", "security", "watermark", "wire::attach", "wire::client"]),
     ("bin",             &["address", "backup", "checkpoint", "client", "config", "doctor", "local", "log", "machine", "node", "raft::Role", "security",
@@ -171,6 +171,7 @@ const BANNED: &[(&str, &[&str])] = &[
     (
         "SystemTime::now",
         &[
+            "src/backup/output.rs",
             "src/bin/",
             "src/doctor/",
             "src/logging/mod.rs",

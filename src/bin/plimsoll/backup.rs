@@ -13,7 +13,7 @@ use plimsoll::node::survivor::{self, SurvivorOptions};
 use plimsoll::node::{Config, Node};
 use plimsoll::types::ShardId;
 
-use crate::common::print_error;
+use crate::common::{counted, print_error};
 
 #[derive(Args, Debug)]
 pub(crate) struct BackupArguments {
@@ -43,6 +43,9 @@ pub(crate) struct RestoreArguments {
     /// Overwrite the block devices for the log, whatever they hold
     #[arg(long)]
     format: bool,
+    /// Check that the configuration suits the backup, say how much capacity that needs, and write nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Deadline of each request. A node that is behind may need some time.
@@ -121,7 +124,8 @@ fn verify(directory: &Path) -> Result<CommandResult, CommandError> {
     std::fs::read_dir(directory).map_err(CommandError::context(directory.display()))?;
     match backup::verify(directory) {
         Ok(verified) => {
-            print_line(&format!("backup {:016x} is sound: {}", verified.digest, describe(&verified.backup)));
+            let made = made_at(directory);
+            print_line(&format!("backup {:016x} is sound: {}{made}", verified.digest, describe(&verified.backup)));
             if let Some(stopped) = &verified.stopped {
                 print_stopped(&verified.backup, stopped);
             }
@@ -138,9 +142,20 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let begun = Instant::now();
     let config = crate::places::load_node(arguments.config.as_deref())?;
     let stopped = StoppedNode::load(&arguments.directory).map_err(CommandError)?;
+    let enough_mib = Node::plan_restore(&arguments.directory, &config).map_err(CommandError)?;
+    let capacity_mib = config.log.segments_max().map(|segments| segments * config.log.segment_mib);
+    let is_enough = capacity_mib.is_none_or(|capacity_mib| capacity_mib >= enough_mib);
+    let made = made_at(&arguments.directory);
+    if arguments.dry_run || !is_enough {
+        let has = capacity_mib.map_or("that of its device".to_owned(), |mib| format!("{mib} MiB"));
+        print_line(&format!("the backup{made} needs a log.capacity_mib of up to {enough_mib}; this node has {has}"));
+    }
+    if arguments.dry_run {
+        return Ok(if is_enough { CommandResult::Passed } else { CommandResult::Failed });
+    }
     let backup = Node::restore(&arguments.directory, &config, arguments.format).map_err(CommandError)?;
     print_line(&format!(
-        "restored {} in {:.1?} to {}. Start node {} when all nodes of the cluster are restored",
+        "restored {}{made} in {:.1?} to {}. Start node {} when all nodes of the cluster are restored",
         describe(&backup),
         begun.elapsed(),
         config.data_dir.display(),
@@ -152,11 +167,17 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     Ok(CommandResult::Passed)
 }
 
+fn made_at(directory: &Path) -> String {
+    Backup::made_at(directory).map_or(String::new(), |time| format!(" from {time}"))
+}
+
 fn describe(backup: &Backup) -> String {
     let (shards, mib) = (backup.shard.len(), backup.bytes() >> 20);
     let entries: u64 = backup.shard.iter().map(|shard| shard.last + 1 - shard.first).sum();
     let checkpoint = if backup.checkpoint { " and a checkpoint of the engine" } else { "" };
-    format!("{entries} entries of {shards} shards ({mib} MiB){checkpoint}")
+    let entries = counted(entries, "entry", "entries");
+    let shards = counted(shards as u64, "shard", "shards");
+    format!("{entries} of {shards} ({mib} MiB){checkpoint}")
 }
 
 /// Prints which entries of a stopped node were known to be committed, and what the others mean.

@@ -1,43 +1,56 @@
 //! The cluster that a command connects to, and error output.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use plimsoll::client::{Client, ClientOptions};
-use plimsoll::config::load_client;
+use plimsoll::config::{Config, load_client};
 use plimsoll::local::program::{CommandError, parse_seconds};
-use plimsoll::security::Credentials;
+use plimsoll::node::authority::time_left;
+use plimsoll::security::{Credentials, EXPIRY_NOTICE};
 use plimsoll::types::printable;
 
 use crate::places;
+
+/// The heading of these options in the help, after the command's own options.
+const CLUSTER: &str = "Cluster";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClusterArgs {
     /// Configuration of a client, or of any node [default: $PLIMSOLL_CONFIG, ~/.config/plimsoll/client.toml,
     /// /etc/plimsoll/node.toml, or the cluster of `plimsoll local`]
-    #[arg(long, value_name = "FILE")]
+    #[arg(help_heading = CLUSTER, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Client addresses of one or more nodes, instead of --config: db1:7200,… or 1=db1:7200,…
-    #[arg(long, value_name = "[ID=]ADDRESS,…", value_delimiter = ',', conflicts_with = "config", requires = "cluster")]
+    #[arg(help_heading = CLUSTER, long, value_name = "[ID=]ADDRESS,…", value_delimiter = ',', conflicts_with = "config", requires = "cluster")]
     members: Vec<String>,
     /// Name of the cluster, or its id as 16 hex digits; needed with --members
-    #[arg(long, value_name = "NAME")]
+    #[arg(help_heading = CLUSTER, long, value_name = "NAME")]
     cluster: Option<String>,
     /// Directory with ca.pem and the client's certificate, for a cluster with [security]; --config names a node's own
-    #[arg(long, value_name = "DIRECTORY", requires = "client")]
+    #[arg(help_heading = CLUSTER, long, value_name = "DIRECTORY", requires = "client")]
     certificates: Option<PathBuf>,
     /// Name of the client's certificate there, as given to `plimsoll cert`
-    #[arg(long, value_name = "NAME", requires = "certificates")]
+    #[arg(help_heading = CLUSTER, long, value_name = "NAME", requires = "certificates")]
     client: Option<String>,
+    /// Accept only servers with this name in their certificate as nodes [default: security.node_name of the file]
+    #[arg(help_heading = CLUSTER, long, value_name = "NAME")]
+    node_name: Option<String>,
     /// Deadline of a request in seconds, or with a unit as in 500ms; less than a day
-    #[arg(long, value_name = "SECONDS", default_value_t = 5.0, value_parser = parse_seconds)]
+    #[arg(help_heading = CLUSTER, long, value_name = "SECONDS", default_value_t = 5.0, value_parser = parse_seconds)]
     timeout: f64,
 }
 
 impl ClusterArgs {
     pub(crate) fn options(&self) -> Result<ClientOptions, CommandError> {
+        Ok(self.undiscovered_options()?.discover()?)
+    }
+
+    /// Returns the options without asking any node. The ids of members may be unknown.
+    pub(crate) fn undiscovered_options(&self) -> Result<ClientOptions, CommandError> {
         let mut options = match &self.cluster {
             Some(name) if !self.members.is_empty() => {
                 ClientOptions::for_cluster(name, &self.members).map_err(CommandError::context("--members"))?
@@ -60,7 +73,31 @@ impl ClusterArgs {
             .ok_or_else(|| {
                 CommandError(format!("--timeout {}: give more than 0 and less than 86400 seconds", self.timeout))
             })?;
-        Ok(options.discover()?)
+        options.node_name = self.node_name.clone().or(options.node_name);
+        if let Some(credentials) = &options.credentials {
+            self.check_credentials(credentials)?;
+        }
+        Ok(options)
+    }
+
+    /// Warns of an expiry. Fails for a node's key that this user cannot read, and must not be advised to open.
+    fn check_credentials(&self, credentials: &Credentials) -> Result<(), CommandError> {
+        let is_denied = File::open(&credentials.key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+        let is_of_node = || places::client_file(self.config.as_deref()).is_ok_and(|path| Config::load(&path).is_ok());
+        if is_denied && self.certificates.is_none() && is_of_node() {
+            return Err(CommandError(format!(
+                "{} is the node's own key, which has every right and must stay closed; give a client's file with \
+                 --config, or run this as root",
+                credentials.key.display()
+            )));
+        }
+        if let Some(left) = time_left(credentials).filter(|left| !left.is_zero() && *left < EXPIRY_NOTICE) {
+            let (path, days) = (credentials.certificate.display(), left.as_secs() / 86_400);
+            print_error(&format!(
+                "warning: {path} or its authority expires in {days} days; renew it with `plimsoll cert`"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns options that also know these nodes, if the cluster has gained them since the client's file was written.
@@ -104,4 +141,9 @@ pub(crate) fn insert_bytes(object: &mut serde_json::Value, name: &str, bytes: &[
             object[format!("{name}_hex")] = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into()
         }
     }
+}
+
+/// Returns a count with its noun, as in "1 record" and "2 records".
+pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
 }

@@ -14,18 +14,23 @@ pub(crate) struct Arguments {
     /// [default: $PLIMSOLL_CONFIG]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// User that will run the node [default: the service's user, or the owner of the data directory]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
     /// Output as JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
-    let config = crate::places::named(arguments.config.as_deref())
-        .as_deref()
-        .map(Config::load)
-        .transpose()
-        .map_err(CommandError::new)?;
-    let report = examine(config.as_ref());
+    let file = crate::places::named(arguments.config.as_deref());
+    let config = file.as_deref().map(Config::load).transpose().map_err(CommandError::new)?;
+    let mut report = examine(config.as_ref());
+    match (&config, &file) {
+        (Some(config), Some(file)) => report.check_rights(config, file, arguments.user.as_deref()),
+        _ if arguments.user.is_some() => return Err(CommandError("--user needs --config; add it".to_owned())),
+        _ => {}
+    }
     if arguments.json {
         print_line(&serde_json::to_string_pretty(&report).map_err(CommandError::new)?);
     } else {

@@ -78,7 +78,7 @@ impl Layout {
             if let Some(authority) = &authority {
                 let (holder, host) = (format!("node{id}"), node.client.host().to_string());
                 files = Some(authority.issue_for_node(&holder, Some(host)).map_err(CommandError::new)?);
-                text += &security_section(&holder);
+                text += &security_section(&holder, authority);
                 text += &self.roles_section(authority);
             }
             Config::from_toml(&text).map_err(CommandError::new)?;
@@ -92,7 +92,7 @@ impl Layout {
                 let _ = writeln!(
                     text,
                     "{}# The nodes give this certificate the role \"{role}\".",
-                    security_section(holder)
+                    security_section(holder, authority)
                 );
             }
             write_with_credentials(&directory.join(format!("client/{holder}.toml")), &text, files)?;
@@ -121,7 +121,7 @@ impl Layout {
         text += if self.is_local { LOCAL_SECTIONS } else { RACK_SECTIONS };
         let _ = write!(text, "\n# The page, /metrics and /health.\n[admin]\nlisten = \"{ip}:{}\"\n", own.admin_port);
         if self.has_tls {
-            let access = if self.is_local { "plain" } else { "certificate" };
+            let access = if self.is_local { "plain" } else { "tls" };
             let _ = writeln!(
                 text,
                 "# \"certificate\": HTTPS with a client certificate. \"tls\": HTTPS for everybody. \"plain\": HTTP.\n\
@@ -142,7 +142,8 @@ impl Layout {
     fn roles_section(&self, authority: &Authority) -> String {
         let nodes = (1..=self.nodes.len()).map(|id| (format!("node{id}"), "node"));
         let mut text =
-            "\n# What the holder of each certificate may do. SIGHUP loads changes.\n[security.roles]\n".to_owned();
+            "\n# What the holder of each certificate may do. `plimsoll reload` loads changes.\n[security.roles]\n"
+                .to_owned();
         for (holder, role) in nodes.chain(CLIENTS.map(|(holder, role)| (holder.to_owned(), role))) {
             let _ = writeln!(text, "{} = \"{role}\"", toml_string(&authority.name_of(&holder)));
         }
@@ -186,8 +187,12 @@ capacity_mib = 4096
 #busy_poll = true
 ";
 
-fn security_section(holder: &str) -> String {
-    format!("\n[security]\nca = [\"ca.pem\"]\ncertificate = \"{holder}.pem\"\nkey = \"{holder}.key\"\n")
+fn security_section(holder: &str, authority: &Authority) -> String {
+    format!(
+        "\n[security]\nca = [\"ca.pem\"]\ncertificate = \"{holder}.pem\"\nkey = \"{holder}.key\"\n\
+         # Only the certificates of this cluster's nodes have this name.\nnode_name = {}\n",
+        toml_string(&authority.node_name())
+    )
 }
 
 /// Writes a configuration, and copies the files of its certificate beside it.

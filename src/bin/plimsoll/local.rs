@@ -160,9 +160,9 @@ fn announce(nodes: &[LocalNode], directory: &Path) {
         let address = node.config.own_member().map(|member| member.client.to_string()).unwrap_or_default();
         print_line(&format!("  node {id}: process {process}, clients at {address}, log in node{id}/node.log"));
     }
-    if let Some(listen) = config.admin.listen {
-        let is_plain = !config.security.is_enabled() || config.admin.access == AdminAccess::Plain;
-        print_line(&format!("  page: {}://{listen}/", if is_plain { "http" } else { "https" }));
+    let pages: Vec<String> = nodes.iter().filter_map(|node| page_of(&node.config)).collect();
+    if !pages.is_empty() {
+        print_line(&format!("  page: {}", pages.join(" or ")));
     }
     let brokers = config.members.iter().filter_map(|member| config.kafka_address(member));
     let brokers: Vec<String> = brokers.map(|address| address.to_string()).collect();
@@ -175,6 +175,12 @@ fn announce(nodes: &[LocalNode], directory: &Path) {
         print_line(&format!("  export PLIMSOLL_CONFIG={}", shell_word(&client)));
     }
     print_line("  echo hello | plimsoll append\n  plimsoll read\n  plimsoll status\nCtrl-C stops the cluster.");
+}
+
+/// Returns the address of a node's page. Each node shows the whole cluster.
+fn page_of(config: &Config) -> Option<String> {
+    let is_plain = !config.security.is_enabled() || config.admin.access == AdminAccess::Plain;
+    Some(format!("{}://{}/", if is_plain { "http" } else { "https" }, config.admin.listen?))
 }
 
 /// Stops all nodes, and waits for their ends.
@@ -222,7 +228,9 @@ impl LocalNode {
         let log = File::options().create(true).append(true).open(&log_path);
         let log = log.map_err(CommandError::context(log_path.display()))?;
         let program = std::env::current_exe().map_err(CommandError::context("finding this program"))?;
-        let mut command = Command::new(program);
+        // After a reinstall, only the kernel still has this program.
+        let mut command = Command::new(if program.exists() { program.as_path() } else { Path::new("/proc/self/exe") });
+        command.arg0("plimsoll");
         command.args(["node", "--with-parent", "--config"]).arg(&self.config_path);
         // Ctrl-C reaches only this process, which then stops the nodes.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);

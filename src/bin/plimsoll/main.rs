@@ -11,29 +11,34 @@ mod common;
 mod config;
 mod demo;
 mod doctor;
+mod examples;
 mod import;
 mod init;
 mod input;
+mod keys;
 mod kv;
 mod layout;
 mod local;
 mod manual;
 mod members;
 mod node;
+mod notify;
 mod places;
 mod read;
 mod release;
+mod reload;
 mod source;
 mod status;
 mod top;
 mod transfer;
 mod units;
 mod verify;
+mod wait;
 mod why;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use plimsoll::local::program::{CommandError, CommandResult};
 
@@ -61,7 +66,13 @@ enum Command {
     Read(read::Arguments),
     /// Say whether all is well, and show every shard on every node
     Status(status::Arguments),
+    /// Wait until all nodes have caught up, and any one of them may stop
+    ///
+    /// Run it after each node of a rolling restart. Exits with 1 if that does not happen in time.
+    Wait(wait::Arguments),
     /// Watch the rates and latencies of all nodes
+    ///
+    /// On a terminal, q quits, p pauses, and + and - change the time between two pictures.
     Top(top::Arguments),
     /// Say why commits are slow: which node, and which part of it
     Why(why::Arguments),
@@ -89,7 +100,11 @@ enum Command {
     Demo(demo::Arguments),
     /// Check this machine for a node, and say how to fix what is missing. Changes nothing
     Doctor(doctor::Arguments),
-    /// Create or renew the certificates of all nodes, an operator and clients
+    /// Let the node on this machine load its certificates, roles and the members' addresses again
+    ///
+    /// The node refuses files that would cut it off. The command then exits with 1, and nothing has changed.
+    Reload(reload::Arguments),
+    /// Create, renew or withdraw the certificates of all nodes, an operator and clients
     ///
     /// Prints the section of the configuration that uses them. Renews a certificate that has less than 30 days left.
     Cert(cert::Arguments),
@@ -113,13 +128,21 @@ enum LogCommand {
     Verify(verify::Arguments),
 }
 
+/// Returns the description of all commands, with their examples.
+fn command() -> clap::Command {
+    examples::add_to(Arguments::command(), "")
+}
+
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
+    let arguments = Arguments::from_arg_matches(&command().get_matches()).unwrap_or_else(|error| error.exit());
+    let outcome = match arguments.command {
         Command::Node(arguments) => return node::run(&arguments),
         Command::Local(arguments) => local::run(&arguments),
         Command::Append(arguments) => append::run(&arguments),
         Command::Read(arguments) => read::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
+        Command::Wait(arguments) => wait::run(&arguments),
+        Command::Reload(arguments) => reload::run(&arguments),
         Command::Top(arguments) => top::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Transfer(arguments) => transfer::run(&arguments),
@@ -135,7 +158,7 @@ fn main() -> ExitCode {
         Command::Config(command) => config::run(&command),
         Command::Log(LogCommand::Verify(arguments)) => verify::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
-        Command::Manual(arguments) => manual::run(&arguments, Arguments::command()),
+        Command::Manual(arguments) => manual::run(&arguments, command()),
     };
     match outcome {
         Ok(CommandResult::Passed) => ExitCode::SUCCESS,

@@ -1,6 +1,7 @@
 //! `plimsoll members`: shows which nodes hold the shards, and changes them while the cluster runs.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -10,14 +11,20 @@ use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, Shar
 use plimsoll::wire::client::ShardMembers;
 use serde_json::json;
 
-use crate::common::{ClusterArgs, print_error};
+use crate::common::{ClusterArgs, counted, print_error};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show each node's role, and how far its logs are behind
     List(ListArguments),
-    /// Set the voters, and wait until every shard has them.
+    /// Add nodes to the members, and wait until every shard has them.
+    ///
+    /// New voters get the log first. Start them with `join = true` in their configuration.
+    Add(AddArguments),
+    /// Remove voters or learners from the members, and wait until every shard has done so
+    Remove(RemoveArguments),
+    /// Name all voters and learners, remove every other member, and wait until every shard has done so.
     ///
     /// New voters get the log first. Start them with `join = true` in their configuration. The change is refused unless
     /// a majority of the named voters is alive.
@@ -42,11 +49,38 @@ pub(crate) struct ListArguments {
 #[derive(Args, Debug)]
 pub(crate) struct SetArguments {
     /// The nodes that vote
-    #[arg(value_name = "ID", required = true)]
+    #[arg(value_name = "ID", required = true, value_delimiter = ',')]
     voters: Vec<u32>,
     /// Nodes that hold a copy and never vote
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     learners: Vec<u32>,
+    /// Do not ask, even if the cluster then survives fewer failures
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    wait: WaitArguments,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct AddArguments {
+    /// The new nodes
+    #[arg(value_name = "ID", required = true, value_delimiter = ',')]
+    nodes: Vec<u32>,
+    /// The new nodes hold a copy, and do not vote
+    #[arg(long)]
+    learner: bool,
+    #[command(flatten)]
+    wait: WaitArguments,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RemoveArguments {
+    /// The nodes that leave
+    #[arg(value_name = "ID", required = true, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=64))]
+    nodes: Vec<u32>,
+    /// Do not ask, even if the cluster then survives fewer failures
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     wait: WaitArguments,
 }
@@ -65,7 +99,7 @@ struct WaitArguments {
     #[command(flatten)]
     target: ClusterArgs,
     /// Time to wait in seconds. The cluster completes the change in any case
-    #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = |text: &str| crate::units::seconds(text, 0..=u32::MAX.into()))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = crate::units::any_seconds)]
     within: u64,
     /// Output as JSON
     #[arg(long)]
@@ -91,6 +125,35 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             let mut change = Change::connect(&arguments.wait)?;
             let voters = change.known_nodes(&arguments.voters)?;
             let learners = change.known_nodes(&arguments.learners)?;
+            match change.present_members() {
+                Ok(present) => confirm(present, (voters, learners), arguments.yes)?,
+                Err(error) if is_interactive() && !arguments.yes => return Err(error),
+                // A script waits for a leader.
+                Err(_) => {}
+            }
+            change.set(voters, learners)
+        }
+        Command::Add(arguments) => {
+            let mut change = Change::connect(&arguments.wait)?;
+            let nodes = change.known_nodes(&arguments.nodes)?;
+            let (voters, learners) = change.present_members()?;
+            match voters.intersection(nodes).iter().next() {
+                Some(node) if arguments.learner => {
+                    Err(CommandError(format!("node {node} votes; only `plimsoll members set` takes a vote away")))
+                }
+                _ if arguments.learner => change.set(voters, learners.union(nodes)),
+                _ => change.set(voters.union(nodes), learners.difference(nodes)),
+            }
+        }
+        Command::Remove(arguments) => {
+            let mut change = Change::connect(&arguments.wait)?;
+            let nodes: NodeSet = arguments.nodes.iter().copied().map(NodeId).collect();
+            let present @ (voters, learners) = change.present_members()?;
+            let (voters, learners) = (voters.difference(nodes), learners.difference(nodes));
+            if voters.is_empty() {
+                return Err(CommandError("no voter would be left; add the new voters first".to_owned()));
+            }
+            confirm(present, (voters, learners), arguments.yes)?;
             change.set(voters, learners)
         }
         Command::Replace(arguments) => {
@@ -109,6 +172,35 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             change.set(voters.union(node), learners.difference(node))
         }
     }
+}
+
+fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Names the nodes that a change removes. On a terminal, asks before the cluster survives fewer failures. Each pair
+/// has the voters and the learners.
+fn confirm(before: (NodeSet, NodeSet), after: (NodeSet, NodeSet), is_confirmed: bool) -> Result<(), CommandError> {
+    let removed = before.0.union(before.1).difference(after.0.union(after.1));
+    if !removed.is_empty() {
+        print_error(&format!("this removes {} {removed}", if removed.len() == 1 { "node" } else { "the nodes" }));
+    }
+    let [survived, will_survive] = [before.0, after.0].map(|voters| voters.len().saturating_sub(1) / 2);
+    if will_survive >= survived {
+        return Ok(());
+    }
+    let failures = counted(will_survive as u64, "failure", "failures");
+    print_error(&format!("with the voters {}, the cluster survives {failures} instead of {survived}", after.0));
+    if is_confirmed || !is_interactive() {
+        return Ok(());
+    }
+    eprint!("Continue? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).map_err(CommandError::context("reading the answer"))?;
+    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(CommandError("nothing has changed; `plimsoll members add` adds a node, and keeps the others".to_owned()))
 }
 
 /// A change of all shards.
@@ -155,7 +247,7 @@ impl Change {
         let is_known = |id: &&u32| self.client.known_members().iter().any(|(known, _)| known.0 == **id);
         if let Some(id) = ids.iter().find(|id| !is_known(id)) {
             return Err(CommandError(format!(
-                "node {id} is not in the configuration: add a [[member]] for it on every node, and send the nodes SIGHUP"
+                "node {id} is not in the configuration: add a [[member]] for it on every node, and run `plimsoll reload` there"
             )));
         }
         if let Some((_, id)) = ids.iter().enumerate().find(|(at, id)| ids[..*at].contains(id)) {
@@ -182,7 +274,7 @@ impl Change {
         }
         if !voters.union(learners).contains(node) {
             let what =
-                format!("node {node} is no member, so it cannot be replaced; add it with `plimsoll members set`");
+                format!("node {node} is no member, so it cannot be replaced; add it with `plimsoll members add`");
             return Err(CommandError(what));
         }
         // An older leader needs two changes. It follows the new directory of a learner by itself.

@@ -4,7 +4,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 use std::panic::PanicHookInfo;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,13 +12,15 @@ use std::time::Duration;
 
 use clap::Args;
 use plimsoll::config::Config;
-use plimsoll::node::{MemberLoader, Node, SecurityReloader, log_fatal, log_info};
+use plimsoll::node::{Node, log_fatal, log_info};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use sd_notify::NotifyState;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 use plimsoll::local::program::CommandError;
+
+use crate::notify::notify;
+use crate::reload::NodeReloads;
 
 /// Time between two attempts to listen at an address that this machine does not have yet.
 const ADDRESS_RETRY: Duration = Duration::from_millis(250);
@@ -77,7 +79,7 @@ fn run_until_stopped(arguments: &Arguments) -> Result<(), CommandError> {
     // Signals are handled before the node starts, so that an early one still stops it cleanly.
     let mut signals = signals()?;
     let name = format!("node {} of cluster {}", config.node, config.cluster);
-    let mut hangups = Signals::new([SIGHUP]).map_err(CommandError::context("listening for signals"))?;
+    let hangups = Signals::new([SIGHUP]).map_err(CommandError::context("listening for signals"))?;
     let Some(node) = start(&config, arguments.format, &mut signals)? else { return Ok(()) };
     node.leave_lane_cores();
     let stopper = node.stopper();
@@ -85,64 +87,29 @@ fn run_until_stopped(arguments: &Arguments) -> Result<(), CommandError> {
         .name("signals".to_owned())
         .spawn(move || {
             if signals.read_exact(&mut [0]).is_ok() {
-                notify(&[NotifyState::Stopping]);
+                notify("STOPPING=1");
                 stopper.stop();
             }
         })
         .map_err(CommandError::context("starting a thread for signals"))?;
-    let (security, members) = (node.security_reloader(), node.member_loader());
-    std::thread::Builder::new()
-        .name("reload".to_owned())
-        .spawn(move || hangups.forever().for_each(|_| reload(&path, &security, &members)))
-        .map_err(CommandError::context("starting a thread for signals"))?;
-    notify(&[NotifyState::Ready, NotifyState::Status("")]);
+    let reloads = NodeReloads { path, busy_poll: arguments.busy_poll, reloader: node.reloader() };
+    reloads.serve(hangups).map_err(CommandError::context("starting a thread for reloads"))?;
+    notify("READY=1\nSTATUS=");
     node.wait().map_err(CommandError::context(format!("{name} has stopped")))
 }
 
-/// Reports the node's state to systemd, for a unit with `Type=notify`. Has no effect without such a unit.
-fn notify(states: &[NotifyState<'_>]) {
-    // If this fails, systemd assumes the previous state.
-    let _ = sd_notify::notify(states);
-}
-
-/// Loads certificates, roles and the members' addresses again after SIGHUP.
-fn reload(path: &Path, security: &SecurityReloader, members: &MemberLoader) {
-    notify(&[NotifyState::Reloading]);
-    match Config::load(path) {
-        Ok(config) => {
-            match security.reload(&config) {
-                Ok(()) => log_info(format_args!("SIGHUP: certificates and roles are loaded")),
-                Err(error) => log_info(format_args!("SIGHUP: {error}; certificates and roles stay as they were")),
-            }
-            reload_members(&config, members);
-        }
-        Err(error) => log_info(format_args!("SIGHUP: {error}; addresses, certificates and roles stay as they were")),
-    }
-    notify(&[NotifyState::Ready]);
-}
-
-fn reload_members(config: &Config, members: &MemberLoader) {
-    match members.load(config) {
-        Ok(nodes) if nodes.is_empty() => log_info(format_args!("SIGHUP: no member has a new address")),
-        Ok(nodes) => {
-            let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            log_info(format_args!("SIGHUP: loaded the addresses of node {}", nodes.join(" and node ")));
-        }
-        Err(error) => log_info(format_args!("SIGHUP: {error}; the members' addresses stay as they were")),
-    }
-}
-
 /// Starts the node. Waits while this machine lacks one of its addresses: after a boot the network may come up later
-/// than the node. Returns `None` if a signal ends the wait.
+/// than the node. Also waits for the end of a backup of its directory. Returns `None` if a signal ends the wait.
 fn start(config: &Config, may_format: bool, signals: &mut UnixStream) -> Result<Option<Node>, CommandError> {
     let start = if may_format { Node::format_and_start } else { Node::start };
     let mut is_waiting = false;
     loop {
         match start(config.clone()) {
-            Err(error) if error.is_address_missing() => {
+            Err(error) if error.is_address_missing() || error.is_being_read() => {
                 if !std::mem::replace(&mut is_waiting, true) {
-                    let status = format!("{error}. Waiting until this machine has the address");
-                    notify(&[NotifyState::Status(&status)]);
+                    let until = if error.is_being_read() { "" } else { " until this machine has the address" };
+                    let status = format!("{error}. Waiting{until}");
+                    notify(&format!("STATUS={}", status.replace('\n', " ")));
                     log_info(format_args!("{status}"));
                 }
             }

@@ -1,5 +1,7 @@
 //! `plimsoll status`: says whether all is well, and shows every shard on every node.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use plimsoll::client::ClientError;
 use plimsoll::client::overview::{ClusterProblem, Overview};
@@ -40,8 +42,24 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
             print_line(&format!("\n{engines}"));
         }
         print_line(&format!("\n{}", as_table(&overview, shards.map(ShardId))));
+        if arguments.shard.is_none() {
+            print_line(&format!("\nrelease: {}\nway back: {}", describe_releases(&overview), overview.way_back()));
+        }
     }
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
+}
+
+/// Returns the nodes of each release, as in "0.1.1 on node 3; 0.1.2 on nodes 1, 2".
+fn describe_releases(overview: &Overview) -> String {
+    let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for node in overview.nodes.iter().map(|answers| answers.node) {
+        let release = overview.release_of(node).unwrap_or_else(|| "unknown".to_owned());
+        releases.entry(release).or_default().push(node.to_string());
+    }
+    let parts = releases.iter().map(|(release, nodes)| {
+        format!("{release} on {} {}", if nodes.len() == 1 { "node" } else { "nodes" }, nodes.join(", "))
+    });
+    parts.collect::<Vec<String>>().join("; ")
 }
 
 fn as_json(overview: &Overview, shards: usize) -> String {
@@ -56,7 +74,12 @@ fn as_json(overview: &Overview, shards: usize) -> String {
         }),
         Err(error) => json!({ "node": node.node.0, "shard": shard.0, "error": error.to_string() }),
     });
+    let way_back = overview.way_back();
+    let releases =
+        overview.nodes.iter().map(|it| json!({ "node": it.node.0, "release": overview.release_of(it.node) }));
     let mut all = json!({
+        "releases": releases.collect::<Vec<_>>(),
+        "way_back": { "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty() },
         "verdict": overview.to_string(),
         "is_well": overview.is_well(),
         "is_served": overview.unserved().is_empty(),

@@ -1,13 +1,14 @@
 //! `plimsoll top`: shows the nodes of a cluster, their rates and latencies, again and again.
 
 use std::io::IsTerminal as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use plimsoll::client::overview::{NodeActivity, Overview};
 
 use crate::common::ClusterArgs;
-use plimsoll::local::program::{CommandError, CommandResult, print_line};
+use crate::keys::Keyboard;
+use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -24,19 +25,53 @@ pub(crate) struct Arguments {
 /// Moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
+/// The longest wait for a key.
+const KEY_PAUSE: Duration = Duration::from_millis(50);
+
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let (mut client, options) = arguments.target.connect()?;
     let shards = 0..client.shards();
     let mut before = Overview::collect(&mut client, shards.clone(), options.deadline);
     let mut shown = 0;
+    let keyboard = Keyboard::open();
+    // The terminal must get its echo back.
+    let interrupt = keyboard.as_ref().map(|_| Interrupt::listen()).transpose()?;
+    let mut seconds = arguments.seconds;
     while arguments.count.is_none_or(|count| shown < count) {
-        std::thread::park_timeout(Duration::from_secs(arguments.seconds));
+        match keyboard.as_ref().zip(interrupt.as_ref()) {
+            Some((keyboard, interrupt)) if !await_picture(keyboard, interrupt, &mut seconds) => break,
+            Some(_) => {}
+            None => std::thread::park_timeout(Duration::from_secs(seconds)),
+        }
         let after = Overview::collect(&mut client, shards.clone(), options.deadline);
         let clear = if std::io::stdout().is_terminal() { CLEAR } else { "" };
         print_line(&format!("{clear}{}", picture(&before, &after)));
+        if keyboard.is_some() {
+            print_line(&format!("\nevery {seconds} s    q: quit    p: pause    + and -: change the time"));
+        }
         (before, shown) = (after, shown + 1);
     }
     Ok(if before.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
+}
+
+/// Handles keys until the next picture is due. Returns false if the user quits.
+fn await_picture(keyboard: &Keyboard, interrupt: &Interrupt, seconds: &mut u64) -> bool {
+    let begun = Instant::now();
+    let mut is_paused = false;
+    while is_paused || begun.elapsed().as_secs() < *seconds {
+        match keyboard.next(KEY_PAUSE) {
+            _ if interrupt.is_set() => return false,
+            Some(b'q' | b'Q') => return false,
+            Some(b'p' | b'P' | b' ') => {
+                is_paused = !is_paused;
+                print_line(if is_paused { "paused; p continues" } else { "" });
+            }
+            Some(b'+') => *seconds = (*seconds + 1).min(3600),
+            Some(b'-') => *seconds = (*seconds - 1).max(1),
+            _ => {}
+        }
+    }
+    true
 }
 
 fn picture(before: &Overview, after: &Overview) -> String {

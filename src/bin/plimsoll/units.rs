@@ -13,6 +13,11 @@ pub(crate) fn seconds(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, S
     Ok(seconds as u64)
 }
 
+/// Parses a time to wait, in whole seconds.
+pub(crate) fn any_seconds(text: &str) -> Result<u64, String> {
+    seconds(text, 0..=u32::MAX.into())
+}
+
 /// Parses 1 to 3600 seconds.
 pub(crate) fn up_to_an_hour(text: &str) -> Result<u64, String> {
     seconds(text, 1..=3600)

@@ -122,11 +122,15 @@ impl AsyncClient {
     }
 }
 
-/// Runs a call that blocks on a thread of the runtime's pool.
+/// Runs a call that blocks on a thread of its own. A runtime that is dropped would wait for a thread of its pool.
 async fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> Result<T, ClientError> + Send + 'static,
 ) -> Result<T, ClientError> {
-    tokio::task::spawn_blocking(call).await.unwrap_or_else(|error| Err(ClientError::AllFailed(error.to_string())))
+    let (sender, result) = oneshot::channel();
+    // The caller may have dropped its future.
+    let thread = crate::os::thread::spawn("connect", move || drop(sender.send(call())));
+    thread.map_err(|error| ClientError::System(error.to_string()))?;
+    result.await.unwrap_or_else(|_| Err(ClientError::AllFailed("the connecting thread has panicked".to_owned())))
 }
 
 impl AppendError {

@@ -27,6 +27,12 @@ pub struct ClusterProblem {
     pub shards: u32,
 }
 
+impl ClusterProblem {
+    fn new((problem, Occurrence { nodes, shards, .. }): (Problem, Occurrence)) -> ClusterProblem {
+        ClusterProblem { name: problem.name(), effect: problem.effect().name(), nodes, shards }
+    }
+}
+
 impl Overview {
     /// Returns the highest commit index that a node has reported for each shard.
     pub(super) fn commits(&self) -> Vec<Index> {
@@ -36,6 +42,7 @@ impl Overview {
     /// Decides on the present answers. `committed_before` has an index for each shard.
     pub(super) fn judge(&mut self, committed_before: &[Index]) {
         (self.verdict, self.unserved) = (Verdict::default(), Vec::new());
+        self.shard_problems.clear();
         let down = self.select(NodeOverview::is_down);
         let foreign = self.foreign();
         for (shard, &committed_before) in self.shards.clone().map(ShardId).zip(committed_before) {
@@ -53,6 +60,9 @@ impl Overview {
             };
             let verdict = assess(&evidence);
             self.successors.insert(shard, successors(&evidence, &verdict));
+            let mut own = verdict.problems().filter(|(problem, it)| it.nodes.is_empty() || *problem == Problem::Behind);
+            self.shard_problems.extend(own.next().map(|found| (shard, ClusterProblem::new(found))));
+            drop(own);
             if !verdict.commits() {
                 self.unserved.push(shard);
             }
@@ -115,29 +125,45 @@ impl Overview {
 
     /// Returns each kind of problem, the most urgent first. [`Overview::problems`] has the same as text.
     pub fn findings(&self) -> Vec<ClusterProblem> {
-        let findings = self.verdict.problems().map(|(problem, Occurrence { nodes, shards, .. })| ClusterProblem {
-            name: problem.name(),
-            effect: problem.effect().name(),
-            nodes,
-            shards,
-        });
-        findings.collect()
+        self.verdict.problems().map(ClusterProblem::new).collect()
     }
 
     /// Returns a line for everything that needs an operator, the most urgent first.
     pub fn problems(&self) -> Vec<String> {
+        self.problems_by_node().into_iter().map(|(.., line)| line).collect()
+    }
+
+    /// Returns the lines of [`Overview::problems`], each with its kind, and with its node unless whole shards have it.
+    pub fn problems_by_node(&self) -> Vec<(ClusterProblem, Option<NodeId>, String)> {
         let mut lines = Vec::new();
         for (problem, occurrence) in self.verdict.problems() {
-            let nodes = self.nodes.iter().filter(|node| occurrence.nodes.contains(node.node));
-            match problem {
-                Problem::Unreachable => lines.extend(nodes.filter_map(NodeOverview::describe_silence)),
-                Problem::LogFilling => lines.extend(nodes.filter_map(|node| self.describe_log_usage(node))),
-                Problem::FallbackLink => lines.extend(nodes.map(|node| self.describe_fallback(node.node))),
-                Problem::CertificateExpires => lines.extend(nodes.map(NodeOverview::describe_expiry)),
-                _ => lines.extend(problem.describe(occurrence)),
+            let kind = ClusterProblem::new((problem, occurrence));
+            let nodes = occurrence.nodes.iter().map(Some).chain(occurrence.nodes.is_empty().then_some(None));
+            for (id, general) in nodes.zip(problem.describe(occurrence)) {
+                let node = self.nodes.iter().find(|node| Some(node.node) == id);
+                let line = match problem {
+                    Problem::Unreachable => node.and_then(NodeOverview::describe_silence),
+                    Problem::LogFilling => node.and_then(|node| self.describe_log_usage(node)),
+                    Problem::FallbackLink => node.map(|node| self.describe_fallback(node.node)),
+                    Problem::CertificateExpires => node.map(NodeOverview::describe_expiry),
+                    _ => Some(general),
+                };
+                lines.extend(line.map(|line| (kind, id, line)));
             }
         }
         lines
+    }
+
+    /// Returns the most urgent problem of one shard, apart from the problems of whole nodes.
+    pub(crate) fn problem_of(&self, shard: ShardId) -> Option<ClusterProblem> {
+        self.shard_problems.get(&shard).copied()
+    }
+
+    /// Returns the Kafka topic that has a shard.
+    pub(crate) fn topic_of(&self, shard: ShardId) -> Option<String> {
+        let reports = self.nodes.iter().filter_map(|node| self.reports.get(&(node.node, shard)));
+        let topic = reports.map(|report| report.gateway.topic).find(|topic| topic[0][0] != 0)?;
+        Some(topic.as_flattened().iter().copied().filter(u8::is_ascii_graphic).map(char::from).collect())
     }
 
     /// Names the node's own preferred link if the node does not use it, or else a peer's preferred link.
@@ -159,8 +185,7 @@ impl Overview {
                 "The Kafka gateway releases shard {shard} by itself; if it does not, read the log of the shard's leader"
             ));
         }
-        let name = gateway.topic.as_flattened().iter().copied().filter(u8::is_ascii_graphic);
-        let name: String = name.map(char::from).collect();
+        let name = self.topic_of(shard).unwrap_or_default();
         Some(format!(
             "Shard {shard} keeps records of the Kafka topic {name}: shorten its retention with `kafka-configs.sh \
              --alter --topic {name} --add-config retention.ms=...`, or delete the topic"
@@ -213,7 +238,7 @@ impl NodeOverview {
     fn describe_expiry(&self) -> String {
         format!(
             "the certificate of node {} expires within 30 days; then no new connection with it succeeds. Create a new one \
-             with `plimsoll cert`, and send the node SIGHUP",
+             with `plimsoll cert`, and run `plimsoll reload` there",
             self.node
         )
     }

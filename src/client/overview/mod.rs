@@ -2,6 +2,7 @@
 
 mod inquiry;
 mod judge;
+mod releases;
 
 use core::ops::Range;
 use core::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Instant;
 
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
+pub use self::releases::WayBack;
 use super::{Client, ClientError};
 use crate::health::Verdict;
 use crate::raft::Role;
@@ -38,6 +40,10 @@ pub struct Overview {
     /// The founding that each node has stated last.
     foundings: BTreeMap<NodeId, FoundingId>,
     successors: BTreeMap<ShardId, NodeSet>,
+    /// The newest log format of each node that answers.
+    formats: BTreeMap<NodeId, u8>,
+    /// The most urgent problem of each shard that has one of its own.
+    shard_problems: BTreeMap<ShardId, ClusterProblem>,
     verdict: Verdict,
     unserved: Vec<ShardId>,
 }
@@ -89,6 +95,8 @@ impl Overview {
             members: BTreeMap::new(),
             foundings: BTreeMap::new(),
             successors: BTreeMap::new(),
+            formats: BTreeMap::new(),
+            shard_problems: BTreeMap::new(),
             verdict: Verdict::default(),
             unserved: Vec::new(),
         };
@@ -107,13 +115,29 @@ impl Overview {
 
     /// Requests everything from all nodes that have not failed to answer, and replaces their earlier answers.
     fn ask(&mut self, client: &mut Client, deadline: Duration) {
+        let is_forgotten = |node: &NodeId| !self.nodes.is_empty() && self.nodes.iter().all(|it| it.node != *node);
+        let outsiders: Vec<NodeId> =
+            client.known_members().iter().map(|(node, _)| *node).filter(is_forgotten).collect();
         self.nodes.retain(|node| !node.answers());
-        let silent: Vec<NodeId> = self.nodes.iter().map(|node| node.node).collect();
+        self.formats.clear();
+        let silent: Vec<NodeId> = self.nodes.iter().map(|node| node.node).chain(outsiders).collect();
         for lanes in inquiry::ask_all(client, &silent, &self.shards, deadline) {
             self.add_node(client, lanes);
         }
         self.nodes.sort_by_key(|answers| answers.node);
+        self.forget_outsiders();
         self.learn_voters(client);
+    }
+
+    /// Forgets the silent nodes that the cluster has removed, or has not added yet. A configuration may still name
+    /// them.
+    fn forget_outsiders(&mut self) {
+        let mut members = NodeSet::default();
+        for shard in self.shards.clone().map(ShardId) {
+            let Some(report) = self.leader(shard).and_then(|leader| self.reports.get(&(leader, shard))) else { return };
+            members = members.union(report.members);
+        }
+        self.nodes.retain(|node| node.answers() || members.contains(node.node) || members.is_empty());
     }
 
     /// Adds the answers of all lanes of one node.
@@ -132,6 +156,7 @@ impl Overview {
         let certificate_expires = client.certificate_expires_soon(node);
         let mut answers = NodeOverview { node, shards, lanes: Vec::new(), certificate_expires };
         if answers.answers() {
+            self.formats.extend(client.versions(node).map(|versions| (node, versions.format_max)));
             answers.lanes = lanes.into_iter().take(client.shards() as usize).map(|lane| lane.latencies).collect();
         }
         self.nodes.push(answers);

@@ -30,8 +30,8 @@ pub enum WriterError {
     /// The shard belongs to an engine or to a state machine.
     #[error("shard {shard} takes no writer, because an engine or a state machine uses it; choose another shard")]
     Unsuitable { shard: ShardId },
-    /// A member runs a release without writers.
-    #[error("node {node} runs a release without writers; upgrade it first")]
+    /// A member runs a release without writers, or keeps the way back to one.
+    #[error("node {node} runs a release without writers; upgrade it first, and remove its `compatible_with`")]
     EarlierRelease { node: NodeId },
     /// The leader does not know the release of a member.
     #[error("node {node} has not connected since the upgrade, and may lack writers; start it, or remove it")]

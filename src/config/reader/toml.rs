@@ -7,8 +7,15 @@ use toml::de::{DeTable, DeValue};
 use super::describe_line;
 use super::value::{KeyValue, ValueError};
 
+/// The most text besides comments. The parser needs up to a hundred times as much memory.
+const SETTINGS_MIB_MAX: usize = 1;
+
 /// Parses the syntax of a file.
 pub(crate) fn parse(text: &str) -> Result<Spanned<DeTable<'_>>, String> {
+    let settings = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    if settings.map(str::len).sum::<usize>() > SETTINGS_MIB_MAX << 20 {
+        return Err(format!("has more than {SETTINGS_MIB_MAX} MiB of settings; check that this is the right file"));
+    }
     DeTable::parse(text).map_err(|error| {
         let what = error.message().replace('\n', "; ");
         match error.span() {

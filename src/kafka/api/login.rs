@@ -8,17 +8,20 @@ use kafka_protocol::messages::{
 use super::{error_code, text};
 use crate::kafka::broker::Broker;
 use crate::types::Access;
+use crate::wire::seal::Withdrawal;
 
 pub(super) struct Login {
     pub(super) access: Option<Access>,
     /// The reason to close the connection after the response. Each connection has one attempt.
     pub(super) failure: Option<String>,
+    /// The signals of the certificate and the password that the client has shown.
+    pub(super) withdrawals: Vec<Withdrawal>,
     expects_password: bool,
 }
 
 impl Login {
     pub(super) fn new(access: Option<Access>) -> Login {
-        Login { access, failure: None, expects_password: false }
+        Login { access, failure: None, withdrawals: Vec::new(), expects_password: false }
     }
 
     pub(super) fn handshake(
@@ -53,7 +56,10 @@ impl Login {
         };
         let mut fields = str::from_utf8(&request.auth_bytes).unwrap_or_default().splitn(3, '\0');
         let [acts_as, user, password] = std::array::from_fn(|_| fields.next().unwrap_or_default());
-        self.access = authenticator.check_password(user, password).filter(|_| acts_as.is_empty() || acts_as == user);
+        let admitted = authenticator.check_password(user, password).filter(|_| acts_as.is_empty() || acts_as == user);
+        let (access, withdrawal) = admitted.unzip();
+        self.access = access;
+        self.withdrawals.extend(withdrawal);
         if self.access.is_some() {
             return response;
         }

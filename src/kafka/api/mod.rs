@@ -32,6 +32,7 @@ use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
 use super::store::catalog::TopicId;
 use crate::types::Access;
+use crate::wire::seal::Withdrawal;
 
 /// Time in which the gateway reads the end of a connection that has arrived together with a request.
 const CLOSE_DELAY: Duration = Duration::from_millis(500);
@@ -82,6 +83,12 @@ impl KafkaSession<'_> {
 
     pub(super) async fn await_phase(&self, phase: ConnectionPhase) {
         let _ = self.phase.subscribe().wait_for(|present| *present >= phase).await;
+    }
+
+    /// Waits until a reload withdraws the client's certificate or password, or changes its role.
+    pub(super) async fn await_withdrawal(&self, of_certificate: Option<Withdrawal>, mut reloads: watch::Receiver<()>) {
+        self.login.borrow_mut().withdrawals.extend(of_certificate);
+        while !self.login.borrow().withdrawals.iter().any(Withdrawal::is_declared) && reloads.changed().await.is_ok() {}
     }
 
     pub(super) fn is_authenticated(&self) -> bool {

@@ -156,7 +156,10 @@ impl<'a> Controller<'a> {
 
     fn check_upgraded(&self) -> TopicResult {
         let Some(node) = self.broker.outdated_member() else { return Ok(()) };
-        let what = format!("node {node} may run a release that cannot read this change; upgrade it, and start it once");
+        let what = format!(
+            "node {node} may run a release that cannot read this change; upgrade it, and start it once without \
+             `compatible_with`"
+        );
         Err((ResponseError::PolicyViolation, what))
     }
 

@@ -119,6 +119,7 @@ impl GatewayCluster {
             self.send(&GatewayMessage::Settings(settings)).await;
             let mut report = self.view.borrow().compare_settings(settings, Instant::now());
             report.catalog_permille = self.catalog.used_permille();
+            report.has_version_2 = self.catalog.has_version_2().into();
             if report != reported {
                 self.catalog.journal.shard.report(&report).await;
                 reported = report;

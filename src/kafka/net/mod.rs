@@ -80,12 +80,19 @@ async fn secure_and_serve(
     match (&broker.options.authenticator, first == [TLS_HANDSHAKE]) {
         (Some(authenticator), true) => {
             let stream = TlsAcceptor::from(authenticator.tls()).accept(socket).await?;
-            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let access = certificate.map(|certificate| authenticator.check_certificate(certificate)).transpose()?;
+            let chain = stream.get_ref().1.peer_certificates();
+            let (access, withdrawal) = chain.map(|chain| authenticator.check_certificate(chain)).transpose()?.unzip();
             if access.is_some() {
                 permit.trust();
             }
-            connection::serve(stream, &session(access), permit).await
+            let session = session(access);
+            tokio::select! {
+                biased;
+                () = session.await_withdrawal(withdrawal, authenticator.reloads()) => {
+                    Err(io::Error::other("its certificate or password is withdrawn, or has another role"))
+                }
+                result = connection::serve(stream, &session, permit) => result,
+            }
         }
         (None, true) => Err(io::Error::other("this node has no [security]; set security.protocol to PLAINTEXT")),
         (Some(authenticator), false) if !authenticator.accepts_plain() => {

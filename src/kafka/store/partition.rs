@@ -135,8 +135,8 @@ impl Partition {
         let shard = &self.journal.shard;
         let (mut changes, mut reported) = (self.catalog.shard_changes(shard.id), GatewayReport::default());
         loop {
-            let retained = self.catalog.retention_of(shard.id).filter(|(_, retention_ms)| *retention_ms > 0);
-            let report = retained.map_or_else(GatewayReport::default, |(name, ms)| GatewayReport::of_topic(&name, ms));
+            let topic = self.catalog.retention_of(shard.id);
+            let report = topic.map_or_else(GatewayReport::default, |(name, ms)| GatewayReport::of_topic(&name, ms));
             if report != reported {
                 shard.report(&report).await;
                 reported = report;

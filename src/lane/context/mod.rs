@@ -37,6 +37,7 @@ use super::{LaneOptions, Observer, Platform};
 use crate::log::{Log, NoRoom};
 use crate::raft::{Effects, ReadId};
 use crate::types::{NodeSet, Time};
+use crate::wire::client::NodeFacts;
 use crate::wire::features::Feature;
 use crate::wire::founding::FoundingState;
 
@@ -58,6 +59,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) streams: Option<LaneStreams>,
     /// The cluster's shards that are reserved for the gateway.
     pub(super) reserved: Range<u32>,
+    pub(super) facts: NodeFacts,
     /// Shards with something to replicate or to apply.
     pub(super) active: ShardSet,
     /// Shards whose streams the next update visits, besides the active shards.
@@ -97,6 +99,7 @@ impl<P: Platform> Context<P> {
             latencies: Latencies::new(&options.peers),
             streams: None,
             reserved: 0..0,
+            facts: NodeFacts::own(),
             active,
             due_streams: ShardSet::new(shards),
             large_records: ShardSet::new(shards),

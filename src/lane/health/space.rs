@@ -1,13 +1,14 @@
 //! Reports how much of the log is used, and decides whether the log may rewrite entries.
 //!
 //! The first rewrite gives a log format version 3, which earlier releases do not read. It waits until all members read
-//! that version, so an upgrade can be taken back as long as it is incomplete.
+//! that version, so an upgrade can be taken back as long as it is incomplete. `compatible_with` holds it back, too.
 
 use core::time::Duration;
 
 use crate::lane::context::Context;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
+use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::types::{NodeSet, Time};
 use crate::wire::features::Feature;
 
@@ -17,16 +18,22 @@ pub(crate) struct SpaceWatch {
     recovered_at: Option<Time>,
     /// Whether a review has followed. The log counts its needed entries in the next turn.
     has_reviewed: bool,
+    /// The format that the lane's data needed at the last review.
+    needed_format: Option<u8>,
 }
 
 impl SpaceWatch {
     /// Reviews the log's space. Called once per heartbeat.
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         cx.active.take_members(&mut cx.searching);
+        let needed = shards.last().map_or(0, |shard| shard.needed_format(cx));
+        if self.needed_format.replace(needed).is_some_and(|before| before < needed) {
+            cx.observer.way_back_ended(needed);
+        }
         if !self.has_recovered(cx) {
             return;
         }
-        let may_raise_version = all_members_read_rewrites(shards, cx);
+        let may_raise_version = all_members_read_rewrites(shards, cx) && cx.facts.allows_format(REWRITTEN_LOG_VERSION);
         let is_first = !core::mem::replace(&mut self.has_reviewed, true);
         cx.log.review_space(may_raise_version);
         if !is_first && cx.log.is_usage_known() {

@@ -298,6 +298,9 @@ impl Shard {
     pub(super) fn step<P: Platform>(&mut self, cx: &mut Context<P>, input: Input, records: &[u8]) {
         self.wake(cx);
         cx.active.insert(self.position);
+        if let Input::Peer { message: Message::Append { commit, .. }, .. } = input {
+            self.commit_samples.on_append(commit);
+        }
         self.raft.step(cx.now, input, &mut cx.effects);
         if let Some(&(_, message @ Message::PreVote { .. })) = cx.effects.messages.first() {
             // This node may have left while it was away. A leader that it does not know as a member then informs it.

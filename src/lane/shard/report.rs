@@ -6,9 +6,9 @@ use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
-use crate::limits::BLOCK_BYTES_MAX;
+use crate::limits::{BLOCK_BYTES_MAX, REWRITTEN_LOG_VERSION};
 use crate::log::{NoRoom, Reclaim};
-use crate::raft::{Fitness, Raft};
+use crate::raft::{Fitness, Raft, Role};
 use crate::types::{Index, NodeId, NodeSet};
 use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
 
@@ -25,6 +25,10 @@ pub(crate) struct CommitSamples {
     newer: Index,
     /// Number of samples in a row that found the same commit index, and entries after it.
     waiting: u8,
+    /// The commit index in the last append of a leader.
+    of_leader: Index,
+    /// That index at the older and the newer sample. The first append after a time without a leader sets both.
+    goals: Option<[Index; 2]>,
 }
 
 impl CommitSamples {
@@ -34,12 +38,20 @@ impl CommitSamples {
         let before = if commit == self.newer { self.waiting } else { 0 };
         let is_waiting = raft.leader().is_some() && raft.last().index > commit;
         let waiting = if is_waiting { before.saturating_add(1) } else { 0 };
-        *self = CommitSamples { older: self.newer, newer: commit, waiting };
+        let goals = self.goals.filter(|_| raft.leader().is_some()).map(|[_, newer]| [newer, self.of_leader]);
+        *self = CommitSamples { older: self.newer, newer: commit, waiting, goals, ..*self };
+    }
+
+    /// Records the commit index that an append states.
+    #[inline]
+    pub(super) fn on_append(&mut self, commit: Index) {
+        self.of_leader = commit;
+        self.goals.get_or_insert([commit; 2]);
     }
 
     /// Records the commit index of a shard that begins to rest, and so is not sampled.
     pub(crate) fn settle(&mut self, raft: &Raft) {
-        *self = CommitSamples { older: raft.commit(), newer: raft.commit(), waiting: 0 };
+        *self = CommitSamples { older: raft.commit(), newer: raft.commit(), ..CommitSamples::default() };
     }
 }
 
@@ -47,6 +59,19 @@ impl Shard {
     /// As leader, returns the followers that lack entries which were committed a second ago, or earlier.
     pub(crate) fn followers_behind(&self) -> impl Iterator<Item = NodeId> {
         self.raft.followers().filter(|(_, durable, _)| *durable < self.commit_samples.older).map(|(node, ..)| node)
+    }
+
+    /// As follower, returns whether this node lacks entries which were committed a second ago, or before it heard the
+    /// leader.
+    fn is_behind(&self) -> bool {
+        let is_following = self.raft.role() == Role::Follower && self.raft.leader().is_some();
+        is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.durable < older)
+    }
+
+    /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
+    pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
+        let of_gateway = if self.gateway_report.has_version_2 == 0 { 0 } else { REWRITTEN_LOG_VERSION };
+        cx.log.needed_format().max(of_gateway)
     }
 
     /// Returns this node's observations about the shard. Allocates nothing.
@@ -60,7 +85,9 @@ impl Shard {
             outgoing: members.outgoing,
             members: members.all(),
             connected,
-            behind: self.followers_behind().collect(),
+            behind: self.followers_behind().chain(self.is_behind().then_some(cx.options.node)).collect(),
+            needed_format: self.needed_format(cx).into(),
+            node: cx.facts,
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.released(self.id).0,

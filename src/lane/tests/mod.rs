@@ -15,6 +15,7 @@ mod link;
 mod order;
 mod peers;
 mod proofs;
+mod readiness;
 mod releases;
 mod repair;
 mod space;

@@ -207,6 +207,7 @@ impl<C: Carrier, K: KeyExchange> Carrier for SealedCarrier<C, K> {
     fn poll(&mut self, now: Time, sink: &mut impl FnMut(CarrierEvent<'_, C::Address>)) -> usize {
         let Some(sealing) = &mut self.sealing else { return self.carrier.poll(now, sink) };
         sealing.now = now;
+        sealing.sessions.retain(|session| !session.keys.is_withdrawn());
         sealing.add_sessions(sink);
         self.carrier.poll(now, &mut |event| match event {
             CarrierEvent::Datagram { from, bytes } if bytes.starts_with(&SEALED_MAGIC.to_le_bytes()) => {

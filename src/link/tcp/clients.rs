@@ -513,9 +513,18 @@ impl TcpClientTransport {
     fn close_on_error(&mut self, slot: usize, broken: &StreamError) {
         self.counters.malformed += u64::from(matches!(broken, StreamError::Malformed(_)));
         match broken {
-            // A client that closes in order gets no log line.
-            StreamError::Closed => self.remove(slot),
+            // Probes reset their connections, and so do clients that end with unread replies.
+            StreamError::Closed | StreamError::Reset(_) => self.remove(slot),
             _ => self.drop_client(slot, format_args!("{broken}")),
+        }
+    }
+
+    /// Disconnects the clients whose certificate a reload has withdrawn.
+    pub(crate) fn drop_withdrawn(&mut self) {
+        for slot in 0..self.slots.len() {
+            if self.slots[slot].as_ref().is_some_and(|client| client.stream.is_withdrawn()) {
+                self.drop_client(slot, format_args!("{}", crate::wire::DecodeError::Withdrawn));
+            }
         }
     }
 

@@ -451,6 +451,14 @@ impl TcpLink {
                 remove(&mut self.slots, &self.reactor, slot);
                 (self.peers[peer].dialing, self.peers[peer].next_dialect) = (None, Dialect::Legacy);
             }
+            // A TLS alert is shorter than the header of a frame.
+            Stage::AwaitsWelcome(peer)
+                if connection.stream.is_sealed() && matches!(broken, StreamError::ClosedMidFrame { .. }) =>
+            {
+                let id = self.peers[peer].id;
+                let what = "rejects this node's certificate; its log says why";
+                self.reporter.log(now, format_args!("node {id} at {address} {what}"));
+            }
             Stage::Connecting(peer) | Stage::AwaitsWelcome(peer) => {
                 let peer = &mut self.peers[peer];
                 if !peer.reported_unreachable || malformed {
@@ -460,7 +468,7 @@ impl TcpLink {
                 }
             }
             // A connection that closes without a hello is harmless, for example a port check.
-            Stage::AwaitsHello if matches!(broken, StreamError::Closed) => {}
+            Stage::AwaitsHello if matches!(broken, StreamError::Closed | StreamError::Reset(_)) => {}
             Stage::AwaitsHello => {
                 self.reporter.log(now, format_args!("dropped a connection from {address} at the peer port: {broken}"));
             }

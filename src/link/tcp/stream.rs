@@ -147,6 +147,11 @@ impl FramedStream {
         self.keys.is_some()
     }
 
+    /// Whether a reload has withdrawn the certificate of the other end.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.is_withdrawn())
+    }
+
     /// Returns the dialect of the hello that was just read. Fails for a fallback, whose mark follows the hello.
     pub(super) fn dialect_of(&self, hello: &Hello) -> Result<Dialect, StreamError> {
         let dialect = Dialect::of(&hello.extensions).unless_sealed(self.is_sealed());

@@ -61,6 +61,13 @@ enum HoleStage {
 
 const FIRST_CHECK: HoleStage = HoleStage::Checking { shard: 0, after: None, token: 0 };
 
+impl super::Repairs {
+    /// Returns whether a segment has a range that no repair in place has restored.
+    pub(in crate::log) fn has_holes(&self) -> bool {
+        self.holes.iter().any(|hole| !hole.is_check && hole.stage == HoleStage::Done)
+    }
+}
+
 impl LogHole {
     /// Creates a hole that a start has bridged.
     pub(super) fn bridged(places: Range<LogPosition>) -> LogHole {

@@ -2,11 +2,12 @@
 //! values. It runs between two turns of the lane, so it neither allocates nor makes system calls.
 
 use core::fmt::Display;
+use core::net::IpAddr;
 use core::time::Duration;
 
 use super::host_metrics;
 use super::observer::LaneObserver;
-use crate::config::{Config, Member};
+use crate::config::{AdminAccess, Config, Member};
 use crate::health::{ShardEvidence, Verdict, Witness, assess};
 use crate::lane::metrics::ShardMetrics;
 use crate::lane::{Impairment, Lane, Platform};
@@ -18,7 +19,7 @@ use crate::node::links::{AnyLink, Links};
 use crate::raft::Role;
 use crate::types::{Histogram, NodeId};
 use crate::watermark::table::WatermarkTable;
-use crate::wire::client::{RecordStage, Symptom};
+use crate::wire::client::{NodeFacts, RecordStage, Symptom};
 
 /// Clusters with more shards report sums per lane instead of metrics per shard.
 const SHARD_METRICS_MAX: u32 = 1024;
@@ -73,6 +74,21 @@ pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option
         assess(&ShardEvidence { shard: status.shard, nodes, witnesses, foreign, ..ShardEvidence::default() })
     });
     LaneVerdict { node, verdict: verdicts.fold(Verdict::default(), Verdict::merge), engine }
+}
+
+/// Returns the facts that the lanes report about a node with this configuration.
+pub(crate) fn facts(config: &Config) -> NodeFacts {
+    let mut facts = NodeFacts::own();
+    facts.format_max = config.compatible_with.map_or(facts.format_max, |release| release.format_max().into());
+    if let Some(listen) = config.admin.listen {
+        facts.page_port = listen.port().into();
+        facts.has_https = (config.security.is_enabled() && config.admin.access != AdminAccess::Plain).into();
+        facts.page_ip = match listen.ip() {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+            IpAddr::V6(ip) => ip.octets(),
+        };
+    }
+    facts
 }
 
 fn latencies_of(stage: RecordStage, latencies: &Histogram, sink: &mut dyn MetricSink) {

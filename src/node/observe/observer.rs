@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use super::log_usage::LogUsageMonitor;
 use crate::io::DiskError;
 use crate::lane::{EngineEvent, Impairment, LaneHost, Observer};
+use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
 use crate::node::members::AlignerHandle;
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
 use crate::types::{LaneId, NodeId, ShardId};
+use crate::wire::client::release_of_format;
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 pub(crate) struct LaneObserver {
@@ -230,6 +232,20 @@ impl Observer for LaneObserver {
                 "shard {shard}: node {node} steps down, because {why} and no other node has taken over"
             )),
         }
+    }
+
+    fn way_back_ended(&mut self, needed_format: u8) {
+        let earlier = release_of_format(needed_format - 1);
+        let cause = if needed_format == REWRITTEN_LOG_VERSION {
+            "rewritten entries in log format 3, or a later change of Kafka topics"
+        } else {
+            "a writer in log format 4, or a repair of lost sectors"
+        };
+        let lane = self.lane;
+        log(
+            Level::Warning,
+            format_args!("lane {lane}: the way back to release {earlier} has ended: the log has {cause}"),
+        );
     }
 
     fn peer_lacks_writers(&mut self, peer: NodeId) {

@@ -35,7 +35,7 @@ impl RestoredDirectory {
         let marker = path.join(RESTORING);
         check_unowned(config)?;
         if !marker.exists() && !marker.with_extension("new").exists() {
-            identity::check_empty(&path)?;
+            identity::check_new(config)?;
         }
         identity::create(config)?;
         let lock = identity::lock(&path)?;

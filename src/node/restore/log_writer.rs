@@ -3,7 +3,7 @@
 use crate::config::{Config, MemberRole};
 use crate::disk::{DiskBackend, DiskOptions, FileDisk};
 use crate::io::pool::BufferPool;
-use crate::log::restore::{RestoredLog, ShardCopy};
+use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
 use crate::log::{Log, OpenError};
 use crate::node::lane::log_options;
 use crate::node::store::devices::LogDevices;
@@ -16,7 +16,7 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     lane: LaneId,
     devices: &LogDevices,
     open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
-) -> Result<(), String> {
+) -> Result<(), RestoreFailure> {
     let failed = |error: &dyn std::fmt::Display| format!("lane {lane}: {error}");
     let (location, segments_max) = devices.locate_log(config, lane);
     let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| failed(&error))?;
@@ -28,5 +28,5 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     let learners = config.members_as(MemberRole::Learner).collect();
     let members = Members { learners, ..Members::of_voters(config.members_as(MemberRole::Voter)) };
     let shards: Vec<ShardId> = config.shards_of(lane).collect();
-    Ok(RestoredLog { log, parker: reactor, members }.fill(&shards, open)?)
+    RestoredLog { log, parker: reactor, members }.fill(&shards, open)
 }

@@ -12,24 +12,27 @@ use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
 use self::log_writer::write_log;
 use super::Node;
 use super::store::devices::ClaimedDevices;
+use super::store::reservation::GATEWAY_PREFIX;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::config::Config;
-use crate::log::restore::ShardCopy;
-use crate::types::{LaneId, ShardId, StoreId};
+use crate::log::record;
+use crate::log::restore::{RestoreFailure, ShardCopy};
+use crate::types::{EntryId, LaneId, ShardId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
     /// for every node of the new cluster, from the same backup. A node does not talk to others that began differently.
     /// `may_format`: formats block devices for the log that hold something else.
     ///
+    /// The new cluster may have more shards than the backup. The further shards are empty.
+    ///
     /// # Errors
     /// If the configuration does not fit the backup, the data directory is not empty, the backup is damaged, the log
     /// has no room for it, or a file cannot be read or written. No node starts on an incomplete directory, and the next
     /// restore accepts it.
     pub fn restore(directory: &Path, config: &Config, may_format: bool) -> Result<Backup, String> {
-        config.check().map_err(|error| error.to_string())?;
-        check_config(&Backup::load(directory)?, config)?;
+        Node::plan_restore(directory, config)?;
         let restored = RestoredDirectory::begin(config).map_err(|error| error.to_string())?;
         let verified = fill(directory, config, restored.store, may_format).inspect_err(|_| {
             // The next restore tries again, and reports a failure.
@@ -38,6 +41,46 @@ impl Node {
         restored.finish(config, verified.digest, verified.backup.checksum()).map_err(|error| error.to_string())?;
         Ok(verified.backup)
     }
+
+    /// Checks that a configuration suits the backup in `directory`, and changes nothing. Returns a `log.capacity_mib`
+    /// that is enough. A smaller one may do if the backup has released entries.
+    ///
+    /// # Errors
+    /// If the configuration does not fit the backup, or the backup cannot be read.
+    pub fn plan_restore(directory: &Path, config: &Config) -> Result<u64, String> {
+        config.check().map_err(|error| error.to_string())?;
+        let backup = Backup::load(directory)?;
+        check_config(&backup, config)?;
+        check_catalog(directory, &backup, config)?;
+        Ok(capacity_mib(&backup, config))
+    }
+}
+
+/// Returns the length of the longest lane, plus a quarter and a segment. The addition covers the indexes, the unused
+/// ends of the segments, and the room for votes.
+fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
+    let bytes_of = |shard: ShardId| backup.shard.get(shard.0 as usize).map_or(0, |content| content.bytes);
+    let lanes = (0..config.lanes).map(|lane| config.shards_of(LaneId(lane)).map(bytes_of).sum::<u64>());
+    let longest_bytes = lanes.max().unwrap_or(0);
+    ((longest_bytes + longest_bytes / 4).div_ceil(config.log.segment_bytes()).max(1) + 1) * config.log.segment_mib
+}
+
+/// Refuses more shards for a cluster whose last shard holds Kafka's catalog. The gateway looks for it only there.
+fn check_catalog(directory: &Path, backup: &Backup, config: &Config) -> Result<(), String> {
+    let shards = backup.shard.len() as u32;
+    if shards == 0 || shards == config.shards || config.kafka.shards == 0 {
+        return Ok(());
+    }
+    for piece in open_shard(directory, backup, ShardId(shards - 1))?.pieces {
+        if record::records(&piece?).flatten().any(|record| record.payload.starts_with(GATEWAY_PREFIX)) {
+            return Err(format!(
+                "the backup has Kafka's catalog in its last shard, and with shards = {} the gateway would lose all \
+                 topics and offsets; keep shards = {shards}. Raising kafka.shards gives Kafka more of them",
+                config.shards
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Writes the logs and the checkpoint. Formats no device before the whole backup has been verified.
@@ -47,7 +90,13 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
         backup::verify(directory).map_err(|what| format!("{what}; restore another copy, or another backup"))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        write_log(config, lane, &devices, |shard| open_shard(directory, &verified.backup, shard))?;
+        let written = write_log(config, lane, &devices, |shard| open_shard(directory, &verified.backup, shard));
+        written.map_err(|failure| match failure {
+            RestoreFailure::Full { .. } => {
+                format!("{} to {}", String::from(failure), capacity_mib(&verified.backup, config))
+            }
+            RestoreFailure::Other(what) => what,
+        })?;
     }
     if verified.backup.checkpoint {
         restore_checkpoint(&directory.join(CHECKPOINT), config)?;
@@ -60,10 +109,15 @@ fn open_shard(
     backup: &Backup,
     shard: ShardId,
 ) -> Result<ShardCopy<impl Iterator<Item = Result<Vec<u8>, String>> + use<>>, String> {
-    let (mut reader, before, state) = BackupReader::open(directory, backup, shard)?;
+    let is_new = shard.0 as usize >= backup.shard.len();
+    let opened = (!is_new).then(|| BackupReader::open(directory, backup, shard)).transpose()?;
+    let (mut reader, before, state) = match opened {
+        Some((reader, before, state)) => (Some(reader), before, state),
+        None => (None, EntryId::default(), Vec::new()),
+    };
     let pieces = iter::from_fn(move || {
         let mut records = Vec::new();
-        reader.next_entries(&mut records).map(|()| (!records.is_empty()).then_some(records)).transpose()
+        reader.as_mut()?.next_entries(&mut records).map(|()| (!records.is_empty()).then_some(records)).transpose()
     });
     Ok(ShardCopy { before, state, pieces })
 }
@@ -77,8 +131,12 @@ fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
         ));
     }
     let shards = backup.shard.len();
-    if shards != config.shards as usize {
-        return Err(format!("the backup has {shards} shards, but the configuration says shards = {}", config.shards));
+    if shards > config.shards as usize {
+        return Err(format!(
+            "the backup has {shards} shards, but the configuration says shards = {}; a restore drops no shard, so give \
+             {shards} or more",
+            config.shards
+        ));
     }
     if backup.streams != config.engine.streams {
         return Err(format!("the backup needs engine.streams = {}", backup.streams));

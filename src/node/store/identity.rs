@@ -32,7 +32,7 @@ use super::files::{damaged, hex, if_exists, parse_store, read_toml};
 use super::founding::SharedFounding;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
-use crate::node::error::StartError;
+use crate::node::error::{READERS, StartError};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
@@ -157,7 +157,7 @@ impl DataDir {
     /// Checks that a node with this configuration may use its data directory. Changes nothing, and takes no lock.
     pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         let path = &config.data_dir;
-        let Some(found) = read_identity(path)? else { return check_empty(path) };
+        let Some(found) = read_identity(path)? else { return check_new(config) };
         found.check_config(config, path)?;
         parse_store(path, &found.store)?;
         SharedFounding::load(config, None, &mut read_peers(path)?).map(drop)
@@ -393,8 +393,21 @@ pub(crate) fn create(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
+/// Checks that a new node can begin in the directory of its configuration.
+pub(crate) fn check_new(config: &Config) -> Result<(), StartError> {
+    // Only a cluster that exists may keep such a name.
+    if config.cluster.trim() != config.cluster {
+        let what = format!("is {:?}, which is another cluster than without the spaces; remove them", config.cluster);
+        if !config.join {
+            return Err(StartError::Config(crate::config::invalid("cluster", what)));
+        }
+        crate::logging::log(crate::logging::Level::Warning, format_args!("configuration: cluster {what}"));
+    }
+    check_empty(&config.data_dir)
+}
+
 /// Rejects a directory that is not empty and has no identity.
-pub(crate) fn check_empty(path: &Path) -> Result<(), StartError> {
+fn check_empty(path: &Path) -> Result<(), StartError> {
     if path.join(RESTORING).exists() {
         let reason =
             "it is not empty: a restore has not finished there, or an import; run `plimsoll restore` again, or \
@@ -427,7 +440,13 @@ pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
         Ok(()) => {}
         Err(fs::TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            let _ = lock.read_to_string(&mut holder);
+            // Readers share the lock, and leave the id of the last node in the file.
+            if lock.try_lock_shared().is_ok() {
+                let _ = lock.unlock();
+                holder += READERS;
+            } else {
+                let _ = lock.read_to_string(&mut holder);
+            }
             return Err(StartError::DataDirLocked { path: path.to_owned(), holder: holder.trim().to_owned() });
         }
         Err(fs::TryLockError::Error(error)) => return Err(failed(error)),

@@ -9,7 +9,7 @@ use crate::node::error::StartError;
 use crate::types::LaneId;
 
 /// The beginning of every record of the gateway, without its version.
-const GATEWAY_PREFIX: &[u8] = b"kafka\0\0";
+pub(crate) const GATEWAY_PREFIX: &[u8] = b"kafka\0\0";
 
 /// Checks the reserved shards of a lane, right after its log was opened. A shard that the gateway has written last is
 /// the gateway's already.

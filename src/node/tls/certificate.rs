@@ -1,13 +1,15 @@
 //! Names and expiry of certificates.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Extension};
 
-use crate::security::{CertificateRole, Credentials, Roles, SecurityError, pem};
+use crate::config::SecurityConfig;
+use crate::security::{CertificateRole, Credentials, SecurityError, pem};
 
 /// Returns the DNS names in a certificate, then its common name. Empty if it cannot be read.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
@@ -34,8 +36,15 @@ pub(crate) fn has_name(path: &Path, name: &str) -> bool {
 }
 
 /// Checks that peers with the same authorities and roles accept a node's certificate.
-pub(crate) fn check_own(credentials: &Credentials, roles: &Roles) -> Result<(), SecurityError> {
+pub(crate) fn check_own(config: &SecurityConfig) -> Result<(), SecurityError> {
+    let Some(credentials) = config.credentials() else { return Ok(()) };
     credentials.check_trust(true, UnixTime::now())?;
+    if let Some(name) = config.node_name.as_ref().filter(|name| !has_name(&credentials.certificate, name)) {
+        let path = credentials.certificate.display();
+        let advice = "renew it with `plimsoll cert`, or correct the key";
+        return Err(SecurityError(format!("{path} lacks the name {name:?} of security.node_name; {advice}")));
+    }
+    let roles = config.roles();
     let names = pem::read_certificates(&credentials.certificate).map(|chain| names(&chain[0])).unwrap_or_default();
     match roles.of(names.iter().map(String::as_str)) {
         Some((_, CertificateRole::Node)) => Ok(()),
@@ -47,10 +56,47 @@ pub(crate) fn check_own(credentials: &Credentials, roles: &Roles) -> Result<(), 
     }
 }
 
-/// Returns when the first of the certificates expires: the own one, or that of an authority.
+/// Returns when the first certificate expires: of the own chain, of its authority, or at the top of a file of
+/// authorities. A company's bundle may hold expired authorities that no node uses.
 pub(crate) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
-    let files = credentials.authorities.iter().chain([&credentials.certificate]);
-    files.filter_map(|path| expiry_in(path)).min()
+    let chain = pem::read_certificates(&credentials.certificate).unwrap_or_default();
+    let parsed = chain.iter().filter_map(|certificate| X509Certificate::from_der(certificate).ok());
+    let issuers: Vec<Vec<u8>> = parsed.map(|(_, parsed)| parsed.issuer().as_raw().to_vec()).collect();
+    let is_issuer = |authority: &&CertificateDer<'_>| {
+        let parsed = X509Certificate::from_der(authority);
+        parsed.is_ok_and(|(_, parsed)| issuers.iter().any(|issuer| issuer == parsed.subject().as_raw()))
+    };
+    let files = credentials.authorities.iter().filter_map(|path| pem::read_certificates(path).ok());
+    let authorities: Vec<CertificateDer<'_>> = files.flatten().collect();
+    // A renewed authority may stand beside its former certificate.
+    let of_issuer = authorities.iter().filter(is_issuer).filter_map(expiry).max();
+    let of_files = credentials.authorities.iter().filter_map(|path| expiry_in(path));
+    chain.iter().filter_map(expiry).chain(of_issuer).chain(of_files).min()
+}
+
+/// Returns the common name in a certificate's file, and its DNS names and IP addresses.
+pub(super) fn subject_in(path: &Path) -> Option<(Option<String>, Vec<String>)> {
+    let chain = pem::read_certificates(path).ok()?;
+    let (_, parsed) = X509Certificate::from_der(&chain[0]).ok()?;
+    let common_name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok()).map(str::to_owned);
+    let as_text = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            short.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    let alternatives = parsed.subject_alternative_name().ok().flatten();
+    Some((common_name, alternatives.iter().flat_map(|it| &it.value.general_names).filter_map(as_text).collect()))
+}
+
+/// Returns whether the certificate in a file names the key of its authority. Strict clients require that.
+pub(super) fn names_authority_key(path: &Path) -> bool {
+    let Ok(chain) = pem::read_certificates(path) else { return false };
+    let is_key_id =
+        |it: &X509Extension<'_>| matches!(it.parsed_extension(), ParsedExtension::AuthorityKeyIdentifier(_));
+    X509Certificate::from_der(&chain[0]).is_ok_and(|(_, parsed)| parsed.extensions().iter().any(is_key_id))
 }
 
 /// Returns when the first certificate of a file expires.
@@ -58,7 +104,7 @@ pub(crate) fn expiry_in(path: &Path) -> Option<SystemTime> {
     expiry(&pem::read_certificates(path).ok()?[0])
 }
 
-fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))

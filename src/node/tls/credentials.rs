@@ -2,26 +2,49 @@
 
 use std::io;
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use ring::digest::{SHA256, digest};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::Timespec;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
 
 use super::certificate;
+use super::holders::{AdmittedHolder, AdmittedHolders, HolderProof};
 use super::passwords::Passwords;
 use crate::config::{AdminAccess, Config};
 use crate::link::tcp::Principal;
 use crate::logging::{Level, log};
 use crate::metrics::HttpsConfig;
-use crate::security::{CertificateRole, EXPIRY_NOTICE, Roles, SecurityError, TlsIdentity};
+use crate::security::{CertificateRole, EXPIRY_NOTICE, Handshake, Roles, SecurityError, TlsIdentity};
 use crate::types::Access;
-use crate::wire::seal::FrameKeys;
+use crate::wire::seal::{FrameKeys, Withdrawal};
 
 /// The identity of this node and the roles of others, shared with the thread. Replaced while the node runs.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedSecurity(Arc<Mutex<Arc<Security>>>);
+pub(crate) struct SharedSecurity(Arc<SecurityState>);
+
+#[derive(Debug)]
+struct SecurityState {
+    present: Mutex<Arc<Security>>,
+    /// An admission reads `present` under this lock, and a reload takes the lock after it has replaced `present`. So
+    /// no connection escapes both.
+    holders: Mutex<AdmittedHolders>,
+    /// Changes after each reload.
+    reloads: watch::Sender<()>,
+}
+
+/// The rights of a new connection.
+pub(crate) struct ConnectionRights {
+    pub(crate) principal: Principal,
+    pub(crate) access: Access,
+    pub(crate) withdrawal: Withdrawal,
+}
+
+/// New files with which this node accepts its own certificate.
+pub(crate) struct CheckedSecurity(pub(super) Security);
 
 #[derive(Debug)]
 pub(crate) struct Security {
@@ -35,12 +58,55 @@ pub(crate) struct Security {
 impl SharedSecurity {
     /// Loads the files of the configuration. Returns `None` if connections are plain.
     pub(crate) fn load(config: &Config) -> Result<Option<SharedSecurity>, SecurityError> {
-        let found = Security::load(config)?;
-        Ok(found.map(|security| SharedSecurity(Arc::new(Mutex::new(Arc::new(security))))))
+        let Some(security) = Security::load(config)? else { return Ok(None) };
+        if let Err(error) = certificate::check_own(&config.security) {
+            log(Level::Warning, format_args!("no peer will accept this node: {error}"));
+        }
+        let present = Mutex::new(Arc::new(security));
+        let state = SecurityState { present, holders: Mutex::default(), reloads: watch::Sender::new(()) };
+        Ok(Some(SharedSecurity(Arc::new(state))))
     }
 
     pub(crate) fn get(&self) -> Arc<Security> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.present.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn holders(&self) -> MutexGuard<'_, AdmittedHolders> {
+        self.0.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Admits the holder of a verified certificate. Fails if it lacks a role, or must be a node and is none.
+    pub(crate) fn admit(&self, chain: &[CertificateDer<'_>], must_be_node: bool) -> io::Result<ConnectionRights> {
+        let mut holders = self.holders();
+        let security = self.get();
+        let (name, role) = security.role_of(chain.first(), must_be_node)?;
+        let now = UnixTime::now();
+        // The handshake may have begun before a reload.
+        if security.identity.is_withdrawn(chain, now) {
+            return Err(io::Error::other("its certificate was withdrawn"));
+        }
+        let proof = HolderProof::Certificate(chain.iter().map(|it| it.clone().into_owned()).collect(), now);
+        let withdrawal = holders.admit(&name, role, proof);
+        Ok(ConnectionRights { principal: Principal::Certificate(name), access: role.access(), withdrawal })
+    }
+
+    /// Admits a Kafka user, if the password is correct.
+    pub(crate) fn admit_user(&self, user: &str, password: &str) -> Option<(Access, Withdrawal)> {
+        let mut holders = self.holders();
+        let security = self.get();
+        let hash = digest(&SHA256, password.as_bytes()).as_ref().to_vec();
+        let role = security.role_of_user(user, &hash)?;
+        Some((role.access(), holders.admit(&Arc::from(user), role, HolderProof::Password(hash))))
+    }
+
+    /// Returns a receiver that wakes after each reload.
+    pub(crate) fn reloads(&self) -> watch::Receiver<()> {
+        self.0.reloads.subscribe()
+    }
+
+    /// Returns the time until the certificate of each recent client expires.
+    pub(crate) fn times_left_of_clients(&self) -> Vec<(String, Duration)> {
+        self.holders().times_left(SystemTime::now())
     }
 
     /// Returns the configuration of HTTPS, or `None` for HTTP. Every role may read metrics.
@@ -53,19 +119,29 @@ impl SharedSecurity {
         let (tls, roles) = (self.clone(), self.clone());
         Some(HttpsConfig {
             tls: Box::new(move || tls_of(&tls.get().identity)),
-            is_allowed: Box::new(move |certificate| roles.get().access(Some(certificate), false).is_ok()),
+            is_allowed: Box::new(move |certificate| roles.admit(std::slice::from_ref(certificate), false).is_ok()),
         })
     }
 
-    /// Loads the files again. Established connections continue. After an error everything stays as it is.
+    /// Loads the files again, and checks this node's own certificate. Changes nothing.
     ///
     /// `security.required` changes only with a restart, which also checks the own addresses and applies to datagrams.
-    pub(crate) fn reload(&self, config: &Config) -> Result<(), SecurityError> {
-        if let Some(security) = Security::load(config)? {
-            let security = Security { accepts_plain: self.get().accepts_plain, ..security };
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(security);
-        }
-        Ok(())
+    pub(crate) fn check(&self, config: &Config) -> Result<Option<CheckedSecurity>, SecurityError> {
+        let Some(security) = Security::load(config)? else { return Ok(None) };
+        let cut_off = |error| SecurityError(format!("would cut this node off: {error}"));
+        certificate::check_own(&config.security).map_err(cut_off)?;
+        Ok(Some(CheckedSecurity(Security { accepts_plain: self.get().accepts_plain, ..security })))
+    }
+
+    /// Applies checked files. Ends the connections of holders that they withdraw, or give another role. Returns the
+    /// names of these holders.
+    pub(crate) fn install(&self, checked: CheckedSecurity) -> Vec<String> {
+        *self.0.present.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(checked.0);
+        let mut holders = self.holders();
+        let security = self.get();
+        let ended = holders.review(|holder| security.keeps(holder));
+        self.0.reloads.send_replace(());
+        ended
     }
 }
 
@@ -78,17 +154,14 @@ impl Security {
         let security = Security { identity, roles, passwords, accepts_plain: !config.security.required, expiry };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
-            let advice = "renew it with `plimsoll cert`, and reload this node: `plimsoll node` does so on SIGHUP";
+            let advice = "renew it with `plimsoll cert`, and run `plimsoll reload`";
             log(Level::Warning, format_args!("a certificate of [security] expires in {days} days; {advice}"));
-        }
-        if let Err(error) = certificate::check_own(&credentials, &security.roles) {
-            log(Level::Warning, format_args!("no peer will accept this node: {error}"));
         }
         Ok(Some(security))
     }
 
-    /// Secures a connection with a node over a blocking socket. The time limit applies to the whole handshake.
-    pub(crate) fn dial(&self, socket: &TcpStream, timeout: Duration) -> io::Result<FrameKeys> {
+    /// Makes a handshake over a blocking socket, within a time limit. The caller checks the role of the other end.
+    pub(super) fn dial(&self, socket: &TcpStream, timeout: Duration) -> io::Result<(FrameKeys, Handshake)> {
         let deadline = Instant::now() + timeout;
         let mut handshake = self.identity.dial();
         socket.set_nonblocking(true)?;
@@ -104,22 +177,34 @@ impl Security {
             let _ = poll(&mut [PollFd::new(socket, events)], Timespec::try_from(left).ok().as_ref());
         };
         socket.set_nonblocking(false)?;
-        self.access(handshake.certificate(), true)?;
-        Ok(keys)
+        Ok((keys, handshake))
     }
 
-    /// Returns the holder of a certificate, and the requests that it may make. Fails if it lacks a role, or must be a
-    /// node and is none.
-    pub(crate) fn access(
+    /// Returns whether the connections of a holder may continue. The removal of its authority does not end them.
+    fn keeps(&self, holder: &AdmittedHolder) -> bool {
+        let role = match &holder.proof {
+            HolderProof::Certificate(chain, at) if self.identity.is_withdrawn(chain, *at) => None,
+            HolderProof::Certificate(chain, _) => self.role_of(chain.first(), false).ok().map(|(_, role)| role),
+            HolderProof::Password(hash) => self.role_of_user(&holder.name, hash),
+        };
+        role == Some(&holder.role)
+    }
+
+    fn role_of_user(&self, user: &str, hash: &[u8]) -> Option<&CertificateRole> {
+        let (_, role) = self.roles.of([user])?;
+        self.passwords.0.get(user)?.iter().any(|known| known.as_ref() == hash).then_some(role)
+    }
+
+    /// Returns the name and the role of a certificate's holder. Fails if it lacks a role, or must be a node and is
+    /// none.
+    pub(super) fn role_of(
         &self,
         certificate: Option<&CertificateDer<'_>>,
         must_be_node: bool,
-    ) -> io::Result<(Principal, Access)> {
+    ) -> io::Result<(Arc<str>, &CertificateRole)> {
         let names = certificate.map(certificate::names).unwrap_or_default();
         match self.roles.of(names.iter().map(String::as_str)) {
-            Some((name, role)) if !must_be_node || *role == CertificateRole::Node => {
-                Ok((Principal::Certificate(Arc::from(name)), role.access()))
-            }
+            Some((name, role)) if !must_be_node || *role == CertificateRole::Node => Ok((Arc::from(name), role)),
             _ => {
                 let wanted = if must_be_node { "the role `node`" } else { "a role" };
                 let names = names.join(" and ");
@@ -148,11 +233,12 @@ mod tests {
         let directory = crate::support::temp_dir();
         let files = Authority::open(directory.path(), "books").unwrap().issue_for_node("node1", None).unwrap();
         let (ca, certificate, key) = (files.authorities, files.certificate, files.key);
-        let sealed = SecurityConfig { ca, certificate, key, required: true, ..SecurityConfig::default() };
+        let roles = [("node1.books".to_owned(), crate::config::RoleConfig::Node)].into();
+        let sealed = SecurityConfig { ca, certificate, key, roles, required: true, ..SecurityConfig::default() };
         let mut config = Config { security: sealed, ..Config::example(1, 1) };
         let security = SharedSecurity::load(&config).unwrap().unwrap();
         config.security.required = false;
-        security.reload(&config).unwrap();
+        security.install(security.check(&config).unwrap().unwrap());
         assert!(!security.get().accepts_plain);
     }
 }

@@ -10,8 +10,9 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use super::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::os::fork;
-use crate::security::FrameSocket;
+use crate::security::{FrameSocket, Handshake};
 use crate::wire::hello::{Greeting, Hello, Welcome};
+use crate::wire::seal::FrameKeys;
 
 /// Time that a peer has for each answer. A node that stops waits no longer.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,8 +20,12 @@ pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connects to a peer. With `security`, seals the connection.
 pub(crate) fn connect(address: &Address, security: Option<&SharedSecurity>) -> io::Result<FrameSocket> {
     let socket = connect_plain(address)?;
-    let Some(security) = security.map(SharedSecurity::get) else { return Ok(FrameSocket::new(socket, None)) };
-    match security.dial(&socket, PEER_TIMEOUT) {
+    let Some(shared) = security else { return Ok(FrameSocket::new(socket, None)) };
+    let security = shared.get();
+    let admit = |(keys, handshake): (FrameKeys, Handshake)| {
+        shared.admit(handshake.certificates(), true).map(|admission| keys.until(admission.withdrawal))
+    };
+    match security.dial(&socket, PEER_TIMEOUT).and_then(admit) {
         Ok(keys) => Ok(FrameSocket::new(socket, Some(keys))),
         // The peer may still accept only plain connections.
         Err(_) if security.accepts_plain => Ok(FrameSocket::new(connect_plain(address)?, None)),
@@ -28,7 +33,7 @@ pub(crate) fn connect(address: &Address, security: Option<&SharedSecurity>) -> i
     }
 }
 
-fn connect_plain(address: &Address) -> io::Result<TcpStream> {
+pub(super) fn connect_plain(address: &Address) -> io::Result<TcpStream> {
     let resolved = address.to_socket_addrs()?.next().ok_or_else(|| io::Error::other("its name has no address"))?;
     let socket = connect_in_time(resolved)?;
     socket.set_nodelay(true)?;

@@ -5,4 +5,6 @@ pub(crate) mod certificate;
 pub(super) mod credentials;
 pub(super) mod dial;
 pub(super) mod handshakes;
+mod holders;
 mod passwords;
+pub(crate) mod probe;

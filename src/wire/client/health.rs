@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use super::GatewayReport;
+use super::{GatewayReport, NodeFacts};
 use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
@@ -72,7 +72,8 @@ pub(crate) struct HealthReport {
     pub(crate) strangers: NodeSet,
     /// As leader: followers that have answered within the election timeout.
     pub(crate) heard: NodeSet,
-    /// As leader: followers that lack entries that were committed a second ago, or earlier.
+    /// As leader: followers that lack entries that were committed a second ago, or earlier. As follower: the node
+    /// itself, if it does.
     pub(crate) behind: NodeSet,
     /// As leader: followers that have not reported that they could lead.
     pub(crate) unfit: NodeSet,
@@ -90,6 +91,9 @@ pub(crate) struct HealthReport {
     pub(crate) gateway: GatewayReport,
     /// Peers to which this node fails to hold its lifelines. They may be down.
     pub(crate) without_lifeline: NodeSet,
+    /// The log format of the earliest release that opens the lane's log, and this shard's records of a gateway.
+    pub(crate) needed_format: u64,
+    pub(crate) node: NodeFacts,
 }
 
 impl HealthReport {

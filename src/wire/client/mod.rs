@@ -57,6 +57,7 @@
 mod access;
 mod addresses;
 mod busy;
+mod facts;
 mod health;
 mod latencies;
 mod lease;
@@ -75,6 +76,7 @@ pub(crate) use self::addresses::UNMATCHED_REQUEST;
 use self::addresses::check_addresses;
 pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
+pub(crate) use self::facts::{NodeFacts, release_of_format};
 pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
 use self::latencies::check_latencies;
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};

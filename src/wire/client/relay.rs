@@ -44,12 +44,14 @@ pub(crate) struct GatewayReport {
     pub(crate) other_settings: NodeSet,
     /// In a partition's shard: the retention of its topic.
     pub(crate) retention_ms: u64,
-    /// With a retention: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
+    /// In a partition's shard: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
     pub(crate) topic: [[u8; 32]; 2],
+    /// In the catalog's shard: 1 if the catalog has records of version 2.
+    pub(crate) has_version_2: u64,
 }
 
 impl GatewayReport {
-    /// Returns the report on a partition of a topic with a retention.
+    /// Returns the report on a partition of a topic.
     #[cfg(feature = "node")]
     pub(crate) fn of_topic(name: &str, retention_ms: u64) -> GatewayReport {
         let mut report = GatewayReport { retention_ms, ..GatewayReport::default() };

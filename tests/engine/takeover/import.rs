@@ -160,6 +160,8 @@ fn backup_of_an_imported_cluster_has_the_database() {
     assert!(output.status.success(), "{output:?}");
 
     let mut restored = with_sockets("import-restored", 1);
+    // The engine gets further streams.
+    restored.reconfigure(NODE, |config| config.shards += 2).unwrap();
     Node::restore(&backup, restored.config(NODE), false).unwrap();
     restored.start(NODE).unwrap();
     let mut engine = start_engine(&restored, 1);

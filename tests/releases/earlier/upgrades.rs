@@ -65,22 +65,9 @@ fn install(cluster: &mut Cluster, ledger: &mut Ledger, node: NodeId, program: &P
     for command in documented_commands("Upgrade") {
         if command.starts_with("apt install ") {
             cluster.set_program(program);
-        } else if command.starts_with("plimsoll members ") && !release_has("members") {
-            await_catch_up(ledger, node);
         } else {
             follow(cluster, ledger, node, command);
         }
-    }
-}
-
-/// Waits until a node has everything that is committed now, and serves the other shards.
-fn await_catch_up(ledger: &mut Ledger, node: NodeId) {
-    let committed = *ledger.acknowledged.values().last().unwrap();
-    for (shard, index) in [(ShardId(0), committed), (ShardId(1), Index(1)), (ShardId(2), Index(1))] {
-        wait_for("the node catches up", || {
-            load(ledger, 1);
-            ledger.client.status(node, shard, Duration::from_secs(1)).is_ok_and(|status| status.commit >= index)
-        });
     }
 }
 

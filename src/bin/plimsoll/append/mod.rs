@@ -234,13 +234,15 @@ impl AppendCounts {
     fn report(&self, acks: AcksArg, read: u64, took: Duration, client: &Client, interrupted: bool) -> CommandResult {
         let AppendCounts { committed, unknown, .. } = self;
         let between = match (self.first, self.last) {
+            (Some(first), Some(last)) if first == last => format!(" at index {first}"),
             (Some(first), Some(last)) => format!(" at indices {first} to {last}"),
             _ => String::new(),
         };
         let rest = read - committed - unknown;
         let rest = if rest > 0 { format!(", {rest} not appended") } else { String::new() };
         let (seconds, state) = (took.as_secs_f64(), acks.state());
-        print_line(&format!("{committed} records {state}{between}, {unknown} unknown{rest}, in {seconds:.3} s"));
+        let records = crate::common::counted(*committed, "record", "records");
+        print_line(&format!("{records} {state}{between}, {unknown} unknown{rest}, in {seconds:.3} s"));
         if let Some(outcome) = self.failed {
             let cause = client.last_error().map(|error| format!(" ({error})")).unwrap_or_default();
             print_error(&format!("stopped with {committed} of {read} records {state}: {outcome}{cause}"));

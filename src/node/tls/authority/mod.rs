@@ -1,5 +1,6 @@
 //! The authority that signs the certificates of a cluster.
 
+mod revocation;
 mod signer;
 
 use std::fmt;
@@ -12,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::UnixTime;
 
 use self::signer::FileKey;
@@ -21,6 +23,9 @@ use crate::security::{Credentials, pem};
 
 /// Years for which new certificates are valid.
 const VALID_YEARS: i32 = 10;
+
+/// The first label of the name that all nodes have, and no client.
+const NODES_LABEL: &str = "plimsoll-node";
 
 /// Signs the certificates of a cluster. Its files are `ca.pem` and `ca.key`.
 pub struct Authority {
@@ -37,6 +42,18 @@ pub enum Holder {
     Client(String),
     /// A node with this name, and the DNS name or IP address at which Kafka clients reach it.
     Node(String, Option<String>),
+}
+
+/// The occasion on which [`Authority::renew`] replaces a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Renewal {
+    /// It expires soon, or cannot connect. Its key stays, unless it was withdrawn.
+    IfNeeded,
+    /// In any case, with the same key.
+    Always,
+    /// In any case, with a new key.
+    NewKey,
 }
 
 /// The result of [`Authority::provide`].
@@ -58,7 +75,8 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Loads the authority in `directory`, or creates one for the cluster with this name.
+    /// Loads the authority in `directory`, or creates one for the cluster with this name. If the directory has
+    /// certificates of nodes, new names end like theirs: a restored cluster keeps its certificates.
     pub fn open(directory: &Path, cluster: &str) -> io::Result<Authority> {
         fs::create_dir_all(directory).map_err(|error| at(directory, error))?;
         let (certificate, key) = (directory.join("ca.pem"), directory.join("ca.key"));
@@ -74,7 +92,23 @@ impl Authority {
         // Domains have letters, digits and hyphens.
         let in_domain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
         let domain: String = cluster.chars().map(in_domain).collect();
-        Ok(Authority { directory: directory.to_owned(), domain: domain.trim_matches('-').to_owned(), issuer })
+        let domain = domain_of_nodes(directory).unwrap_or_else(|| domain.trim_matches('-').to_owned());
+        Ok(Authority { directory: directory.to_owned(), domain, issuer })
+    }
+
+    /// Returns the same authority, whose new names end with this domain.
+    #[must_use]
+    pub fn with_domain(self, domain: &str) -> Authority {
+        Authority { domain: domain.to_owned(), ..self }
+    }
+
+    /// Returns the name that the certificates of all nodes have: the value for a client's `node_name`.
+    pub fn node_name(&self) -> String {
+        self.name_of(NODES_LABEL)
+    }
+
+    fn certificate_path(&self) -> PathBuf {
+        self.directory.join("ca.pem")
     }
 
     /// Returns the name in the certificate of this holder: `node1.books` for node 1 of the cluster `books`.
@@ -96,60 +130,126 @@ impl Authority {
 
     /// Returns the files of a certificate that can connect. Renews a certificate that expires within
     /// [`EXPIRY_NOTICE`], or that does not fit its key, its names or this authority. With `must_renew`, renews any
-    /// certificate. An existing key stays.
+    /// certificate. An existing key stays, unless its certificate was withdrawn.
     pub fn provide(&self, holder: &Holder, must_renew: bool) -> io::Result<(Credentials, Provision)> {
-        let (stem, host, is_node) = match holder {
-            Holder::Client(stem) => (stem, &None, false),
-            Holder::Node(stem, host) => (stem, host, true),
+        self.renew(holder, if must_renew { Renewal::Always } else { Renewal::IfNeeded })
+    }
+
+    /// Like [`Authority::provide`]. A renewed certificate keeps all its names. A former key is in `HOLDER.key.old`.
+    pub fn renew(&self, holder: &Holder, renewal: Renewal) -> io::Result<(Credentials, Provision)> {
+        let files = self.files_of(holder)?;
+        let (names, is_node) = match holder {
+            Holder::Client(stem) => (vec![self.name_of(stem)], false),
+            Holder::Node(stem, host) => {
+                ([self.name_of(stem)].into_iter().chain(host.clone()).chain([self.node_name()]).collect(), true)
+            }
         };
-        check_holder(stem)?;
-        let files = Credentials {
-            authorities: vec![self.directory.join("ca.pem")],
-            certificate: self.directory.join(format!("{stem}.pem")),
-            key: self.directory.join(format!("{stem}.key")),
-        };
-        let names: Vec<String> = [self.name_of(stem)].into_iter().chain(host.clone()).collect();
+        let is_withdrawn = self.has_withdrawn(&files.certificate)?;
         let provision = match flaw(&files, &names, is_node) {
             _ if !files.certificate.exists() => Provision::Created,
+            _ if is_withdrawn => Provision::Renewed("it was withdrawn; its key is new, too".to_owned()),
+            _ if renewal == Renewal::NewKey => Provision::Renewed("a new key was requested".to_owned()),
             Some(flaw) => Provision::Renewed(flaw.to_owned()),
-            None if must_renew => Provision::Renewed("that was requested".to_owned()),
+            None if renewal == Renewal::Always => Provision::Renewed("that was requested".to_owned()),
             None => return Ok((files, Provision::Kept)),
         };
-        self.sign(&files, &names, is_node)?;
+        self.sign(&files, &names, is_node, is_withdrawn || renewal == Renewal::NewKey)?;
         Ok((files, provision))
+    }
+
+    /// Withdraws all certificates that a holder has ever had, by a revocation list in `ca.pem`. The holder gets a new
+    /// key and certificate. Nodes and clients refuse the former ones once they have loaded that file.
+    pub fn withdraw(&self, holder: &Holder) -> io::Result<Credentials> {
+        self.add_to_list(&self.files_of(holder)?.certificate)?;
+        Ok(self.renew(holder, Renewal::NewKey)?.0)
+    }
+
+    fn files_of(&self, holder: &Holder) -> io::Result<Credentials> {
+        let (Holder::Client(stem) | Holder::Node(stem, _)) = holder;
+        check_holder(stem)?;
+        Ok(Credentials {
+            authorities: vec![self.certificate_path()],
+            certificate: self.directory.join(format!("{stem}.pem")),
+            key: self.directory.join(format!("{stem}.key")),
+        })
     }
 
     /// Returns for how long the authority's own certificate is valid.
     pub fn time_left(&self) -> Duration {
-        let expiry = certificate::expiry_in(&self.directory.join("ca.pem"));
+        let expiry = certificate::expiry_in(&self.certificate_path());
         expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok()).unwrap_or_default()
     }
 
     /// Writes a new certificate, once it has proved that it can connect.
-    fn sign(&self, files: &Credentials, names: &[String], is_node: bool) -> io::Result<()> {
-        if !files.key.exists() {
-            write_new(&files.key, &new_key().map_err(|error| at(&files.key, error))?.serialize_pem(), 0o600)?;
+    fn sign(&self, files: &Credentials, names: &[String], is_node: bool, needs_new_key: bool) -> io::Result<()> {
+        let mut trial = Credentials { certificate: files.certificate.with_added_extension("new"), ..files.clone() };
+        if needs_new_key || !files.key.exists() {
+            trial.key = files.key.with_added_extension("new");
+            // An interrupted run may have left the file.
+            let _ = fs::remove_file(&trial.key);
+            write_new(&trial.key, &new_key().map_err(|error| at(&trial.key, error))?.serialize_pem(), 0o600)?;
         }
-        let key = FileKey::read(&files.key).map_err(|error| at(&files.key, error))?;
-        let mut params = parameters(&names[0], names)?;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if is_node {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
+        let key = FileKey::read(&trial.key).map_err(|error| at(&trial.key, error))?;
+        let params = holder_parameters(&files.certificate, names, is_node)?;
         let signed = params.signed_by(&key, &self.issuer).map_err(|error| at(&files.certificate, error))?;
-        let trial = Credentials { certificate: files.certificate.with_added_extension("new"), ..files.clone() };
         fs::write(&trial.certificate, signed.pem()).map_err(|error| at(&trial.certificate, error))?;
         if trial.check_trust(is_node, UnixTime::now()).is_err() {
             let _ = fs::remove_file(&trial.certificate);
+            let _ = fs::remove_file(files.key.with_added_extension("new"));
             let what = "does not accept what ca.key signs; copy the two files of one authority there";
             return Err(at(&files.authorities[0], what));
         }
-        if files.certificate.exists() {
-            let old = files.certificate.with_added_extension("old");
-            fs::copy(&files.certificate, &old).map_err(|error| at(&old, error))?;
+        Authority::remember_serial(&files.certificate)?;
+        if trial.key != files.key {
+            replace(&files.key, &trial.key)?;
         }
-        fs::rename(&trial.certificate, &files.certificate).map_err(|error| at(&files.certificate, error))
+        replace(&files.certificate, &trial.certificate)
     }
+}
+
+/// Returns for how long all certificates of an identity are valid. `None` if its files cannot be read.
+pub fn time_left(credentials: &Credentials) -> Option<Duration> {
+    Some(certificate::first_expiry(credentials)?.duration_since(SystemTime::now()).unwrap_or_default())
+}
+
+/// Replaces a file, and keeps its content with the extension `old`.
+fn replace(path: &Path, new: &Path) -> io::Result<()> {
+    if path.exists() {
+        let old = path.with_added_extension("old");
+        fs::copy(path, &old).map_err(|error| at(&old, error))?;
+    }
+    fs::rename(new, path).map_err(|error| at(path, error))
+}
+
+/// Returns the domain in the names of the nodes that have a certificate in this directory.
+fn domain_of_nodes(directory: &Path) -> Option<String> {
+    (1..=crate::limits::NODE_ID_MAX).find_map(|id| {
+        let (_, names) = certificate::subject_in(&directory.join(format!("node{id}.pem")))?;
+        names.iter().find_map(|name| name.strip_prefix(&format!("node{id}."))).map(str::to_owned)
+    })
+}
+
+/// Returns the content of a holder's certificate, with the names of the certificate at `path` and these names.
+fn holder_parameters(path: &Path, wanted: &[String], is_node: bool) -> io::Result<CertificateParams> {
+    let (common_name, mut names) = certificate::subject_in(path).unwrap_or_default();
+    for name in wanted {
+        if !names.contains(name) {
+            names.push(name.clone());
+        }
+    }
+    let mut params = parameters(common_name.as_ref().unwrap_or(&wanted[0]), &names)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages.extend(is_node.then_some(ExtendedKeyUsagePurpose::ServerAuth));
+    Ok(params)
+}
+
+fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    SystemRandom::new().fill(&mut bytes).expect("Linux has a random source");
+    bytes
 }
 
 /// Returns why a certificate needs a renewal.
@@ -161,6 +261,8 @@ fn flaw(files: &Credentials, names: &[String], is_node: bool) -> Option<&'static
         Some("it could not connect with its key and this authority")
     } else if !names.iter().all(|name| certificate::has_name(&files.certificate, name)) {
         Some("it lacked a name")
+    } else if !certificate::names_authority_key(&files.certificate) {
+        Some("it did not name its authority's key, which strict clients require")
     } else {
         None
     }
@@ -171,6 +273,8 @@ fn check_holder(name: &str) -> io::Result<()> {
     let is_allowed = |letter: char| letter == ' ' || letter.is_ascii_graphic() && letter != '/';
     let what = if name == "ca" {
         "belongs to the authority; choose another"
+    } else if name == NODES_LABEL {
+        "belongs to all nodes; choose another"
     } else if !(1..=128).contains(&name.len()) || name.starts_with('.') || !name.chars().all(is_allowed) {
         "cannot be used; give 1 to 128 ASCII letters, digits or signs, without `/` and not beginning with `.`"
     } else {
@@ -180,7 +284,10 @@ fn check_holder(name: &str) -> io::Result<()> {
 }
 
 fn create_authority(cluster: &str, certificate: &Path, key: &Path) -> io::Result<()> {
-    let mut params = parameters(&format!("Plimsoll cluster {cluster}"), &[])?;
+    // OpenSSL finds an issuer by its name, so the two authorities of a rotation need different names. RFC 5280 allows
+    // 64 characters.
+    let name = format!("Plimsoll cluster {cluster:.32} {:08x}", u32::from_le_bytes(random_bytes()));
+    let mut params = parameters(&name, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let pair = new_key().map_err(|error| at(key, error))?;
@@ -199,6 +306,8 @@ fn parameters(common_name: &str, names: &[String]) -> io::Result<CertificatePara
     let mut params = CertificateParams::new(names).map_err(|error| at(Path::new(common_name), error))?;
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
+    // `rcgen` would derive the number from the key, and repeat it in a renewal.
+    params.serial_number = Some(random_bytes::<16>().to_vec().into());
     let (first, last) = valid_years(SystemTime::now());
     params.not_before = rcgen::date_time_ymd(first, 1, 1);
     params.not_after = rcgen::date_time_ymd(last, 12, 31);

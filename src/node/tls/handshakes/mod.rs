@@ -4,8 +4,11 @@
 //! runs beside the lanes and on no core of theirs. At most [`HANDSHAKES_MAX`] handshakes wait at a time; the oldest
 //! gives way. The thread has normal priority: with less, a busy machine would keep the nodes from connecting.
 
+#[cfg(test)]
+mod tests;
+
 use core::fmt;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fs::Timespec;
 
-use super::credentials::{Security, SharedSecurity};
+use super::credentials::{ConnectionRights, SharedSecurity};
 use crate::address::{Resolution, Resolver};
 use crate::config::Config;
 use crate::link::datagram::DatagramSession;
@@ -344,7 +347,7 @@ impl HandshakeLoop {
         let security = self.security.get();
         let is_for_peers = self.ports[self.pending[at].port].is_for_peers;
         // Bytes that arrived while this thread did not run are in time.
-        let step = if is_ready { self.pending[at].advance(&security, is_for_peers) } else { Ok(None) };
+        let step = if is_ready { self.pending[at].advance(&self.security, is_for_peers) } else { Ok(None) };
         let result = match step {
             Ok(None) if now >= self.pending[at].deadline => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake within the time allowed"))
@@ -393,7 +396,7 @@ impl HandshakeLoop {
 
     fn report_error(&mut self, now: Instant, address: SocketAddr, error: &io::Error) {
         // A connection that closes without a byte is harmless, for example a port check.
-        if error.kind() != io::ErrorKind::UnexpectedEof {
+        if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
             self.report(now, Level::Warning, format_args!("no sealed connection with {address}: {error}"));
         }
     }
@@ -412,9 +415,10 @@ impl PendingHandshake {
     /// With keys for datagrams, the connection is of no further use.
     fn advance(
         &mut self,
-        security: &Security,
+        shared: &SharedSecurity,
         is_for_peers: bool,
     ) -> io::Result<Option<(SecuredConnection, Option<DatagramKeys>)>> {
+        let security = shared.get();
         loop {
             match &mut self.stage {
                 HandshakeStage::Connecting { is_plain } => {
@@ -439,7 +443,6 @@ impl PendingHandshake {
                             return Ok(Some((self.plain_connection()?, None)));
                         }
                         Ok(_) => {
-                            use std::io::Write as _;
                             let _ = self.socket.write_all(&Greeting::Reject(HelloError::NotSecured).encode());
                             return Err(io::Error::other("it is plain, and this node accepts only sealed ones"));
                         }
@@ -448,10 +451,18 @@ impl PendingHandshake {
                     }
                 }
                 HandshakeStage::Secured(handshake) => {
-                    let Some(keys) = handshake.advance(&self.socket)? else { return Ok(None) };
-                    let must_be_node = is_for_peers || self.peer.is_some();
-                    let (principal, access) = security.access(handshake.certificate(), must_be_node)?;
+                    let Some(mut keys) = handshake.advance(&self.socket)? else { return Ok(None) };
+                    let admitted = shared.admit(handshake.certificates(), is_for_peers || self.peer.is_some());
+                    let ConnectionRights { principal, access, withdrawal } = admitted.inspect_err(|_| {
+                        if self.peer.is_none() {
+                            let mut frame = Greeting::Reject(HelloError::NoRole).encode();
+                            keys.seal(&mut frame);
+                            let _ = (&self.socket).write_all(&frame);
+                        }
+                    })?;
                     let datagrams = if is_for_peers { handshake.datagram_keys()? } else { None };
+                    let datagrams = datagrams.map(|keys| keys.until(withdrawal.clone()));
+                    let keys = keys.until(withdrawal);
                     let plain = self.plain_connection()?;
                     return Ok(Some((SecuredConnection { keys: Some(keys), access, principal, ..plain }, datagrams)));
                 }
@@ -461,127 +472,5 @@ impl PendingHandshake {
 
     fn plain_connection(&self) -> io::Result<SecuredConnection> {
         Ok(SecuredConnection::plain(fork::own(|| self.socket.try_clone())?, self.address))
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::io::Write as _;
-
-    use super::*;
-    use crate::config::SecurityConfig;
-    use crate::node::tls::authority::Authority;
-
-    /// A thread's state with one port, and the lane's end of the port. Plain connections are accepted, too.
-    fn handshakes() -> (HandshakeLoop, SecurePort) {
-        let directory = crate::support::temp_dir();
-        let files = Authority::open(directory.path(), "books").unwrap().issue_for_node("node1", None).unwrap();
-        let config = SecurityConfig {
-            ca: files.authorities,
-            certificate: files.certificate,
-            key: files.key,
-            required: false,
-            ..SecurityConfig::default()
-        };
-        let security = SharedSecurity::load(&Config { security: config, ..Config::example(1, 1) }).unwrap().unwrap();
-        let mut handshakes = Handshakes::new().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let source = handshakes.secure(ConnectionSource::Listener(listener), false).unwrap();
-        let ConnectionSource::Secured(port) = source else { panic!("{source:?}") };
-        (handshakes.create_loop(security), port)
-    }
-
-    /// Connects to the port. Returns the client's end after the loop has accepted the connection.
-    fn connect(handshakes: &mut HandshakeLoop, port: &SecurePort) -> TcpStream {
-        let client = TcpStream::connect(port.address).unwrap();
-        handshakes.accept(0, Instant::now());
-        client
-    }
-
-    /// Regression: on a busy machine, connections failed although their other end had answered in time.
-    #[test]
-    fn bytes_that_arrived_before_the_thread_ran_are_in_time() {
-        let (mut handshakes, port) = handshakes();
-        let mut client = connect(&mut handshakes, &port);
-        client.write_all(b"PLM1").unwrap();
-        let late = handshakes.pending[0].deadline + HANDSHAKE_TIMEOUT;
-        assert!(handshakes.wait()[2]);
-        handshakes.advance(0, true, late);
-        assert!(matches!(port.results.try_recv(), Ok(HandshakeResult::Accepted(_))));
-
-        let _silent = connect(&mut handshakes, &port);
-        handshakes.advance(0, false, late + HANDSHAKE_TIMEOUT);
-        assert!(handshakes.pending.is_empty() && port.results.try_recv().is_err());
-    }
-
-    /// Regression: strangers used up all descriptors while a lane was busy.
-    #[test]
-    fn busy_lane_gets_a_bounded_number_of_connections() {
-        let (mut handshakes, port) = handshakes();
-        for _ in 0..tcp::HANDSHAKES_MAX + 3 {
-            let mut client = connect(&mut handshakes, &port);
-            client.write_all(b"PLM1").unwrap();
-            handshakes.wait();
-            handshakes.advance(0, true, Instant::now());
-        }
-        assert_eq!(port.results.try_iter().count(), tcp::HANDSHAKES_MAX);
-    }
-
-    /// Regression: the log had a line per second for each peer that was down.
-    #[test]
-    fn peer_without_keys_is_reported_once() {
-        let (mut handshakes, port) = handshakes();
-        // The port of a connection's own end refuses connections, and no other test can take it.
-        let holder = TcpStream::connect(port.address).unwrap();
-        let closed = holder.local_addr().unwrap();
-        let mut reported = Vec::new();
-        for peer in [2, 2, 3, 2, 3].map(NodeId) {
-            let request = DialRequest { port: 0, peer, address: closed.into(), is_for_datagrams: true };
-            port.dialler.send(request).unwrap();
-            handshakes.take_requests();
-            crate::support::wait_for("the connection is refused", || handshakes.wait()[2]);
-            // The interval allows a report at this time, and a report begins the next interval.
-            let now = handshakes.next_report;
-            handshakes.advance(0, true, now);
-            assert!(handshakes.pending.is_empty(), "the handshake has failed");
-            reported.push(handshakes.next_report != now);
-        }
-        assert_eq!(reported, [true, false, true, false, false]);
-    }
-
-    /// Regression: the end of any other handshake could make the newest one look like the oldest.
-    #[test]
-    fn oldest_handshake_gives_way() {
-        let (mut handshakes, port) = handshakes();
-        let clients = [(); 3].map(|()| connect(&mut handshakes, &port));
-        drop(clients);
-        let second = handshakes.pending[1].deadline;
-        handshakes.advance(0, true, Instant::now());
-        assert_eq!(handshakes.pending.len(), 2);
-        let oldest = handshakes.oldest_accepted().unwrap();
-        assert_eq!(handshakes.pending[oldest].deadline, second);
-    }
-
-    /// Regression: many connections at the port for clients kept nodes from connecting with each other.
-    #[test]
-    fn clients_give_way_before_peers() {
-        let (mut handshakes, port) = handshakes();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let _peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (results, event) = (channel().0, port.event.try_clone().unwrap());
-        handshakes.ports.push(Port {
-            listener,
-            is_for_peers: true,
-            results,
-            waiting: Arc::default(),
-            event,
-            datagrams: None,
-        });
-        handshakes.accept(1, Instant::now());
-        let _client = connect(&mut handshakes, &port);
-        assert_eq!(handshakes.pending.iter().map(|pending| pending.port).collect::<Vec<_>>(), [1, 0]);
-        assert_eq!(handshakes.oldest_accepted(), Some(1));
     }
 }

@@ -1,0 +1,89 @@
+//! Checks the files of a configuration with the rights of the user that will run the node. Root can read every file.
+
+use std::ffi::CString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::unistd::{Uid, User, getgrouplist};
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::process::{Gid, geteuid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+
+use super::machine::Machine;
+use super::{Report, unit};
+use crate::config::Config;
+
+/// The user of the packaged units.
+const SERVICE_USER: &str = "plimsoll";
+
+impl Report {
+    /// Adds the files that the node's user cannot use. `file` is the configuration's path. Without a `user`, that is
+    /// the service's user for a file below `/etc/plimsoll`, or else the owner of the data directory. Only root can
+    /// check for another user.
+    pub fn check_rights(&mut self, config: &Config, file: &Path, user: Option<&str>) {
+        let found = match user {
+            Some(name) => User::from_name(name).ok().flatten(),
+            None => default_user(config, file),
+        };
+        let Some(found) = found else {
+            return self
+                .unmet
+                .extend(user.map(|name| format!("there is no user {name:?}; create it, or correct --user")));
+        };
+        let name = &found.name;
+        if found.uid.as_raw() == geteuid().as_raw() || user.is_none() && !geteuid().is_root() {
+            return;
+        }
+        // The rights of one thread change, and end with it.
+        let checked = std::thread::scope(|scope| scope.spawn(|| check_as(&found, config, file)).join());
+        match checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            Ok(faults) if faults.is_empty() => self.ok("user", format!("{name} can use the node's files")),
+            Ok(faults) => self.unmet.extend(faults),
+            Err(error) if user.is_some() => {
+                self.unmet.push(format!("cannot check the files as the user {name}: {error}; run this as root"));
+            }
+            Err(error) => self.missing("user", format!("cannot check as {name}: {error}"), "run this as that user"),
+        }
+    }
+}
+
+fn default_user(config: &Config, file: &Path) -> Option<User> {
+    let is_of_service = std::path::absolute(file).is_ok_and(|file| file.starts_with("/etc/plimsoll"))
+        || config.data_dir.to_string_lossy().starts_with("/var/lib/plimsoll");
+    if is_of_service {
+        let name = unit::user_of(&Machine::this(), config).unwrap_or_else(|| SERVICE_USER.to_owned());
+        return User::from_name(&name).ok().flatten();
+    }
+    User::from_uid(Uid::from_raw(fs::metadata(&config.data_dir).ok()?.uid())).ok().flatten()
+}
+
+/// Makes the calling thread this user for good. Returns a line for each file that it cannot use.
+fn check_as(user: &User, config: &Config, file: &Path) -> io::Result<Vec<String>> {
+    let groups = getgrouplist(&CString::new(user.name.as_str())?, user.gid)?;
+    set_thread_groups(&groups.iter().map(|group| Gid::from_raw(group.as_raw())).collect::<Vec<_>>())?;
+    set_thread_gid(Gid::from_raw(user.gid.as_raw()))?;
+    set_thread_uid(rustix::process::Uid::from_raw(user.uid.as_raw()))?;
+
+    let is_denied = |path: &Path, access: Access| {
+        accessat(CWD, path, access, AtFlags::empty()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let security = &config.security;
+    let secrets = security.ca.iter().chain([&security.certificate, &security.key]).chain(config.kafka.users.values());
+    let read = [file].into_iter().chain(secrets.map(AsRef::as_ref)).filter(|path| is_denied(path, Access::READ_OK));
+    let name = &user.name;
+    let describe = |verb: &str, path: &Path| {
+        let path = path.display();
+        format!(
+            "the user {name} cannot {verb} {path}; run `chown -R {name} {path}`, and check the directories above it"
+        )
+    };
+    let mut faults: Vec<String> = read.map(|path| describe("read", path)).collect();
+    // systemd gives the state directory to the user at each start.
+    let is_state = config.data_dir.to_string_lossy().starts_with("/var/lib/plimsoll");
+    if !is_state && is_denied(&config.data_dir, Access::WRITE_OK | Access::EXEC_OK) {
+        faults.push(describe("write", &config.data_dir));
+    }
+    Ok(faults)
+}

@@ -1,0 +1,200 @@
+//! The later life of certificates: withdrawals, reloads and expiry.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use plimsoll::client::{Client, ClientOptions};
+use plimsoll::config::{AdminAccess, Config, RoleConfig};
+use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::security::Credentials;
+use plimsoll::types::{NodeId, ShardId};
+
+use crate::ledger::Ledger;
+use crate::security::{certificates, credentials, let_expire, secure, submit};
+use crate::support::{KillOnDrop, has_program};
+use crate::{PATIENCE, assert_done, binary, cluster, documented_commands, stable, wait_for, wait_for_nodes};
+
+const ONE: NodeId = NodeId(1);
+
+/// Runs the shell commands of a section of the manual. `scp` copies to the folder of the host, and `ssh` reloads.
+fn run_section(cluster: &Cluster, heading: &str) {
+    let tools = cluster.directory().join("tools");
+    fs::create_dir_all(&tools).unwrap();
+    let scp = r#"for last; do :; done; while [ $# -gt 1 ]; do cp "$1" "${last%%:*}"; shift; done"#;
+    let ssh = r#"[ "$2 $3" = "systemctl reload" ] && plimsoll reload --config "$1/node.toml""#;
+    for (name, body) in [("scp", scp), ("ssh", ssh)] {
+        fs::write(tools.join(name), format!("#!/bin/sh\n{body}\n")).unwrap();
+        fs::set_permissions(tools.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let script: Vec<&str> = documented_commands(heading).filter(|line| *line != "sh").collect();
+    let path = format!("{}:{}:/usr/bin:/bin", tools.display(), binary().parent().unwrap().display());
+    let mut shell = Command::new("sh");
+    assert_done(
+        &shell.args(["-ec", &script.join("\n")]).env("PATH", path).current_dir(cluster.directory()).output().unwrap(),
+    );
+}
+
+fn copy_files(from: &Path, holder: &str, to: &Path) -> Credentials {
+    fs::create_dir_all(to).unwrap();
+    for file in ["ca.pem".to_owned(), format!("{holder}.pem"), format!("{holder}.key")] {
+        fs::copy(from.join(&file), to.join(&file)).unwrap();
+    }
+    credentials(to, holder)
+}
+
+/// Starts a cluster whose nodes have their files in the folders `db1` and so on. Returns the authority's directory.
+fn start_sealed(cluster: &mut Cluster, clients: &[&str]) -> PathBuf {
+    let authority = certificates(cluster, "books/authority", clients);
+    for id in cluster.ids() {
+        let host = cluster.directory().join(format!("db{id}"));
+        copy_files(&authority, &format!("node{id}"), &host);
+        secure(cluster, id, &host, true);
+        cluster.reconfigure(id, |config| config.admin.access = AdminAccess::Plain).unwrap();
+        symlink(cluster.config_path(id), host.join("node.toml")).unwrap();
+    }
+    symlink("../db1", cluster.directory().join("books/node1")).unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    authority
+}
+
+fn options(cluster: &Cluster, credentials: &Credentials) -> ClientOptions {
+    ClientOptions { credentials: Some(credentials.clone()), deadline: 2 * PATIENCE, ..cluster.client_options() }
+}
+
+/// Returns the error of a client that must not connect. Its deadline exceeds the patience of the tests.
+fn refusal(options: ClientOptions) -> String {
+    let client = std::thread::spawn(|| Client::connect(options).map(drop));
+    wait_for("the client gives up", || client.is_finished());
+    client.join().unwrap().unwrap_err().to_string()
+}
+
+fn reload(cluster: &Cluster, id: NodeId) -> Output {
+    Command::new(binary()).args(["reload", "--config"]).arg(cluster.config_path(id)).output().unwrap()
+}
+
+#[test]
+fn leaked_key_of_a_node_is_withdrawn_as_the_manual_says() {
+    let mut cluster = cluster("withdrawn", &stable());
+    let authority = start_sealed(&mut cluster, &[]);
+    let leaked = copy_files(&authority, "node2", &cluster.directory().join("thief"));
+    let mut thief = Client::connect(options(&cluster, &leaked)).unwrap();
+    assert!(submit(&mut thief, 0).is_committed());
+    thief.status(ONE, ShardId(0), PATIENCE).unwrap();
+    let mut ledger = Ledger::open(&cluster, 0);
+
+    run_section(&cluster, "Withdraw a certificate");
+    wait_for_nodes(&cluster, "the idle connection ends", || {
+        cluster.log(ONE).lines().any(|line| line.contains("disconnected client") && line.contains("withdrawn"))
+    });
+    assert!(thief.status(ONE, ShardId(0), PATIENCE).is_err());
+    let error = refusal(options(&cluster, &leaked));
+    assert!(error.contains("was withdrawn"), "{error}");
+    assert_done(&crate::health::run(&cluster, &["wait"]));
+    ledger.load(4, |ledger| ledger.acknowledged.len() >= 50);
+}
+
+#[test]
+fn node_that_keeps_its_withdrawn_key_is_cut_off() {
+    let mut cluster = cluster("cut-off", &ClusterOptions { admin: true, ..stable() });
+    let authority = start_sealed(&mut cluster, &[]);
+    assert_done(&crate::health::run(&cluster, &["cert", authority.to_str().unwrap(), "--revoke", "node3"]));
+    for id in [1, 2] {
+        fs::copy(authority.join("ca.pem"), cluster.directory().join(format!("db{id}/ca.pem"))).unwrap();
+        assert_done(&reload(&cluster, NodeId(id)));
+    }
+    crate::health::await_page(&cluster, NodeId(3), "/health/ready", 503, "without a leader");
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    let error = client.status(NodeId(3), ShardId(0), PATIENCE).unwrap_err().to_string();
+    assert!(error.contains("its certificate was withdrawn"), "{error}");
+    wait_for("the others commit", || submit(&mut client, 0).is_committed());
+}
+
+#[test]
+fn reload_refuses_what_would_cut_the_node_off_and_names_keys_for_a_restart() {
+    let mut cluster = cluster("reloads", &stable());
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let other = certificates(&cluster, "other", &[]);
+    let sound = cluster.config(ONE).clone();
+    let name = |holder: &str| format!("{holder}.{}", sound.cluster);
+    let mut reload_with = |change: &dyn Fn(&mut Config)| {
+        cluster.reconfigure(ONE, |config| config.clone_from(&sound)).unwrap();
+        cluster.reconfigure(ONE, change).unwrap();
+        let output = reload(&cluster, ONE);
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let of_other = |config: &mut Config| {
+        config.security.ca.push(other.join("ca.pem"));
+        config.security.certificate = other.join("node1.pem");
+        config.security.key = other.join("node1.key");
+    };
+    let without_own_role = |config: &mut Config| drop(config.security.roles.remove(&name("node1")));
+    let alone = |config: &mut Config| config.security.roles.retain(|known, _| *known == name("node1"));
+    for (change, why) in [
+        (&of_other as &dyn Fn(&mut Config), "of an authority that it does not trust"),
+        (&without_own_role, "lacks the role `node`"),
+        (&alone, "without a majority"),
+    ] {
+        let (code, printed) = reload_with(change);
+        assert!(code == Some(1) && printed.contains(why), "{printed}");
+    }
+    let reader = ClientOptions { credentials: Some(credentials(&authority, "report")), ..sound.client_options() };
+    let mut reader = Client::connect(reader).unwrap();
+    reader.status(ONE, ShardId(0), PATIENCE).unwrap();
+
+    let (code, printed) = reload_with(&|config| {
+        config.security.roles.remove(&name("report"));
+        config.raft.heartbeat_ms += 1;
+    });
+    assert!(code == Some(0) && printed.contains("need a restart of the node: raft.heartbeat_ms"), "{printed}");
+    assert!(printed.contains(&format!("ended the connections of {}", name("report"))), "{printed}");
+    assert!(reader.status(ONE, ShardId(0), PATIENCE).is_err());
+}
+
+#[test]
+fn clients_learn_of_their_expiry_and_accept_only_nodes() {
+    let mut cluster = cluster("reasons-at-once", &ClusterOptions { nodes: 1, admin: true, ..stable() });
+    let authority = start_sealed(&mut cluster, &["report", "nobody"]);
+    let domain = cluster.config(ONE).cluster.clone();
+    let report = options(&cluster, &credentials(&authority, "report"));
+    let named = |name: &str| ClientOptions { node_name: Some(format!("{name}.{domain}")), ..report.clone() };
+    assert!(Client::connect(named("plimsoll-node")).is_ok());
+    assert!(refusal(named("printer")).contains("no node of this cluster"));
+    assert!(refusal(options(&cluster, &credentials(&authority, "nobody"))).contains("without a role"));
+
+    let name = format!("report.{domain}");
+    let_expire(&authority, "report", &name, Duration::from_secs(100_000));
+    assert!(Client::connect(report.clone()).is_ok());
+    let sample = format!("plimsoll_client_certificate_validity_seconds{{client=\"{name}\"}} 99");
+    crate::health::await_page(&cluster, ONE, "/metrics", 200, &sample);
+    wait_for_nodes(&cluster, "a warning", || cluster.log(ONE).contains("certificate that expires in 1 days"));
+    let_expire(&authority, "report", &name, Duration::ZERO);
+    wait_for("the certificate expires", || credentials(&authority, "report").check().is_err());
+    assert!(refusal(report).contains("has expired"));
+}
+
+#[test]
+fn changed_role_ends_the_connection_of_a_kafka_client() {
+    if !has_program("openssl") {
+        return;
+    }
+    let mut cluster =
+        cluster("kafka-role", &ClusterOptions { nodes: 1, shards: 3, kafka_shards: 2, admin: true, ..stable() });
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let gateway = cluster.config(ONE).kafka.listen.unwrap().to_string();
+    let mut command = Command::new("openssl");
+    command
+        .args(["s_client", "-cert", "report.pem", "-key", "report.key", "-connect", &gateway])
+        .current_dir(&authority);
+    let mut client =
+        KillOnDrop(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let name = format!("report.{}", cluster.config(ONE).cluster);
+    crate::health::await_page(&cluster, ONE, "/metrics", 200, &format!("client=\"{name}\""));
+    cluster.reconfigure(ONE, |config| drop(config.security.roles.insert(name, RoleConfig::Writer))).unwrap();
+    assert_done(&reload(&cluster, ONE));
+    wait_for("the connection ends", || client.try_wait().unwrap().is_some());
+    wait_for_nodes(&cluster, "the reason", || cluster.log(ONE).contains("or has another role"));
+}
