@@ -2,6 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use rustix::event::{Timespec, epoll};
@@ -20,6 +21,9 @@ use crate::wire::client as wire;
 use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameKind};
 use crate::wire::hello::{Hello, HelloError, Versions, Welcome};
+
+/// The beginning of the reason for which an established connection has ended.
+pub(super) const CONNECTION_LOST: &str = "connection lost";
 
 /// A connection that was silent for this long may have ended, so it is read before the next submit uses it.
 const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
@@ -124,6 +128,13 @@ impl Client {
             self.await_majority(until);
         }
         Ok(())
+    }
+
+    /// Returns the reason if most members have refused this client's certificate at their last attempt.
+    pub fn refusal(&self) -> Option<&str> {
+        let refusing: Vec<&ConnectionSlot> = self.slots.iter().filter(|slot| slot.is_refused).collect();
+        let members: BTreeSet<usize> = refusing.iter().map(|slot| slot.member).collect();
+        (members.len() > self.options.members.len() / 2).then(|| refusing[0].last_error.as_str())
     }
 
     fn connect_errors(&self, asked: Range<usize>) -> String {
@@ -333,7 +344,7 @@ impl Client {
                 return false;
             }
             Err(error) => {
-                self.close_after(at, "connection lost", &error, now);
+                self.close_after(at, CONNECTION_LOST, &error, now);
                 return false;
             }
         }

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use super::connection_pool::CONNECTION_LOST;
 use super::lookout::Lookout;
 use super::records::{CommittedItem, CommittedRecord, Cursor};
 use super::{Client, ClientError, ClientOptions, Retention};
@@ -45,6 +46,8 @@ pub struct Reader {
     current: usize,
     /// Errors of the nodes that failed since the last successful read.
     errors: Vec<(NodeId, ClientError)>,
+    /// Whether all nodes have had a second attempt since their last answer.
+    has_redialled: bool,
     lookout: Lookout,
     shard: ShardId,
     commit: Index,
@@ -91,6 +94,7 @@ impl Reader {
             uses_all: false,
             current: 0,
             errors,
+            has_redialled: false,
             lookout,
             shard,
             commit,
@@ -236,6 +240,7 @@ impl Reader {
                 Ok(_) => {
                     if self.client.is_connected(self.node(), self.shard) {
                         self.errors.clear();
+                        self.has_redialled = false;
                     }
                     return Ok(false);
                 }
@@ -251,6 +256,7 @@ impl Reader {
         let Some(records) = self.client.read(self.node(), self.shard, next, READ_BYTES, wait)? else {
             return Ok(false);
         };
+        self.has_redialled = false;
         self.commit = self.commit.max(records.commit);
         self.cursor.refill(&records.bytes, records.next.min(records.commit.next()));
         self.gaps += u64::from(self.position() > next);
@@ -302,6 +308,10 @@ impl Reader {
             return Ok(());
         }
         let errors: Vec<ClientError> = self.errors.drain(..).map(|(_, error)| error).collect();
+        // Running nodes also end connections, as after the withdrawal of a certificate that has been replaced.
+        if errors.iter().any(is_lost_connection) && !std::mem::replace(&mut self.has_redialled, true) {
+            return Ok(());
+        }
         let is_damaged = errors.iter().any(is_damage);
         match ClientError::combine(errors) {
             error @ (ClientError::AllFailed(_) | ClientError::Rejected { .. }) if is_damaged => {
@@ -320,6 +330,10 @@ impl Reader {
         let (node, shard, confirmed) = (self.node(), self.shard, self.confirmed);
         ClientError::Behind { node, shard, last: self.position().previous(), confirmed }
     }
+}
+
+fn is_lost_connection(error: &ClientError) -> bool {
+    matches!(error, ClientError::Unreachable { why, .. } if why.starts_with(CONNECTION_LOST))
 }
 
 /// Returns whether a node has answered that its copy of the next entry is damaged.

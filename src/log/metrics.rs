@@ -131,7 +131,12 @@ impl<D: Disk> Log<D> {
     /// until their segments are reused.
     pub(crate) fn needed_format(&self) -> u8 {
         let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.head.first);
-        if is_patched || self.repairs.has_holes() { batch::VERSION } else { self.head.version.max(batch::CIRCULAR_LOG) }
+        if is_patched || self.repairs.has_holes() { batch::VERSION } else { self.written_format() }
+    }
+
+    /// Like [`Log::needed_format`], without the holes and patches.
+    pub(crate) fn written_format(&self) -> u8 {
+        self.head.version.max(batch::CIRCULAR_LOG)
     }
 
     /// Returns whether the filesystem has no space for the next segment.

@@ -40,4 +40,5 @@ pub use self::families::{Family, MetricSink};
 pub(crate) use self::health::LaneVerdict;
 pub use self::lane_metrics::{LaneMetrics, LaneMetricsWriter};
 pub use self::registry::{LANE_TIMEOUT, MetricRegistry, REFRESH_INTERVAL};
+pub(crate) use self::server::HttpsGuard;
 pub use self::server::{HttpsConfig, Server, ServerLimits};

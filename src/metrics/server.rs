@@ -59,6 +59,14 @@ pub struct HttpsConfig {
     pub is_allowed: Box<dyn Fn(&CertificateDer<'_>) -> bool + Send>,
 }
 
+/// Like [`HttpsConfig`], but `is_allowed` also gets the intermediates of a certificate.
+pub(crate) struct HttpsGuard {
+    pub(crate) tls: Box<dyn Fn() -> Arc<ServerConfig> + Send>,
+    pub(crate) is_allowed: Box<ChainCheck>,
+}
+
+type ChainCheck = dyn Fn(&[CertificateDer<'_>]) -> bool + Send;
+
 /// Pause after the system failed to accept a connection.
 const SYSTEM_PAUSE: Duration = Duration::from_millis(50);
 
@@ -84,6 +92,20 @@ impl Server {
         limits: ServerLimits,
         lanes_on: Vec<usize>,
         https: Option<HttpsConfig>,
+    ) -> io::Result<Server> {
+        let guard = https.map(|HttpsConfig { tls, is_allowed }| HttpsGuard {
+            tls,
+            is_allowed: Box::new(move |chain| chain.first().is_some_and(&is_allowed)),
+        });
+        Server::start_guarded(listener, registry, limits, lanes_on, guard)
+    }
+
+    pub(crate) fn start_guarded(
+        listener: TcpListener,
+        registry: MetricRegistry,
+        limits: ServerLimits,
+        lanes_on: Vec<usize>,
+        https: Option<HttpsGuard>,
     ) -> io::Result<Server> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
@@ -125,7 +147,7 @@ impl Drop for Server {
 /// The state that the server's tasks share.
 struct HttpSite {
     limits: ServerLimits,
-    https: Option<HttpsConfig>,
+    https: Option<HttpsGuard>,
     connections: RefCell<Vec<(Rc<HttpProgress>, AbortHandle)>>,
     /// Requests that wait for the next update of the metrics.
     waiting: RefCell<Vec<(Endpoint, oneshot::Sender<PageResponse>)>>,
@@ -144,7 +166,7 @@ enum HttpPhase {
 }
 
 impl HttpSite {
-    fn new(limits: ServerLimits, https: Option<HttpsConfig>) -> HttpSite {
+    fn new(limits: ServerLimits, https: Option<HttpsGuard>) -> HttpSite {
         HttpSite {
             limits,
             https,
@@ -214,8 +236,7 @@ impl HttpSite {
         let handshake = TlsAcceptor::from((https.tls)()).accept(socket);
         let Some(Ok(stream)) = self.in_time(&progress, handshake).await else { return };
         // The handshake has required a certificate, unless the pages are open to everybody.
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let is_allowed = certificate.is_none_or(|certificate| (https.is_allowed)(certificate));
+        let is_allowed = stream.get_ref().1.peer_certificates().is_none_or(&https.is_allowed);
         self.serve(stream, is_allowed, &progress).await;
     }
 

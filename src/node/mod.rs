@@ -224,7 +224,8 @@ impl Node {
             .with_expiries(move || security.iter().flat_map(SharedSecurity::times_left_of_clients).collect());
         let cores = config.cpu.cores.clone();
         let https = self.security.as_ref().and_then(|security| security.https(config.admin.access));
-        metrics::Server::start(listener, registry, metrics::ServerLimits::default(), cores, https).map_err(failed)
+        metrics::Server::start_guarded(listener, registry, metrics::ServerLimits::default(), cores, https)
+            .map_err(failed)
     }
 
     /// Returns the attach point for engine threads of this process. See [`crate::client::ring::Attachment::embedded`].

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use super::roster::MemberLoader;
 use super::tls::credentials::{CheckedSecurity, SharedSecurity};
-use super::tls::probe;
-use crate::config::{Config, ConfigError, invalid};
+use super::tls::dial::PEER_TIMEOUT;
+use super::tls::probe::{self, LostPeers};
+use crate::client::Client;
+use crate::config::{Config, ConfigError, MemberRole, invalid};
 use crate::logging::{Level, log};
 use crate::os::fork::INHERITED;
 use crate::security::SecurityError;
-use crate::types::NodeId;
+use crate::types::{NodeId, NodeSet, ShardId};
 
 /// Keys that a reload applies, or that count only at the first start.
 const LOADED_KEYS: [&str; 9] = [
@@ -24,6 +26,9 @@ const LOADED_KEYS: [&str; 9] = [
     "security.roles",
 ];
 
+/// Keys that no start may change.
+const FIXED_KEYS: [&str; 4] = ["engine.streams", "lanes", "log.segment_mib", "shards"];
+
 /// Gives a running node a changed configuration, from any thread. It does for an embedded node what SIGHUP does for
 /// `plimsoll node`.
 #[derive(Clone, Debug)]
@@ -35,7 +40,7 @@ pub struct Reloader {
 /// New files of `[security]` that have passed all checks.
 struct ProbedSecurity {
     files: CheckedSecurity,
-    lost_peers: Vec<String>,
+    risks: Vec<String>,
 }
 
 /// The effects of a reload.
@@ -48,14 +53,14 @@ pub struct ReloadReport {
     pub disconnected: Vec<String>,
     /// The changed keys that take effect only at the next start, as in `log.capacity_mib`.
     pub restart_keys: Vec<String>,
-    /// A sentence for each peer that has lost its role.
-    lost_peers: Vec<String>,
+    /// A sentence for each peer that can no longer connect, and for each change that would fail the next start.
+    risks: Vec<String>,
 }
 
 impl ReloadReport {
     /// Returns a sentence for each effect that the operator may not expect.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.lost_peers.clone();
+        let mut warnings = self.risks.clone();
         if !self.disconnected.is_empty() {
             let names = self.disconnected.join(", ");
             warnings.push(format!("ended the connections of {names}: withdrawn, or with another role"));
@@ -91,18 +96,26 @@ impl Reloader {
         if self.members.roster.generation.is_inherited() {
             return Err(invalid("", INHERITED));
         }
-        let running = self.members.roster.check(config)?;
+        let running = self.members.roster.config();
+        // The node still knows the members that the file lacks.
+        let merged = Config { members: self.members.roster.check(config)?.members, ..config.clone() };
         let checked = match (&self.security, config.security.is_enabled()) {
             (Some(_), true) | (None, false) => {
-                self.check_security(config).map_err(|error| invalid("security", error.0))?
+                self.check_security(&merged).map_err(|error| invalid("security", error.0))?
             }
             (None, true) => return Err(invalid("security", "was not set when the node started; restart the node")),
             (Some(_), false) => {
                 return Err(invalid("security", "was set when the node started; set it, or restart the node"));
             }
         };
+        let mut risks =
+            self.check_majority(probe::check_addresses(&running, config)).map_err(|what| invalid("member", what))?;
         let moved = self.members.load(config)?;
-        let report = ReloadReport { moved, restart_keys: restart_keys(&running, config), ..ReloadReport::default() };
+        let mut restart_keys = restart_keys(&running, config);
+        for key in restart_keys.extract_if(.., |key| FIXED_KEYS.contains(&key.as_str())) {
+            risks.push(format!("{key} is fixed for this data directory; undo its change, or the next start fails"));
+        }
+        let report = ReloadReport { moved, restart_keys, risks, ..ReloadReport::default() };
         Ok(self.install(config, checked, report))
     }
 
@@ -110,13 +123,33 @@ impl Reloader {
     fn check_security(&self, config: &Config) -> Result<Option<ProbedSecurity>, SecurityError> {
         let Some(security) = &self.security else { return Ok(None) };
         let Some(files) = security.check(config)? else { return Ok(None) };
-        let lost_peers = probe::check_peers(config, &security.get(), &files)?;
-        Ok(Some(ProbedSecurity { files, lost_peers }))
+        let risks = self.check_majority(probe::check_peers(config, &security.get(), &files)?).map_err(SecurityError)?;
+        Ok(Some(ProbedSecurity { files, risks }))
+    }
+
+    /// Fails if the loss of these peers leaves no majority of the voters. Returns the warnings otherwise.
+    fn check_majority(&self, lost: LostPeers) -> Result<Vec<String>, String> {
+        if lost.warnings.is_empty() {
+            return Ok(Vec::new());
+        }
+        let voters = self.voters();
+        if voters.difference(lost.absent).len() < voters.majority() {
+            return Err(format!("would leave this node without a majority: {}", lost.warnings.join("; ")));
+        }
+        Ok(lost.warnings)
+    }
+
+    /// Returns the voters of the cluster. Without a leader, returns those of the configuration.
+    fn voters(&self) -> NodeSet {
+        let roster = &self.members.roster;
+        let asked = Client::connect(roster.client_options(PEER_TIMEOUT))
+            .and_then(|mut it| it.members(ShardId(0), PEER_TIMEOUT));
+        asked.map_or_else(|_| roster.config().members_as(MemberRole::Voter).collect(), |(_, members)| members.voters)
     }
 
     fn install(&self, config: &Config, checked: Option<ProbedSecurity>, mut report: ReloadReport) -> ReloadReport {
         if let (Some(security), Some(checked)) = (&self.security, checked) {
-            report.lost_peers = checked.lost_peers;
+            report.risks.extend(checked.risks);
             report.disconnected = security.install(checked.files);
             self.members.announce_security(config);
         }

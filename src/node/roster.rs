@@ -56,10 +56,9 @@ impl Roster {
         others(&self.config()).map(|member| (member.node_id(), member.client_of(lane))).collect()
     }
 
-    /// Checks that the addresses of a configuration can be loaded. Returns the present configuration.
-    pub(super) fn check(&self, loaded: &Config) -> Result<Arc<Config>, ConfigError> {
-        let running = self.config();
-        merge(&running, loaded).map(|_| running)
+    /// Checks that the addresses of a configuration can be loaded. Returns the present configuration with them.
+    pub(super) fn check(&self, loaded: &Config) -> Result<Config, ConfigError> {
+        merge(&self.config(), loaded)
     }
 
     /// Applies the addresses of a configuration. Returns the nodes that are new or have another address.

@@ -1,6 +1,7 @@
 //! Checks that an identity can connect, and plain words for the errors of `rustls`.
 
 use rustls::pki_types::UnixTime;
+use rustls::server::danger::ClientCertVerifier as _;
 use rustls::{CertificateError, Error};
 
 use super::{Credentials, SecurityError, TrustedAuthorities, in_file, pem};
@@ -17,8 +18,7 @@ impl Credentials {
         self.load()?;
         let authorities = TrustedAuthorities::load(&self.authorities)?;
         let chain = pem::read_certificates(&self.certificate).map_err(in_file(&self.certificate))?;
-        let clients = authorities.for_clients().build().map_err(in_file(&self.certificate))?;
-        let mut result = clients.verify_client_cert(&chain[0], &chain[1..], at).map(drop);
+        let mut result = authorities.for_clients(true).verify_client_cert(&chain[0], &chain[1..], at).map(drop);
         if is_node && result.is_ok() {
             result = authorities.for_nodes(None)?.verify(&chain[0], &chain[1..], at);
         }
@@ -43,9 +43,6 @@ pub(super) fn explain(error: &Error) -> &'static str {
         Error::InvalidCertificate(Cause::NotValidForName | Cause::NotValidForNameContext { .. }) => {
             "lacks the name in `node_name`, so it is no node of this cluster; check the address, or renew the nodes' \
              certificates with `plimsoll cert`"
-        }
-        Error::InvalidCertRevocationList(_) => {
-            "meets a revocation list that its authority has not signed; remove that list from the files of `ca`"
         }
         Error::InvalidCertificate(Cause::NotValidYet | Cause::NotValidYetContext { .. }) => {
             "is not valid yet; check the clock of this machine"

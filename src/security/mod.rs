@@ -12,6 +12,7 @@ mod refusal;
 mod roles;
 mod socket;
 mod trust;
+mod withdrawn;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,7 @@ pub(crate) use self::refusal::CertificateRefusal;
 pub use self::roles::{CertificateRole, Roles};
 pub use self::socket::FrameSocket;
 use self::trust::{ANY_NODE, NodeVerifier, TrustedAuthorities};
+use self::withdrawn::WithdrawnCertificates;
 
 /// Time before an expiry from which on it is reported.
 pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);
@@ -62,8 +64,7 @@ pub struct TlsIdentity {
     /// Like `https`, but asks for no certificate.
     open_https: Arc<rustls::ServerConfig>,
     verifier: Arc<NodeVerifier>,
-    /// The checks of a client's certificate, if an authority has a revocation list.
-    lists: Option<Arc<dyn ClientCertVerifier>>,
+    withdrawn: Arc<WithdrawnCertificates>,
 }
 
 impl Credentials {
@@ -91,7 +92,6 @@ impl Credentials {
             .map_err(unusable)?;
         // A session that is resumed would outlive the rotation of an authority.
         client.resumption = rustls::client::Resumption::disabled();
-        let clients = authorities.for_clients();
         let server_for = |clients: Arc<dyn ClientCertVerifier>| {
             let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_protocol_versions(tls13)
@@ -103,19 +103,17 @@ impl Credentials {
             server.send_tls13_tickets = 0;
             Ok(server)
         };
-        let any_client = clients.clone().allow_unauthenticated().build().map_err(in_file(&self.certificate))?;
-        let kafka = Arc::new(server_for(any_client)?);
+        let kafka = Arc::new(server_for(Arc::new(authorities.for_clients(false)))?);
         let open_https = Arc::new(server_for(WebPkiClientVerifier::no_client_auth())?);
-        let clients = clients.build().map_err(in_file(&self.certificate))?;
-        let lists = authorities.has_lists().then(|| Arc::clone(&clients));
-        let mut server = server_for(clients)?;
+        let mut server = server_for(Arc::new(authorities.for_clients(true)))?;
         let https = Arc::new(server.clone());
         let mut datagrams = client.clone();
         for protocols in [&mut datagrams.alpn_protocols, &mut server.alpn_protocols] {
             protocols.push(handshake::DATAGRAMS_PROTOCOL.to_vec());
         }
         let (client, datagrams) = (Arc::new(client), Arc::new(datagrams));
-        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier, lists })
+        let withdrawn = authorities.withdrawn;
+        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier, withdrawn })
     }
 }
 
@@ -169,11 +167,14 @@ impl TlsIdentity {
         self.verifier.verify(certificate, intermediates, UnixTime::since_unix_epoch(soon)).is_err()
     }
 
-    /// Whether a revocation list names a certificate of this chain, which was valid at the time `at`.
-    pub(crate) fn is_withdrawn(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> bool {
-        let (Some(lists), Some((own, intermediates))) = (&self.lists, chain.split_first()) else { return false };
-        let verdict = lists.verify_client_cert(own, intermediates, at);
-        matches!(verdict, Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked)))
+    /// Whether a revocation list names a certificate of this chain.
+    pub(crate) fn is_withdrawn(&self, chain: &[CertificateDer<'_>]) -> bool {
+        chain.iter().any(|certificate| self.withdrawn.contains(certificate))
+    }
+
+    /// Counts the withdrawn certificates that a later identity would accept again.
+    pub(crate) fn count_withdrawals_undone_by(&self, later: &TlsIdentity) -> usize {
+        self.withdrawn.count_undone_by(&later.withdrawn)
     }
 
     /// Returns the configuration for Kafka clients. It also accepts those without a certificate, which need a password.

@@ -21,7 +21,7 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
             if let Err(rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding)) =
                 ParsedCertificate::try_from(&certificate)
             {
-                return Err(format!("is in the DER format, but is no certificate; {CONVERT_BUNDLE}"));
+                return Err(format!("is in the DER format, but is no certificate; {CONVERT_BUNDLE}. {CONVERT_LIST}"));
             }
             return Ok(vec![certificate]);
         }
@@ -72,6 +72,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 const CONVERT_BUNDLE: &str = "give the right file, or convert a bundle with `openssl pkcs12 -noenc -in FILE -out NEW`";
+const CONVERT_LIST: &str = "Convert a revocation list with `openssl crl -in FILE -out NEW`";
 
 fn read(path: &Path) -> Result<Contents, String> {
     let bytes = read_bytes(path)?;

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
-use rustls::server::{ClientCertVerifierBuilder, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 
+use super::withdrawn::WithdrawnCertificates;
 use super::{SecurityError, check, in_file, pem, provider};
 
 /// The name in the handshakes of clients. Nodes ignore it.
@@ -18,48 +20,45 @@ pub(super) const ANY_NODE: &str = "node.plimsoll";
 #[derive(Debug)]
 pub(super) struct TrustedAuthorities {
     roots: Arc<RootCertStore>,
-    lists: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) withdrawn: Arc<WithdrawnCertificates>,
 }
 
 impl TrustedAuthorities {
     pub(super) fn load(paths: &[PathBuf]) -> Result<TrustedAuthorities, SecurityError> {
-        let mut roots = RootCertStore::empty();
-        let mut lists = Vec::new();
-        let mut files_with_lists = Vec::new();
+        let mut authorities = Vec::new();
+        let mut withdrawn = WithdrawnCertificates::default();
         for path in paths {
-            let found = pem::read_revocation_lists(path).map_err(in_file(path))?;
+            let lists = pem::read_revocation_lists(path).map_err(in_file(path))?;
+            for list in &lists {
+                let advice = "give a complete list in version 2, with a number and a next update";
+                let unusable = |error| format!("has a revocation list that cannot be used ({error}); {advice}");
+                withdrawn.add(list).map_err(unusable).map_err(in_file(path))?;
+            }
             let certificates = match pem::read_certificates(path) {
-                Err(_) if !found.is_empty() => Vec::new(),
+                Err(_) if !lists.is_empty() => Vec::new(),
                 certificates => certificates.map_err(in_file(path))?,
             };
             for certificate in certificates {
-                roots.add(certificate).map_err(|error| check::explain(&error)).map_err(in_file(path))?;
+                let checked = RootCertStore::empty().add(certificate.clone());
+                checked.map_err(|error| check::explain(&error)).map_err(in_file(path))?;
+                authorities.push(certificate);
             }
-            files_with_lists.extend(found.iter().map(|_| path));
-            lists.extend(found);
         }
+        withdrawn.sift(&mut authorities);
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities);
         if roots.is_empty() {
-            return Err(SecurityError("no authority is named; give its ca.pem in `ca`".to_owned()));
+            return Err(SecurityError("no authority is named, or all are withdrawn; give a ca.pem in `ca`".to_owned()));
         }
-        let roots = Arc::new(roots);
-        for (list, path) in lists.iter().zip(files_with_lists) {
-            let alone = TrustedAuthorities { roots: Arc::clone(&roots), lists: vec![list.clone()] };
-            let advice = "give a complete list in version 2, with a number and a next update";
-            let unusable = |error| format!("has a revocation list that cannot be used ({error}); {advice}");
-            alone.for_clients().build().map_err(unusable).map_err(in_file(path))?;
-        }
-        Ok(TrustedAuthorities { roots, lists })
+        Ok(TrustedAuthorities { roots: Arc::new(roots), withdrawn: Arc::new(withdrawn) })
     }
 
-    pub(super) fn has_lists(&self) -> bool {
-        !self.lists.is_empty()
-    }
-
-    /// Returns the checks of a client's certificate. An authority without a list has withdrawn nothing.
-    pub(super) fn for_clients(&self) -> ClientCertVerifierBuilder {
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::new(provider()))
-            .with_crls(self.lists.iter().cloned())
-            .allow_unknown_revocation_status()
+    /// Returns the checks of a client's certificate. Unless it `is_required`, a client may also show none.
+    pub(super) fn for_clients(&self, is_required: bool) -> ClientVerifier {
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::new(provider()));
+        let builder = if is_required { builder } else { builder.allow_unauthenticated() };
+        let inner = builder.build().expect("`load` has checked the authorities");
+        ClientVerifier { inner, withdrawn: Arc::clone(&self.withdrawn) }
     }
 
     /// Returns the checks of a node's certificate, which must have this name, if there is one.
@@ -70,11 +69,69 @@ impl TrustedAuthorities {
             })
         };
         let inner = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::new(provider()))
-            .with_crls(self.lists.iter().cloned())
-            .allow_unknown_revocation_status()
             .build()
-            .expect("`load` has checked the authorities and the lists");
-        Ok(NodeVerifier { inner, name: name.map(parse).transpose()? })
+            .expect("`load` has checked the authorities");
+        Ok(NodeVerifier { inner, withdrawn: Arc::clone(&self.withdrawn), name: name.map(parse).transpose()? })
+    }
+}
+
+fn check_chain(
+    withdrawn: &WithdrawnCertificates,
+    certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> Result<(), rustls::Error> {
+    if withdrawn.contains(certificate) || intermediates.iter().any(|intermediate| withdrawn.contains(intermediate)) {
+        return Err(CertificateError::Revoked.into());
+    }
+    Ok(())
+}
+
+/// Accepts the certificates for clients that an authority has signed, and has not withdrawn.
+#[derive(Debug)]
+pub(super) struct ClientVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    withdrawn: Arc<WithdrawnCertificates>,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        check_chain(&self.withdrawn, end_entity, intermediates)?;
+        self.inner.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
     }
 }
 
@@ -83,6 +140,7 @@ impl TrustedAuthorities {
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     inner: Arc<WebPkiServerVerifier>,
+    withdrawn: Arc<WithdrawnCertificates>,
     /// The name that all nodes of the cluster have, and no other server.
     name: Option<ServerName<'static>>,
 }
@@ -94,6 +152,7 @@ impl NodeVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
+        check_chain(&self.withdrawn, certificate, intermediates)?;
         let any = ServerName::try_from(ANY_NODE).expect("a valid name");
         // The name is the last check of the verifier.
         match self.inner.verify_server_cert(certificate, intermediates, self.name.as_ref().unwrap_or(&any), &[], now) {

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use plimsoll::client::{Client, ClientOptions};
+use plimsoll::client::{Client, ClientOptions, Reader};
 use plimsoll::config::{AdminAccess, Config, RoleConfig};
 use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::node::authority::Authority;
 use plimsoll::security::Credentials;
-use plimsoll::types::{NodeId, ShardId};
+use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::ledger::Ledger;
 use crate::security::{certificates, credentials, let_expire, secure, submit};
@@ -114,6 +115,42 @@ fn node_that_keeps_its_withdrawn_key_is_cut_off() {
 }
 
 #[test]
+fn reload_neither_withdraws_its_majority_nor_undoes_a_withdrawal() {
+    let mut cluster = cluster("lists", &stable());
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let reload_with = |list: &Path| {
+        fs::copy(list, cluster.directory().join("db1/ca.pem")).unwrap();
+        let output = reload(&cluster, ONE);
+        (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
+    };
+    let revoke =
+        |name| assert_done(&crate::health::run(&cluster, &["cert", authority.to_str().unwrap(), "--revoke", name]));
+    revoke("report");
+    assert_eq!(reload_with(&authority.join("ca.pem")).0, 0);
+    let (code, said) = reload_with(&cluster.directory().join("db2/ca.pem"));
+    assert!(code == 1 && said.contains("would accept 1 of the withdrawn certificates again"), "{said}");
+    revoke("node2");
+    revoke("node3");
+    let (code, said) = reload_with(&authority.join("ca.pem"));
+    assert!(code == 1 && said.contains("without a majority"), "{said}");
+}
+
+#[test]
+fn reader_outlives_the_withdrawal_of_a_key_that_it_has_replaced() {
+    let mut cluster = cluster("reader-key", &ClusterOptions { nodes: 1, ..stable() });
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let mut reader =
+        Reader::open_any(options(&cluster, &credentials(&authority, "report")), ShardId(0), Index(1)).unwrap();
+    // The request stays at the node. The client reads its files again at most once a second.
+    assert!(reader.next_record(Duration::from_millis(1100)).unwrap().is_none());
+    assert_done(&crate::health::run(&cluster, &["cert", authority.to_str().unwrap(), "--revoke", "report"]));
+    fs::copy(authority.join("ca.pem"), cluster.directory().join("db1/ca.pem")).unwrap();
+    assert_done(&reload(&cluster, ONE));
+    assert!(submit(&mut Client::connect(cluster.client_options()).unwrap(), 0).is_committed());
+    assert!(reader.next_record(PATIENCE).unwrap().is_some());
+}
+
+#[test]
 fn reload_refuses_what_would_cut_the_node_off_and_names_keys_for_a_restart() {
     let mut cluster = cluster("reloads", &stable());
     let authority = start_sealed(&mut cluster, &["report"]);
@@ -133,10 +170,17 @@ fn reload_refuses_what_would_cut_the_node_off_and_names_keys_for_a_restart() {
     };
     let without_own_role = |config: &mut Config| drop(config.security.roles.remove(&name("node1")));
     let alone = |config: &mut Config| config.security.roles.retain(|known, _| *known == name("node1"));
+    let as_writer = |config: &mut Config| {
+        Authority::open(&authority, &sound.cluster).unwrap().issue_for_node("client", None).unwrap();
+        config.security.certificate = authority.join("client.pem");
+        config.security.key = authority.join("client.key");
+        config.security.roles.insert(name("client"), RoleConfig::Node);
+    };
     for (change, why) in [
         (&of_other as &dyn Fn(&mut Config), "of an authority that it does not trust"),
         (&without_own_role, "lacks the role `node`"),
         (&alone, "without a majority"),
+        (&as_writer, "do not name this node's certificate as a node"),
     ] {
         let (code, printed) = reload_with(change);
         assert!(code == Some(1) && printed.contains(why), "{printed}");

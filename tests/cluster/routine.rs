@@ -1,12 +1,13 @@
 //! An operator's routine: waiting between restarts, the way back, slips with members, restores and starts.
 
 use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use plimsoll::client::{Client, Writer, WriterError};
-use plimsoll::config::{CompatibleRelease, TopicConfig};
+use plimsoll::config::{CompatibleRelease, Config, TopicConfig};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
 use serde_json::{Value, json};
@@ -90,17 +91,63 @@ fn slip_on_a_terminal_is_asked_about_and_a_removed_node_is_not_missed() {
 }
 
 #[test]
-fn restore_adds_shards_unless_kafka_has_a_catalog() {
-    let shape = ClusterOptions { nodes: 1, shards: 3, kafka_shards: 2, segment_mib: 8, capacity_mib: 64, ..stable() };
-    let mut old = cluster("few-shards", &shape);
+fn waiting_change_of_members_yields_to_a_later_one() {
+    let mut cluster = started("two-changes", ClusterOptions { nodes: 4, ..stable() });
+    assert_done(&run(&cluster, &["members", "remove", "4"]));
+    cluster.kill(NodeId(4)).unwrap();
+    let mut add = Command::new(binary());
+    add.args(["members", "add", "4", "--config"]).arg(cluster.config_path(ONE));
+    let mut add = KillOnDrop(add.stderr(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(add.stderr.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("waiting up to"));
+    assert_says(&run(&cluster, &["members", "set", "1,2,3", "--within", "30"]), 0, "the voters are 1, 2, 3");
+    wait_for("the first command ends", || add.try_wait().unwrap().is_some());
+    assert!(lines.next().unwrap().unwrap().contains("another command has changed the members"));
+    let (_, members) = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), PATIENCE).unwrap();
+    assert_eq!(members.all().len(), 3);
+}
+
+#[test]
+fn reload_refuses_addresses_at_which_no_majority_answers() {
+    let mut cluster = started("typos", stable());
+    let reload_with_typo = |cluster: &mut Cluster, member: usize| {
+        let typo = |config: &mut Config| {
+            config.members[member].client = config.members[member].client.with_port(member as u16)
+        };
+        cluster.reconfigure(ONE, typo).unwrap();
+        run(cluster, &["reload"])
+    };
+    let sound = cluster.config(ONE).clone();
+    assert_says(&reload_with_typo(&mut cluster, 1), 0, "warning: node 2 answers at");
+    cluster.reconfigure(ONE, |config| *config = Config { shards: sound.shards + 1, ..sound.clone() }).unwrap();
+    assert_says(&run(&cluster, &["reload"]), 0, "shards is fixed");
+    cluster.reconfigure(ONE, |config| config.members[1].client = config.members[1].client.with_port(1)).unwrap();
+    assert_says(&reload_with_typo(&mut cluster, 2), 1, "without a majority");
+}
+
+#[test]
+fn restore_adds_no_shards_after_the_catalog_of_kafka() {
+    let shape = ClusterOptions { nodes: 1, shards: 3, kafka_shards: 2, ..stable() };
+    let mut old = cluster("catalog", &shape);
     let topic = TopicConfig { partitions: 1, ..TopicConfig::default() };
     old.reconfigure(ONE, |config| drop(config.kafka.topics.insert("orders".to_owned(), topic))).unwrap();
     old.start_all().unwrap();
-    old.await_leaders().unwrap();
+    wait_for("the gateway writes its catalog", || !run(&old, &["read", "--shard", "2"]).stdout.is_empty());
+    let backup = old.directory().join("backup").display().to_string();
+    assert_done(&run(&old, &["backup", &backup]));
+    for kafka_shards in [2, 0] {
+        let new = cluster("no-catalog", &ClusterOptions { shards: 5, kafka_shards, ..shape.clone() });
+        assert_says(&run(&new, &["restore", &backup]), 2, "Kafka's catalog");
+    }
+}
+
+#[test]
+fn restore_adds_shards_and_names_the_capacity() {
+    let plain = ClusterOptions { nodes: 1, shards: 3, segment_mib: 8, capacity_mib: 64, ..stable() };
+    let old = started("few-shards", plain.clone());
     let mut ledger = Ledger::with_lengths(&old, 0, |_| 1 << 16);
     ledger.load(16, |ledger| ledger.acknowledged.len() >= 300);
     ledger.await_outcomes();
-    wait_for("the gateway writes its catalog", || !run(&old, &["read", "--shard", "2"]).stdout.is_empty());
     let backup = old.directory().join("backup").display().to_string();
     assert_done(&run(&old, &["backup", &backup]));
 
@@ -108,8 +155,6 @@ fn restore_adds_shards_unless_kafka_has_a_catalog() {
         let new = cluster("more-shards", &shape);
         (run(&new, &[&["restore", &backup], flags].concat()), new)
     };
-    assert_says(&restore(ClusterOptions { shards: 5, ..shape.clone() }, &[]).0, 2, "Kafka's catalog");
-    let plain = ClusterOptions { kafka_shards: 0, ..shape };
     assert_says(&restore(ClusterOptions { shards: 2, ..plain.clone() }, &[]).0, 2, "drops no shard");
     let (output, short) = restore(ClusterOptions { capacity_mib: 16, ..plain.clone() }, &["--dry-run"]);
     assert_says(&output, 1, "needs a log.capacity_mib of up to ");

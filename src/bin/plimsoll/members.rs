@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use plimsoll::client::{Client, ClientError, ClientOptions, SubmitOutcome};
-use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, ShardId};
+use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, ShardId, Term};
 use plimsoll::wire::client::ShardMembers;
 use serde_json::json;
 
@@ -131,6 +131,9 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
                 // A script waits for a leader.
                 Err(_) => {}
             }
+            if !is_interactive() {
+                change.known = None;
+            }
             change.set(voters, learners)
         }
         Command::Add(arguments) => {
@@ -174,6 +177,11 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     }
 }
 
+/// Returns the voters and the learners that a shard has, or is about to have.
+fn wanted_by(members: &ShardMembers) -> (NodeSet, NodeSet) {
+    (members.target, members.learners.difference(members.target))
+}
+
 fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
@@ -215,6 +223,10 @@ struct Change {
     has_changed: bool,
     /// The last answer of a leader.
     status: ChangeStatus,
+    /// The voters and the learners of shard 0 on which this command relies.
+    known: Option<(NodeSet, NodeSet)>,
+    /// The leader of shard 0 and its term when it last had the requested members.
+    accepted_by: Option<(NodeId, Term)>,
 }
 
 impl Change {
@@ -233,13 +245,37 @@ impl Change {
             json: arguments.json,
             has_changed: false,
             status: ChangeStatus::default(),
+            known: None,
+            accepted_by: None,
         })
     }
 
     /// Returns the voters and the learners that the cluster has, or is about to have.
     fn present_members(&mut self) -> Result<(NodeSet, NodeSet), CommandError> {
         let (_, members) = self.client.members(ShardId(0), self.options.deadline)?;
-        Ok((members.target, members.learners))
+        Ok(*self.known.insert(wanted_by(&members)))
+    }
+
+    /// Fails if another command has changed the members, which a further request would undo. Returns whether shard 0
+    /// has the `requested` members, or `None` if no leader answers.
+    fn check_rivals(&mut self, requested: (NodeSet, NodeSet)) -> Result<Option<bool>, CommandError> {
+        let deadline = self.options.deadline;
+        let Ok((leader, members)) = self.client.members(ShardId(0), deadline) else { return Ok(None) };
+        let Ok(status) = self.client.status(leader, ShardId(0), deadline) else { return Ok(None) };
+        let present = wanted_by(&members);
+        if present == requested {
+            self.accepted_by = Some((leader, status.term));
+            return Ok(Some(true));
+        }
+        // A request can be lost with its leader.
+        if self.known.get_or_insert(present) == &present && self.accepted_by != Some((leader, status.term)) {
+            return Ok(Some(false));
+        }
+        Err(CommandError(format!(
+            "another command has changed the members meanwhile, and the voters will be {}; see `plimsoll members list`, \
+             and run this again if you still want it",
+            present.0
+        )))
     }
 
     /// Checks that the configuration has these nodes.
@@ -284,6 +320,8 @@ impl Change {
             print_error(&format!("node {node} is being removed; take it back with `plimsoll members set`"));
             return Ok(self.report(voters, learners, late));
         }
+        self.known = None;
+        self.accepted_by = None;
         self.set(voters, learners)
     }
 
@@ -363,8 +401,16 @@ impl Change {
 
     /// Brings the change of a shard forward.
     fn advance(&mut self, shard: ShardId, change: MemberChange, before: Progress) -> Result<Progress, CommandError> {
+        let is_accepted = match change {
+            MemberChange::Set { voters, learners } if shard == ShardId(0) => self.check_rivals((voters, learners))?,
+            _ => Some(false),
+        };
         let answer = match (before, change) {
             (Progress::Complete, _) => return Ok(before),
+            _ if is_accepted.is_none() && Instant::now() < self.until => return Ok(before),
+            (Progress::Begun, _) if is_accepted == Some(true) => {
+                self.client.change_status(shard, self.options.deadline)
+            }
             // Another request would begin another replacement.
             (Progress::Begun, MemberChange::Replace(_)) => self.client.change_status(shard, self.options.deadline),
             _ => self.client.change_members(shard, change, self.options.deadline),

@@ -104,7 +104,15 @@ fn copy(
     }
     let wait = if arguments.follow { Duration::from_millis(100) } else { Duration::ZERO };
     let mut confirmed = Instant::now();
+    let mut flushed_at = confirmed;
     while !interrupt.is_set() {
+        // A steady trickle of records never lets the wait end.
+        if arguments.follow && flushed_at.elapsed() >= wait {
+            flushed_at = Instant::now();
+            if let failed @ Err(_) = out.flush() {
+                return Ok(failed);
+            }
+        }
         let written = match reader.next_record(wait).map_err(|error| advise(&error, *next))? {
             Some(record) => {
                 *next = record.id.index.next();

@@ -8,6 +8,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use clap::Args;
 use plimsoll::config::{Config, ConfigError};
@@ -19,6 +20,9 @@ use signal_hook::iterator::Signals;
 
 use crate::common::print_error;
 use crate::notify::notify;
+
+/// Each silent peer delays the answer by some seconds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -38,8 +42,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let Some(mut socket) = connected.filter(|socket| socket_peercred(socket).ok().map(|peer| peer.pid) == pid) else {
         let Some(pid) = pid.filter(|_| arguments.pid.is_some()) else {
             return Err(CommandError(format!(
-                "no node answers in process {process}; start the node. Send a node of an earlier release SIGHUP, and \
-                 let a program with an embedded node reload it"
+                "no node answers in process {process}; run this where the node runs, or start the node. Send a node of \
+                 an earlier release SIGHUP, and let a program with an embedded node reload it"
             )));
         };
         kill_process(pid, Signal::HUP).map_err(CommandError::context(format!("process {process}")))?;
@@ -47,7 +51,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         return Ok(CommandResult::Passed);
     };
     let mut answer = String::new();
-    socket.read_to_string(&mut answer).map_err(CommandError::context("the node's answer"))?;
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT)).and_then(|()| socket.read_to_string(&mut answer)).map_err(
+        |error| {
+            let why =
+                if error.kind() == io::ErrorKind::WouldBlock { "none within a minute" } else { &error.to_string() };
+            CommandError(format!("the answer of process {process}: {why}; the node may still reload, so see its log"))
+        },
+    )?;
     match answer.split_once('\n') {
         Some(("ok", lines)) => print_line(lines.trim_end()),
         Some((_, why)) => {
@@ -102,7 +112,7 @@ impl NodeReloads {
                 match socket {
                     Ok(socket) => for_commands.lock().unwrap_or_else(PoisonError::into_inner).answer(socket),
                     // The process lacks descriptors.
-                    Err(_) => std::thread::park_timeout(std::time::Duration::from_millis(100)),
+                    Err(_) => std::thread::park_timeout(Duration::from_millis(100)),
                 }
             }
         })?;

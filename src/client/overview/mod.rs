@@ -134,8 +134,10 @@ impl Overview {
     fn forget_outsiders(&mut self) {
         let mut members = NodeSet::default();
         for shard in self.shards.clone().map(ShardId) {
-            let Some(report) = self.leader(shard).and_then(|leader| self.reports.get(&(leader, shard))) else { return };
-            members = members.union(report.members);
+            let Some(leader) = self.leader(shard) else { return };
+            let reported = self.reports.get(&(leader, shard)).map(|report| report.members);
+            let Some(of_shard) = reported.or(self.members.get(&(leader, shard)).map(|it| it.all())) else { return };
+            members = members.union(of_shard);
         }
         self.nodes.retain(|node| node.answers() || members.contains(node.node) || members.is_empty());
     }

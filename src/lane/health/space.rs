@@ -27,7 +27,9 @@ impl SpaceWatch {
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         cx.active.take_members(&mut cx.searching);
         let needed = shards.last().map_or(0, |shard| shard.needed_format(cx));
-        if self.needed_format.replace(needed).is_some_and(|before| before < needed) {
+        // The start itself may have found a hole.
+        let has_hole = cx.log.written_format() < cx.log.needed_format();
+        if self.needed_format.replace(needed).map_or(has_hole, |before| before < needed) {
             cx.observer.way_back_ended(needed);
         }
         if !self.has_recovered(cx) {

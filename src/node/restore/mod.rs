@@ -56,10 +56,13 @@ impl Node {
     }
 }
 
+/// The room that even an empty shard takes for its votes, its members and its first entries.
+const SHARD_BYTES: u64 = 1 << 10;
+
 /// Returns the length of the longest lane, plus a quarter and a segment. The addition covers the indexes, the unused
 /// ends of the segments, and the room for votes.
 fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
-    let bytes_of = |shard: ShardId| backup.shard.get(shard.0 as usize).map_or(0, |content| content.bytes);
+    let bytes_of = |shard: ShardId| SHARD_BYTES + backup.shard.get(shard.0 as usize).map_or(0, |content| content.bytes);
     let lanes = (0..config.lanes).map(|lane| config.shards_of(LaneId(lane)).map(bytes_of).sum::<u64>());
     let longest_bytes = lanes.max().unwrap_or(0);
     ((longest_bytes + longest_bytes / 4).div_ceil(config.log.segment_bytes()).max(1) + 1) * config.log.segment_mib
@@ -68,7 +71,7 @@ fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
 /// Refuses more shards for a cluster whose last shard holds Kafka's catalog. The gateway looks for it only there.
 fn check_catalog(directory: &Path, backup: &Backup, config: &Config) -> Result<(), String> {
     let shards = backup.shard.len() as u32;
-    if shards == 0 || shards == config.shards || config.kafka.shards == 0 {
+    if shards == 0 || shards == config.shards {
         return Ok(());
     }
     for piece in open_shard(directory, backup, ShardId(shards - 1))?.pieces {

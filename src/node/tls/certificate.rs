@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Extension};
+use x509_parser::prelude::{
+    ASN1Time, CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Extension,
+};
 
 use crate::config::SecurityConfig;
 use crate::security::{CertificateRole, Credentials, SecurityError, pem};
@@ -56,22 +58,30 @@ pub(crate) fn check_own(config: &SecurityConfig) -> Result<(), SecurityError> {
     }
 }
 
-/// Returns when the first certificate expires: of the own chain, of its authority, or at the top of a file of
-/// authorities. A company's bundle may hold expired authorities that no node uses.
+/// Returns when the first certificate expires: of the own chain, of the authorities above it, or at the top of a file
+/// of authorities. A company's bundle may hold expired authorities that no node uses.
 pub(crate) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
-    let chain = pem::read_certificates(&credentials.certificate).unwrap_or_default();
-    let parsed = chain.iter().filter_map(|certificate| X509Certificate::from_der(certificate).ok());
-    let issuers: Vec<Vec<u8>> = parsed.map(|(_, parsed)| parsed.issuer().as_raw().to_vec()).collect();
-    let is_issuer = |authority: &&CertificateDer<'_>| {
-        let parsed = X509Certificate::from_der(authority);
-        parsed.is_ok_and(|(_, parsed)| issuers.iter().any(|issuer| issuer == parsed.subject().as_raw()))
-    };
     let files = credentials.authorities.iter().filter_map(|path| pem::read_certificates(path).ok());
-    let authorities: Vec<CertificateDer<'_>> = files.flatten().collect();
-    // A renewed authority may stand beside its former certificate.
-    let of_issuer = authorities.iter().filter(is_issuer).filter_map(expiry).max();
+    let mut authorities: Vec<CertificateDer<'_>> = files.flatten().collect();
+    let mut chain = pem::read_certificates(&credentials.certificate).unwrap_or_default();
+    let mut at = 0;
+    while let Some(certificate) = chain.get(at) {
+        let issuer = X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed.issuer().as_raw().to_vec());
+        let issuers = authorities.extract_if(.., |authority| {
+            X509Certificate::from_der(authority).is_ok_and(|(_, it)| Some(it.subject().as_raw()) == issuer.as_deref())
+        });
+        // A renewed authority may stand beside its former certificate.
+        chain.extend(issuers.max_by_key(expiry));
+        at += 1;
+    }
     let of_files = credentials.authorities.iter().filter_map(|path| expiry_in(path));
-    chain.iter().filter_map(expiry).chain(of_issuer).chain(of_files).min()
+    chain.iter().filter_map(expiry).chain(of_files).min()
+}
+
+/// Returns the date of the newest revocation list in the files of the authorities.
+pub(super) fn newest_list_at(credentials: &Credentials) -> Option<ASN1Time> {
+    let lists = credentials.authorities.iter().filter_map(|path| pem::read_revocation_lists(path).ok()).flatten();
+    lists.filter_map(|list| Some(CertificateRevocationList::from_der(&list).ok()?.1.last_update())).max()
 }
 
 /// Returns the common name in a certificate's file, and its DNS names and IP addresses.

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant, SystemTime};
 use ring::digest::{SHA256, digest};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::Timespec;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
+use x509_parser::time::ASN1Time;
 
 use super::certificate;
 use super::holders::{AdmittedHolder, AdmittedHolders, HolderProof};
@@ -17,7 +18,7 @@ use super::passwords::Passwords;
 use crate::config::{AdminAccess, Config};
 use crate::link::tcp::Principal;
 use crate::logging::{Level, log};
-use crate::metrics::HttpsConfig;
+use crate::metrics::HttpsGuard;
 use crate::security::{CertificateRole, EXPIRY_NOTICE, Handshake, Roles, SecurityError, TlsIdentity};
 use crate::types::Access;
 use crate::wire::seal::{FrameKeys, Withdrawal};
@@ -53,6 +54,8 @@ pub(crate) struct Security {
     pub(crate) passwords: Passwords,
     pub(crate) accepts_plain: bool,
     expiry: Option<SystemTime>,
+    /// The date of the newest revocation list.
+    newest_list_at: Option<ASN1Time>,
 }
 
 impl SharedSecurity {
@@ -80,12 +83,11 @@ impl SharedSecurity {
         let mut holders = self.holders();
         let security = self.get();
         let (name, role) = security.role_of(chain.first(), must_be_node)?;
-        let now = UnixTime::now();
         // The handshake may have begun before a reload.
-        if security.identity.is_withdrawn(chain, now) {
+        if security.identity.is_withdrawn(chain) {
             return Err(io::Error::other("its certificate was withdrawn"));
         }
-        let proof = HolderProof::Certificate(chain.iter().map(|it| it.clone().into_owned()).collect(), now);
+        let proof = HolderProof::Certificate(chain.iter().map(|it| it.clone().into_owned()).collect());
         let withdrawal = holders.admit(&name, role, proof);
         Ok(ConnectionRights { principal: Principal::Certificate(name), access: role.access(), withdrawal })
     }
@@ -110,27 +112,36 @@ impl SharedSecurity {
     }
 
     /// Returns the configuration of HTTPS, or `None` for HTTP. Every role may read metrics.
-    pub(crate) fn https(&self, access: AdminAccess) -> Option<HttpsConfig> {
+    pub(crate) fn https(&self, access: AdminAccess) -> Option<HttpsGuard> {
         let tls_of = match access {
             AdminAccess::Certificate => TlsIdentity::https,
             AdminAccess::Tls => TlsIdentity::open_https,
             AdminAccess::Plain => return None,
         };
         let (tls, roles) = (self.clone(), self.clone());
-        Some(HttpsConfig {
+        Some(HttpsGuard {
             tls: Box::new(move || tls_of(&tls.get().identity)),
-            is_allowed: Box::new(move |certificate| roles.admit(std::slice::from_ref(certificate), false).is_ok()),
+            is_allowed: Box::new(move |chain| roles.admit(chain, false).is_ok()),
         })
     }
 
-    /// Loads the files again, and checks this node's own certificate. Changes nothing.
+    /// Loads the files again, and checks this node's own certificate and the withdrawals. Changes nothing.
     ///
     /// `security.required` changes only with a restart, which also checks the own addresses and applies to datagrams.
     pub(crate) fn check(&self, config: &Config) -> Result<Option<CheckedSecurity>, SecurityError> {
         let Some(security) = Security::load(config)? else { return Ok(None) };
         let cut_off = |error| SecurityError(format!("would cut this node off: {error}"));
         certificate::check_own(&config.security).map_err(cut_off)?;
-        Ok(Some(CheckedSecurity(Security { accepts_plain: self.get().accepts_plain, ..security })))
+        let present = self.get();
+        let undone = present.identity.count_withdrawals_undone_by(&security.identity);
+        // A later list may leave out the certificates that have expired.
+        if undone > 0 && security.newest_list_at <= present.newest_list_at {
+            return Err(SecurityError(format!(
+                "would accept {undone} of the withdrawn certificates again; copy the newest ca.pem here. If you want \
+                 that, restart the node"
+            )));
+        }
+        Ok(Some(CheckedSecurity(Security { accepts_plain: present.accepts_plain, ..security })))
     }
 
     /// Applies checked files. Ends the connections of holders that they withdraw, or give another role. Returns the
@@ -151,7 +162,9 @@ impl Security {
         let identity = credentials.load()?;
         let expiry = certificate::first_expiry(&credentials);
         let (roles, passwords) = (config.security.roles(), Passwords::load(&config.kafka.users)?);
-        let security = Security { identity, roles, passwords, accepts_plain: !config.security.required, expiry };
+        let newest_list_at = certificate::newest_list_at(&credentials);
+        let accepts_plain = !config.security.required;
+        let security = Security { identity, roles, passwords, accepts_plain, expiry, newest_list_at };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
             let advice = "renew it with `plimsoll cert`, and run `plimsoll reload`";
@@ -183,8 +196,8 @@ impl Security {
     /// Returns whether the connections of a holder may continue. The removal of its authority does not end them.
     fn keeps(&self, holder: &AdmittedHolder) -> bool {
         let role = match &holder.proof {
-            HolderProof::Certificate(chain, at) if self.identity.is_withdrawn(chain, *at) => None,
-            HolderProof::Certificate(chain, _) => self.role_of(chain.first(), false).ok().map(|(_, role)| role),
+            HolderProof::Certificate(chain) if self.identity.is_withdrawn(chain) => None,
+            HolderProof::Certificate(chain) => self.role_of(chain.first(), false).ok().map(|(_, role)| role),
             HolderProof::Password(hash) => self.role_of_user(&holder.name, hash),
         };
         role == Some(&holder.role)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 
 use super::certificate;
 use crate::logging::{Level, log};
@@ -18,8 +18,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(25 * 3600);
 /// The evidence with which a holder has connected.
 #[derive(Clone, Debug)]
 pub(super) enum HolderProof {
-    /// A certificate with its intermediates, and a time at which they were valid.
-    Certificate(Vec<CertificateDer<'static>>, UnixTime),
+    /// A certificate with its intermediates.
+    Certificate(Vec<CertificateDer<'static>>),
     /// The hash of a Kafka user's password.
     Password(Vec<u8>),
 }
@@ -43,13 +43,13 @@ pub(super) struct AdmittedHolders(BTreeMap<Arc<str>, Vec<AdmittedHolder>>);
 impl HolderProof {
     fn id(&self) -> &[u8] {
         match self {
-            HolderProof::Certificate(chain, _) => chain.first().map_or(&[], |own| own),
+            HolderProof::Certificate(chain) => chain.first().map_or(&[], |own| own),
             HolderProof::Password(hash) => hash,
         }
     }
 
     fn chain(&self) -> &[CertificateDer<'static>] {
-        if let HolderProof::Certificate(chain, _) = self { chain } else { &[] }
+        if let HolderProof::Certificate(chain) = self { chain } else { &[] }
     }
 }
 
@@ -73,7 +73,7 @@ impl AdmittedHolders {
         });
         let holder = &mut holders[at];
         holder.seen_at = now;
-        // The HTTP server passes no intermediates.
+        // A holder may omit its intermediates if `ca` has them.
         if proof.chain().len() >= holder.proof.chain().len() {
             holder.expiry = proof.chain().iter().filter_map(certificate::expiry).min();
             holder.proof = proof;

@@ -1,44 +1,51 @@
-//! Tries new certificates and roles on the running peers, before a reload applies them.
+//! Tries new certificates, roles and addresses on the running peers, before a reload applies them.
 //!
 //! Established connections survive a reload. Files that a peer refuses would therefore seem to work until the next
 //! restart.
 
 use std::io::{self, Read as _};
+use std::net::Shutdown;
 
 use super::credentials::{CheckedSecurity, Security};
 use super::dial::{PEER_TIMEOUT, connect_plain};
 use crate::config::{Config, Member};
 use crate::security::{CertificateRefusal, FrameSocket, SecurityError, TLS_RECORD};
-use crate::types::LaneId;
+use crate::types::{LaneId, NodeSet};
 use crate::wire::hello::{Greeting, Hello, HelloError};
 
 #[derive(Debug, PartialEq, Eq)]
 enum ProbeResult {
     Connected,
-    /// The peer is down, or its certificate is withdrawn on purpose.
+    /// The peer is down.
     Absent,
-    /// The roles of this node do not name the peer as a node.
-    LacksRole(String),
+    /// The roles of this node do not name the peer as a node, or its lists withdraw the peer's certificate.
+    Excluded(String),
     Refused(String),
 }
 
-/// Fails if `new` would part this node from a peer with which `present` connects. A peer may lose its role as long as
-/// the other peers are a majority with this node. Returns a warning for each such peer.
+/// The peers from which a reload would part this node.
+#[derive(Default)]
+pub(crate) struct LostPeers {
+    /// A sentence for each peer that connects now, and would no longer.
+    pub(crate) warnings: Vec<String>,
+    /// These peers, and those that are down.
+    pub(crate) absent: NodeSet,
+}
+
+/// Fails if a peer with which `present` connects would refuse `new`. Returns the peers that `new` itself excludes.
 pub(crate) fn check_peers(
     config: &Config,
     present: &Security,
     new: &CheckedSecurity,
-) -> Result<Vec<String>, SecurityError> {
-    let mut connected = 1;
-    let mut warnings = Vec::new();
+) -> Result<LostPeers, SecurityError> {
+    let mut lost = LostPeers::default();
     for member in config.members.iter().filter(|member| member.id != config.node) {
-        let result = probe(config, member, &new.0);
         let connects_now = || probe(config, member, present) == ProbeResult::Connected;
-        let node = member.id;
-        match result {
-            ProbeResult::Connected => connected += 1,
-            ProbeResult::LacksRole(why) if connects_now() => {
-                warnings.push(format!("node {node} can no longer connect: {why}"));
+        let node = member.node_id();
+        match probe(config, member, &new.0) {
+            ProbeResult::Connected => continue,
+            ProbeResult::Excluded(why) if connects_now() => {
+                lost.warnings.push(format!("node {node} can no longer connect: {why}"));
             }
             ProbeResult::Refused(why) if connects_now() => {
                 return Err(SecurityError(format!(
@@ -48,19 +55,16 @@ pub(crate) fn check_peers(
             }
             _ => {}
         }
+        lost.absent.insert(node);
     }
-    match warnings.first() {
-        Some(warning) if connected <= config.members.len() / 2 => {
-            Err(SecurityError(format!("would leave this node without a majority: {warning}")))
-        }
-        _ => Ok(warnings),
-    }
+    Ok(lost)
 }
 
 fn probe(config: &Config, member: &Member, security: &Security) -> ProbeResult {
     greet(config, member, security).unwrap_or_else(|error| match CertificateRefusal::of(&error) {
-        Some(refusal) if !refusal.is_withdrawn() => ProbeResult::Refused(refusal.to_string()),
-        _ => ProbeResult::Absent,
+        Some(refusal) if refusal.is_withdrawn() => ProbeResult::Excluded(refusal.to_string()),
+        Some(refusal) => ProbeResult::Refused(refusal.to_string()),
+        None => ProbeResult::Absent,
     })
 }
 
@@ -68,13 +72,13 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
     let socket = connect_plain(&member.client)?;
     let (keys, mut handshake) = security.dial(&socket, PEER_TIMEOUT)?;
     if let Err(error) = security.role_of(handshake.certificate(), true) {
-        return Ok(ProbeResult::LacksRole(error.to_string()));
+        return Ok(ProbeResult::Excluded(error.to_string()));
     }
     let mut socket = FrameSocket::new(socket, Some(keys));
     // After a refusal, the write may fail before the reason is read.
     let _ = socket.send(&Greeting::Hello(Hello::for_client(config.cluster_id(), LaneId(0), 0)).encode(), &[]);
     let mut bytes = vec![0; 256];
-    let no_role = ProbeResult::Refused(HelloError::NoRole.to_string());
+    let no_role = ProbeResult::Refused("its roles do not name this node's certificate as a node".to_owned());
     match socket.socket.peek(&mut bytes[..1]) {
         Ok(1) if bytes[0] == TLS_RECORD => {
             let len_bytes = socket.socket.read(&mut bytes)?;
@@ -83,11 +87,38 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
         Ok(1) => {
             socket.receive(&mut bytes)?;
             let has_role = Greeting::decode(&bytes) != Ok(Greeting::Reject(HelloError::NoRole));
-            Ok(if has_role { ProbeResult::Connected } else { no_role })
+            let is_node = has_role && !refuses_as_node(member, security).unwrap_or(false);
+            Ok(if is_node { ProbeResult::Connected } else { no_role })
         }
         // Earlier releases close the connection of a certificate without a role.
         Ok(_) => Ok(no_role),
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(no_role),
         Err(error) => Err(error),
     }
+}
+
+/// Whether a peer's port for nodes refuses the certificate. Its port for clients accepts every role.
+fn refuses_as_node(member: &Member, security: &Security) -> io::Result<bool> {
+    let socket = connect_plain(&member.peer)?;
+    let (keys, _) = security.dial(&socket, PEER_TIMEOUT)?;
+    socket.shutdown(Shutdown::Write)?;
+    let mut frame = Vec::new();
+    FrameSocket::new(socket, Some(keys)).receive(&mut frame)?;
+    Ok(Greeting::decode(&frame) == Ok(Greeting::Reject(HelloError::NoRole)))
+}
+
+/// Returns the peers that answer only at their former addresses.
+pub(crate) fn check_addresses(running: &Config, loaded: &Config) -> LostPeers {
+    let mut lost = LostPeers::default();
+    for member in &loaded.members {
+        let Some(known) = running.members.iter().find(|known| known.id == member.id) else { continue };
+        let mut changes = [(&known.peer, &member.peer), (&known.client, &member.client)].into_iter();
+        let wrong = changes.find(|(old, new)| old != new && connect_plain(new).is_err() && connect_plain(old).is_ok());
+        if let Some((old, new)) = wrong {
+            let node = member.node_id();
+            lost.warnings.push(format!("node {node} answers at {old}, not at {new}; correct the address, or move it"));
+            lost.absent.insert(node);
+        }
+    }
+    lost
 }

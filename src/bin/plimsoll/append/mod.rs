@@ -245,7 +245,11 @@ impl AppendCounts {
         print_line(&format!("{records} {state}{between}, {unknown} unknown{rest}, in {seconds:.3} s"));
         if let Some(outcome) = self.failed {
             let cause = client.last_error().map(|error| format!(" ({error})")).unwrap_or_default();
-            print_error(&format!("stopped with {committed} of {read} records {state}: {outcome}{cause}"));
+            let why = match client.refusal() {
+                Some(refusal) if !outcome.is_unknown() => format!("most nodes refuse this client: {refusal}"),
+                _ => format!("{outcome}{cause}"),
+            };
+            print_error(&format!("stopped with {committed} of {read} records {state}: {why}"));
         }
         if let Some(CommandError(why)) = &self.input_error {
             print_error(&format!("nothing more was sent: {why}"));

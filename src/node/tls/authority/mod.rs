@@ -14,7 +14,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use ring::rand::{SecureRandom as _, SystemRandom};
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{DnsName, UnixTime};
 
 use self::signer::FileKey;
 use super::certificate;
@@ -104,7 +104,12 @@ impl Authority {
 
     /// Returns the name that the certificates of all nodes have: the value for a client's `node_name`.
     pub fn node_name(&self) -> String {
-        self.name_of(NODES_LABEL)
+        let name = self.name_of(NODES_LABEL);
+        if DnsName::try_from(name.as_str()).is_ok() && !self.domain.is_empty() {
+            return name;
+        }
+        // The last label of a DNS name is no number, and has 1 to 63 characters.
+        format!("{NODES_LABEL}.c{:.62}", self.domain).trim_end_matches('-').to_owned()
     }
 
     fn certificate_path(&self) -> PathBuf {
@@ -137,6 +142,17 @@ impl Authority {
 
     /// Like [`Authority::provide`]. A renewed certificate keeps all its names. A former key is in `HOLDER.key.old`.
     pub fn renew(&self, holder: &Holder, renewal: Renewal) -> io::Result<(Credentials, Provision)> {
+        let _lock = self.lock()?;
+        self.renew_locked(holder, renewal)
+    }
+
+    /// Waits until no other command changes the directory.
+    fn lock(&self) -> io::Result<fs::File> {
+        let path = self.directory.join("ca.key");
+        fs::File::open(&path).and_then(|file| file.lock().map(|()| file)).map_err(|error| at(&path, error))
+    }
+
+    fn renew_locked(&self, holder: &Holder, renewal: Renewal) -> io::Result<(Credentials, Provision)> {
         let files = self.files_of(holder)?;
         let (names, is_node) = match holder {
             Holder::Client(stem) => (vec![self.name_of(stem)], false),
@@ -160,8 +176,9 @@ impl Authority {
     /// Withdraws all certificates that a holder has ever had, by a revocation list in `ca.pem`. The holder gets a new
     /// key and certificate. Nodes and clients refuse the former ones once they have loaded that file.
     pub fn withdraw(&self, holder: &Holder) -> io::Result<Credentials> {
+        let _lock = self.lock()?;
         self.add_to_list(&self.files_of(holder)?.certificate)?;
-        Ok(self.renew(holder, Renewal::NewKey)?.0)
+        Ok(self.renew_locked(holder, Renewal::NewKey)?.0)
     }
 
     fn files_of(&self, holder: &Holder) -> io::Result<Credentials> {
@@ -199,7 +216,7 @@ impl Authority {
             let what = "does not accept what ca.key signs; copy the two files of one authority there";
             return Err(at(&files.authorities[0], what));
         }
-        Authority::remember_serial(&files.certificate)?;
+        Authority::remember_serials(&files.certificate, &trial.certificate)?;
         if trial.key != files.key {
             replace(&files.key, &trial.key)?;
         }
@@ -333,10 +350,69 @@ fn at(path: &Path, error: impl fmt::Display) -> io::Error {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::support::temp_dir;
+
+    /// Issues a client's certificate, and returns a copy that outlasts its renewals.
+    fn leak(authority: &Authority, holder: &str) -> Credentials {
+        let files = authority.issue_for_client(holder).unwrap();
+        let [certificate, key] = [&files.certificate, &files.key].map(|path| path.with_added_extension("leaked"));
+        fs::copy(&files.certificate, &certificate).unwrap();
+        fs::copy(&files.key, &key).unwrap();
+        Credentials { certificate, key, ..files }
+    }
+
+    fn withdraw(authority: &Authority, holder: &str) {
+        authority.withdraw(&Holder::Client(holder.to_owned())).unwrap();
+    }
+
+    fn is_withdrawn(files: &Credentials) -> bool {
+        files.check().is_err_and(|error| error.0.contains("was withdrawn"))
+    }
+
+    #[test]
+    fn concurrent_withdrawals_all_count() {
+        let directory = temp_dir();
+        let authority = Authority::open(directory.path(), "books").unwrap();
+        let holders: Vec<String> = (0..16).map(|number| format!("client{number}")).collect();
+        let leaked: Vec<Credentials> = holders.iter().map(|holder| leak(&authority, holder)).collect();
+        std::thread::scope(|scope| {
+            for holder in &holders {
+                scope.spawn(|| withdraw(&Authority::open(directory.path(), "books").unwrap(), holder));
+            }
+        });
+        assert!(leaked.iter().all(is_withdrawn));
+    }
+
+    #[test]
+    fn withdrawal_covers_deleted_certificates_and_keeps_the_list_of_another_authority() {
+        let directory = temp_dir();
+        let [old, new] = ["old", "new"].map(|name| Authority::open(&directory.path().join(name), "books").unwrap());
+        let of_old = Credentials { authorities: vec![new.certificate_path()], ..leak(&old, "report") };
+        withdraw(&old, "report");
+        let both = [&new, &old].map(|authority| fs::read_to_string(authority.certificate_path()).unwrap());
+        fs::write(new.certificate_path(), both.concat()).unwrap();
+        let deleted = leak(&new, "report");
+        fs::remove_file(directory.path().join("new/report.pem")).unwrap();
+        new.issue_for_client("report").unwrap();
+        withdraw(&new, "report");
+        assert_eq!([is_withdrawn(&of_old), is_withdrawn(&deleted)], [true, true]);
+    }
+
+    #[test]
+    fn name_of_the_nodes_is_a_dns_name_for_every_cluster() {
+        for cluster in ["2027", "книги1", "日本", &"a-".repeat(40)] {
+            let directory = temp_dir();
+            let authority = Authority::open(directory.path(), cluster).unwrap();
+            let files = authority.issue_for_node("node1", None).unwrap();
+            files.load_for(Some(&authority.node_name())).unwrap();
+            assert!(certificate::has_name(&files.certificate, &authority.node_name()), "{cluster}");
+        }
+    }
 
     /// Regression: a certificate of the last hours of 2026 was not valid before 2027.
     #[test]

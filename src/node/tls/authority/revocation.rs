@@ -3,7 +3,7 @@
 //! A leaked key works with every certificate that was ever signed for it. `HOLDER.serials` therefore keeps the serial
 //! numbers of a holder's earlier certificates, one a line in hexadecimal.
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -56,18 +56,18 @@ impl Authority {
             key_identifier_method: key_id_in(&path).map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified),
         };
         let signed = list.signed_by(&self.issuer).and_then(|list| list.pem()).map_err(|error| at(&path, error))?;
-        let text = read_text(&path).map_err(|error| at(&path, error))?;
-        let text = format!("{}\n{signed}", without_lists(&text).trim_end());
+        let text = format!("{}\n{signed}", without_own_lists(&path)?.trim_end());
         durable_file::replace(&path, text.as_bytes()).map_err(|error| at(&path, error))
     }
 
-    /// Notes the serial number of a certificate that is about to be replaced.
-    pub(super) fn remember_serial(certificate: &Path) -> io::Result<()> {
-        let Some(serial) = serial_in(certificate) else { return Ok(()) };
-        let path = certificate.with_extension("serials");
+    /// Notes the serial number of a new certificate, because its file may be deleted. Also notes the serial number of
+    /// the `present` certificate, which an earlier release may have signed.
+    pub(super) fn remember_serials(present: &Path, new: &Path) -> io::Result<()> {
+        let lines: String = [present, new].into_iter().filter_map(serial_in).map(|it| format!("{it:x}\n")).collect();
+        let path = present.with_extension("serials");
         let file = OpenOptions::new().create(true).append(true).open(&path);
-        let append = |mut file: fs::File| writeln!(file, "{serial:x}").and_then(|()| file.sync_all());
-        file.and_then(append).map_err(|error| at(&path, error))
+        let written = file.and_then(|mut file| file.write_all(lines.as_bytes()).and_then(|()| file.sync_all()));
+        written.map_err(|error| at(&path, error))
     }
 
     fn withdrawn(&self) -> io::Result<Vec<RevokedCertParams>> {
@@ -75,15 +75,28 @@ impl Authority {
         let mut entries = Vec::new();
         for list in pem::read_revocation_lists(&path).map_err(|error| at(&path, error))? {
             let (_, list) = CertificateRevocationList::from_der(&list).map_err(|error| at(&path, error))?;
-            entries.extend(list.iter_revoked_certificates().map(|entry| RevokedCertParams {
-                serial_number: to_serial(entry.serial()),
-                revocation_time: entry.revocation_date.to_datetime(),
-                reason_code: None,
-                invalidity_date: None,
-            }));
+            if is_own(&path, &list) {
+                entries.extend(list.iter_revoked_certificates().map(|entry| RevokedCertParams {
+                    serial_number: to_serial(entry.serial()),
+                    revocation_time: entry.revocation_date.to_datetime(),
+                    reason_code: None,
+                    invalidity_date: None,
+                }));
+            }
         }
         Ok(entries)
     }
+}
+
+/// Whether a list is from the authority at the top of this file. During a change, the file has another authority, too.
+fn is_own(path: &Path, list: &CertificateRevocationList<'_>) -> bool {
+    let key_id = list.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    });
+    let Ok(chain) = pem::read_certificates(path) else { return false };
+    X509Certificate::from_der(&chain[0]).is_ok_and(|(_, own)| own.subject().as_raw() == list.issuer().as_raw())
+        && key_id.zip(key_id_in(path)).is_none_or(|(of_list, own)| of_list == own)
 }
 
 /// Returns the serial numbers of a certificate, and of its holder's earlier certificates.
@@ -119,8 +132,18 @@ fn to_serial(number: &BigUint) -> SerialNumber {
     SerialNumber::from(number.to_bytes_be())
 }
 
-fn without_lists(text: &str) -> String {
+/// Returns the text of a file without the lists of its first authority.
+fn without_own_lists(path: &Path) -> io::Result<String> {
+    let text = read_text(path).map_err(|error| at(path, error))?;
+    let lists = pem::read_revocation_lists(path).map_err(|error| at(path, error))?;
     let mut parts = text.split(BEGIN);
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |kept, part| kept + part.split_once(END).map_or("", |(_, after)| after))
+    let mut kept = parts.next().unwrap_or_default().to_owned();
+    for (at, part) in parts.enumerate() {
+        let list = lists.get(at).and_then(|list| CertificateRevocationList::from_der(list).ok());
+        match part.split_once(END) {
+            Some((_, after)) if list.is_some_and(|(_, list)| is_own(path, &list)) => kept += after,
+            _ => kept += &format!("{BEGIN}{part}"),
+        }
+    }
+    Ok(kept)
 }
