@@ -1,5 +1,6 @@
 //! Looks for decay in a log that is in use. Opening a log reads only the indexes of its full segments.
 
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use core::ops::Range;
@@ -88,6 +89,8 @@ pub(super) enum DamagedContent {
     Batch,
     /// Any durable batches.
     Hole,
+    /// The last batches of a process, before a hole. They may be orphans that a lost write has brought back.
+    Unproven,
     /// Nothing, if the log still ends with the batch `last`.
     Unwritten { last: u64 },
 }
@@ -107,14 +110,28 @@ pub(crate) fn scrub<S: SegmentSource>(
 ) -> Result<(), DiskError> {
     let memory = pool.acquire().expect("the search needs a free chunk");
     let mut scanner = Scanner::new(source, memory, options.identity())?;
+    // The passed batches that no later batch has proven durable, and their positions.
+    let mut unproven: VecDeque<(u64, ScanPosition)> = VecDeque::new();
     while scanner.previous.map_or(0, |previous| previous.sequence) < durable {
         let at = scanner.next;
+        let incarnation = scanner.previous.map(|previous| previous.incarnation);
         let step = scanner.scrub_next();
         // The log may have overwritten the segment meanwhile.
         if !matches!(step, Ok((_, None))) && scanner.skip_overwritten(at)? {
             continue;
         }
         let (len_bytes, damage) = step?;
+        let is_hole = damage.as_ref().is_some_and(|damage| damage.content == DamagedContent::Hole);
+        if let Some((_, first)) = unproven.front()
+            && is_hole
+            && scanner.previous.map(|previous| previous.incarnation) > incarnation
+        {
+            report(FoundDamage { places: (*first).into()..at.into(), content: DamagedContent::Unproven });
+        }
+        if let Some(passed) = scanner.previous {
+            unproven.retain(|(sequence, _)| !is_hole && *sequence > passed.durable);
+            unproven.extend((!is_hole).then_some((passed.sequence, at)));
+        }
         let is_last = damage.as_ref().is_some_and(|damage| damage.places.end == LogPosition::MAX);
         damage.into_iter().for_each(&mut *report);
         if is_last || !pause(len_bytes) {

@@ -15,13 +15,14 @@ use core::ops::Range;
 use super::decay::{DamagedContent, FoundDamage};
 use super::{REPAIR_WRITE, RepairIo, RepairNote, RepairWrites};
 use crate::io::{Disk, DiskWrite, SegmentId};
+use crate::log::format::batch::BatchHeader;
 use crate::log::open::bridge::split_by_segment;
 use crate::log::shards::ShardLog;
-use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
-use crate::log::{Log, LogEvent};
+use crate::log::{Log, LogEvent, record};
 use crate::types::Index;
 
 /// Maximum number of holes at which the log works at a time. The scrubber's next pass finds the rest again.
@@ -104,6 +105,7 @@ impl<D: Disk> Log<D> {
             DamagedContent::Batch => !self.repairs.holes.iter().any(|hole| hole.contains(places.start)),
             DamagedContent::Hole => false,
             DamagedContent::Unwritten { last } => return self.clear_unwritten(places, last),
+            DamagedContent::Unproven => return self.check_extents(places),
         };
         if is_batch && !self.is_recent(&places) {
             return self.repair(places.start.segment, places.start.offset..places.end.offset);
@@ -112,6 +114,31 @@ impl<D: Disk> Log<D> {
         for part in split_by_segment(places.start.max(first)..places.end.min(self.head.next), self.head.segment_bytes) {
             self.begin_hole(part, HoleStage::New { is_reported: false, is_batch });
         }
+    }
+
+    /// Reads the extents at these positions once.
+    pub(super) fn check_extents(&mut self, places: Range<LogPosition>) {
+        for part in split_by_segment(places, self.head.segment_bytes) {
+            let holes = &mut self.repairs.holes;
+            if !holes.iter().any(|hole| hole.is_check && hole.places == part) {
+                holes.push(LogHole::check_of(part));
+            }
+        }
+    }
+
+    /// Returns whether the log has entries where this mended batch has other bytes. A lost write has then brought back
+    /// the header of a batch that a start had cut off, and its repair would overwrite the batches that replaced it.
+    pub(super) fn contradicts(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
+        let BatchRange { begin, end } = BatchRange::new(header);
+        let places = begin..end;
+        let is_absent = |log: &ShardLog, extent: &DiskExtent| {
+            let found = record::decode_header(&bytes[(extent.place.offset - begin.offset) as usize..]);
+            !found.is_ok_and(|(record, _)| (record.shard, record.term) == (log.shard.0, extent.term))
+        };
+        header.incarnation < self.head.incarnation
+            && self.shards.logs.iter().any(|log| {
+                extents_in(log, &places).any(|extent| places.contains(&extent.place) && is_absent(log, extent))
+            })
     }
 
     /// Starts to make a hole good. `is_reported`: the operator has learnt of it.

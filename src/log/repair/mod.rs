@@ -451,7 +451,7 @@ impl<D: Disk> Log<D> {
         let bytes = chunk.spare_mut(begin..begin + mend::record_end(&header));
         let before = bytes.to_vec();
         let mut restored = Vec::new();
-        let mended = mend::mend_batch(header, bytes)?;
+        let mended = mend::mend_batch(header, bytes).filter(|_| !self.contradicts(&header, bytes))?;
         let is_repairable = self.restore_payloads(job, &mended, bytes, &mut restored, sink);
         let queued = self.changed_blocks(window, &header, &before, chunk);
         let first = LogPosition { segment: header.segment, offset: header.offset };
@@ -573,7 +573,12 @@ impl<D: Disk> Log<D> {
         }
         let job = self.repairs.jobs.iter().find(|job| job.place == place);
         let is_wanted = |at| job.is_none_or(|job| job.wanted.iter().any(|wanted| wanted.place == at));
-        self.read_cache.damaged.forget(whole, is_wanted);
+        let unreadable = self.read_cache.damaged.0.len();
+        self.read_cache.damaged.forget(whole.clone(), is_wanted);
+        // The batch may be an orphan, which does not have these entries.
+        if self.read_cache.damaged.0.len() < unreadable {
+            self.check_extents(whole);
+        }
         true
     }
 

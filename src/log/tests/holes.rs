@@ -299,6 +299,41 @@ fn torn_batch_in_the_next_segment_is_not_taken_for_its_lost_replacement() {
     assert_eq!(log.sketch(SHARDS[0], u32::MAX).last, id(1, 8));
 }
 
+/// Regression: a lost write brought back the header of a torn batch. Its repair overwrote later batches unnoticed.
+#[test]
+fn torn_batch_that_a_lost_write_brings_back_hides_no_later_entry() {
+    let pool = BufferPool::new(12);
+    let long = [b'x'; 3000];
+    for later_term in [1, 2] {
+        let mut log = open(voted_image(2, &pool), &pool).unwrap().0;
+        append_durably(&mut log, 4, 1, b"first");
+        let at = log.head.next.offset as usize;
+        append_durably(&mut log, 1, 1, &long);
+        let mut image = close(log);
+        image.0.get_mut(&0).unwrap()[at + 512..].fill(0);
+        let torn = image.0[&0][at..at + 512].to_vec();
+
+        let mut log = open(image, &pool).unwrap().0;
+        log.append_vote(SHARDS[1], vote(later_term, 2));
+        log.append(NewEntry { kind: RecordKind::Noop, serial: 1, ..new_entry(4, id(later_term, 2), b"") }, b"");
+        append_durably(&mut log, 4, later_term, b"in the place of the torn batch");
+        append_durably(&mut log, 1, 1, &long);
+        append_durably(&mut log, 1, 1, b"short");
+        append_durably(&mut log, 1, 1, b"proof");
+        let whole = close(log);
+        let mut log = open_with_peers(whole.clone(), &pool).unwrap().0;
+        let disk = log.disk_mut().image.0.get_mut(&0).unwrap();
+        disk[at..at + 512].copy_from_slice(&torn);
+        disk[at + 512..at + 1024].fill(0);
+        scrub_and_repair(&mut log, &whole);
+        scrub_and_repair(&mut log, &whole);
+        let image = close(log);
+        assert_eq!(end_of(&image), LogEnd::Clean, "{later_term}");
+        let expected = entries_of(&mut open(whole, &pool).unwrap().0);
+        assert!(entries_of(&mut open_with_peers(image, &pool).unwrap().0) == expected, "{later_term}");
+    }
+}
+
 #[test]
 fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     let pool = BufferPool::new(4);
