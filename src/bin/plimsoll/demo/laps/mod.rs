@@ -2,8 +2,8 @@
 //! may overwrite the oldest ones. One node is away for two laps and begins again with a checkpoint. Then leaders are
 //! killed.
 
+mod engine;
 mod load;
-mod node;
 mod table;
 
 use std::collections::BTreeSet;
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Config;
-use plimsoll::types::NodeId;
+use plimsoll::types::{Epoch, NodeId};
 
+use self::engine::{EngineReport, NodeEngine};
 use self::load::EngineLoad;
-use self::node::EngineNode;
+use self::table::RecordTable;
 use super::check::Findings;
 use super::progress::ProgressPrinter;
 use super::{Arguments, Report, seed};
-use crate::source::RecordSource;
 
 const SEGMENT_MIB: u64 = 8;
 
@@ -28,6 +28,9 @@ const CAPACITY_MIB: u64 = 32;
 
 /// Laps after which a follower is stopped, and after which it returns.
 const AWAY: (f64, f64) = (0.5, 2.6);
+
+/// Records by which an engine may be behind when the next node is killed.
+const NEARLY: u64 = 20_000;
 
 /// Maximum time without progress before the demo fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -56,8 +59,9 @@ enum DemoStage {
 
 struct Demo<'a> {
     cluster: Cluster,
-    nodes: Vec<EngineNode>,
-    load: EngineLoad<'a>,
+    engines: Vec<NodeEngine>,
+    load: EngineLoad,
+    seed: u64,
     printer: &'a ProgressPrinter,
     stage: DemoStage,
     kills: u32,
@@ -70,7 +74,7 @@ pub(super) fn run(arguments: &Arguments, laps: u32, interrupt: &Interrupt) -> Re
         return Err(CommandError("--laps stops nodes under load, which needs at least --nodes 3".to_owned()));
     }
     let printer = ProgressPrinter::new(arguments.json, None);
-    let source = RecordSource::Generated { seed: seed() };
+    let seed = seed();
     let tune = |config: &mut Config| {
         config.engine.streams = true;
         config.engine.socket = Some(config.data_dir.with_extension("engine"));
@@ -84,18 +88,19 @@ pub(super) fn run(arguments: &Arguments, laps: u32, interrupt: &Interrupt) -> Re
     };
     let cluster = arguments.cluster.start("demo", shape)?;
     printer.print(&format!("started {} nodes in {}", arguments.cluster.nodes, cluster.directory().display()));
-    let (shards, lanes) = (arguments.cluster.shards, arguments.cluster.lanes);
     let mut demo = Demo {
-        nodes: cluster.ids().into_iter().map(|id| EngineNode::new(cluster.config(id), shards)).collect(),
+        engines: cluster.ids().into_iter().map(NodeEngine::new).collect(),
         cluster,
-        load: EngineLoad::new(&source, shards),
+        load: EngineLoad::new(seed, arguments.cluster.shards),
+        seed,
         printer: &printer,
         stage: DemoStage::StopFollower,
         kills: arguments.kills,
         failovers: Vec::new(),
-        lap_bytes: (CAPACITY_MIB << 20) as f64 * f64::from(lanes),
+        lap_bytes: (CAPACITY_MIB << 20) as f64 * f64::from(arguments.cluster.lanes),
     };
     let outcome = demo.run(laps, interrupt);
+    demo.engines.iter_mut().for_each(NodeEngine::stop);
     outcome.map_err(|CommandError(what)| {
         let tails = if interrupt.is_set() { String::new() } else { demo.cluster.all_log_tails() };
         CommandError(format!("{what}{tails}"))
@@ -110,24 +115,29 @@ impl Demo<'_> {
     fn run(&mut self, laps: u32, interrupt: &Interrupt) -> Result<(), CommandError> {
         let (mut progress_at, mut last) = (Instant::now(), 0);
         let mut lap = 0;
+        for engine in &mut self.engines {
+            engine.start(self.cluster.config(engine.node), self.seed)?;
+        }
         loop {
             interrupt.check()?;
             self.cluster.check_running().map_err(CommandError::new)?;
             let is_full = self.laps() >= f64::from(laps) && matches!(self.stage, DemoStage::Complete);
-            for node in &mut self.nodes {
-                node.poll(self.load.source, &mut |shard, event| self.load.on_event(shard, event))?;
+            if let Some(failure) = self.engines.iter().find_map(|engine| engine.takeover.as_ref()?.failure()) {
+                return Err(CommandError::new(failure));
             }
-            self.load.step(&mut self.nodes, !is_full)?;
+            self.load.step(leader_of(&self.engines), !is_full)?;
             self.change_cluster()?;
-            if is_full && self.load.is_done() && self.nodes.iter().all(|node| self.load.is_complete(node)) {
+            let applied: Vec<u64> = self.engines.iter().map(|engine| engine.report().table.next()).collect();
+            let is_applied = applied.iter().all(|next| *next >= self.load.submitted);
+            if is_full && is_applied && self.load.acknowledged == self.load.submitted {
                 return Ok(());
             }
             if self.laps() as u32 > lap {
                 lap = self.laps() as u32;
                 self.printer.print(&format!("the logs were filled {lap} times"));
             }
-            let progress = self.load.acknowledged() + self.nodes.iter().map(EngineNode::replayed).sum::<u64>();
-            if progress > last {
+            let progress = self.load.acknowledged + applied.iter().sum::<u64>();
+            if progress != last {
                 (progress_at, last) = (Instant::now(), progress);
             } else if progress_at.elapsed() > PATIENCE {
                 return Err(CommandError(format!("nothing was committed or replayed for {PATIENCE:?}")));
@@ -137,7 +147,7 @@ impl Demo<'_> {
 
     /// Number of times that the submitted records fill the logs.
     fn laps(&self) -> f64 {
-        self.load.submitted_bytes() as f64 / self.lap_bytes
+        self.load.submitted_bytes as f64 / self.lap_bytes
     }
 
     /// Stops, starts or kills the node that is due.
@@ -157,19 +167,19 @@ impl Demo<'_> {
                 self.start(follower)?;
                 self.printer.print(&format!("restarted node {follower} on its old data"));
             }
-            DemoStage::CatchingUp(node) if self.load.is_nearly_complete(&self.nodes[node.0 as usize - 1]) => {
+            DemoStage::CatchingUp(node) if self.is_nearly_complete(node) => {
                 self.printer.print(&format!("node {node} has caught up"));
                 self.stage = DemoStage::Complete;
             }
             DemoStage::Complete if (self.failovers.len() as u32) < self.kills => {
                 let Some(leader) = self.leader() else { return Ok(()) };
                 let killed = self.kill(leader)?;
-                self.printer.print(&format!("killed node {leader}, the leader of shard 0"));
-                self.load.await_acknowledgement();
+                self.printer.print(&format!("killed node {leader}, whose engine led"));
+                self.load.replied_at = None;
                 self.stage = DemoStage::Leaderless(leader, killed);
             }
             DemoStage::Leaderless(node, killed) => {
-                let Some(acknowledged) = self.load.next_acknowledgement() else { return Ok(()) };
+                let Some(acknowledged) = self.load.replied_at else { return Ok(()) };
                 let failover = acknowledged.duration_since(killed);
                 self.printer.print(&format!("next reply {:.1} ms after the kill", failover.as_secs_f64() * 1e3));
                 self.failovers.push(failover);
@@ -181,46 +191,48 @@ impl Demo<'_> {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.nodes.iter().find(|node| node.leads(0)).map(|node| node.id)
+        leader_of(&self.engines).map(|(engine, _)| engine.node)
+    }
+
+    fn is_nearly_complete(&self, node: NodeId) -> bool {
+        self.engines[node.0 as usize - 1].report().table.next() + NEARLY >= self.load.submitted
     }
 
     fn kill(&mut self, id: NodeId) -> Result<Instant, CommandError> {
         let killed = self.cluster.kill(id).map_err(CommandError::new)?;
-        self.nodes[id.0 as usize - 1].on_killed();
+        self.engines[id.0 as usize - 1].on_killed();
         Ok(killed)
     }
 
     fn start(&mut self, id: NodeId) -> Result<(), CommandError> {
         self.cluster.start(id).map_err(CommandError::new)?;
+        self.engines[id.0 as usize - 1].start(self.cluster.config(id), self.seed)?;
         self.stage = DemoStage::CatchingUp(id);
         Ok(())
     }
 
     fn report(&self) -> Report {
-        let tables = self.nodes.iter().map(EngineNode::tables);
-        let worst = |of: fn(&table::ShardTable) -> u64| {
-            tables.clone().map(|shards| shards.iter().map(of).sum::<u64>()).max().unwrap_or(0)
-        };
-        let digests: BTreeSet<Vec<u32>> =
-            tables.clone().map(|shards| shards.iter().map(table::ShardTable::digest).collect()).collect();
+        let reports: Vec<EngineReport> = self.engines.iter().map(|engine| engine.report().clone()).collect();
+        let worst = |of: fn(&RecordTable) -> u64| reports.iter().map(|report| of(&report.table)).max().unwrap_or(0);
+        let digests: BTreeSet<u32> = reports.iter().map(|report| report.table.digest()).collect();
         let findings = Findings {
-            lost: worst(table::ShardTable::lost),
-            duplicated: worst(table::ShardTable::duplicated),
-            reordered: worst(table::ShardTable::reordered),
+            lost: worst(RecordTable::lost),
+            duplicated: worst(RecordTable::duplicated),
+            reordered: worst(RecordTable::reordered),
             replicas_identical: digests.len() == 1,
         };
         let counts = LapCounts {
             laps: self.laps(),
             log_mib: CAPACITY_MIB,
-            checkpoints: self.nodes.iter().map(|node| node.checkpoints).sum(),
-            installs: self.nodes.iter().map(|node| node.installs).sum(),
+            checkpoints: reports.iter().map(|report| report.checkpoints).sum(),
+            installs: reports.iter().map(|report| report.installs).sum(),
         };
         Report {
-            submitted: self.load.submitted(),
-            acknowledged: self.load.acknowledged(),
-            unknown: self.load.submitted() - self.load.acknowledged(),
-            resubmitted: self.load.resubmitted(),
-            latencies: self.load.latencies().clone(),
+            submitted: self.load.submitted,
+            acknowledged: self.load.acknowledged,
+            unknown: self.load.submitted - self.load.acknowledged,
+            resubmitted: self.load.resubmitted,
+            latencies: self.load.latencies.clone(),
             findings,
             failovers_ms: self.failovers.iter().map(|time| (time.as_secs_f64() * 1e4).round() / 10.0).collect(),
             laps: Some(counts),
@@ -228,4 +240,10 @@ impl Demo<'_> {
             sectors: None,
         }
     }
+}
+
+/// Returns the engine that leads the newest epoch.
+fn leader_of(engines: &[NodeEngine]) -> Option<(&NodeEngine, Epoch)> {
+    let leading = engines.iter().filter_map(|engine| Some((engine, engine.takeover.as_ref()?.leading()?)));
+    leading.max_by_key(|(_, epoch)| *epoch)
 }

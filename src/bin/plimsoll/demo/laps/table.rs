@@ -1,4 +1,4 @@
-//! The engine's table of one shard: which records it has, and whether they came in order.
+//! The engine's table: which records it has, and whether they came in order.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,10 +9,9 @@ use crate::source::{NUMBER_BYTES, RecordSource};
 const MISSING_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ShardTable {
-    /// Number of the next record. The shard has every `stride`th record.
+pub(super) struct RecordTable {
+    /// Number of the next record.
     next: u64,
-    stride: u64,
     crc: u32,
     /// Records that later ones have overtaken.
     missing: BTreeSet<u64>,
@@ -22,11 +21,7 @@ pub(super) struct ShardTable {
     reordered: u64,
 }
 
-impl ShardTable {
-    pub(super) fn new(shard: u64, shards: u64) -> ShardTable {
-        ShardTable { next: shard, stride: shards, ..ShardTable::default() }
-    }
-
+impl RecordTable {
     pub(super) fn apply(&mut self, record: &[u8], source: &RecordSource, expected: &mut Vec<u8>) {
         self.crc = crc32c::crc32c_append(self.crc, record);
         let number = record.first_chunk::<NUMBER_BYTES>().map_or(u64::MAX, |number| u64::from_le_bytes(*number));
@@ -44,9 +39,9 @@ impl ShardTable {
         }
         while self.next < number && self.missing.len() < MISSING_MAX {
             self.missing.insert(self.next);
-            self.next += self.stride;
+            self.next += 1;
         }
-        self.next = number + self.stride;
+        self.next = number + 1;
     }
 
     /// Returns the number of the next record, if none is missing.
@@ -71,23 +66,20 @@ impl ShardTable {
         self.crc
     }
 
-    /// Appends the table as a line.
-    pub(super) fn write(&self, into: &mut String) {
-        let ShardTable { next, stride, crc, missing, damaged, duplicated, reordered } = self;
-        let _ = write!(into, "{next} {stride} {crc} {damaged} {duplicated} {reordered}");
+    pub(super) fn to_line(&self) -> String {
+        let RecordTable { next, crc, missing, damaged, duplicated, reordered } = self;
+        let mut line = format!("{next} {crc} {damaged} {duplicated} {reordered}");
         for number in missing {
-            let _ = write!(into, " {number}");
+            let _ = write!(line, " {number}");
         }
-        into.push('\n');
+        line
     }
 
-    /// Reads a line of [`ShardTable::write`].
-    pub(super) fn read(line: &str) -> Option<ShardTable> {
+    pub(super) fn from_line(line: &str) -> Option<RecordTable> {
         let numbers: Vec<u64> = line.split(' ').map(|word| word.parse().ok()).collect::<Option<_>>()?;
-        let [next, stride, crc, damaged, duplicated, reordered, missing @ ..] = numbers.as_slice() else { return None };
-        Some(ShardTable {
+        let [next, crc, damaged, duplicated, reordered, missing @ ..] = numbers.as_slice() else { return None };
+        Some(RecordTable {
             next: *next,
-            stride: *stride,
             crc: u32::try_from(*crc).ok()?,
             missing: missing.iter().copied().collect(),
             damaged: *damaged,
@@ -102,25 +94,23 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// Returns what is lost, duplicated and reordered if shard 1 of 2 gets the records with these numbers.
+    /// Returns what is lost, duplicated and reordered if a table gets the records with these numbers.
     fn found(numbers: &[u64]) -> (u64, u64, u64) {
         let source = RecordSource::Generated { seed: 5 };
-        let (mut table, mut record, mut expected) = (ShardTable::new(1, 2), Vec::new(), Vec::new());
+        let (mut table, mut record, mut expected) = (RecordTable::default(), Vec::new(), Vec::new());
         for &number in numbers {
             source.record(number, &mut record).unwrap();
             table.apply(&record, &source, &mut expected);
         }
-        let mut line = String::new();
-        table.write(&mut line);
-        assert_eq!(ShardTable::read(line.trim_end()).unwrap(), table);
+        assert_eq!(RecordTable::from_line(&table.to_line()).unwrap(), table);
         (table.lost(), table.duplicated(), table.reordered())
     }
 
     #[test]
     fn every_kind_of_error_is_counted() {
-        assert_eq!(found(&[1, 3, 5, 7]), (0, 0, 0));
-        assert_eq!(found(&[1, 5, 7]), (1, 0, 0));
-        assert_eq!(found(&[1, 3, 3, 5]), (0, 1, 0));
-        assert_eq!(found(&[1, 5, 3, 7]), (0, 0, 1));
+        assert_eq!(found(&[0, 1, 2, 3]), (0, 0, 0));
+        assert_eq!(found(&[0, 2, 3]), (1, 0, 0));
+        assert_eq!(found(&[0, 1, 1, 2]), (0, 1, 0));
+        assert_eq!(found(&[0, 2, 1, 3]), (0, 0, 1));
     }
 }
