@@ -115,6 +115,8 @@ pub mod address;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod disk;
 #[cfg_attr(not(internals), doc(hidden))]
+pub mod identity;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod io;
 #[cfg(feature = "node")]
 #[cfg_attr(not(internals), doc(hidden))]
@@ -163,3 +165,4 @@ mod health;
 #[cfg(all(test, feature = "client"))]
 #[path = "../tests/support/mod.rs"]
 mod support;
+mod timing;

@@ -1,15 +1,12 @@
 //! Basic types: a newtype for every number that crosses a module boundary, so that nobody passes a term for an index.
 
 mod access;
-mod adaptive_timeout;
 mod change;
 mod checksum;
-mod histogram;
 mod members;
 mod printable;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod random;
-pub(crate) mod rate_limiter;
 mod shared;
 
 use core::fmt;
@@ -17,12 +14,9 @@ use core::time::Duration;
 
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::access::Access;
-#[cfg_attr(not(internals), doc(hidden))]
-pub use self::adaptive_timeout::AdaptiveTimeout;
 pub use self::change::{ChangeStatus, MemberChange, Refusal};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
-pub use self::histogram::Histogram;
 pub use self::members::NodeSet;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::members::{Members, StoreTags};
@@ -30,6 +24,7 @@ pub use self::members::{Members, StoreTags};
 pub use self::printable::printable;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::shared::SharedBytes;
+pub use crate::compat::paths::types::*;
 use crate::limits::EPOCH_MAX;
 
 macro_rules! newtype {

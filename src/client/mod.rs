@@ -47,12 +47,11 @@
 // sockets and a clock.
 
 mod addresses;
+mod admin;
 #[cfg(feature = "async")]
 mod asynchronous;
-mod changes;
 mod connection;
 mod connection_pool;
-pub mod diagnosis;
 mod discovery;
 mod fate;
 mod foundings;
@@ -62,7 +61,6 @@ mod legacy;
 mod lookout;
 mod members;
 mod options;
-pub mod overview;
 mod reader;
 mod records;
 mod requests;
@@ -84,6 +82,7 @@ use std::time::Instant;
 use rustix::event::epoll;
 
 use self::addresses::MemberAddresses;
+pub use self::admin::{diagnosis, overview};
 #[cfg(feature = "async")]
 pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};
 use self::connection_pool::ConnectionSlot;

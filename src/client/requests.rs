@@ -9,7 +9,8 @@ use super::inherited::check_process;
 use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
 use super::{Client, ClientError, SubmitOutcome};
-use crate::types::{Histogram, Index, NodeId, NodeSet, ShardId};
+use crate::timing::Histogram;
+use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Request, ShardMembers, ShardStatus};
 
 /// Number of the first request. Submits count from 1, and never get that far.

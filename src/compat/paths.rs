@@ -45,3 +45,18 @@ pub(crate) mod link {
 pub(crate) mod node {
     pub use crate::{config, doctor};
 }
+
+pub(crate) mod types {
+    #[cfg_attr(not(internals), doc(hidden))]
+    pub use crate::timing::AdaptiveTimeout;
+    pub use crate::timing::Histogram;
+}
+
+pub(crate) mod wire {
+    pub use crate::identity;
+}
+
+/// Items of `wire::founding`.
+pub(crate) mod founding {
+    pub use crate::identity::FoundingState;
+}

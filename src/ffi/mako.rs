@@ -14,7 +14,7 @@ use crate::client::{Client, Submit};
 use crate::config::mako::{ConversionOptions, MakoConfig, words};
 use crate::config::{Config, Reclaim};
 use crate::node::log_info;
-use crate::node::store::mako_runs;
+use crate::node::mako_runs;
 use crate::types::ShardId;
 
 /// Mako's configuration files. Read-only; any thread may use the handle.

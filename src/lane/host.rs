@@ -1,10 +1,10 @@
 //! The knowledge that a lane shares with its links and with the other lanes of its node.
 
 use super::Observer;
+use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::types::{Incarnation, NodeId, NodeSet};
 use crate::wire::features::{Feature, PeerFeatures};
-use crate::wire::founding::FoundingState;
 
 /// The node around a lane: see [`Observer::host`]. No record waits for these calls.
 pub trait LaneHost {

@@ -41,13 +41,13 @@ pub use self::drain::DRAIN_BOUND;
 pub use self::events::{EngineEvent, Impairment};
 pub use self::host::{FixedHost, LaneHost};
 pub use self::turn::{Lane, StopReason, Turn};
+use crate::identity::FoundingState;
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
 use crate::log::{LogUsage, RepairNote};
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, RoleChange};
 use crate::types::{Incarnation, Index, LaneId, Members, NodeId, NodeSet, ShardId};
 use crate::wire::features::Feature;
-use crate::wire::founding::FoundingState;
 
 /// The environment of a lane, as one type parameter.
 pub trait Platform {

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use crate::identity::Identity;
 use crate::io::{Parker, PeerEvent, PeerTransport};
 use crate::os::reactor::{Reactor, ReactorKind};
 use crate::support::PATIENCE;
 use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId, Time};
-use crate::wire::identity::Identity;
 use crate::wire::settings::ClusterSettings;
 
 /// The real time plus the time that the test has skipped.

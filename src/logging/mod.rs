@@ -19,7 +19,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use self::repeats::RepeatFilter;
 use crate::os::fork::{ProcessLocal, ProcessMutex};
-use crate::types::rate_limiter::RateLimiter;
+use crate::timing::RateLimiter;
 use crate::types::{Time, printable};
 
 /// Lines per second that one [`Reporter`] logs. The next line reports how many were suppressed.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use crate::timing::RateLimiter;
 use crate::types::Time;
-use crate::types::rate_limiter::RateLimiter;
 
 /// Number of equal lines that are written in a burst.
 const BURST: u32 = 10;

@@ -10,11 +10,11 @@ use crossbeam_utils::atomic::AtomicCell;
 use super::event::LaneEvent;
 use super::lifelines::MissingLifelines;
 use super::store::identity::SharedPeerRecords;
+use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::types::{Incarnation, NodeId, NodeSet};
 use crate::wire::features::PeerFeatures;
-use crate::wire::founding::FoundingState;
 
 pub(super) struct NodeHost {
     pub(super) incarnation: u32,

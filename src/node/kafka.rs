@@ -12,7 +12,7 @@ use super::descriptors;
 use super::error::StartError;
 use super::listen::bind_tcp;
 use super::roster::Roster;
-use super::store::running::RunningNode;
+use super::running::RunningNode;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::config::{CompatibleRelease, Config};

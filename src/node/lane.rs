@@ -31,6 +31,7 @@ use super::store::scrubber::Scrubber;
 use super::tls::credentials::SharedSecurity;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
+use crate::identity::{Identity, PeerRegistry};
 use crate::io::pool::BufferPool;
 use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
@@ -51,7 +52,6 @@ use crate::wire::client::encode_addresses;
 use crate::wire::features::Feature;
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
-use crate::wire::identity::{Identity, PeerRegistry};
 
 /// Default spin time on a core of its own: longer than a round trip and a flush, so that no commit meets a sleeping
 /// core.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::address::{Address, set_address};
 use crate::config::{Config, LinkKind, Member};
+use crate::identity::{Identity, PeerRegistry};
 use crate::io::pool::BufferPool;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::link::datagram::{self, Carrier, DatagramLink, DialledPeer, SealedCarrier};
@@ -26,7 +27,6 @@ use crate::logging::{Level, log, log_info};
 use crate::os::reactor::Reactor;
 use crate::types::{LaneId, NodeId, Time};
 use crate::wire::datagram::MAGIC;
-use crate::wire::identity::{Identity, PeerRegistry};
 use crate::wire::seal::SEALED_MAGIC;
 
 pub(super) type Links = FailoverLink<AnyLink>;

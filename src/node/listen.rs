@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::error::StartError;
 use super::lane::LaneSockets;
 use super::links::PeerSockets;
-use super::store::running::{IpProtocol, RunningNode};
+use super::running::{IpProtocol, RunningNode};
 use super::tls::credentials::SharedSecurity;
 use super::tls::handshakes::Handshakes;
 use crate::address::Address;

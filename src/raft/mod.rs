@@ -64,8 +64,9 @@ use self::replication::Leader;
 pub(crate) use self::rest::RestingFollowers;
 use self::suspicion::LostLeader;
 use crate::limits::{NODE_ID_MAX, TERM_JUMP_MAX};
+use crate::timing::AdaptiveTimeout;
 use crate::types::random::Random;
-use crate::types::{AdaptiveTimeout, Durable, EntryId, Index, Members, NodeId, Term, Time, Vote};
+use crate::types::{Durable, EntryId, Index, Members, NodeId, Term, Time, Vote};
 
 /// Options of one Raft group.
 #[derive(Clone, Debug)]

@@ -9,6 +9,7 @@ use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::net::{NetEvent, node_id, node_index};
 use super::plan::DatagramPlan;
 use super::trace::TraceEvent;
+use crate::identity::Identity;
 use crate::io::pool::BufferPool;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
@@ -19,7 +20,6 @@ use crate::link::datagram::{
 use crate::types::random::mix;
 use crate::types::{ClusterId, LaneId, NodeId, Time, crc32c};
 use crate::wire::hello::HelloError;
-use crate::wire::identity::Identity;
 use crate::wire::seal::{DatagramKeys, SEALED_MAGIC, SECRET_BYTES};
 use crate::wire::settings::ClusterSettings;
 

@@ -13,13 +13,13 @@ use super::net::{NetEvent, SimNetwork};
 use super::oracle::Oracle;
 use super::plan::Plan;
 use super::trace::{Trace, TraceEvent};
+use crate::identity::FoundingState;
+use crate::identity::PeerRecords;
 use crate::io::{ClientId, LifelineEvent};
 use crate::link::datagram::DatagramSession;
 use crate::log::record::RecordHeader;
 use crate::types::random::{Random, mix};
 use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId};
-use crate::wire::founding::FoundingState;
-use crate::wire::identity::PeerRecords;
 
 /// Shared by everything that a lane is given.
 pub(super) type SharedEnvironment = Rc<RefCell<Environment>>;

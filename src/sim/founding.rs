@@ -9,11 +9,12 @@ use super::net::node_id;
 use super::plan::Fault;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
+use crate::identity::FoundingState;
+use crate::identity::{PeerRecords, PeerRegistry};
 use crate::types::random::Random;
 use crate::types::{FoundingId, Incarnation, NodeId, StoreId};
-use crate::wire::founding::{FoundingState, Origin};
+use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
-use crate::wire::identity::{PeerRecords, PeerRegistry};
 
 /// Election timeouts within which a node must hear of the cluster from a running peer.
 const GREETING_TIMEOUTS: u64 = 60;

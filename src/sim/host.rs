@@ -2,11 +2,11 @@
 
 use super::environment::SharedEnvironment;
 use super::net::node_index;
+use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::types::{Incarnation, NodeId, NodeSet};
 use crate::wire::features::{Feature, PeerFeatures};
-use crate::wire::founding::FoundingState;
 
 pub(super) struct SimHost {
     pub(super) env: SharedEnvironment,

@@ -7,6 +7,7 @@ use super::datagrams::CheckedLink;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::plan::Plan;
 use super::trace::TraceEvent;
+use crate::identity::PeerRegistry;
 use crate::io::pool::BufferPool;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::raft::Message;
@@ -14,7 +15,6 @@ use crate::types::random::Random;
 use crate::types::{NodeId, Time};
 use crate::wire;
 use crate::wire::frame::{FrameBuilder, FrameKind};
-use crate::wire::identity::PeerRegistry;
 
 #[derive(Debug)]
 pub(super) enum NetEvent {

@@ -1,22 +1,17 @@
-//! The founding of a cluster: a node's knowledge of it, and the frame with which peers share it.
-//!
-//! Nodes with empty directories cannot tell a first start from lost disks. If they elect a leader, a second history
-//! begins under the same name. Two rules prevent that, or reveal it:
-//! - A node without entries takes part in no founding once a peer has shown that the cluster exists.
-//! - Each founding has a random id. Nodes and clients reject a node with another one.
+//! The frame with which peers share their knowledge of the cluster's [founding](crate::identity::FoundingState).
 //!
 //! ```text
 //! row  0 founding  u64  0: the sender knows none
 //!      8 term      u64  the sender's term of shard 0, if its log cannot name a founding; else 0
 //!     16 exists    u8   1: the sender knows that the cluster exists
 //! ```
-//! A peer gets this frame only if its greeting states [`Extensions::shape`].
+//! A peer gets this frame only if its greeting states [`super::hello::Extensions::shape`].
 
 use super::DecodeError;
-use super::features::{Feature, PeerFeatures};
 use super::frame::{self, FrameKind};
-use super::hello::{Extensions, HelloError};
-use crate::types::{FoundingId, NodeId, NodeSet, Term};
+#[doc(hidden)]
+pub use crate::compat::paths::founding::*;
+use crate::types::{FoundingId, Term};
 
 /// A node's statement about the cluster that it belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,207 +60,20 @@ impl FoundingNote {
     }
 }
 
-/// The part of a [`FoundingState`] that a node saves in its data directory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SavedFounding {
-    pub(crate) founding: Option<FoundingId>,
-    /// Whether a peer has shown that the cluster exists, or this node has seen a commit.
-    pub(crate) exists: bool,
-    /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
-    pub(crate) rewrite_readers: NodeSet,
-    /// Peers that have supported writers when they connected last.
-    pub(crate) writer_peers: NodeSet,
-    /// Whether an engine of the cluster has ever held a lease.
-    pub(crate) has_takeover: bool,
-}
-
-/// A node's knowledge of its cluster's founding, and of its peers' features. All lanes of the node share it.
-#[derive(Clone, Debug, Default)]
-pub struct FoundingState {
-    pub(crate) saved: SavedFounding,
-    /// The configured peers. Other nodes show nothing.
-    peers: NodeSet,
-    /// Whether some shard has an entry on this node.
-    pub(crate) has_entries: bool,
-    /// A peer that runs another founding.
-    pub(crate) rival: Option<(NodeId, FoundingId)>,
-    /// Whether a peer has rejected this directory as an older copy. Peers remember runs from before the founding too,
-    /// so that does not show that the cluster exists, and the other nodes may still found it.
-    is_older_copy: bool,
-    /// Peers that have exchanged a greeting with this process, accepted or not.
-    greeted: NodeSet,
-    pub(crate) features: PeerFeatures,
-}
-
-impl FoundingState {
-    /// Creates the state of a starting process.
-    pub(crate) fn new(saved: SavedFounding, peers: NodeSet) -> FoundingState {
-        let mut state = FoundingState { saved, peers, ..FoundingState::default() };
-        state.trust_as_readers(saved.rewrite_readers);
-        for peer in saved.writer_peers.iter() {
-            state.features.set(peer, Feature::Writers, true);
-        }
-        state
-    }
-
-    pub(crate) fn origin(&self) -> Origin {
-        let SavedFounding { founding, exists, .. } = self.saved;
-        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival) }
-    }
-
-    /// Returns whether this node may help to elect a leader whose log is empty.
-    pub(crate) fn may_found(&self) -> bool {
-        self.has_entries || !(self.saved.exists || self.is_older_copy)
-    }
-
-    /// Returns whether every peer has had its chance to show that the cluster exists.
-    pub(crate) fn has_heard_all(&self) -> bool {
-        self.peers.difference(self.greeted).is_empty()
-    }
-
-    /// Takes the founding that the log or a connected peer names, unless this node has one.
-    pub(crate) fn adopt(&mut self, founding: FoundingId) {
-        self.saved = SavedFounding { founding: self.saved.founding.or(Some(founding)), exists: true, ..self.saved };
-    }
-
-    /// Implements [`PeerRegistry::review`](super::identity::PeerRegistry::review). Adopts no founding, because the peer
-    /// may still reject this node.
-    pub(crate) fn review(
-        &mut self,
-        peer: NodeId,
-        theirs: Origin,
-        verdict: Result<(), HelloError>,
-    ) -> Result<(), HelloError> {
-        let is_misdirected = matches!(
-            verdict,
-            Err(HelloError::Cluster { .. } | HelloError::UnknownNode { .. } | HelloError::WrongNode { .. })
-        );
-        if is_misdirected || !self.peers.contains(peer) {
-            return verdict;
-        }
-        self.greeted.insert(peer);
-        self.saved.exists |= theirs.exists;
-        if let (Some(expected), Some(found)) = (self.saved.founding, theirs.founding)
-            && expected != found
-        {
-            self.rival = Some((peer, found));
-            return Err(HelloError::Founding { expected, found });
-        }
-        match verdict {
-            // A rejected dialer gets no welcome, so the rejection must show the cluster.
-            Err(HelloError::Settings { expected, found }) if self.saved.exists => {
-                Err(HelloError::Settings { expected: expected.of_existing_cluster(), found })
-            }
-            verdict => verdict,
-        }
-    }
-
-    /// Implements [`PeerRegistry::rejected_by`](super::identity::PeerRegistry::rejected_by).
-    pub(crate) fn rejected_by(&mut self, peer: NodeId, error: HelloError) {
-        self.greeted.insert(peer);
-        match error {
-            HelloError::Store { .. } => self.saved.exists = true,
-            HelloError::RolledBack { .. } => self.is_older_copy = true,
-            HelloError::Settings { expected, .. } => self.saved.exists |= expected.is_of_existing_cluster(),
-            HelloError::Founding { expected, .. } => self.rival = Some((peer, expected)),
-            _ => {}
-        }
-    }
-
-    /// Records a new connection with a peer.
-    pub(crate) fn connected(&mut self, peer: NodeId, extensions: &Extensions) {
-        self.rival.take_if(|(rival, _)| *rival == peer);
-        self.features.note_greeting(peer, extensions);
-        self.saved.writer_peers = self.features.with(Feature::Writers);
-        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
-    }
-
-    /// Counts these peers as readers of log format 3, unless a greeting has shown otherwise.
-    pub(crate) fn trust_as_readers(&mut self, peers: NodeSet) {
-        for peer in peers.difference(self.features.without(Feature::Rewrites)).iter() {
-            self.features.set(peer, Feature::Rewrites, true);
-        }
-        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::StoreId;
-    use crate::wire::hello::Greeting;
-    use crate::wire::settings::ClusterSettings;
-
-    const PEER: NodeId = NodeId(2);
-
-    fn node(founding: u64) -> FoundingState {
-        let saved =
-            SavedFounding { founding: FoundingId::new(founding), exists: founding != 0, ..SavedFounding::default() };
-        FoundingState::new(saved, NodeSet::from_iter([PEER]))
-    }
-
-    fn over_the_wire(verdict: Result<(), HelloError>) -> HelloError {
-        match Greeting::decode(&Greeting::Reject(verdict.expect_err("it is rejected")).encode()) {
-            Ok(Greeting::Reject(error)) => error,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn an_empty_node_founds_nothing_once_a_peer_has_shown_the_cluster() {
-        let settings = Err(HelloError::Settings { expected: ClusterSettings::new([PEER], 1, false), found: 7 });
-        let mut greeted = node(0);
-        assert_eq!(greeted.review(NodeId(3), node(5).origin(), Ok(())), Ok(()));
-        assert!(greeted.may_found() && !greeted.has_heard_all(), "node 3 is no peer");
-        assert_eq!(greeted.review(PEER, node(5).origin(), Ok(())), Ok(()));
-        assert!(!greeted.may_found() && greeted.has_heard_all());
-        assert_eq!(greeted.origin().founding, None, "the peer may still reject this node");
-
-        let lost_log = Err(HelloError::Store { expected: StoreId(2), found: StoreId(4) });
-        for (founding, verdict, may_found) in [(0, settings, true), (5, settings, false), (5, lost_log, false)] {
-            let mut dialer = node(0);
-            dialer.rejected_by(PEER, over_the_wire(node(founding).review(PEER, dialer.origin(), verdict)));
-            assert_eq!(dialer.may_found(), may_found, "{founding}: {verdict:?}");
-        }
-    }
-
-    #[test]
-    fn both_ends_learn_of_two_foundings() {
-        let (mut dialer, mut acceptor) = (node(5), node(6));
-        dialer.rejected_by(PEER, over_the_wire(acceptor.review(PEER, dialer.origin(), Ok(()))));
-        assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
-        acceptor.connected(PEER, &Extensions::CLIENT);
-        assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
-    }
-
-    #[test]
-    fn last_greeting_says_whether_a_peer_reads_rewritten_entries() {
-        let mut state = node(5);
-        for (format_max, reads) in [(3, true), (2, false), (3, true)] {
-            let versions = crate::wire::hello::Versions { format_max, ..Extensions::CLIENT.versions };
-            state.connected(PEER, &Extensions { versions, ..Extensions::CLIENT });
-            assert_eq!(
-                (state.saved.rewrite_readers.contains(PEER), state.features.without(Feature::Rewrites).contains(PEER)),
-                (reads, !reads)
-            );
-        }
-    }
 
     #[test]
     fn notes_are_decoded_as_they_were_encoded() {
         for (founding, unnamed_in) in [(0, Some(Term(3))), (u64::MAX, None)] {
-            let note = FoundingNote { origin: node(founding).origin(), unnamed_in };
+            let note = FoundingNote {
+                origin: Origin { founding: FoundingId::new(founding), exists: founding != 0, rival: None },
+                unnamed_in,
+            };
             assert_eq!(FoundingNote::decode(&note.encode()), Ok(note));
         }
         let padded = frame::encode_row(FrameKind::Founding, &[1; 64]);
         assert_eq!(FoundingNote::decode(&padded), Err(DecodeError::Field("reserved")));
-    }
-
-    #[test]
-    fn older_copy_founds_nothing_and_shows_no_cluster() {
-        let mut copy = FoundingState::default();
-        copy.rejected_by(NodeId(2), HelloError::RolledBack { expected: 9, found: 3 });
-        assert!(!copy.may_found());
-        assert!(!copy.origin().exists, "its peers may never have founded one");
     }
 }

@@ -27,7 +27,6 @@ pub mod founding;
 pub mod frame;
 pub(crate) mod heartbeat;
 pub mod hello;
-pub mod identity;
 pub mod incarnation;
 pub mod peer;
 pub mod rdma_handshake;
@@ -36,6 +35,9 @@ pub(crate) mod repair;
 #[cfg(any(feature = "client", feature = "sim"))]
 pub mod seal;
 pub mod settings;
+
+#[doc(hidden)]
+pub use crate::compat::paths::wire::*;
 
 /// Reason why a reader rejected received bytes. Appears in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -44,17 +44,17 @@ impl ClusterSettings {
     }
 
     /// Returns the same settings, for a rejection by a node that knows that its cluster exists.
-    pub(super) fn of_existing_cluster(self) -> ClusterSettings {
+    pub(crate) fn of_existing_cluster(self) -> ClusterSettings {
         ClusterSettings { exists: true, ..self }
     }
 
     /// Returns whether these settings of a rejection show that the cluster exists.
-    pub(super) fn is_of_existing_cluster(&self) -> bool {
+    pub(crate) fn is_of_existing_cluster(&self) -> bool {
         self.exists || self.backup != 0
     }
 
     /// Returns the settings that a joining node knows, too, as one number: see [`super::hello::Extensions::shape`].
-    pub(super) fn shape(&self) -> u32 {
+    pub(crate) fn shape(&self) -> u32 {
         self.shards | u32::from(self.streams) << 31
     }
 

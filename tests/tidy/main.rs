@@ -24,11 +24,12 @@ use source::{SourceFile, all_files, collect, product_files, root};
 /// Dependencies that each module of `src/` may name, besides itself. The longest module name that matches a file is its
 /// row.
 ///
-/// docs/architecture.md has the order of the modules. Every module may name `types` and `limits`.
+/// docs/architecture.md has the order of the modules. Every module may name `types`, `limits` and `timing`.
 #[rustfmt::skip]
 const ARROWS: &[(&str, &[&str])] = &[
     ("types",           &[]),
     ("limits",          &[]),
+    ("timing",          &[]),
     ("os",              &[]),
     ("os::clock",       &["io::Clock"]),
     ("os::reactor",     &["io"]),
@@ -37,22 +38,23 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("io",              &[]),
     ("raft",            &[]),
     ("wire",            &["raft::Message", "raft::message", "raft::Role"]),
+    ("identity",        &["wire"]),
     ("security",        &["os::text_file", "wire"]),
     ("disk",            &["io", "os::affinity", "os::flock", "os::reactor", "os::spin"]),
-    ("link",            &["address", "io", "logging", "os::affinity", "os::pci", "os::reactor", "wire"]),
-    ("link::datagram",  &["io", "wire"]),
+    ("link",            &["address", "identity", "io", "logging", "os::affinity", "os::pci", "os::reactor", "wire"]),
+    ("link::datagram",  &["identity", "io", "wire"]),
     ("ring",            &[]),
     ("ring::attach",    &["os::reactor", "os::spin", "wire::attach"]),
     ("ring::transport", &["io", "logging", "os::affinity", "os::reactor", "os::spin"]),
     ("log",             &["io", "raft::effects::Entries", "raft::effects::Span", "raft::Entries", "raft::Span"]),
     ("watermark",       &["log::record"]),
     ("checkpoint",      &["os::flock", "watermark"]),
-    ("lane",            &["io", "log", "raft", "watermark", "wire"]),
+    ("lane",            &["identity", "io", "log", "raft", "watermark", "wire"]),
     ("health",          &["raft::Role", "wire::client"]),
     ("metrics",         &["health", "os::affinity", "wire::engine"]),
     ("client",          &["address", "health", "log::assemble", "log::record", "raft::Role", "security", "watermark", "wire"]),
     ("client::ring",    &["checkpoint", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),
-    ("sim",             &["client::submit", "client::submitter", "engine", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
+    ("sim",             &["client::submit", "client::submitter", "engine", "identity", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
     ("backup",          &["checkpoint", "client", "log::record", "os::durable_file", "os::flock", "watermark"]),
     ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),
@@ -60,7 +62,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("engine::shell",   &["checkpoint", "client", "logging", "os::affinity", "ring", "watermark", "wire"]),
     ("config",          &["address", "client::ClientOptions", "kafka", "link", "log::Reclaim", "logging", "os", "security", "wire::ethernet"]),
     ("config::reader",  &[]),
-    ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "io", "kafka", "lane", "link", "log",
+    ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "identity", "io", "kafka", "lane", "link", "log",
                           "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
@@ -73,12 +75,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("bin::plimsoll-sim", &["config", "kafka", "sim"]),
     ("compat",          &["config", "os::durable_file"]),
     ("compat::names",   &["client", "config", "local", "log", "node", "ring", "watermark", "wire::client"]),
-    ("compat::paths",   &["config", "disk", "doctor", "lane", "link", "logging", "metrics", "os", "ring"]),
+    ("compat::paths",   &["config", "disk", "doctor", "identity", "lane", "link", "logging", "metrics", "os", "ring"]),
     ("compat::wire",    &["log::record", "raft::Message", "raft::message", "wire"]),
 ];
 
 /// Modules that build without an operating system, with all modules below them.
-const NO_STD: &[&str] = &["types", "limits", "raft", "log", "wire", "watermark", "io"];
+const NO_STD: &[&str] = &["types", "limits", "timing", "raft", "log", "wire", "identity", "watermark", "io"];
 
 /// Single files that build without an operating system.
 const NO_STD_FILES: &[&str] = &["link::datagram", "ring", "ring::wake", "ring::memory"];
@@ -452,7 +454,7 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
         return true; // required of every module that opens a descriptor or starts a thread
     }
     let own_top = row.split("::").next().unwrap_or("");
-    [own_top, "types", "limits"].contains(&top) || allowed.iter().any(|prefix| under(path, prefix))
+    [own_top, "types", "limits", "timing"].contains(&top) || allowed.iter().any(|prefix| under(path, prefix))
 }
 
 /// The C ABI has types of its own for the same things, and each command its own `Arguments`.

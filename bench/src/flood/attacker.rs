@@ -5,12 +5,12 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use plimsoll::identity::Identity;
 use plimsoll::types::{ClusterId, NodeId};
 use plimsoll::wire::datagram::{
     self, Body, Fragmentation, HEADER_BYTES, Keepalive, NACK_BYTES_MAX, SessionHeader, SessionParameters,
 };
 use plimsoll::wire::hello::{Greeting, Hello};
-use plimsoll::wire::identity::Identity;
 
 use super::{DATAGRAM_BYTES_MAX, FloodKind};
 

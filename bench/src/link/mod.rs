@@ -169,7 +169,7 @@ impl LinkUnderTest for Tcp {
             identity,
             source: ConnectionSource::Listener(listener),
             peers: vec![(peer, peer_at.into())],
-            registry: plimsoll::wire::identity::PeerRecords::unshared(),
+            registry: plimsoll::identity::PeerRecords::unshared(),
         };
         TcpLink::new(options, reactor.clone())
     }

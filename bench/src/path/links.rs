@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use plimsoll::identity::PeerRecords;
 use plimsoll::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use plimsoll::link::datagram::{Carrier, DatagramLink, DatagramOptions};
 #[cfg(feature = "dpdk")]
@@ -17,7 +18,6 @@ use plimsoll::link::udp::{UdpCarrier, UdpOptions};
 use plimsoll::os::reactor::Reactor;
 use plimsoll::types::{NodeId, Time};
 use plimsoll::wire::datagram::MAGIC;
-use plimsoll::wire::identity::PeerRecords;
 
 use super::memory::{MemoryCarrier, Switch};
 use super::rack::{NODES, SILENCE_MAX, peers_of};

@@ -13,7 +13,8 @@ use core::time::Duration;
 use super::pacer::Pacer;
 use crate::io::Clock;
 use crate::raft::{Raft, Role};
-use crate::types::{EntryId, Histogram, Index, NodeId, Time};
+use crate::timing::Histogram;
+use crate::types::{EntryId, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
 #[derive(Default)]

@@ -34,12 +34,12 @@ use self::streams::LaneStreams;
 use self::timers::Timers;
 use super::host::LaneHost;
 use super::{LaneOptions, Observer, Platform};
+use crate::identity::FoundingState;
 use crate::log::{Log, NoRoom};
 use crate::raft::{Effects, ReadId};
 use crate::types::{NodeSet, Time};
 use crate::wire::client::NodeFacts;
 use crate::wire::features::Feature;
-use crate::wire::founding::FoundingState;
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
 pub(super) struct Context<P: Platform> {

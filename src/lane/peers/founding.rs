@@ -10,6 +10,7 @@
 
 use alloc::vec::Vec;
 
+use crate::identity::FoundingState;
 use crate::io::PeerTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
@@ -21,7 +22,7 @@ use crate::raft::{Message, Role};
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId, Term};
 use crate::wire::client::encode_founding;
 use crate::wire::features::Feature;
-use crate::wire::founding::{FoundingNote, FoundingState};
+use crate::wire::founding::FoundingNote;
 
 /// A lane's part in finding the id.
 #[derive(Default)]

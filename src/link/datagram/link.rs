@@ -12,13 +12,14 @@ use super::reassembly::Reassembly;
 use super::retransmit::RetransmitBuffer;
 use super::{Carrier, DATAGRAM_BYTES_MIN, DatagramCounters, LinkNotice, WINDOW_MIN};
 use crate::compat::wire::{Dialect, to_legacy_peer};
+use crate::identity::{Identity, PeerRecords, PeerRegistry};
 use crate::io::pool::BufferPool;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::{FRAME_BYTES_MAX, PEER_OUTGOING_BYTES_MAX};
-use crate::types::rate_limiter::RateLimiter;
-use crate::types::{AdaptiveTimeout, Incarnation, NodeId, Time};
+use crate::timing::AdaptiveTimeout;
+use crate::timing::RateLimiter;
+use crate::types::{Incarnation, NodeId, Time};
 use crate::wire::hello::Greeting;
-use crate::wire::identity::{Identity, PeerRecords, PeerRegistry};
 
 /// Replies to handshakes and strangers in one poll. Further ones are not sent.
 const REPLIES_MAX: usize = 64;

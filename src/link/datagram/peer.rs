@@ -10,7 +10,8 @@ use super::notice::CloseReason;
 use super::reassembly::Reassembly;
 use super::retransmit::RetransmitBuffer;
 use crate::compat::wire::Dialect;
-use crate::types::{AdaptiveTimeout, Incarnation, NodeId, StoreId, Time};
+use crate::timing::AdaptiveTimeout;
+use crate::types::{Incarnation, NodeId, StoreId, Time};
 use crate::wire::datagram::{HEADER_BYTES, SessionHeader};
 use crate::wire::hello::{Extensions, HelloError};
 

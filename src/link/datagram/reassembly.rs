@@ -6,8 +6,8 @@ use core::time::Duration;
 
 use super::DatagramCounters;
 use crate::limits::FRAME_BYTES_MAX;
+use crate::timing::RateLimiter;
 use crate::types::Time;
-use crate::types::rate_limiter::RateLimiter;
 use crate::wire::datagram::{FRAGMENTS_MAX, Fragmentation, NACK_BYTES_MAX};
 
 /// Maximum number of incomplete frames per peer.

@@ -25,6 +25,7 @@ use super::{
     SecuredConnection, set_options,
 };
 use crate::compat::wire::{Dialect, LegacyClient};
+use crate::identity::{PeerRecords, PeerRegistry};
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{CLIENT_BACKPRESSURE_BYTES, CLIENT_MEMORY_BYTES_MIN, CLIENT_OUTGOING_BYTES_MAX, CLIENTS_MAX};
 use crate::link::TcpCounters;
@@ -35,7 +36,6 @@ use crate::types::{Access, StoreId, Time};
 use crate::wire::DecodeError;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::{Greeting, Hello, HelloError, Welcome};
-use crate::wire::identity::{PeerRecords, PeerRegistry};
 
 /// Frames and bytes accepted from one client in its turn.
 const FRAMES_PER_TURN: usize = 4;

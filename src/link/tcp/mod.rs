@@ -37,11 +37,11 @@ pub use self::connection::dial;
 pub use self::peers::{TcpLink, TcpLinkOptions};
 pub use self::rdma_handshakes::RDMA_HANDSHAKES_MAX;
 pub use self::secured::{DatagramPort, DialRequest, HandshakeResult, Principal, SecurePort, SecuredConnection};
+pub use crate::identity::Identity;
 use crate::logging::Reporter;
 use crate::os::fork;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::Time;
-pub use crate::wire::identity::Identity;
 
 /// Time allowed for connecting and the handshake together.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(1);

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::address::{Address, Resolution, Resolver};
 use crate::compat::wire::Dialect;
+use crate::identity::PeerRegistry;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::VOTERS_MAX;
 use crate::link::TcpCounters;
@@ -29,7 +30,6 @@ use crate::types::{Incarnation, NodeId, StoreId, Time};
 use crate::wire::DecodeError;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::{Extensions, Greeting, HelloError};
-use crate::wire::identity::PeerRegistry;
 use crate::wire::rdma_handshake::RdmaHandshake;
 
 /// Frames and bytes accepted from one peer per poll. The rest waits for the next poll.

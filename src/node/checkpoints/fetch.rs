@@ -13,6 +13,7 @@ use crate::address::{Address, set_address};
 use crate::checkpoint::{
     Adoption, AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, is_own, write_manifest,
 };
+use crate::identity::Identity;
 use crate::limits::SHARDS_MAX;
 use crate::node::roster::Roster;
 use crate::node::tls::credentials::SharedSecurity;
@@ -20,7 +21,6 @@ use crate::node::tls::dial;
 use crate::security::FrameSocket;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::checkpoint::{PieceRequest, decode_reply};
-use crate::wire::identity::Identity;
 
 /// Maximum length of a manifest: a line of up to 28 bytes for each shard, and the list of files.
 const MANIFEST_BYTES_MAX: u64 = 32 * SHARDS_MAX as u64 + (16 << 20);

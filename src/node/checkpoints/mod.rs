@@ -31,12 +31,12 @@ use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
 use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore};
 use crate::config::Config;
+use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::avoid_cores;
 use crate::types::{Index, NodeId, ShardId};
 use crate::watermark::table::WatermarkTable;
-use crate::wire::identity::Identity;
 
 /// Interval at which the keeper looks for finished checkpoints.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,13 +10,13 @@ use std::thread::JoinHandle;
 use super::fetch::{FetchError, Fetcher};
 use super::serve::send_checkpoint;
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::identity::Identity;
 use crate::security::FrameSocket;
 use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
 use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId};
 use crate::wire::checkpoint::PIECE_BYTES_MAX;
 use crate::wire::hello::Greeting;
-use crate::wire::identity::Identity;
 use crate::wire::settings::ClusterSettings;
 
 const CLUSTER: ClusterId = ClusterId(7);

@@ -20,13 +20,13 @@ use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
 use super::tls::dial;
 use crate::address::Address;
+use crate::identity::Identity;
 use crate::logging::log_info;
 use crate::os::affinity::use_all_cores;
 use crate::os::socket_holder::SocketHolder;
 use crate::types::{NodeId, NodeSet};
 use crate::wire::features::Feature;
 use crate::wire::hello::Extensions;
-use crate::wire::identity::Identity;
 
 /// Pause before a lost lifeline is dialled again. It doubles with each failure, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::identity::{self, DataDirState};
-use super::running::RunningNode;
+use crate::node::running::RunningNode;
 use crate::config::Config;
 use crate::disk::DiskLocation;
 use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};

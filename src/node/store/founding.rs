@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{hex, parse_store, read_toml};
 use crate::config::{Config, Member};
+use crate::identity::FoundingState;
+use crate::identity::PeerRecords;
+use crate::identity::SavedFounding;
 use crate::logging::{Level, log};
 use crate::node::error::StartError;
 use crate::node::event::LaneEvent;
@@ -20,9 +23,8 @@ use crate::os::spin;
 use crate::types::random::mix;
 use crate::types::{FoundingId, Incarnation, NodeId, NodeSet};
 use crate::wire::features::PeerFeatures;
-use crate::wire::founding::{FoundingState, Origin, SavedFounding};
+use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
-use crate::wire::identity::PeerRecords;
 
 pub(crate) const FILE: &str = "history.toml";
 

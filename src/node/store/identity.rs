@@ -32,13 +32,13 @@ use super::files::{damaged, hex, if_exists, parse_store, read_toml};
 use super::founding::SharedFounding;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
+use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::node::error::{READERS, StartError};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
 use crate::os::spin;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
-use crate::wire::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::wire::settings::ClusterSettings;
 
 const FORMAT: u32 = 1;

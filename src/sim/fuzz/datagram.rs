@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::TargetParts;
+use crate::identity::Identity;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::link::datagram::{Carrier, CarrierEvent, DatagramLink, DatagramOptions};
@@ -15,7 +16,6 @@ use crate::wire::datagram::{
 };
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::hello::{Greeting, HelloError};
-use crate::wire::identity::Identity;
 
 pub(super) const DECODER: TargetParts = TargetParts { samples, repair: reseal, attempt: try_decoder };
 pub(super) const LINK: TargetParts =

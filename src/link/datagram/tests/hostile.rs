@@ -1,9 +1,9 @@
 use super::super::peer::PENDING_MAX;
 use super::super::reassembly::{BYTES_MAX, SLOTS};
 use super::net::*;
+use crate::identity::Identity;
 use crate::wire::datagram::{self, Body, Fragmentation, Keepalive, SessionHeader, SessionParameters};
 use crate::wire::hello::Greeting;
-use crate::wire::identity::Identity;
 
 fn inject(world: &mut World<false>, from: u16, to: usize, head: &[u8], body: &[u8]) {
     let sent = SentDatagram { from, to: address(to), bytes: [head, body].concat() };

@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::{Carrier, CarrierEvent, DatagramCounters, DatagramLink, DatagramOptions, LinkNotice};
+use crate::identity::Identity;
 use crate::io::{Full, PeerEvent, PeerTransport};
 use crate::types::{ClusterId, LaneId, NodeId, StoreId, Time};
 use crate::wire::frame::{FrameBuilder, FrameKind};
-use crate::wire::identity::Identity;
 
 pub(super) const US: u64 = 1_000;
 pub(super) const MS: u64 = 1_000_000;
@@ -169,7 +169,7 @@ pub(super) struct World<const RELIABLE: bool> {
     lives: u64,
     pub(super) bytes_max: usize,
     /// Records for the node that starts next.
-    pub(super) registry: Rc<RefCell<crate::wire::identity::PeerRecords>>,
+    pub(super) registry: Rc<RefCell<crate::identity::PeerRecords>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use super::super::{CarrierEvent, CloseReason, DatagramCounters, LinkNotice};
 use super::net::*;
+use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::types::{ClusterId, Incarnation, StoreId};
 use crate::wire::hello::HelloError;
-use crate::wire::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 
 const LOSSY: Adversary =
     Adversary { loss: 300_000, double: 100_000, corrupt: 20_000, delay_ns: (10 * US, 300 * US), ..CALM };

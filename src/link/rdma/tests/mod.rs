@@ -85,7 +85,7 @@ impl Node {
             identity,
             source,
             peers: vec![(other, peer.into())],
-            registry: crate::wire::identity::PeerRecords::unshared(),
+            registry: crate::identity::PeerRecords::unshared(),
         };
         let side = TcpLink::new(side, reactor.clone()).unwrap();
         let seed = u64::from(std::process::id()) << 8 | u64::from(node);

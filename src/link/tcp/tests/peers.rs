@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::identity::PeerRecords;
 use crate::types::Incarnation;
-use crate::wire::identity::PeerRecords;
 use crate::wire::rdma_handshake::{HandshakeMessage, PeerAttemptId, RdmaHandshake};
 
 type Node = TestNode<TcpLink>;

@@ -8,7 +8,8 @@ use core::fmt;
 use core::time::Duration;
 
 use super::overview::{LaneLatencies, Overview};
-use crate::types::{Histogram, NodeId, ShardId};
+use crate::timing::Histogram;
+use crate::types::{NodeId, ShardId};
 use crate::wire::client::RecordStage;
 
 /// Commits that a diagnosis needs.

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use super::requests::{Response, unexpected_response};
-use super::{Client, ClientError};
+use crate::client::requests::{Response, unexpected_response};
+use crate::client::{Client, ClientError};
 use crate::types::{ChangeStatus, Index, MemberChange, NodeId, NodeSet, Refusal, ShardId};
 use crate::wire::client::{CHANGES_SINCE, Outcome, Request};
 
@@ -42,7 +42,7 @@ impl Client {
     }
 
     /// Requests these members, and returns the leader. A refusal becomes an error that names an absent node.
-    pub(super) fn request_members(
+    pub(in crate::client) fn request_members(
         &mut self,
         shard: ShardId,
         (voters, learners): (NodeSet, NodeSet),

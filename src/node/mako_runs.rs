@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::files::{hex, read_toml};
-use super::founding;
-use super::identity::lock;
+use super::store::files::{hex, read_toml};
+use super::store::founding;
+use super::store::identity::lock;
 use crate::compat::directory::identity_file;
 use crate::config::{Config, cluster_id};
 use crate::node::error::StartError;

@@ -3,18 +3,20 @@
 //! A log does not always know its last commits, and a node that was behind lacks some. The backup therefore says which
 //! entries the node knew to be committed. It holds the later entries too, because clients may have been promised them.
 
+mod losses;
+
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use super::losses::ShardPlan;
-use super::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
+use self::losses::ShardPlan;
 use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::io::pool::BufferPool;
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::log::{LogOptions, Reclaim};
+use crate::node::store::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
 use crate::types::{Index, LaneId, ShardId};
 
 /// Options of [`back_up`].

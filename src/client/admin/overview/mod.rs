@@ -12,10 +12,11 @@ use std::time::Instant;
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
-use super::{Client, ClientError};
+use crate::client::{Client, ClientError};
 use crate::health::Verdict;
 use crate::raft::Role;
-use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
+use crate::timing::Histogram;
+use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, RecordStage, ShardMembers, ShardStatus};
 
 /// Shortest time between the first and the second request to a node.

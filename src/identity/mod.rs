@@ -1,14 +1,18 @@
 //! Identity of one end of a link: its greetings, and the peers that it accepts.
 
+mod founding;
+
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::fmt;
 
-use super::founding::Origin;
-use super::hello::{Extensions, Hello, HelloError, Versions, Welcome};
-use super::settings::ClusterSettings;
+pub use self::founding::FoundingState;
+pub(crate) use self::founding::SavedFounding;
 use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId};
+use crate::wire::founding::Origin;
+use crate::wire::hello::{Extensions, Hello, HelloError, Versions, Welcome};
+use crate::wire::settings::ClusterSettings;
 
 /// Number of data directories per peer whose newest run a node remembers without a promise.
 const SEEN_MAX: usize = 16;

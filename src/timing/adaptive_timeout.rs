@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::Time;
+use crate::types::Time;
 
 /// Ratio of the timeout to the longest recent silence of a live peer.
 const SILENCE_FACTOR: u32 = 3;

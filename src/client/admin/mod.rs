@@ -1,0 +1,5 @@
+//! The operator's tools: the state of a cluster, the causes of slow commits, and changes of members.
+
+mod changes;
+pub mod diagnosis;
+pub mod overview;
