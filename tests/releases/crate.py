@@ -36,7 +36,7 @@ class Build:
             message
             for message in self.messages
             if message["reason"] == "compiler-artifact"
-            and message["target"]["name"] == name.replace("-", "_")
+            and (message["target"]["name"] == name.replace("-", "_") or f"#{name}@" in message["package_id"])
             and message["target"]["kind"] not in (["bin"], ["custom-build"])
             and message["package_id"].endswith(version)
         ]
@@ -55,6 +55,8 @@ class Build:
     def environment(self) -> dict[str, str]:
         """Returns the variables that the library's source may read."""
         variables = {"CARGO_PKG_VERSION": self.package["version"], "CARGO_MANIFEST_DIR": str(self.root)}
+        for part, number in zip(("MAJOR", "MINOR", "PATCH"), self.package["version"].split("."), strict=True):
+            variables[f"CARGO_PKG_VERSION_{part}"] = number
         for message in self.messages:
             if message["reason"] == "build-script-executed" and message["package_id"] == self.library["package_id"]:
                 variables.update(message["env"], OUT_DIR=message["out_dir"])

@@ -4,13 +4,12 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use plimsoll::client::{Writer, WriterError};
 use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::types::{Index, NodeId, ShardId};
+use plimsoll::types::{NodeId, ShardId};
 
 use crate::fixture::output_of;
 use crate::ledger::Ledger;
