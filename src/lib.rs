@@ -153,8 +153,10 @@ pub mod wire;
 #[cfg(all(feature = "sim", not(feature = "client")))]
 #[allow(unreachable_pub)]
 mod client {
+    mod records;
     pub(crate) mod submit;
     pub(crate) mod submitter;
+    pub(crate) mod tail;
 }
 mod compat;
 #[cfg(all(doctest, feature = "node"))]

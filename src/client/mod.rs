@@ -69,6 +69,7 @@ mod shape;
 mod states;
 pub(crate) mod submit;
 pub(crate) mod submitter;
+pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
 mod writer;

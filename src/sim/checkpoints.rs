@@ -7,6 +7,7 @@ use super::simulator::Simulator;
 use crate::lane::{Impairment, Lane};
 use crate::types::random::Random;
 use crate::types::{Index, ShardId};
+use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
 
 /// The share of nodes whose engine saves no checkpoints while there are faults, in parts per million.
 const SAVES_NONE_PPM: u32 = 300_000;
@@ -43,16 +44,12 @@ impl Simulator {
         let shards = || (0..self.plan.shards).map(ShardId);
         // After a start, nothing tells the node of the checkpoint on its disk but its files.
         table.set_saved(shards().zip(own.iter().copied()));
-        let missing = table.missing_checkpoint();
+        let need = CheckpointNeed::take(table, self.plan.shards, false);
         // In the end all do, because the majority that must serve may have no other node that does.
         let saves = env.calm || !Random::new(self.plan.seed ^ (node as u64) << 32).chance(SAVES_NONE_PPM);
         // A takeover decides itself when it saves.
         let saves = saves && !self.plan.has_takeover();
-        let is_filling = table.take_log_filling();
-        if missing.is_none() && !saves && !is_filling {
-            return;
-        }
-        let checkpoint: Vec<Index> = if missing.is_none() && saves {
+        let checkpoint: Vec<Index> = if saves && !need.as_ref().is_some_and(|need| need.is_missing) {
             // The engine has read its log up to some committed entry.
             let upto = |shard: ShardId| {
                 let (saved, commit) = (own[shard.0 as usize].0, env.oracle.commit_of(node, shard).0);
@@ -61,12 +58,8 @@ impl Simulator {
             };
             shards().map(upto).collect()
         } else {
-            let wanted = missing.unwrap_or_else(|| own.clone());
-            let covers = |other: &&Vec<Index>| other.iter().zip(&wanted).all(|(has, needs)| has >= needs);
-            let others = env.oracle.checkpoints.iter().filter(covers);
-            let whole = others.max_by_key(|other| other.iter().map(|index| index.0).sum::<u64>()).cloned();
-            let merged = || env.oracle.checkpoints.iter().find_map(|other| merge(&own, other, &wanted));
-            let Some(fetched) = whole.or_else(merged) else { return };
+            let first = env.random.below(self.plan.nodes as u64) as usize;
+            let Some(fetched) = need.and_then(|need| fetch(&need, &env.oracle.checkpoints, first)) else { return };
             env.oracle.counts.fetched += 1;
             self.takeovers.on_fetched(env, &own, &fetched);
             fetched
@@ -77,8 +70,10 @@ impl Simulator {
     }
 }
 
-/// Merges two checkpoints, if the other one covers a shard that the own one does not cover up to `wanted`.
-fn merge(own: &[Index], other: &[Index], wanted: &[Index]) -> Option<Vec<Index>> {
-    let is_useful = (0..own.len()).any(|shard| own[shard] < wanted[shard] && wanted[shard] <= other[shard]);
-    is_useful.then(|| own.iter().zip(other).map(|(own, other)| *own.max(other)).collect())
+/// Returns the checkpoint that a node has after a transfer. It asks the nodes in turn, from the node `first` on.
+fn fetch(need: &CheckpointNeed, checkpoints: &[Vec<Index>], first: usize) -> Option<Vec<Index>> {
+    let offers = checkpoints.iter().cycle().skip(first).take(checkpoints.len());
+    let find = |wanted: CheckpointOffer| offers.clone().find(|covered| need.judge(covered) == wanted);
+    let fetched = find(CheckpointOffer::Whole).or_else(|| find(CheckpointOffer::Partial))?;
+    Some(need.saved.iter().zip(fetched).map(|(own, other)| *own.max(other)).collect())
 }

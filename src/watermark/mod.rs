@@ -71,6 +71,7 @@ pub mod control;
 pub mod encoding;
 pub mod epochs;
 pub(crate) mod hints;
+pub(crate) mod need;
 pub mod replay;
 pub mod table;
 #[cfg(test)]

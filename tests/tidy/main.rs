@@ -54,7 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("metrics",         &["health", "os::affinity", "wire::engine"]),
     ("client",          &["address", "health", "log::assemble", "log::record", "raft::Role", "security", "watermark", "wire"]),
     ("client::ring",    &["checkpoint", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),
-    ("sim",             &["client::submit", "client::submitter", "engine", "identity", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
+    ("sim",             &["client::submit", "client::submitter", "client::tail", "engine", "identity", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
     ("backup",          &["checkpoint", "client", "log::record", "os::durable_file", "os::flock", "watermark"]),
     ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),

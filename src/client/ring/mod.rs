@@ -32,7 +32,6 @@ mod outstanding;
 mod replica;
 pub(crate) mod retaining;
 mod stream;
-mod tail;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -46,9 +45,10 @@ use std::time::Instant;
 use self::attach::{AttachTarget, LaneConnection};
 use self::outstanding::OutstandingRequests;
 pub use self::replica::Replica;
-pub use self::stream::{EngineStream, ReadError, StreamEvent, StreamRole};
+pub use self::stream::{EngineStream, StreamEvent, StreamRole};
 pub use self::wait::{ThreadWaker, WaitResult};
 use super::RequestId;
+pub use super::tail::ReadError;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::ring::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, PART_TIMEOUT, RECORD_BYTES_MAX};

@@ -5,15 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::Attachment;
-use super::stream::ReadError;
-use super::tail::TailReader;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
 use crate::client::RequestId;
-use crate::client::records::CommittedItem;
+use crate::client::tail::{ReadError, ShardReader};
 use crate::ring::attach::AttachError;
 use crate::types::{Index, ShardId, Stamp};
-use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::attach::history_of;
 use crate::wire::client::{Reply, Request, decode_founding};
@@ -85,17 +82,6 @@ pub struct Replica {
     node_watermark: Stamp,
 }
 
-#[derive(Debug)]
-struct ShardReader {
-    tail: TailReader,
-    /// The first entry that the replay queue does not know.
-    resumes_at: Index,
-    /// A record that did not fit into the stream's queue.
-    deferred: Option<(ControlRecord, Box<[u8]>)>,
-    /// Whether no further read is sent, because the caller has the stream's entries.
-    is_paused: bool,
-}
-
 impl Replica {
     /// Creates a replica from attachments to every shard that may have a stream, the registry shard included. Each
     /// stream has room for `bytes_max` of deferred records. Every log is read from its beginning: see
@@ -113,7 +99,7 @@ impl Replica {
 
     fn with_shards(rings: Vec<Attachment>, shards: &[ShardId], bytes_max: usize) -> Replica {
         let readers = shards.iter().zip(rings.iter().cycle());
-        let readers = readers.map(|(shard, ring)| ShardReader::new(ring, *shard, Index(1))).collect();
+        let readers = readers.map(|(shard, ring)| ShardReader::new(*shard, Index(1), ring.read_bytes_max())).collect();
         let signal = WakeSignal::new(rings.first());
         let replay = ReplayQueue::new(bytes_max);
         let history = rings.first().map_or(0, |ring| ring.greeting().history);
@@ -182,7 +168,8 @@ impl Replica {
     }
 
     fn restart_reader(&mut self, at: usize, from: Index) {
-        self.readers[at] = ShardReader::new(&self.rings[at % self.rings.len()], self.readers[at].shard(), from);
+        let bytes_max = self.rings[at % self.rings.len()].read_bytes_max();
+        self.readers[at] = ShardReader::new(self.readers[at].shard(), from, bytes_max);
         self.read[at] = from.previous();
     }
 
@@ -303,8 +290,8 @@ impl Replica {
         if !keeps_memory {
             reader.tail.cursor.shrink();
         }
-        if ring.end_reason.is_none() && !reader.is_paused && reader.deferred.is_none() && !reader.tail.has_items() {
-            let _ = reader.tail.send_read(ring);
+        if ring.end_reason.is_none() && reader.wants_entries() {
+            let _ = ring.read_tail(&mut reader.tail);
         }
         let Some(RequestId(request)) = reader.tail.pending_read() else { return false };
         self.asked.insert((lane, request), at);
@@ -400,8 +387,7 @@ impl Replica {
     /// Returns the first entry of a shard that the replay queue does not know, and whether none of it was received.
     #[inline]
     pub(crate) fn next_entry(&self, shard: ShardId) -> (Index, bool) {
-        let ShardReader { tail, resumes_at, deferred, .. } = &self.readers[shard.0 as usize];
-        (*resumes_at, deferred.is_none() && !tail.has_items() && tail.cursor.position() == *resumes_at)
+        self.readers[shard.0 as usize].next_entry()
     }
 
     /// Skips the next entry of a shard. Ignores the reply to a read that was sent before.
@@ -410,8 +396,7 @@ impl Replica {
         let at = shard.0 as usize;
         let reader = &mut self.readers[at];
         self.read[at] = reader.resumes_at;
-        reader.resumes_at = reader.resumes_at.next();
-        if let Some(RequestId(request)) = reader.tail.skip_to(reader.resumes_at) {
+        if let Some(RequestId(request)) = reader.skip_entry() {
             self.asked.remove(&(at % self.rings.len(), request));
             self.due.push(at);
         }
@@ -420,52 +405,5 @@ impl Replica {
     #[inline]
     pub(crate) fn set_paused(&mut self, shard: ShardId, is_paused: bool) {
         self.readers[shard.0 as usize].is_paused = is_paused;
-    }
-}
-
-impl ShardReader {
-    fn new(ring: &Attachment, shard: ShardId, from: Index) -> ShardReader {
-        let tail = TailReader::new(shard, from, ring.options.sizes);
-        ShardReader { tail, resumes_at: from, deferred: None, is_paused: false }
-    }
-
-    fn shard(&self) -> ShardId {
-        self.tail.cursor.shard()
-    }
-
-    /// Pushes the received entries into the queue, as far as it has room.
-    fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), ReadError> {
-        let shard = self.shard();
-        let ShardReader { tail, resumes_at, deferred, .. } = self;
-        if let Some((control, payload)) = deferred.take() {
-            if replay.push(shard, &control, &payload).is_err() {
-                *deferred = Some((control, payload));
-                return Ok(());
-            }
-            *resumes_at = tail.cursor.position();
-        }
-        loop {
-            let found = tail.advance();
-            if let Ok(None) | Err(_) = found
-                && !tail.cursor.is_within_record()
-            {
-                *resumes_at = tail.cursor.position();
-            }
-            let Some(found) = found? else { break };
-            let (control, payload) = match tail.cursor.item(found) {
-                CommittedItem::Control(control) => (control, &[][..]),
-                CommittedItem::Record(record) => match record.control_record() {
-                    Some(control) => (control, record.payload),
-                    // A record without a stamp belongs to no stream.
-                    None => continue,
-                },
-            };
-            if replay.push(shard, &control, payload).is_err() {
-                *deferred = Some((control, payload.into()));
-                return Ok(());
-            }
-            *resumes_at = tail.cursor.position();
-        }
-        Ok(())
     }
 }

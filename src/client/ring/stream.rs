@@ -2,15 +2,17 @@
 
 use core::time::Duration;
 
-use super::tail::TailReader;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use super::{Attachment, RingError};
 use crate::client::RequestId;
 use crate::client::records::CommittedItem;
+use crate::client::tail::{ReadError, TailReader};
+use crate::limits::APPEND_BYTES_MAX;
 use crate::raft::Role;
 use crate::ring::attach::AttachError;
-use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term};
+use crate::types::{Epoch, Index, NodeId, Stamp, Term};
 use crate::wire::client::{Outcome, Reply, StreamStatus};
+use crate::wire::frame::ROW_BYTES;
 
 /// The node's role in the stream's shard, and the state of the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,19 +98,16 @@ pub struct EngineStream {
     detached: bool,
 }
 
-/// Reason why no further records can be read.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the names of the fields say what they hold")]
-pub enum ReadError {
-    /// The node sent records that no correct node sends. The node or the transport is faulty.
-    #[error("the node sent invalid records: {0}; check its log with `plimsoll log verify`")]
-    Invalid(String),
-    /// The node's log has dropped the next entries, and begins with `first`.
-    #[error(
-        "the log of shard {shard} has dropped the next records and begins with entry {first}; continue from a \
-         checkpoint, or without these records at entry {first}"
-    )]
-    Compacted { shard: ShardId, first: Index },
+impl Attachment {
+    /// Returns the length of a read whose reply fills at most half of the completion ring.
+    pub(super) fn read_bytes_max(&self) -> u32 {
+        APPEND_BYTES_MAX.min(self.options.sizes.completion_bytes / 2 - 4 * ROW_BYTES) as u32
+    }
+
+    /// Requests the next entries of a reader, once it has read all received ones.
+    pub(super) fn read_tail(&mut self, tail: &mut TailReader) -> Result<(), RingError> {
+        tail.send_read(|shard, from, bytes_max| self.for_shard(shard).read(from, bytes_max, true))
+    }
 }
 
 impl EngineStream {
@@ -131,7 +130,7 @@ impl EngineStream {
     /// Starts to read committed records at `from`, for [`EngineStream::next_item`]. Index 0 means the first entry that
     /// the node's log holds. Replaces an earlier call.
     pub fn follow(&mut self, from: Index) {
-        self.tail = Some(TailReader::new(self.ring.options.shard, from, self.ring.options.sizes));
+        self.tail = Some(TailReader::new(self.ring.options.shard, from, self.ring.read_bytes_max()));
     }
 
     /// The attachment, for submits and other requests.
@@ -195,7 +194,7 @@ impl EngineStream {
             self.needs_subscription = false;
         }
         match &mut self.tail {
-            Some(tail) => tail.send_read(&mut self.ring),
+            Some(tail) => self.ring.read_tail(tail),
             None => Ok(()),
         }
     }

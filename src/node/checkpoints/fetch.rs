@@ -19,14 +19,12 @@ use crate::node::roster::Roster;
 use crate::node::tls::credentials::SharedSecurity;
 use crate::node::tls::dial;
 use crate::security::FrameSocket;
-use crate::types::{Index, NodeId, ShardId};
+use crate::types::NodeId;
+use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
 use crate::wire::checkpoint::{PieceRequest, decode_reply};
 
 /// Maximum length of a manifest: a line of up to 28 bytes for each shard, and the list of files.
 const MANIFEST_BYTES_MAX: u64 = 32 * SHARDS_MAX as u64 + (16 << 20);
-
-/// The last index of each shard that the newest checkpoint here covers, and the one that a fetched one must cover.
-type Coverage<'a> = (&'a [Index], &'a [Index]);
 
 /// Waits for this time. Returns false if the transfer is to stop.
 type PauseFn<'a> = &'a mut dyn FnMut(Duration) -> bool;
@@ -79,19 +77,19 @@ impl Fetcher {
         }
     }
 
-    /// Fetches a checkpoint that covers each shard up to `needed`, and at least one of them beyond `saved`. Asks one
+    /// Fetches a checkpoint that covers all needed entries, and more than the own checkpoint. Asks one
     /// peer after another. If none has such a checkpoint, merges one that covers some of the lacking shards with the
     /// own one. The caller repeats the call for the other shards.
     pub(super) fn fetch(
         &mut self,
-        needed: Coverage<'_>,
+        need: &CheckpointNeed,
         pause: PauseFn<'_>,
     ) -> Result<(Checkpoint, NodeId), FetchError> {
         let mut problems = Vec::new();
         let mut attempts: VecDeque<_> = (0..self.peers.len()).map(|at| (at, false)).collect();
         while let Some((at, accepts_partial)) = attempts.pop_front() {
             let (peer, address) = self.peers[at].clone();
-            match self.fetch_from(peer, &address, needed, accepts_partial, pause) {
+            match self.fetch_from(peer, &address, need, accepts_partial, pause) {
                 Ok(Attempt::Fetched(checkpoint)) => {
                     // The next transfer begins with the same peer.
                     self.peers.rotate_left(at);
@@ -124,7 +122,7 @@ impl Fetcher {
         &mut self,
         peer: NodeId,
         address: &Address,
-        needed: Coverage<'_>,
+        need: &CheckpointNeed,
         accepts_partial: bool,
         pause: PauseFn<'_>,
     ) -> io::Result<Attempt> {
@@ -132,7 +130,7 @@ impl Fetcher {
         let mut source = Source { socket: self.connect(peer, address)?, frame: Vec::new() };
         let text = source.manifest()?;
         let manifest = Manifest::decode(&text).map_err(invalid)?;
-        let covers_all = check(&manifest, identity, needed)?;
+        let covers_all = check(&manifest, identity, need)?;
         if !covers_all && !accepts_partial {
             return Ok(Attempt::Partial);
         }
@@ -161,24 +159,23 @@ impl Fetcher {
     }
 }
 
-/// Rejects a checkpoint that this node has no use for. Returns whether it covers all shards up to `needed`.
-fn check(manifest: &Manifest, identity: &Identity, (saved, needed): Coverage<'_>) -> io::Result<bool> {
+/// Rejects a checkpoint that this node has no use for. Returns whether it covers all needed entries.
+fn check(manifest: &Manifest, identity: &Identity, need: &CheckpointNeed) -> io::Result<bool> {
     if manifest.cluster != identity.cluster {
         return Err(io::Error::other("its checkpoint belongs to another cluster"));
     }
-    if let Some(shard) = manifest.first_uncovered(needed) {
-        let mut shards = saved.iter().zip(needed).zip(&manifest.covered);
-        if shards.any(|((saved, needed), covered)| saved < needed && needed <= covered) {
-            return Ok(false);
+    match need.judge(&manifest.covered) {
+        CheckpointOffer::Whole => Ok(true),
+        CheckpointOffer::Partial => Ok(false),
+        CheckpointOffer::Short(shard) => {
+            let covered = manifest.covered_of(shard);
+            let needed = need.needed[shard.0 as usize];
+            Err(invalid(format_args!(
+                "its checkpoint covers shard {shard} up to entry {covered}, and {needed} is needed"
+            )))
         }
-        let (covered, needed) = (manifest.covered_of(shard), needed[shard.0 as usize]);
-        let what = format!("its checkpoint covers shard {shard} up to entry {covered}, and {needed} is needed");
-        return Err(io::Error::other(what));
+        CheckpointOffer::NotNewer => Err(invalid("its checkpoint is not newer")),
     }
-    if (0..).map(ShardId).zip(saved).all(|(shard, saved)| manifest.covered_of(shard) <= *saved) {
-        return Err(io::Error::other("its checkpoint is not newer"));
-    }
-    Ok(true)
 }
 
 /// Creates the directory of a transfer, unless it holds a part of the same checkpoint. Returns whether it does.

@@ -36,6 +36,7 @@ use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::avoid_cores;
 use crate::types::{Index, NodeId, ShardId};
+use crate::watermark::need::CheckpointNeed;
 use crate::watermark::table::WatermarkTable;
 
 /// Interval at which the keeper looks for finished checkpoints.
@@ -221,19 +222,13 @@ impl Keeper {
 
     /// Fetches a checkpoint from a peer if this node needs one.
     fn fetch(&mut self, pause: &dyn Fn(Duration) -> bool) {
-        let saved: Vec<Index> = (0..self.config.shards).map(|shard| self.table.saved(ShardId(shard))).collect();
-        let missing = self.table.missing_checkpoint();
-        let is_missing = missing.is_some();
-        if !is_missing && self.damaged.is_none() && !self.table.take_log_filling() {
-            return;
-        }
-        let needed = missing.unwrap_or_else(|| saved.clone());
+        let Some(need) = CheckpointNeed::take(&self.table, self.config.shards, self.damaged.is_some()) else { return };
         let begun = Instant::now();
         self.next_fetch = begun + FETCH_INTERVAL;
         let Some(mut fetcher) = self.fetcher.take() else { return };
         fetcher.update_peers(&self.roster);
         // A long transfer must not delay the report of a checkpoint that the engine saves meanwhile.
-        let fetched = fetcher.fetch((&saved, &needed), &mut |time| {
+        let fetched = fetcher.fetch(&need, &mut |time| {
             self.look();
             pause(time)
         });
@@ -242,7 +237,7 @@ impl Keeper {
             Ok((checkpoint, from)) => log_fetched(&checkpoint, from, begun.elapsed()),
             Err(FetchError::Stopped) => {}
             // The log has room left, and a peer may have a newer checkpoint next time.
-            Err(FetchError::NoneNewer(_)) if !is_missing => {}
+            Err(FetchError::NoneNewer(_)) if !need.is_missing => {}
             Err(error) => {
                 if matches!(error, FetchError::Local(_)) {
                     // The next attempt would write just as much.

@@ -15,6 +15,7 @@ use crate::security::FrameSocket;
 use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
 use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId};
+use crate::watermark::need::CheckpointNeed;
 use crate::wire::checkpoint::PIECE_BYTES_MAX;
 use crate::wire::hello::Greeting;
 use crate::wire::settings::ClusterSettings;
@@ -114,7 +115,7 @@ fn fetch(
     pieces: &mut usize,
     mut after_piece: impl FnMut(usize) -> bool,
 ) -> Result<(Checkpoint, NodeId), FetchError> {
-    fetcher.fetch((&[Index(0)], &[Index(5)]), &mut |_| {
+    fetcher.fetch(&CheckpointNeed { saved: vec![Index(0)], needed: vec![Index(5)], is_missing: true }, &mut |_| {
         *pieces += 1;
         after_piece(*pieces)
     })

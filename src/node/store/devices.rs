@@ -15,12 +15,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::identity::{self, DataDirState};
-use crate::node::running::RunningNode;
 use crate::config::Config;
 use crate::disk::DiskLocation;
 use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::io::DiskError;
 use crate::node::error::StartError;
+use crate::node::running::RunningNode;
 use crate::types::{LaneId, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,14 +1,15 @@
 //! The replica of a simulated engine, and the content of the checkpoints.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use super::connection::{EngineConnection, request_number};
+use crate::client::submit::RequestId;
+use crate::client::tail::{ReadError, ShardReader};
 use crate::engine::shortcut::StreamReaders;
 use crate::limits::APPEND_BYTES_MAX;
-use crate::log::record;
 use crate::sim::environment::Environment;
 use crate::types::{Index, ShardId, Stamp};
-use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{Outcome, Reply, Request};
 
@@ -24,23 +25,14 @@ pub(super) struct SavedTables {
 #[derive(Debug, Default)]
 pub(super) struct SavedCheckpoints(BTreeMap<Vec<Index>, SavedTables>);
 
-#[derive(Debug, Default)]
-struct ShardTail {
-    /// Entries that were received and not pushed. Only entries of streams have a control record.
-    received: VecDeque<(Option<ControlRecord>, Vec<u8>)>,
-    /// The number of the read without a reply.
-    pending: Option<u64>,
-    is_compacted: bool,
-    is_paused: bool,
-}
-
 /// Reads all shards of the own node.
 #[derive(Debug)]
 pub(super) struct SimReplica {
     pub(super) replay: ReplayQueue,
     /// The last entry of each shard that was pushed.
     pub(super) read: Vec<Index>,
-    tails: Vec<ShardTail>,
+    readers: Vec<ShardReader>,
+    is_compacted: bool,
     /// The entries that the last loaded checkpoint covers.
     pub(super) resumed: Vec<Index>,
     /// Whether the node is to report its watermark at once, and whether it was asked to.
@@ -90,11 +82,12 @@ impl SavedCheckpoints {
 impl SimReplica {
     /// Creates a replica that continues after a checkpoint.
     pub(super) fn resume(covered: &[Index], saved: &SavedTables, bytes_max: usize) -> SimReplica {
-        let tails = covered.iter().map(|_| ShardTail::default()).collect();
+        let readers = (0..).map(ShardId).zip(covered).map(|(shard, last)| ShardReader::new(shard, last.next(), 0));
         SimReplica {
             replay: saved.replay(bytes_max),
             read: covered.to_vec(),
-            tails,
+            readers: readers.collect(),
+            is_compacted: false,
             resumed: covered.to_vec(),
             wants_watermark: false,
             follows_watermark: false,
@@ -104,26 +97,31 @@ impl SimReplica {
 
     /// Forgets the reads of a connection that has ended.
     pub(super) fn on_detached(&mut self) {
-        self.tails.iter_mut().for_each(|tail| tail.pending = None);
+        for ShardReader { tail, .. } in &mut self.readers {
+            if let Some(RequestId(request)) = tail.pending_read() {
+                tail.handle_reply(&Reply::Outcome { request, outcome: Outcome::Unknown });
+            }
+        }
         self.follows_watermark = false;
     }
 
     /// Whether the log has dropped entries that the replica needs.
     pub(super) fn is_compacted(&self) -> bool {
-        self.tails.iter().any(|tail| tail.is_compacted)
+        self.is_compacted
     }
 
     /// Pushes the received entries into the replay queue.
     pub(super) fn push_received(&mut self, connection: &mut EngineConnection) {
-        connection.poll(|shard, request, reply| self.on_reply(shard.0 as usize, request, reply));
-        for ((shard, tail), read) in (0..).map(ShardId).zip(&mut self.tails).zip(&mut self.read) {
-            while let Some((control, payload)) = tail.received.front() {
-                if control.is_some_and(|control| self.replay.push(shard, &control, payload).is_err()) {
-                    break;
-                }
-                tail.received.pop_front();
-                *read = read.next();
+        connection.poll(|shard, _, reply| {
+            if let Reply::Stream { status, .. } = reply {
+                self.watermark = self.watermark.max(status.watermark);
             }
+            self.readers[shard.0 as usize].tail.handle_reply(&reply);
+        });
+        for (reader, read) in self.readers.iter_mut().zip(&mut self.read) {
+            // A damaged entry is requested again.
+            self.is_compacted |= matches!(reader.poll(&mut self.replay), Err(ReadError::Compacted { .. }));
+            *read = reader.resumes_at.previous();
         }
     }
 
@@ -138,38 +136,13 @@ impl SimReplica {
                 &[],
             );
         }
-        for ((shard, tail), read) in (0..).map(ShardId).zip(&mut self.tails).zip(&self.read) {
-            if tail.received.is_empty() && tail.pending.is_none() && !tail.is_compacted && !tail.is_paused {
-                let number = *tail.pending.insert(env.random.below(1 << 50));
+        for reader in self.readers.iter_mut().filter(|reader| reader.wants_entries()) {
+            let Ok(()) = reader.tail.send_read::<Infallible>(|shard, from, _| {
+                let request = request_number(shard, env.random.below(1 << 50));
                 let bytes_max = env.random.skewed(100, APPEND_BYTES_MAX as u64) as u32;
-                let request = request_number(shard, number);
-                connection.send(env, &Request::Read { request, shard, from: read.next(), bytes_max, wait: true }, &[]);
-            }
-        }
-    }
-
-    fn on_reply(&mut self, shard: usize, request: u64, reply: Reply<'_>) {
-        if let Reply::Stream { status, .. } = reply {
-            self.watermark = self.watermark.max(status.watermark);
-        }
-        let tail = &mut self.tails[shard];
-        if tail.pending.take_if(|pending| *pending == request).is_none() {
-            return;
-        }
-        match reply {
-            Reply::Records { records: [], next, commit, .. } => {
-                self.read[shard] = self.read[shard].max(next.previous().min(commit));
-            }
-            Reply::Records { mut records, .. } => {
-                while !records.is_empty() {
-                    let (record, span) = record::decode(records).expect("a node sends valid records");
-                    let control = ControlRecord::decode(&record.header).ok().flatten();
-                    tail.received.push_back((control, control.map_or(Vec::new(), |_| record.payload.to_vec())));
-                    records = &records[span..];
-                }
-            }
-            Reply::Outcome { outcome: Outcome::Compacted { .. }, .. } => tail.is_compacted = true,
-            _ => {}
+                connection.send(env, &Request::Read { request, shard, from, bytes_max, wait: true }, &[]);
+                Ok(RequestId(request))
+            });
         }
     }
 }
@@ -185,18 +158,17 @@ impl StreamReaders for SimReplica {
     }
 
     fn next_entry(&self, stream: ShardId) -> (Index, bool) {
-        let at = stream.0 as usize;
-        (self.read[at].next(), self.tails[at].received.is_empty())
+        self.readers[stream.0 as usize].next_entry()
     }
 
     fn skip_entry(&mut self, stream: ShardId) {
         let at = stream.0 as usize;
         self.read[at] = self.read[at].next();
-        self.tails[at].pending = None;
+        self.readers[at].skip_entry();
     }
 
     fn set_paused(&mut self, stream: ShardId, is_paused: bool) {
-        self.tails[stream.0 as usize].is_paused = is_paused;
+        self.readers[stream.0 as usize].is_paused = is_paused;
     }
 }
 
@@ -212,6 +184,7 @@ mod tests {
     use crate::engine::shortcut::Shortcut;
     use crate::engine::streams::{StreamOptions, StreamSet};
     use crate::types::{EntryId, Epoch, Term, Time};
+    use crate::watermark::ControlRecord;
 
     #[test]
     fn leader_reads_its_stream_only_when_the_log_has_something_else() {
@@ -238,7 +211,7 @@ mod tests {
             shortcut.feed(Time(now), &state, &mut replica);
             let mut replayed = Vec::new();
             replica.replay.drain(|_, _, record| replayed.extend_from_slice(record));
-            (replayed, replica.read[0].0, replica.tails[0].is_paused)
+            (replayed, replica.read[0].0, replica.readers[0].is_paused)
         };
         assert_eq!(feed(0, Some(3)), (vec![3], 3, true));
         assert_eq!(feed(10, None), (vec![], 3, false), "the stream is quiet");

@@ -1,0 +1,54 @@
+//! Decides whether a node fetches a checkpoint, and which checkpoints of its peers help.
+
+use alloc::vec::Vec;
+
+use super::table::WatermarkTable;
+use crate::types::{Index, ShardId};
+
+/// The reason to fetch a checkpoint. Each list has the last index of each shard.
+#[derive(Clone, Debug)]
+pub(crate) struct CheckpointNeed {
+    /// The entries that the node's newest checkpoint covers.
+    pub(crate) saved: Vec<Index>,
+    /// The entries that a fetched checkpoint must cover.
+    pub(crate) needed: Vec<Index>,
+    /// Whether the node cannot go on without such a checkpoint.
+    pub(crate) is_missing: bool,
+}
+
+/// The use of a peer's checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CheckpointOffer {
+    /// It covers all needed entries.
+    Whole,
+    /// It covers some of the shards that the node lacks. The node merges it with its own if no peer has more.
+    Partial,
+    /// It covers none of these shards, and this shard is the first with too few entries.
+    Short(ShardId),
+    NotNewer,
+}
+
+impl CheckpointNeed {
+    /// Returns the need of a node whose log begins after its checkpoint or fills up, or whose checkpoint is damaged.
+    pub(crate) fn take(table: &WatermarkTable, shards: u32, is_damaged: bool) -> Option<CheckpointNeed> {
+        let saved: Vec<Index> = (0..shards).map(|shard| table.saved(ShardId(shard))).collect();
+        let missing = table.missing_checkpoint();
+        let is_missing = missing.is_some();
+        let needed = missing.unwrap_or_else(|| saved.clone());
+        (is_missing || is_damaged || table.take_log_filling()).then_some(CheckpointNeed { saved, needed, is_missing })
+    }
+
+    /// Judges a checkpoint that covers these entries.
+    pub(crate) fn judge(&self, covered: &[Index]) -> CheckpointOffer {
+        let covered = |at: usize| covered.get(at).copied().unwrap_or_default();
+        let mut shards = 0..self.saved.len();
+        match shards.clone().find(|&at| covered(at) < self.needed[at]) {
+            Some(_) if shards.any(|at| self.saved[at] < self.needed[at] && self.needed[at] <= covered(at)) => {
+                CheckpointOffer::Partial
+            }
+            Some(at) => CheckpointOffer::Short(ShardId(at as u32)),
+            None if shards.any(|at| covered(at) > self.saved[at]) => CheckpointOffer::Whole,
+            None => CheckpointOffer::NotNewer,
+        }
+    }
+}
