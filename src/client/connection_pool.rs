@@ -356,7 +356,7 @@ impl Client {
             connection.put_incoming(incoming);
         }
         if let Err(what) = outcome {
-            let is_refused = what == HelloError::NoRole.to_string();
+            let is_refused = what == HelloError::NO_ROLE.to_string();
             self.close_if_open(at, what, now);
             self.slots[at].is_refused = is_refused;
         }

@@ -39,6 +39,8 @@
 //!          24 members   u32  up to ten node ids; only for reason 8
 //! ```
 
+use core::fmt;
+
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
@@ -186,7 +188,7 @@ pub enum HelloError {
     #[error("only connections with a certificate are accepted here; set [security] in the configuration")]
     NotSecured,
     /// A reason that only later builds know.
-    #[error("this build does not know reason {reason}; see the log of the node that rejects the hello")]
+    #[error("{}", describe_other(*.reason))]
     Unknown { reason: u64 },
     /// The two nodes belong to two clusters with the same name.
     #[error(
@@ -200,15 +202,28 @@ pub enum HelloError {
         ClusterSettings::describe_shape(*.expected), ClusterSettings::describe_shape(*.found)
     )]
     Shape { expected: u32, found: u32 },
-    /// The certificate has no role, or is no node's at the port for peers.
-    #[error(
-        "it rejects a certificate without a role for this port; add the certificate's name to [security.roles] of \
-         every node, and run `plimsoll reload` there"
-    )]
-    NoRole,
 }
 
-/// Both ends print this text, so it must be true at both. "Here" is the rejecting end.
+impl HelloError {
+    /// The certificate has no role for this port. Users match this enum, so it gains no variant.
+    pub(crate) const NO_ROLE: HelloError = HelloError::Unknown { reason: 15 };
+}
+
+fn describe_other(reason: u64) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        if (HelloError::Unknown { reason }) != HelloError::NO_ROLE {
+            return write!(
+                f,
+                "this build does not know reason {reason}; see the log of the node that rejects the hello"
+            );
+        }
+        f.write_str(
+            "it rejects a certificate without a role for this port; add the certificate's name to [security.roles] of \
+             every node, and run `plimsoll reload` there",
+        )
+    })
+}
+
 /// The answer to an accepted hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
@@ -462,7 +477,6 @@ impl HelloError {
             HelloError::NotSecured => (12, 0, 0),
             HelloError::Founding { expected, found } => (13, expected.get(), found.get()),
             HelloError::Shape { expected, found } => (14, u64::from(expected), u64::from(found)),
-            HelloError::NoRole => (15, 0, 0),
             HelloError::Unknown { reason } => (reason, 0, 0),
         };
         bytemuck::cast(HelloErrorRow { reason, expected, found, members })
@@ -498,7 +512,6 @@ impl HelloError {
                 found: FoundingId::new(found).ok_or(DecodeError::Field("found"))?,
             },
             14 => HelloError::Shape { expected: number("expected", expected)?, found: number("found", found)? },
-            15 => HelloError::NoRole,
             reason => HelloError::Unknown { reason },
         })
     }

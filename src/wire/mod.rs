@@ -57,15 +57,24 @@ pub enum DecodeError {
     /// The frame was not sealed by the other end of the connection, or is not the next one.
     #[error("the frame was changed on its way, or is not the next one")]
     Seal,
-    /// A reload has withdrawn the certificate of the other end, or has changed its role.
-    #[error("its certificate is withdrawn, or has another role")]
-    Withdrawn,
     /// The table and the body do not fill the frame's length exactly.
     #[error("the frame's parts do not add up to its length")]
     Truncated,
     /// The named field has an invalid value.
-    #[error("field {0} has an invalid value")]
+    #[error(fmt = describe_field)]
     Field(&'static str),
+}
+
+impl DecodeError {
+    /// A reload has withdrawn the other end. Users match this enum, so it gains no variant.
+    pub(crate) const WITHDRAWN: DecodeError = DecodeError::Field("withdrawn");
+}
+
+fn describe_field(name: &&'static str, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+    match DecodeError::Field(name) {
+        DecodeError::WITHDRAWN => f.write_str("its certificate is withdrawn, or has another role"),
+        _ => write!(f, "field {name} has an invalid value"),
+    }
 }
 
 #[cfg(test)]

@@ -104,7 +104,7 @@ impl FrameKeys {
     /// If any bit was changed, or if the frame is not the next one. The connection must be closed.
     pub fn open(&mut self, frame: &mut [u8]) -> Result<(), DecodeError> {
         if self.is_withdrawn() {
-            return Err(DecodeError::Withdrawn);
+            return Err(DecodeError::WITHDRAWN);
         }
         let mut tag = [0; 16];
         tag.copy_from_slice(&frame[TAG_RANGE]);

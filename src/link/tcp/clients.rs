@@ -523,7 +523,7 @@ impl TcpClientTransport {
     pub(crate) fn drop_withdrawn(&mut self) {
         for slot in 0..self.slots.len() {
             if self.slots[slot].as_ref().is_some_and(|client| client.stream.is_withdrawn()) {
-                self.drop_client(slot, format_args!("{}", crate::wire::DecodeError::Withdrawn));
+                self.drop_client(slot, format_args!("{}", crate::wire::DecodeError::WITHDRAWN));
             }
         }
     }

@@ -86,7 +86,7 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
         }
         Ok(1) => {
             socket.receive(&mut bytes)?;
-            let has_role = Greeting::decode(&bytes) != Ok(Greeting::Reject(HelloError::NoRole));
+            let has_role = Greeting::decode(&bytes) != Ok(Greeting::Reject(HelloError::NO_ROLE));
             let is_node = has_role && !refuses_as_node(member, security).unwrap_or(false);
             Ok(if is_node { ProbeResult::Connected } else { no_role })
         }
@@ -104,7 +104,7 @@ fn refuses_as_node(member: &Member, security: &Security) -> io::Result<bool> {
     socket.shutdown(Shutdown::Write)?;
     let mut frame = Vec::new();
     FrameSocket::new(socket, Some(keys)).receive(&mut frame)?;
-    Ok(Greeting::decode(&frame) == Ok(Greeting::Reject(HelloError::NoRole)))
+    Ok(Greeting::decode(&frame) == Ok(Greeting::Reject(HelloError::NO_ROLE)))
 }
 
 /// Returns the peers that answer only at their former addresses.

@@ -455,7 +455,7 @@ impl PendingHandshake {
                     let admitted = shared.admit(handshake.certificates(), is_for_peers || self.peer.is_some());
                     let ConnectionRights { principal, access, withdrawal } = admitted.inspect_err(|_| {
                         if self.peer.is_none() {
-                            let mut frame = Greeting::Reject(HelloError::NoRole).encode();
+                            let mut frame = Greeting::Reject(HelloError::NO_ROLE).encode();
                             keys.seal(&mut frame);
                             let _ = (&self.socket).write_all(&frame);
                         }
