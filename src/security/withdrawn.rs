@@ -1,7 +1,7 @@
 //! The certificates that the revocation lists of `ca` name.
 //!
 //! `rustls` consults only the first list of an authority, and never applies a list to a trusted authority. This module
-//! joins all lists instead. It checks no signature: whoever can change a list can also add an authority beside it.
+//! joins all lists instead. It checks no signature, because a list is as trusted as the authorities beside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

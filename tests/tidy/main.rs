@@ -9,6 +9,7 @@ mod configuration;
 mod guest;
 mod guides;
 mod links;
+mod new_code;
 mod promises;
 mod prose;
 mod rooms;
@@ -56,7 +57,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client::ring",    &["checkpoint", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),
     ("sim",             &["client::submit", "client::submitter", "client::tail", "engine", "identity", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
     ("backup",          &["checkpoint", "client", "log::record", "os::durable_file", "os::flock", "watermark"]),
-    ("kafka",           &["address", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
+    ("kafka",           &["address", "client::RequestId", "client::ring", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),
     ("engine",          &["raft::Role", "watermark", "wire::client", "wire::engine"]),
     ("engine::shell",   &["checkpoint", "client", "logging", "os::affinity", "ring", "watermark", "wire"]),

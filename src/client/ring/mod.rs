@@ -27,9 +27,11 @@
 //! This client never retries on another node. On [`Outcome::NotLeader`] the engine chooses another attachment.
 
 mod attach;
+mod gateway;
 pub(crate) mod group;
 mod outstanding;
 mod replica;
+mod requests;
 pub(crate) mod retaining;
 mod stream;
 #[cfg(test)]
@@ -58,7 +60,7 @@ pub use crate::ring::RingSizes;
 pub use crate::ring::attach::{AttachError, AttachPoint};
 use crate::ring::transport::REQUEST_ROW_BYTES;
 use crate::ring::{EngineEnd, ReserveError, ReservedRecord};
-use crate::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, SharedBytes, Term, Timestamp};
+use crate::types::{Acks, ClusterId, Epoch, ShardId, SharedBytes, Term, Timestamp};
 pub use crate::wire::DecodeError;
 pub use crate::wire::attach::AttachRejection;
 use crate::wire::client::{self as wire, Request};
@@ -168,7 +170,16 @@ impl Attachment {
 
     fn attach(target: AttachTarget, options: AttachOptions) -> Result<Attachment, AttachError> {
         let (end, connection) = target.attach(&options)?;
-        Ok(Attachment {
+        Ok(Attachment::with_rings(target, options, end, connection))
+    }
+
+    fn with_rings(
+        target: AttachTarget,
+        options: AttachOptions,
+        end: EngineEnd,
+        connection: LaneConnection,
+    ) -> Attachment {
+        Attachment {
             end,
             connection: Some(connection),
             target,
@@ -181,7 +192,7 @@ impl Attachment {
             checked_at: Instant::now(),
             generation: ForkGeneration::current(),
             _not_sync: PhantomData,
-        })
+        }
     }
 
     /// Attaches again after the attachment has ended. Does nothing if it has not. The rings are new: replies that were
@@ -358,52 +369,6 @@ impl Attachment {
         if let Some(connection) = &self.connection {
             connection.wake();
         }
-    }
-
-    /// Requests committed records from an index on. The reply is at most half as long as the completion ring.
-    pub fn read(&mut self, from: Index, bytes_max: u32, wait: bool) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Read { request, shard, from, bytes_max, wait })
-    }
-
-    /// Requests the shard's state on this node.
-    pub fn status(&mut self) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Status { request, shard })
-    }
-
-    /// Requests the index up to which the log must be read to miss nothing committed before this call.
-    pub fn read_index(&mut self) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::ReadIndex { request, shard })
-    }
-
-    /// Lets all nodes drop the shard's entries up to `through`: see [`crate::client::Client::release`].
-    pub fn release(&mut self, through: Index) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Release { request, shard, through })
-    }
-
-    /// Requests a transfer of the shard's leadership to `to`.
-    pub fn transfer(&mut self, to: NodeId) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Transfer { request, shard, to })
-    }
-
-    /// Requests a control record for the shard's stream ([`crate::watermark`]). The outcome arrives once it has
-    /// committed. Registrations go to the registry shard.
-    pub fn stream_request(&mut self, command: StreamRequest) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Stream { request, shard, command })
-    }
-
-    /// Subscribes to the stream's status: role, epoch and watermark. A reply arrives now and after every change.
-    pub fn subscribe(&mut self) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Subscribe { request, shard })
-    }
-
-    fn send_request(&mut self, make: impl FnOnce(u64, ShardId) -> Request<'static>) -> Result<RequestId, RingError> {
-        self.make_room(REQUEST_ROW_BYTES)?;
-        let mut reserved = self.end.submits.reserve(REQUEST_ROW_BYTES).expect("the room was reserved before");
-        let request = make(self.outstanding.next_id(), self.shard);
-        reserved.write(0, &request.encode()[..REQUEST_ROW_BYTES]);
-        reserved.publish();
-        self.wake_lane();
-        Ok(RequestId(self.outstanding.push()))
     }
 
     /// Passes every available reply to `each`. Returns the number of requests that have ended. Never blocks.

@@ -1,7 +1,7 @@
 //! Requests to a lane as futures. All shards of a lane share one pair of rings, so an idle gateway adds one poll of
 //! memory to a turn.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,16 +16,15 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::spawn_local;
 
+use crate::client::RequestId;
+use crate::client::ring::{AttachOptions, Attachment, RingError};
 use crate::kafka::KafkaResult;
 use crate::log::record::{self, RecordHeader};
 use crate::logging::{Level, log};
-use crate::ring::attach::{AttachPoint, AttachedRings};
-use crate::ring::transport::{REQUEST_ROW_BYTES, RingUser};
-use crate::ring::{RingSizes, wake};
+use crate::ring::attach::AttachPoint;
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
 use crate::wire::client::{
     GatewayReport, HealthReport, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest,
-    for_each_reply,
 };
 
 /// The session of the gateway's attachments and records.
@@ -36,10 +35,9 @@ const PROBE_BYTES: usize = 4096;
 
 /// The gateway's attachment to one lane.
 pub(in crate::kafka) struct LaneRing {
-    rings: RefCell<AttachedRings>,
+    attachment: RefCell<Attachment>,
     /// Keeps requests in order while they wait for room in the ring.
     sending: Mutex<()>,
-    last_request: Cell<u64>,
     awaited: RefCell<HashMap<u64, oneshot::Sender<LaneReply>>>,
     subscriptions: RefCell<HashMap<ShardId, watch::Sender<Option<StreamStatus>>>>,
 }
@@ -69,12 +67,11 @@ impl LaneRing {
     /// Attaches to a lane, and starts the task that receives its replies.
     pub(in crate::kafka) fn attach(attach_point: &AttachPoint, lane: LaneId) -> io::Result<Rc<LaneRing>> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let user = RingUser::Gateway(event.try_clone()?);
-        let rings = attach_point.attach_as(user, ShardId(lane.0.into()), SESSION, RingSizes::default());
+        let options = AttachOptions::new(attach_point.cluster(), ShardId(lane.0.into()), SESSION);
+        let attachment = Attachment::for_gateway(attach_point, options, event.try_clone()?);
         let ring = Rc::new(LaneRing {
-            rings: RefCell::new(rings.map_err(io::Error::other)?),
+            attachment: RefCell::new(attachment.map_err(io::Error::other)?),
             sending: Mutex::default(),
-            last_request: Cell::default(),
             awaited: RefCell::default(),
             subscriptions: RefCell::default(),
         });
@@ -89,22 +86,16 @@ impl LaneRing {
     /// Passes replies to their requests until the lane ends.
     async fn receive(self: Rc<LaneRing>, event: AsyncFd<OwnedFd>) {
         loop {
-            // Read before the ring: everything that the lane wrote before it closed the ring is then visible.
-            let is_closed = self.rings.borrow().end.is_closed();
-            while let Some(frame) = self.next_frame() {
-                for_each_reply(&frame, |reply| self.dispatch(&frame, reply)).expect("a lane writes valid replies");
-            }
-            if is_closed {
+            self.attachment.borrow_mut().poll(|reply| self.dispatch(reply));
+            if self.attachment.borrow().has_ended() {
                 break;
             }
-            self.rings.borrow().end.enter_sleep();
-            wake::fence_before_sleep();
-            if !self.rings.borrow().end.has_event() {
+            if self.attachment.borrow().enter_sleep() {
                 // Every write to an eventfd is a new edge, so its counter is never read.
                 let Ok(mut ready) = event.readable().await else { break };
                 ready.clear_ready();
             }
-            self.rings.borrow().end.leave_sleep();
+            self.attachment.borrow().leave_sleep();
         }
         self.awaited.take();
         for subscription in self.subscriptions.borrow().values() {
@@ -112,21 +103,11 @@ impl LaneRing {
         }
     }
 
-    fn next_frame(&self) -> Option<Bytes> {
-        let AttachedRings { end, waker, .. } = &mut *self.rings.borrow_mut();
-        let frame = end.completions.peek().expect("only the lane writes to this ring")?.to_vec();
-        end.completions.advance();
-        if end.must_wake_for_room() {
-            waker.wake();
-        }
-        Some(frame.into())
-    }
-
-    fn dispatch(&self, frame: &Bytes, reply: Reply<'_>) {
+    fn dispatch(&self, reply: Reply<'_>) {
         let (request, reply) = match reply {
             Reply::Outcome { request, outcome } => (request, LaneReply::Outcome(outcome)),
             Reply::Records { request, next, commit, records } => {
-                (request, LaneReply::Records { next, commit, records: frame.slice_ref(records) })
+                (request, LaneReply::Records { next, commit, records: Bytes::copy_from_slice(records) })
             }
             Reply::Status { request, status } => (request, LaneReply::Status(status)),
             Reply::ReadIndex { request, .. } => (request, LaneReply::ReadIndex),
@@ -141,39 +122,24 @@ impl LaneRing {
         }
     }
 
-    async fn call<'a>(&self, make: impl FnOnce(u64) -> Request<'a>, payload: &[u8]) -> LaneReply {
-        self.last_request.update(|last| last + 1);
-        let (request, (sender, reply)) = (self.last_request.get(), oneshot::channel());
+    async fn call<'a>(&self, make: impl Fn(u64) -> Request<'a>, payload: &[u8]) -> LaneReply {
         let stopping = LaneReply::Outcome(Outcome::Stopping);
-        if !self.send(&make(request), payload).await {
-            return stopping;
-        }
+        let Some(RequestId(request)) = self.send(make, payload).await else { return stopping };
+        let (sender, reply) = oneshot::channel();
         self.awaited.borrow_mut().insert(request, sender);
         reply.await.unwrap_or(stopping)
     }
 
-    /// Waits for room and sends a request. Returns false if the lane has ended.
-    async fn send(&self, request: &Request<'_>, payload: &[u8]) -> bool {
+    /// Waits for room and sends a request. Returns `None` if the lane has ended.
+    async fn send<'a>(&self, make: impl Fn(u64) -> Request<'a>, payload: &[u8]) -> Option<RequestId> {
         let _turn = self.sending.lock().await;
-        while !self.rings.borrow().end.is_closed() {
-            if self.try_send(request, payload) {
-                return true;
+        loop {
+            let sent = self.attachment.borrow_mut().send(&make, payload);
+            if sent != Err(RingError::Busy) {
+                return sent.ok();
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        false
-    }
-
-    fn try_send(&self, request: &Request<'_>, payload: &[u8]) -> bool {
-        let AttachedRings { end, waker, .. } = &mut *self.rings.borrow_mut();
-        let Ok(mut reserved) = end.submits.reserve(REQUEST_ROW_BYTES + payload.len()) else { return false };
-        reserved.write(0, &request.encode()[..REQUEST_ROW_BYTES]);
-        reserved.write(REQUEST_ROW_BYTES, payload);
-        reserved.publish();
-        if end.must_wake() {
-            waker.wake();
-        }
-        true
     }
 }
 
@@ -204,7 +170,7 @@ impl ShardClient {
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<StreamStatus>> {
         let (ShardClient { ring, id: shard }, (sender, status)) = (self.clone(), watch::channel(None));
         ring.subscriptions.borrow_mut().insert(shard, sender);
-        spawn_local(async move { ring.send(&Request::Subscribe { request: 0, shard }, &[]).await });
+        spawn_local(async move { ring.send(|request| Request::Subscribe { request, shard }, &[]).await });
         status
     }
 
