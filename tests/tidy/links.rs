@@ -1,5 +1,5 @@
-//! Every relative link of a Markdown page leads to a file, and to a heading if it has an anchor. The README
-//! links to every page.
+//! Every relative link of a Markdown page leads to a file, and to a heading if it has an anchor. The manual's
+//! index links to every page.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -25,13 +25,14 @@ fn every_link_leads_somewhere() {
 }
 
 #[test]
-fn readme_lists_every_page() {
-    let readme = fs::read_to_string(root().join("README.md")).unwrap();
-    let (_, table) = readme.split_once("\n## Documentation\n").unwrap();
-    let listed: BTreeSet<PathBuf> = relative_links(table).iter().map(|(_, target)| root().join(target)).collect();
+fn index_lists_every_page() {
+    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    let resolve =
+        |target: &str| target.strip_prefix("../").map_or(root().join("docs").join(target), |it| root().join(it));
+    let listed: BTreeSet<PathBuf> = relative_links(&index).iter().map(|(_, target)| resolve(target)).collect();
     let mut missing = pages();
     missing.retain(|page| !listed.contains(page) && !page.ends_with("README.md"));
-    assert!(missing.is_empty(), "the table in README.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/README.md lacks {missing:?}");
 }
 
 #[test]
