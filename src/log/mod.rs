@@ -11,11 +11,12 @@
 //!
 //! header  0  header_crc    u32  CRC32C of bytes 4..64
 //!         4  magic         u32  "PLMB"
-//!         8  version       u8   of the format: 1; 2 once the log drops entries; 3 once it rewrites entries
+//!         8  version       u8   of the format: 1; 2 once the log drops entries; 3 once it rewrites entries;
+//!                               4 once it has a writer
 //!         9  block_shift   u8   the block is 1 << block_shift bytes: 9 to 12
 //!        10  lane          u16
 //!        12  node          u32
-//!        16  owner         u64  version 1: the cluster; version 2: random log id and first segment, u32 each
+//!        16  owner         u64  version 1: the cluster; later versions: random log id and first segment, u32 each
 //!        24  sequence      u64  of the write: from 1, without gaps, over all segments
 //!        32  durable       u64  the sequence up to which everything was durable when this batch was sealed
 //!        40  previous_crc  u32  header_crc of the previous batch; 0 in the first

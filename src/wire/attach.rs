@@ -19,6 +19,10 @@
 //!         16 checkpoints            the path of the directory with the node's checkpoints
 //! ```
 //! Both ends are on one host, so numbers are in its byte order.
+//!
+//! The codes of rejections are 1 cluster, 2 shard, 3 held, 4 sizes, 5 session, 6 stopping, 7 system, 8 version,
+//! 9 memory and 10 user. `detail` is the node's cluster for code 1, the number of shards for code 2, and the uid for
+//! code 10. For code 9 it has the used MiB in its upper half, and the limit in its lower half.
 
 use bytemuck::{Pod, Zeroable};
 

@@ -38,6 +38,9 @@
 //!          16 found     u64  0 for reasons 6, 10 and 12
 //!          24 members   u32  up to ten node ids; only for reason 8
 //! ```
+//! The values of a reject are the fields of [`HelloError`]. For reason 8, `expected` holds the packed settings
+//! (`settings.rs`), and `found` the hello's checksum. For reason 11, each is 256 times the oldest plus the newest
+//! version. A node that has joined later states no `settings`.
 
 use core::fmt;
 
@@ -58,8 +61,8 @@ pub const LIFELINES_SINCE: u8 = 4;
 
 /// Versions that a build supports.
 ///
-/// A new wire version adds messages, which `docs/wire-protocol.md` lists. Both ends may send the messages of their
-/// newest common version. Each frame's header has the version of its own layout, which stays 1.
+/// A new wire version adds messages, which `docs/wire-protocol.md` and `docs/node-protocol.md` list. Both ends may send
+/// the messages of their newest common version. Each frame's header has the version of its own layout, which stays 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub struct Versions {

@@ -1,4 +1,4 @@
-//! Holds the example and the numbers of `docs/wire-protocol.md` against the decoders.
+//! Holds the example and the numbers of `docs/wire-protocol.md` and `docs/node-protocol.md` against the decoders.
 #![allow(clippy::unwrap_used)]
 
 use alloc::format;
@@ -13,14 +13,15 @@ use super::{attach, peer};
 use crate::log::record::{self, RecordKind};
 use crate::types::{Acks, ClusterId, EntryId, Epoch, Index, LaneId, NodeId, ShardId, StoreId, Term, Timestamp, crc32c};
 
-const PAGE: &str = include_str!("../../docs/wire-protocol.md");
+const CLIENT_PAGE: &str = include_str!("../../docs/wire-protocol.md");
+const NODE_PAGE: &str = include_str!("../../docs/node-protocol.md");
 
 const SESSION: u64 = 0x1122_3344_5566_7788;
 
-/// Returns the frames of the page's example.
+/// Returns the frames of the client's example.
 fn example() -> [Vec<u8>; 6] {
     let mut frames = Vec::new();
-    for block in PAGE.split("```hex\n").skip(1) {
+    for block in CLIENT_PAGE.split("```hex\n").skip(1) {
         let lines = block.lines().take_while(|line| *line != "```");
         let digits: String = lines.flat_map(|line| line.split('#').next().unwrap().split_whitespace()).collect();
         let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
@@ -85,19 +86,36 @@ fn example_appends_and_reads_a_record() {
     assert_eq!((entry.header.session, entry.header.serial, entry.payload), (SESSION, 1, &b"hello"[..]));
 }
 
-/// Returns the number and the name in each row of the table below a heading. Names keep only their letters.
+/// Returns the numbers and names below a heading on both pages, in ascending order. Names keep only their letters.
+///
+/// A page lists them in the first two cells of a table's rows, or in its text, such as `4 *transfer*`.
 fn documented(heading: &str) -> Vec<(u8, String)> {
-    let (_, section) = PAGE.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
-    let table = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
-    let mut rows = Vec::new();
-    for row in table.skip(2) {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        rows.push((cells[1].parse().unwrap(), cells[2].to_lowercase().replace([' ', '-'], "")));
+    let mut names: Vec<(u8, String)> = Vec::new();
+    for page in [CLIENT_PAGE, NODE_PAGE] {
+        let Some((_, section)) = page.split_once(&format!("# {heading}\n")) else { continue };
+        for line in section.lines().take_while(|line| !line.starts_with('#')) {
+            if line.starts_with('|') {
+                let cells: Vec<&str> = line.split('|').collect();
+                names.extend(numbered_name(cells[1], cells[2]));
+            } else {
+                let parts: Vec<&str> = line.split('*').collect();
+                for at in (1..parts.len()).step_by(2) {
+                    names.extend(numbered_name(parts[at - 1], parts[at]));
+                }
+            }
+        }
     }
-    rows
+    names.sort();
+    names
 }
 
-/// Checks that a table lists exactly the numbers that `decode` knows, each with the name of its variant.
+/// Returns the number at the end of `text` with the letters of `name`, or `None` if `text` ends with no number.
+fn numbered_name(text: &str, name: &str) -> Option<(u8, String)> {
+    let number = text.split_whitespace().next_back()?.parse::<u8>().ok()?;
+    Some((number, name.to_lowercase().replace([' ', '-'], "")))
+}
+
+/// Checks that the pages list exactly the numbers that `decode` knows, each with the name of its variant.
 #[track_caller]
 fn assert_listed(heading: &str, decode: impl Fn(u8) -> Option<String>) {
     let known: Vec<_> = (0..=u8::MAX).filter_map(|number| Some((number, decode(number)?))).collect();

@@ -9,6 +9,9 @@
 //!
 //! Datagrams may be lost and reordered, so each one carries its number: see [`DatagramKeys`]. RDMA loses and reorders
 //! none: see [`QueuePairKeys`].
+//!
+//! The secret of [`DatagramKeys`] comes from a TLS connection with the ALPN name `plimsoll-datagrams`. It is exported
+//! with the label `EXPORTER-plimsoll-datagrams`.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -36,6 +36,15 @@
 //! voters of the target, and the learners. Bit `n` stands for node `n + 1`. A `u32` for each node follows, the tag of
 //! its data directory. If an entry before a log's first one has named members, the base begins with that entry's index
 //! and payload.
+//!
+//! The tag is 0 for the first members. Otherwise it is the upper half of the store id, whose lower half is then 1.
+//!
+//! In the first no-op of shard 0, `session` is the id of the cluster's founding.
+//!
+//! A base that a leader sends has `timestamp` 0. A base with `epoch` 1 spares the rewritten entries after it. Such a
+//! base also voids truncated entries that nothing has replaced, before the first of them is overwritten. Without an
+//! engine, its state is the first and last index (`u64` each) of the last dropped entries, if these are no records.
+//! A base without these indexes, as release 0.1.0 writes it, counts its last entry as a record.
 
 use bytemuck::{Pod, Zeroable};
 

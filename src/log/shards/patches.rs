@@ -3,6 +3,9 @@
 //! A *patch* is a copy of such entries, which the log has appended behind a marker like a rewritten entry. It changes
 //! only where the entries are read. They stay in their disk extent, and leave the log or are rewritten with its
 //! segment.
+//!
+//! A patch may hold uncommitted entries: their indexes exceed the marker's `timestamp`. Such a copy counts only while
+//! the log has an entry with its term and index.
 
 use alloc::vec::Vec;
 use core::ops::Range;

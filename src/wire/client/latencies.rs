@@ -1,5 +1,8 @@
 //! The latencies of a lane in a reply. [`super`] documents the reply. Its body is a list of stages: u32 stage, u32
 //! node, and the [`Histogram`] with 256 counts and the sum of all latencies in nanoseconds, each as u64.
+//!
+//! The stages are 1 turn, 2 disk, 3 commit, 4 follower, 5 queue, 6 append, 7 apply and 8 reply. Only stage 4 has a
+//! node. A latency of `n` ns counts in bucket `8 s + (n >> s)`, where `s` is `floor(log2(n | 15)) - 3`.
 
 use alloc::vec::Vec;
 

@@ -5,8 +5,9 @@
 //!                              8 release, 9 base, 10 members, 11 set members, 12 addresses (since wire version 2),
 //!                              13 latencies (since wire version 3), 14 health, 15 change of members, 16 founding,
 //!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
-//!                              25 lease, 26 confirm (see `lease.rs`), 29 shrink (with the fields of 1),
-//!                              30 open writer, 31 numbered (see `writer.rs`)
+//!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
+//!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
+//!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0

@@ -1,4 +1,8 @@
 //! Requests and replies about an engine's streams. [`super`] documents their layout.
+//!
+//! A subscription replaces the connection's earlier subscription to the shard. A quiet subscriber gets a move of the
+//! stream within an epoch only every 20 ms, or with each heartbeat if these are more frequent. It gets a move of the
+//! watermark alone only for shard 0.
 
 use super::role::{decode_role, encode_role};
 use super::{ReplyRow, RequestRow, node};
