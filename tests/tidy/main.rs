@@ -66,6 +66,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "identity", "io", "kafka", "lane", "link", "log",
                           "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
+    ("node::reload",    &["client", "config", "logging", "security"]),
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
     ("node::observe::overview", &["address", "client", "config", "os::affinity"]),
     ("doctor",          &["address", "config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
