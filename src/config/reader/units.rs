@@ -24,6 +24,7 @@ impl Unit {
             Some("mib") => Unit::Mib,
             Some("us") => Unit::Micros,
             Some("ms") => Unit::Millis,
+            Some("s") => Unit::Seconds,
             _ => Unit::Count,
         }
     }
@@ -101,6 +102,7 @@ mod tests {
     fn units_convert_to_the_unit_of_the_key() {
         for (key, text, number) in [
             ("log.capacity_mib", "4GiB", 4096),
+            ("log.scrub_interval_s", "1d", 86_400),
             ("log.capacity_mib", " 1.5 gib", 1536),
             ("log.capacity_mib", "2048", 2048),
             ("rdma.slot_bytes", "32KiB", 32_768),
