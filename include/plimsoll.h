@@ -387,7 +387,7 @@ typedef struct plimsoll_takeover_options {
     size_t size_bytes;
     // Room in each stream for records that are not committed yet. Default: 4 MiB.
     size_t buffer_bytes;
-    // The engine uses the shards 0 to `streams` - 1. Default: all shards.
+    // The engine uses the shards 0 to `streams` - 1. Default: all shards that Kafka does not use.
     uint32_t streams;
     // Id of the node whose engine leads first in a new cluster. Default: any node.
     uint32_t first_leader;

@@ -11,7 +11,7 @@ use crate::config::reader::toml::convert;
 /// Keys of `[log]` without an effect, each with the reason.
 const REMOVED_KEYS: [(&str, &str); 2] = [
     ("segments_ahead", "log.preallocate says when segments are created"),
-    ("io_poll", "lanes wait for the interrupts of a device"),
+    ("io_poll", "lanes choose by themselves whether to poll a device"),
 ];
 
 /// Parses a configuration, with a warning for each key that is gone.

@@ -13,7 +13,7 @@ pub struct TakeoverOptions {
     pub size_bytes: usize,
     /// Room in each stream for records that are not committed yet. Default: 4 MiB.
     pub buffer_bytes: usize,
-    /// The engine uses the shards 0 to `streams` - 1. Default: all shards.
+    /// The engine uses the shards 0 to `streams` - 1. Default: all shards that Kafka does not use.
     pub streams: u32,
     /// Id of the node whose engine leads first in a new cluster. Default: any node.
     pub first_leader: u32,

@@ -1,4 +1,4 @@
-//! Finds the id of the cluster's founding: `wire/founding.rs` explains its use.
+//! Finds the id of the cluster's founding: `identity/founding.rs` explains its use.
 //!
 //! All nodes of a cluster must arrive at the same id. There are three sources:
 //! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed.
