@@ -57,7 +57,8 @@ impl<'a> ReadRegion<'a> {
         let is_cut_off = loop {
             match record::decode(self.bytes_from(place)) {
                 Ok((record, span_bytes)) if place < end => {
-                    entries.extend(record.header.is_entry().then_some((place, record)));
+                    let is_entry = record.header.is_entry() && record.header.has_possible_id();
+                    entries.extend(is_entry.then_some((place, record)));
                     place = place.plus(span_bytes);
                 }
                 found => break matches!(found, Ok(_) | Err(RecordError::Truncated)),

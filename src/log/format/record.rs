@@ -388,6 +388,15 @@ impl RecordHeader {
         }
     }
 
+    /// Whether a log can reach the index of this entry or base. Its readers add to that index.
+    pub(in crate::log) fn has_possible_id(&self) -> bool {
+        match self.kind() {
+            Some(RecordKind::Vote) => true,
+            Some(RecordKind::Base) => self.index <= INDEX_MAX,
+            _ => (1..=INDEX_MAX).contains(&self.index),
+        }
+    }
+
     /// Returns whether the record is an entry of its shard. Votes and bases are not: they concern only this node.
     pub fn is_entry(&self) -> bool {
         self.kind != RecordKind::Vote as u8 && self.kind != RecordKind::Base as u8

@@ -9,7 +9,6 @@ use super::cases::{EndKind, decide};
 use super::gap::Gap;
 use super::scan::{BatchStatus, Evidence, ScanPosition, ScanStep, Scanner, describe, describe_position};
 use crate::io::SegmentSource;
-use crate::limits::INDEX_MAX;
 use crate::log::OpenError;
 use crate::log::format::batch::{BatchHeader, HEADER_BYTES, NUMBERED_LOG, REWRITTEN_LOG};
 use crate::log::format::index::{IndexQueue, IndexTrust};
@@ -259,7 +258,11 @@ fn replay_records<'a>(
             });
         };
         let log = &mut shards.logs[position];
-        let is_copy = record.is_entry() && copies_left > 0 && record.index <= INDEX_MAX;
+        if !record.has_possible_id() {
+            let what = format!("no log has the entry {}", record.id());
+            return Err(OpenError::Corrupt { segment: place.segment.into(), offset: place.offset.into(), what });
+        }
+        let is_copy = record.is_entry() && copies_left > 0;
         let is_uncommitted_copy = is_copy && record.index > committed;
         copies_left -= u64::from(is_copy);
         log.note_predecessor(&record, 0);
