@@ -51,7 +51,7 @@ use bytemuck::{Pod, Zeroable};
 pub(crate) use super::writer::{WRITER_BASE_BYTES, WRITER_SESSION, WriterState};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::log::record::*;
-use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES};
+use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES, TERM_MAX};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
 use crate::types::{
     ClusterId, EntryId, Index, Members, NodeId, ShardId, SharedBytes, Term, Vote, crc32c, crc32c_append,
@@ -388,13 +388,14 @@ impl RecordHeader {
         }
     }
 
-    /// Whether a log can reach the index of this entry or base. Its readers add to that index.
+    /// Whether a log can reach the record's term and index. Its readers add to both.
     pub(in crate::log) fn has_possible_id(&self) -> bool {
-        match self.kind() {
+        let has_possible_index = match self.kind() {
             Some(RecordKind::Vote) => true,
             Some(RecordKind::Base) => self.index <= INDEX_MAX,
             _ => (1..=INDEX_MAX).contains(&self.index),
-        }
+        };
+        has_possible_index && self.term <= TERM_MAX
     }
 
     /// Returns whether the record is an entry of its shard. Votes and bases are not: they concern only this node.
