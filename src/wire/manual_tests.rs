@@ -197,6 +197,7 @@ fn frames_and_rejections_are_listed() {
     });
     assert_listed("Rejects", |reason| {
         match Greeting::decode(&frame_of(FrameKind::Reject, &row(&[(0, reason), (8, 1), (16, 1)]), &[])) {
+            Ok(Greeting::Reject(HelloError::NO_ROLE)) => Some("norole".into()),
             Ok(Greeting::Reject(HelloError::Unknown { .. })) => None,
             Ok(Greeting::Reject(error)) => Some(variant(error)),
             other => panic!("{other:?}"),
