@@ -166,12 +166,13 @@ fn reader_retries_after_reporting_damage() {
 fn a_confirmed_reader_does_not_end_before_everything_was_read() {
     let (mut reader, nodes) = reader_of_two(
         |mut end, _listener| {
-            let asked = end.next();
-            assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }), "{asked:?}");
-            end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(2)) });
-            let ReceivedRequest::Read { request, from: Index(1), .. } = end.next() else {
-                panic!("unexpected request")
-            };
+            let mut asked = end.next();
+            // The search for the leader begins at the node that has greeted first.
+            if matches!(asked, ReceivedRequest::ReadIndex { .. }) {
+                end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(2)) });
+                asked = end.next();
+            }
+            let ReceivedRequest::Read { request, from: Index(1), .. } = asked else { panic!("{asked:?}") };
             let entries = log_with_parts()[..2].concat();
             let (next, commit) = (Index(3), Index(2));
             end.reply(&Reply::Records { request, next, commit, records: &[] }, &entries);
