@@ -311,7 +311,10 @@ fn nodes_from_backups_that_differ_only_in_content_reject_each_other() {
         cluster
     });
     let [first, second] = backups.each_ref().map(|cluster| cluster.directory().join("backup"));
-    assert_eq!(fs::read(first.join("manifest.toml")).unwrap(), fs::read(second.join("manifest.toml")).unwrap());
+    // The comments hold the date of a backup.
+    let manifests = [&first, &second]
+        .map(|backup| fs::read_to_string(backup.join("manifest.toml")).unwrap().parse::<toml::Table>().unwrap());
+    assert_eq!(manifests[0], manifests[1]);
     let mut mixed = cluster("mixed", &shape(3));
     for (id, backup) in [(ONE, first), (NodeId(2), second)] {
         assert_done(&run(&mixed, id, &["restore", text(&backup)], ""));
