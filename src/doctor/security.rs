@@ -19,11 +19,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
     if let Err(error) = certificate::check_own(&config.security) {
         return report.unmet.push(format!("no peer would accept this node: {error}"));
     }
-    if let Some(address) = config.own_member().and_then(|own| config.kafka_address(own))
-        && !certificate::has_name(&credentials.certificate, &address.host().to_string())
-    {
-        let found =
-            format!("Kafka clients that verify the host reject this node: its certificate lacks {}", address.host());
+    if let Some(found) = certificate::check_kafka_host(config) {
         report.suboptimal(topic, found, "renew it with `plimsoll cert`, and run `plimsoll reload`");
     }
     let left = certificate::first_expiry(&credentials)

@@ -232,15 +232,21 @@ impl HttpSite {
     }
 
     async fn secure_and_serve(self: Rc<HttpSite>, socket: tokio::net::TcpStream, progress: Rc<HttpProgress>) {
-        let Some(https) = &self.https else { return self.serve(socket, true, &progress).await };
+        let Some(https) = &self.https else { return self.serve(socket, &|| true, &progress).await };
         let handshake = TlsAcceptor::from((https.tls)()).accept(socket);
         let Some(Ok(stream)) = self.in_time(&progress, handshake).await else { return };
         // The handshake has required a certificate, unless the pages are open to everybody.
-        let is_allowed = stream.get_ref().1.peer_certificates().is_none_or(&https.is_allowed);
-        self.serve(stream, is_allowed, &progress).await;
+        let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+        // A reload may withdraw it before the request arrives.
+        self.serve(stream, &|| chain.as_deref().is_none_or(&https.is_allowed), &progress).await;
     }
 
-    async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, is_allowed: bool, progress: &HttpProgress) {
+    async fn serve(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        is_allowed: &dyn Fn() -> bool,
+        progress: &HttpProgress,
+    ) {
         let connection = http1::Builder::new()
             .keep_alive(false)
             .half_close(true)
@@ -250,7 +256,7 @@ impl HttpSite {
             .max_buf_size(self.limits.request_bytes.max(BUFFER_BYTES_MIN))
             .serve_connection(
                 TokioIo::new(&mut stream),
-                service_fn(|request| self.answer(request, is_allowed, progress)),
+                service_fn(|request| self.answer(request, is_allowed(), progress)),
             );
         let refusal = match (self.in_time(progress, connection).await, progress.get().0) {
             (None, HttpPhase::Idle) => {

@@ -69,7 +69,7 @@ pub(super) fn start(
 
 impl Authenticator for SharedSecurity {
     fn tls(&self) -> Arc<rustls::ServerConfig> {
-        self.get().identity.kafka()
+        Arc::clone(&self.get().kafka)
     }
 
     fn accepts_plain(&self) -> bool {

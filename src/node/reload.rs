@@ -37,12 +37,6 @@ pub struct Reloader {
     pub(super) members: MemberLoader,
 }
 
-/// New files of `[security]` that have passed all checks.
-struct ProbedSecurity {
-    files: CheckedSecurity,
-    risks: Vec<String>,
-}
-
 /// The effects of a reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -120,11 +114,12 @@ impl Reloader {
     }
 
     /// Loads the files of `[security]`, and tries them on the peers. Changes nothing.
-    fn check_security(&self, config: &Config) -> Result<Option<ProbedSecurity>, SecurityError> {
+    fn check_security(&self, config: &Config) -> Result<Option<CheckedSecurity>, SecurityError> {
         let Some(security) = &self.security else { return Ok(None) };
-        let Some(files) = security.check(config)? else { return Ok(None) };
+        let Some(mut files) = security.check(config)? else { return Ok(None) };
         let risks = self.check_majority(probe::check_peers(config, &security.get(), &files)?).map_err(SecurityError)?;
-        Ok(Some(ProbedSecurity { files, risks }))
+        files.warnings.extend(risks);
+        Ok(Some(files))
     }
 
     /// Fails if the loss of these peers leaves no majority of the voters. Returns the warnings otherwise.
@@ -147,10 +142,10 @@ impl Reloader {
         asked.map_or_else(|_| roster.config().members_as(MemberRole::Voter).collect(), |(_, members)| members.voters)
     }
 
-    fn install(&self, config: &Config, checked: Option<ProbedSecurity>, mut report: ReloadReport) -> ReloadReport {
+    fn install(&self, config: &Config, checked: Option<CheckedSecurity>, mut report: ReloadReport) -> ReloadReport {
         if let (Some(security), Some(checked)) = (&self.security, checked) {
-            report.risks.extend(checked.risks);
-            report.disconnected = security.install(checked.files);
+            report.risks.extend_from_slice(&checked.warnings);
+            report.disconnected = security.install(checked);
             self.members.announce_security(config);
         }
         report

@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ConfigBuilder;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{WantsServerCert, WebPkiClientVerifier};
 use rustls::sign::SigningKey;
 
 pub use self::handshake::Handshake;
@@ -30,8 +31,8 @@ pub(crate) use self::handshake::TLS_RECORD;
 pub(crate) use self::refusal::CertificateRefusal;
 pub use self::roles::{CertificateRole, Roles};
 pub use self::socket::FrameSocket;
+pub(crate) use self::trust::HolderCheck;
 use self::trust::{ANY_NODE, NodeVerifier, TrustedAuthorities};
-use self::withdrawn::WithdrawnCertificates;
 
 /// Time before an expiry from which on it is reported.
 pub const EXPIRY_NOTICE: Duration = Duration::from_secs(30 * 86_400);
@@ -64,7 +65,7 @@ pub struct TlsIdentity {
     /// Like `https`, but asks for no certificate.
     open_https: Arc<rustls::ServerConfig>,
     verifier: Arc<NodeVerifier>,
-    withdrawn: Arc<WithdrawnCertificates>,
+    authorities: TrustedAuthorities,
 }
 
 impl Credentials {
@@ -79,11 +80,10 @@ impl Credentials {
         let authorities = TrustedAuthorities::load(&self.authorities)?;
         let chain = pem::read_certificates(&self.certificate).map_err(in_file(&self.certificate))?;
         let (key, _) = load_signing_key(&self.key).map_err(in_file(&self.key))?;
-        let provider = Arc::new(provider());
         let verifier = Arc::new(authorities.for_nodes(node_name)?);
         let tls13 = &[&rustls::version::TLS13];
         let unusable = |error: rustls::Error| in_file(&self.certificate)(check::explain(&error));
-        let mut client = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let mut client = rustls::ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(tls13)
             .expect("the provider has TLS 1.3")
             .dangerous()
@@ -93,12 +93,8 @@ impl Credentials {
         // A session that is resumed would outlive the rotation of an authority.
         client.resumption = rustls::client::Resumption::disabled();
         let server_for = |clients: Arc<dyn ClientCertVerifier>| {
-            let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
-                .with_protocol_versions(tls13)
-                .expect("the provider has TLS 1.3")
-                .with_client_cert_verifier(clients)
-                .with_single_cert(chain.clone(), key.clone_key())
-                .map_err(unusable)?;
+            let mut server =
+                server_builder(clients).with_single_cert(chain.clone(), key.clone_key()).map_err(unusable)?;
             // Tickets would arrive among the frames.
             server.send_tls13_tickets = 0;
             Ok(server)
@@ -112,9 +108,15 @@ impl Credentials {
             protocols.push(handshake::DATAGRAMS_PROTOCOL.to_vec());
         }
         let (client, datagrams) = (Arc::new(client), Arc::new(datagrams));
-        let withdrawn = authorities.withdrawn;
-        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier, withdrawn })
+        Ok(TlsIdentity { client, datagrams, server: Arc::new(server), https, kafka, open_https, verifier, authorities })
     }
+}
+
+fn server_builder(clients: Arc<dyn ClientCertVerifier>) -> ConfigBuilder<rustls::ServerConfig, WantsServerCert> {
+    rustls::ServerConfig::builder_with_provider(Arc::new(provider()))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("the provider has TLS 1.3")
+        .with_client_cert_verifier(clients)
 }
 
 /// Reads a private key, and checks that it can sign.
@@ -169,12 +171,26 @@ impl TlsIdentity {
 
     /// Whether a revocation list names a certificate of this chain.
     pub(crate) fn is_withdrawn(&self, chain: &[CertificateDer<'_>]) -> bool {
-        chain.iter().any(|certificate| self.withdrawn.contains(certificate))
+        chain.iter().any(|certificate| self.authorities.withdrawn.contains(certificate))
     }
 
-    /// Counts the withdrawn certificates that a later identity would accept again.
-    pub(crate) fn count_withdrawals_undone_by(&self, later: &TlsIdentity) -> usize {
-        self.withdrawn.count_undone_by(&later.withdrawn)
+    /// Whether the authorities accept this chain from a client now.
+    pub(crate) fn accepts_client(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((certificate, intermediates)) = chain.split_first() else { return false };
+        self.authorities.for_clients(true).verify_client_cert(certificate, intermediates, UnixTime::now()).is_ok()
+    }
+
+    /// Like [`TlsIdentity::kafka`], but the handshake itself refuses a client. Kafka has no other way to give a reason.
+    pub(crate) fn kafka_for(
+        &self,
+        holders: Box<dyn HolderCheck>,
+        needs_certificate: bool,
+    ) -> Arc<rustls::ServerConfig> {
+        let mut clients = self.authorities.for_clients(needs_certificate);
+        clients.holders = Some(holders);
+        let mut server = server_builder(Arc::new(clients)).with_cert_resolver(Arc::clone(&self.kafka.cert_resolver));
+        server.send_tls13_tickets = 0;
+        Arc::new(server)
     }
 
     /// Returns the configuration for Kafka clients. It also accepts those without a certificate, which need a password.

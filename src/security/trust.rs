@@ -16,8 +16,16 @@ use super::{SecurityError, check, in_file, pem, provider};
 /// The name in the handshakes of clients. Nodes ignore it.
 pub(super) const ANY_NODE: &str = "node.plimsoll";
 
+/// Length of the authorities' names up to which a handshake lists them. Java accepts messages of up to 32 KiB.
+const HINTS_BYTES_MAX: usize = 16 << 10;
+
+/// Decides during a handshake whether the holder of a verified certificate may connect.
+pub(crate) trait HolderCheck: std::fmt::Debug + Send + Sync {
+    fn admits(&self, certificate: &CertificateDer<'_>) -> bool;
+}
+
 /// The content of the files of [`super::Credentials::authorities`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct TrustedAuthorities {
     roots: Arc<RootCertStore>,
     pub(super) withdrawn: Arc<WithdrawnCertificates>,
@@ -57,8 +65,10 @@ impl TrustedAuthorities {
     pub(super) fn for_clients(&self, is_required: bool) -> ClientVerifier {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::new(provider()));
         let builder = if is_required { builder } else { builder.allow_unauthenticated() };
+        let hints_bytes: usize = self.roots.subjects().iter().map(|name| name.as_ref().len() + 2).sum();
+        let builder = if hints_bytes > HINTS_BYTES_MAX { builder.clear_root_hint_subjects() } else { builder };
         let inner = builder.build().expect("`load` has checked the authorities");
-        ClientVerifier { inner, withdrawn: Arc::clone(&self.withdrawn) }
+        ClientVerifier { inner, withdrawn: Arc::clone(&self.withdrawn), holders: None }
     }
 
     /// Returns the checks of a node's certificate, which must have this name, if there is one.
@@ -91,6 +101,7 @@ fn check_chain(
 pub(super) struct ClientVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     withdrawn: Arc<WithdrawnCertificates>,
+    pub(super) holders: Option<Box<dyn HolderCheck>>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -109,7 +120,12 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         check_chain(&self.withdrawn, end_entity, intermediates)?;
-        self.inner.verify_client_cert(end_entity, intermediates, now)
+        let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
+        if self.holders.as_ref().is_some_and(|holders| !holders.admits(end_entity)) {
+            // The client gets the alert `access_denied`.
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

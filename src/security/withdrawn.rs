@@ -46,18 +46,6 @@ impl WithdrawnCertificates {
         self.withdrawn_authorities.contains(issuer) && !self.trusted_authorities.contains(issuer)
             || self.serials.get(issuer).is_some_and(|serials| serials.contains(certificate.serial()))
     }
-
-    /// Counts the withdrawals that `later` lacks. Those of an authority that has left `ca` do not count.
-    pub(super) fn count_undone_by(&self, later: &WithdrawnCertificates) -> usize {
-        let none = BTreeSet::new();
-        let mut count = 0;
-        for (issuer, serials) in &self.serials {
-            if later.trusted_authorities.contains(issuer) || !self.trusted_authorities.contains(issuer) {
-                count += serials.difference(later.serials.get(issuer).unwrap_or(&none)).count();
-            }
-        }
-        count
-    }
 }
 
 fn subject(certificate: &CertificateDer<'_>) -> Option<DistinguishedName> {
@@ -115,8 +103,6 @@ mod tests {
         let holders = [(7, &root), (200, &root), (8, &root), (7, &other)];
         let found = holders.map(|(serial, by)| all.contains(&issue("client", serial, Some(by)).1));
         assert_eq!(found, [true, true, false, false]);
-        assert_eq!(all.count_undone_by(&withdrawn(&[(&root, 7)], &[&root]).0), 1);
-        assert_eq!(all.count_undone_by(&withdrawn(&[], &[&other]).0), 0);
     }
 
     #[test]

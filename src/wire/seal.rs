@@ -88,6 +88,10 @@ impl FrameKeys {
         self.withdrawal.as_ref().is_some_and(Withdrawal::is_declared)
     }
 
+    pub(crate) fn withdrawal(&self) -> Option<Withdrawal> {
+        self.withdrawal.clone()
+    }
+
     /// Seals a whole frame in place. Frames must be sent in this order.
     pub fn seal(&mut self, frame: &mut [u8]) {
         set_sealed_header(frame);

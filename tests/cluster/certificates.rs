@@ -118,21 +118,15 @@ fn node_that_keeps_its_withdrawn_key_is_cut_off() {
 fn reload_neither_withdraws_its_majority_nor_undoes_a_withdrawal() {
     let mut cluster = cluster("lists", &stable());
     let authority = start_sealed(&mut cluster, &["report"]);
-    let reload_with = |list: &Path| {
-        fs::copy(list, cluster.directory().join("db1/ca.pem")).unwrap();
-        let output = reload(&cluster, ONE);
-        (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
-    };
-    let revoke =
-        |name| assert_done(&crate::health::run(&cluster, &["cert", authority.to_str().unwrap(), "--revoke", name]));
-    revoke("report");
-    assert_eq!(reload_with(&authority.join("ca.pem")).0, 0);
-    let (code, said) = reload_with(&cluster.directory().join("db2/ca.pem"));
-    assert!(code == 1 && said.contains("would accept 1 of the withdrawn certificates again"), "{said}");
-    revoke("node2");
-    revoke("node3");
-    let (code, said) = reload_with(&authority.join("ca.pem"));
-    assert!(code == 1 && said.contains("without a majority"), "{said}");
+    revoke(&cluster, &authority, "report");
+    trust(&cluster, &[&authority]);
+    assert_reload(&cluster, 0, "");
+    trust(&cluster, &[&cluster.directory().join("db2")]);
+    assert_reload(&cluster, 1, "would accept 1 of the withdrawn certificates again");
+    revoke(&cluster, &authority, "node2");
+    revoke(&cluster, &authority, "node3");
+    trust(&cluster, &[&authority]);
+    assert_reload(&cluster, 1, "without a majority");
 }
 
 #[test]
@@ -241,4 +235,119 @@ fn changed_role_ends_the_connection_of_a_kafka_client() {
     assert_done(&reload(&cluster, ONE));
     wait_for("the connection ends", || client.try_wait().unwrap().is_some());
     wait_for_nodes(&cluster, "the reason", || cluster.log(ONE).contains("or has another role"));
+}
+
+/// Reloads node 1, and requires this exit code and text.
+#[track_caller]
+fn assert_reload(cluster: &Cluster, code: i32, text: &str) {
+    let output = reload(cluster, ONE);
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.code() == Some(code) && printed.contains(text), "{printed}");
+}
+
+/// Gives node 1 the authorities and lists of these directories.
+fn trust(cluster: &Cluster, authorities: &[&Path]) {
+    let text: String = authorities.iter().map(|it| fs::read_to_string(it.join("ca.pem")).unwrap()).collect();
+    fs::write(cluster.directory().join("db1/ca.pem"), text).unwrap();
+}
+
+/// Withdraws a certificate, and returns the command's notes.
+fn revoke(cluster: &Cluster, authority: &Path, holder: &str) -> String {
+    let output = crate::health::run(cluster, &["cert", authority.to_str().unwrap(), "--revoke", holder]);
+    assert_done(&output);
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn withdrawal_during_a_change_of_authority_locks_nobody_out_in_silence() {
+    let mut cluster = cluster("two-lists", &ClusterOptions { nodes: 1, ..stable() });
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let other = certificates(&cluster, "other", &[]);
+    trust(&cluster, &[&authority, &other]);
+    assert_reload(&cluster, 0, "");
+    let operator = Credentials { authorities: vec![authority.join("ca.pem")], ..credentials(&other, "operator") };
+    Client::connect(options(&cluster, &operator)).unwrap();
+    assert!(revoke(&cluster, &authority, "report").contains("trust another authority"));
+    trust(&cluster, &[&authority]);
+    assert_reload(&cluster, 0, "with which these clients connect: operator");
+}
+
+#[test]
+fn reload_doubts_silent_peers_and_checks_their_names() {
+    let mut cluster = cluster("doubts", &stable());
+    start_sealed(&mut cluster, &[]);
+    assert_done(&crate::health::run(&cluster, &["wait"]));
+    let own = format!("node1.{}", cluster.config(ONE).cluster);
+    cluster.reconfigure(ONE, |config| config.security.node_name = Some(own.clone())).unwrap();
+    assert_reload(&cluster, 1, "before you set node_name");
+    cluster.reconfigure(ONE, |config| config.security.roles.retain(|name, _| *name == own)).unwrap();
+    for id in [2, 3] {
+        cluster.kill(NodeId(id)).unwrap();
+    }
+    assert_reload(&cluster, 1, "without a majority");
+}
+
+#[test]
+fn node_accepts_clients_with_more_authorities_than_a_handshake_can_name() {
+    let mut cluster = cluster("bundle", &ClusterOptions { nodes: 1, ..stable() });
+    let authority = start_sealed(&mut cluster, &[]);
+    let other = certificates(&cluster, "other", &[]);
+    trust(&cluster, &[vec![&*authority], vec![&*other; 2000]].concat());
+    assert_reload(&cluster, 0, "");
+    Client::connect(options(&cluster, &credentials(&authority, "operator"))).unwrap();
+}
+
+#[test]
+fn withdrawal_ends_the_lifelines_of_a_node() {
+    let mut cluster = cluster("withdrawn-lifelines", &stable());
+    let authority = start_sealed(&mut cluster, &[]);
+    let port = format!(":{:04X}", cluster.config(ONE).members[0].client.port());
+    let count_established = || {
+        let table = fs::read_to_string("/proc/net/tcp").unwrap();
+        let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        rows.filter(|row| row[1].ends_with(&port) && row[3] == "01").count()
+    };
+    wait_for("both peers hold two lifelines", || count_established() >= 4);
+    revoke(&cluster, &authority, "node3");
+    trust(&cluster, &[&authority]);
+    assert_reload(&cluster, 0, "node3");
+    wait_for("only those of node 2 are left", || count_established() == 2);
+}
+
+#[test]
+fn renewed_twin_does_not_hide_a_certificate_that_still_connects() {
+    let mut cluster = cluster("twins", &ClusterOptions { nodes: 1, admin: true, ..stable() });
+    let authority = start_sealed(&mut cluster, &["report"]);
+    let name = format!("report.{}", cluster.config(ONE).cluster);
+    let renewed = copy_files(&authority, "report", &cluster.directory().join("twin"));
+    let_expire(&authority, "report", &name, Duration::from_secs(100_000));
+    let expiring = credentials(&authority, "report");
+    for files in [&expiring, &renewed, &expiring, &renewed] {
+        Client::connect(options(&cluster, files)).unwrap();
+    }
+    crate::health::await_page(&cluster, ONE, "/metrics", 200, &format!("validity_seconds{{client=\"{name}\"}} 99"));
+}
+
+#[test]
+fn refused_kafka_client_gets_an_alert() {
+    if !has_program("openssl") {
+        return;
+    }
+    let mut cluster = cluster("alerts", &ClusterOptions { nodes: 1, shards: 3, kafka_shards: 2, ..stable() });
+    let authority = start_sealed(&mut cluster, &["nobody"]);
+    let gateway = cluster.config(ONE).kafka.listen.unwrap().to_string();
+    for (flags, alert) in [("-cert nobody.pem -key nobody.key", "access denied"), ("", "certificate required")] {
+        let mut command = Command::new("openssl");
+        command.args(["s_client", "-quiet", "-connect", &gateway]).args(flags.split_whitespace());
+        let printed = String::from_utf8(command.current_dir(&authority).output().unwrap().stderr).unwrap();
+        assert!(printed.contains(alert), "{printed}");
+    }
+}
+
+#[test]
+fn reload_does_not_end_a_process_that_is_no_node() {
+    let mut other = KillOnDrop(Command::new("cat").stdin(Stdio::piped()).spawn().unwrap());
+    let output = Command::new(binary()).args(["reload", "--pid", &other.id().to_string()]).output().unwrap();
+    assert!(String::from_utf8(output.stderr).unwrap().contains("is no running node"));
+    assert!(!output.status.success() && other.try_wait().unwrap().is_none());
 }

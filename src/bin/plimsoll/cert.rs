@@ -121,6 +121,9 @@ fn withdraw(
             "3. Copy that file to every client, too, and restart the clients. They trust the leaked key until then.",
         );
     }
+    if authority.lacks_authority_of(&config.security.ca) {
+        print_error("note: the nodes trust another authority, too. Keep it in their files, or its clients are refused");
+    }
     Ok(CommandResult::Passed)
 }
 

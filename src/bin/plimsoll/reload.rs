@@ -24,6 +24,9 @@ use crate::notify::notify;
 /// Each silent peer delays the answer by some seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The name of the node's thread that answers the command.
+const COMMANDS_THREAD: &str = "commands";
+
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     /// Configuration of the node [default: $PLIMSOLL_CONFIG, or /etc/plimsoll/node.toml]
@@ -46,6 +49,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
                  an earlier release SIGHUP, and let a program with an embedded node reload it"
             )));
         };
+        check_needs_signal(process)?;
         kill_process(pid, Signal::HUP).map_err(CommandError::context(format!("process {process}")))?;
         print_line(&format!("process {process} takes no command, and has got SIGHUP; its log has the result"));
         return Ok(CommandResult::Passed);
@@ -67,6 +71,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         None => return Err(CommandError("the node has ended during the reload; see its log".to_owned())),
     }
     Ok(CommandResult::Passed)
+}
+
+/// Fails if SIGHUP would end the process, or if the process can answer the command.
+fn check_needs_signal(process: i32) -> Result<(), CommandError> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let caught = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
+    // SIGHUP has the lowest bit.
+    if caught.is_some_and(|signals| signals & 1 == 0) {
+        return Err(CommandError(format!("process {process} is no running node; give the id of `plimsoll node`")));
+    }
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let mut names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+    if names.any(|name| name.trim_end() == COMMANDS_THREAD) {
+        return Err(CommandError(format!("process {process} has other namespaces; run this in the node's container")));
+    }
+    Ok(())
 }
 
 fn find_process(arguments: &Arguments) -> Result<i32, CommandError> {
@@ -107,7 +127,7 @@ impl NodeReloads {
                 return Ok(());
             }
         };
-        std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
+        std::thread::Builder::new().name(COMMANDS_THREAD.to_owned()).spawn(move || {
             for socket in listener.incoming() {
                 match socket {
                     Ok(socket) => for_commands.lock().unwrap_or_else(PoisonError::into_inner).answer(socket),

@@ -519,8 +519,9 @@ impl TcpClientTransport {
         }
     }
 
-    /// Disconnects the clients whose certificate a reload has withdrawn.
+    /// Disconnects the clients and lifelines whose certificate a reload has withdrawn.
     pub(crate) fn drop_withdrawn(&mut self) {
+        self.lifelines.is_ready |= self.lifelines.has_withdrawn();
         for slot in 0..self.slots.len() {
             if self.slots[slot].as_ref().is_some_and(|client| client.stream.is_withdrawn()) {
                 self.drop_client(slot, format_args!("{}", crate::wire::DecodeError::WITHDRAWN));

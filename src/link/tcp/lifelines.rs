@@ -11,6 +11,7 @@ use super::client::SLOT_BITS;
 use crate::io::{ClientEvent, ClientId, Flow, LifelineEvent};
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::NodeId;
+use crate::wire::seal::Withdrawal;
 
 /// The key of all lifelines at the reactor. No client has it.
 pub(super) const LIFELINE_KEY: u32 = 2 << SLOT_BITS;
@@ -32,6 +33,13 @@ struct LifelineSocket {
     id: ClientId,
     peer: NodeId,
     socket: TcpStream,
+    withdrawal: Option<Withdrawal>,
+}
+
+impl LifelineSocket {
+    fn is_withdrawn(&self) -> bool {
+        self.withdrawal.as_ref().is_some_and(Withdrawal::is_declared)
+    }
 }
 
 impl LifelineSockets {
@@ -44,11 +52,12 @@ impl LifelineSockets {
         &mut self,
         id: ClientId,
         socket: TcpStream,
+        withdrawal: Option<Withdrawal>,
         (peer, run): (NodeId, u64),
         sink: &mut impl FnMut(ClientEvent<'_>) -> Flow,
     ) -> io::Result<bool> {
         self.reactor.register(socket.as_fd(), FdOwner::Clients, LIFELINE_KEY)?;
-        self.open.push(LifelineSocket { id, peer, socket });
+        self.open.push(LifelineSocket { id, peer, socket, withdrawal });
         if sink(ClientEvent::Lifeline(id, LifelineEvent::Opened { peer, run })) == Flow::Retry {
             self.remove(self.open.len() - 1);
             return Ok(false);
@@ -63,6 +72,11 @@ impl LifelineSockets {
         Ok(true)
     }
 
+    /// Whether a reload has withdrawn the certificate of a lifeline.
+    pub(super) fn has_withdrawn(&self) -> bool {
+        self.open.iter().any(LifelineSocket::is_withdrawn)
+    }
+
     /// Reports the lifelines that have ended, and returns their number.
     #[cold]
     pub(super) fn poll(&mut self, sink: &mut impl FnMut(ClientEvent<'_>) -> Flow) -> usize {
@@ -70,6 +84,7 @@ impl LifelineSockets {
         let before = self.open.len();
         for at in (0..before).rev() {
             let event = match recv(&self.open[at].socket, &mut [0], RecvFlags::DONTWAIT) {
+                _ if self.open[at].is_withdrawn() => LifelineEvent::Broken,
                 Err(Errno::AGAIN | Errno::INTR) => continue,
                 Ok((0, _)) => LifelineEvent::Released,
                 Ok(_) | Err(_) => LifelineEvent::Broken,

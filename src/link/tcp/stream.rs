@@ -25,7 +25,7 @@ use crate::os::reactor::Ready;
 use crate::wire::DecodeError;
 use crate::wire::frame::{self, FrameKind};
 use crate::wire::hello::{GREETING_BYTES, Hello};
-use crate::wire::seal::FrameKeys;
+use crate::wire::seal::{FrameKeys, Withdrawal};
 
 /// Receive buffer of a connection before its hello.
 pub(super) const GREETING_BUFFER_BYTES: usize = 4 << 10;
@@ -150,6 +150,11 @@ impl FramedStream {
     /// Whether a reload has withdrawn the certificate of the other end.
     pub(super) fn is_withdrawn(&self) -> bool {
         self.keys.as_ref().is_some_and(|keys| keys.is_withdrawn())
+    }
+
+    /// Returns the signal of that withdrawal.
+    pub(super) fn withdrawal(&self) -> Option<Withdrawal> {
+        self.keys.as_ref()?.withdrawal()
     }
 
     /// Returns the dialect of the hello that was just read. Fails for a fallback, whose mark follows the hello.

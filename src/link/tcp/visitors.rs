@@ -20,7 +20,7 @@ impl TcpClientTransport {
         let Ok(socket) = fork::own(|| client.stream.socket().try_clone()) else { return false };
         if hello.extensions.is_lifeline {
             let process = (peer, hello.extensions.incarnation.run);
-            if !self.lifelines.insert(client.id, socket, process, sink).unwrap_or(false) {
+            if !self.lifelines.insert(client.id, socket, client.stream.withdrawal(), process, sink).unwrap_or(false) {
                 return false;
             }
             // Without the welcome, the peer resets the connection and dials again.

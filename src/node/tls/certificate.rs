@@ -1,16 +1,14 @@
 //! Names and expiry of certificates.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use x509_parser::prelude::{
-    ASN1Time, CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Extension,
-};
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Extension};
 
-use crate::config::SecurityConfig;
+use crate::config::{Config, SecurityConfig};
 use crate::security::{CertificateRole, Credentials, SecurityError, pem};
 
 /// Returns the DNS names in a certificate, then its common name. Empty if it cannot be read.
@@ -31,10 +29,21 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
 
 /// Returns whether the certificate in a file has this name or IP address.
 pub(crate) fn has_name(path: &Path, name: &str) -> bool {
-    let Ok(chain) = pem::read_certificates(path) else { return false };
-    let host = ParsedCertificate::try_from(&chain[0]).ok().zip(ServerName::try_from(name).ok());
+    pem::read_certificates(path)
+        .is_ok_and(|chain| is_for_host(&chain[0], name) || names(&chain[0]).iter().any(|found| found == name))
+}
+
+/// Returns whether a client that verifies this name or IP address accepts the certificate.
+pub(super) fn is_for_host(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    let host = ParsedCertificate::try_from(certificate).ok().zip(ServerName::try_from(name).ok());
     host.is_some_and(|(parsed, host)| rustls::client::verify_server_name(&parsed, &host).is_ok())
-        || names(&chain[0]).iter().any(|found| found == name)
+}
+
+/// Returns a warning if this node's certificate lacks the host at which Kafka clients reach the node.
+pub(crate) fn check_kafka_host(config: &Config) -> Option<String> {
+    let host = config.kafka_address(config.own_member()?)?.host().to_string();
+    let warning = format!("Kafka clients that verify the host reject this node: its certificate lacks {host}");
+    (!has_name(&config.security.certificate, &host)).then_some(warning)
 }
 
 /// Checks that peers with the same authorities and roles accept a node's certificate.
@@ -61,9 +70,21 @@ pub(crate) fn check_own(config: &SecurityConfig) -> Result<(), SecurityError> {
 /// Returns when the first certificate expires: of the own chain, of the authorities above it, or at the top of a file
 /// of authorities. A company's bundle may hold expired authorities that no node uses.
 pub(crate) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
-    let files = credentials.authorities.iter().filter_map(|path| pem::read_certificates(path).ok());
-    let mut authorities: Vec<CertificateDer<'_>> = files.flatten().collect();
-    let mut chain = pem::read_certificates(&credentials.certificate).unwrap_or_default();
+    let chain = pem::read_certificates(&credentials.certificate).unwrap_or_default();
+    let of_files = credentials.authorities.iter().filter_map(|path| expiry_in(path));
+    let ahead = of_files.filter(|expiry| *expiry > SystemTime::now());
+    ahead.chain(chain_expiry(&chain, &read_all(&credentials.authorities))).min()
+}
+
+/// Returns the certificates in those files that can be read.
+pub(super) fn read_all(paths: &[PathBuf]) -> Vec<CertificateDer<'static>> {
+    paths.iter().filter_map(|path| pem::read_certificates(path).ok()).flatten().collect()
+}
+
+/// Returns when the first certificate of a chain, or of the authorities above it, expires.
+pub(super) fn chain_expiry(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let mut chain = chain.to_vec();
+    let mut authorities = authorities.to_vec();
     let mut at = 0;
     while let Some(certificate) = chain.get(at) {
         let issuer = X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed.issuer().as_raw().to_vec());
@@ -74,14 +95,7 @@ pub(crate) fn first_expiry(credentials: &Credentials) -> Option<SystemTime> {
         chain.extend(issuers.max_by_key(expiry));
         at += 1;
     }
-    let of_files = credentials.authorities.iter().filter_map(|path| expiry_in(path));
-    chain.iter().filter_map(expiry).chain(of_files).min()
-}
-
-/// Returns the date of the newest revocation list in the files of the authorities.
-pub(super) fn newest_list_at(credentials: &Credentials) -> Option<ASN1Time> {
-    let lists = credentials.authorities.iter().filter_map(|path| pem::read_revocation_lists(path).ok()).flatten();
-    lists.filter_map(|list| Some(CertificateRevocationList::from_der(&list).ok()?.1.last_update())).max()
+    chain.iter().filter_map(expiry).min()
 }
 
 /// Returns the common name in a certificate's file, and its DNS names and IP addresses.
@@ -114,7 +128,7 @@ pub(crate) fn expiry_in(path: &Path) -> Option<SystemTime> {
     expiry(&pem::read_certificates(path).ok()?[0])
 }
 
-pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))

@@ -10,16 +10,16 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::Timespec;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
-use x509_parser::time::ASN1Time;
 
 use super::certificate;
 use super::holders::{AdmittedHolder, AdmittedHolders, HolderProof};
+use super::lists::RevocationLists;
 use super::passwords::Passwords;
 use crate::config::{AdminAccess, Config};
 use crate::link::tcp::Principal;
 use crate::logging::{Level, log};
 use crate::metrics::HttpsGuard;
-use crate::security::{CertificateRole, EXPIRY_NOTICE, Handshake, Roles, SecurityError, TlsIdentity};
+use crate::security::{CertificateRole, EXPIRY_NOTICE, Handshake, HolderCheck, Roles, SecurityError, TlsIdentity};
 use crate::types::Access;
 use crate::wire::seal::{FrameKeys, Withdrawal};
 
@@ -45,7 +45,13 @@ pub(crate) struct ConnectionRights {
 }
 
 /// New files with which this node accepts its own certificate.
-pub(crate) struct CheckedSecurity(pub(super) Security);
+pub(crate) struct CheckedSecurity {
+    pub(super) security: Security,
+    /// The names of the nodes that have connected, and that the files exclude.
+    pub(super) excluded_nodes: Vec<String>,
+    /// A sentence for each effect that the operator may not expect.
+    pub(crate) warnings: Vec<String>,
+}
 
 #[derive(Debug)]
 pub(crate) struct Security {
@@ -54,8 +60,10 @@ pub(crate) struct Security {
     pub(crate) passwords: Passwords,
     pub(crate) accepts_plain: bool,
     expiry: Option<SystemTime>,
-    /// The date of the newest revocation list.
-    newest_list_at: Option<ASN1Time>,
+    pub(crate) kafka: Arc<rustls::ServerConfig>,
+    authorities: Vec<CertificateDer<'static>>,
+    lists: RevocationLists,
+    pub(super) node_name: Option<String>,
 }
 
 impl SharedSecurity {
@@ -64,6 +72,9 @@ impl SharedSecurity {
         let Some(security) = Security::load(config)? else { return Ok(None) };
         if let Err(error) = certificate::check_own(&config.security) {
             log(Level::Warning, format_args!("no peer will accept this node: {error}"));
+        }
+        if let Err(error) = security.lists.check_names() {
+            log(Level::Warning, format_args!("[security] {error}"));
         }
         let present = Mutex::new(Arc::new(security));
         let state = SecurityState { present, holders: Mutex::default(), reloads: watch::Sender::new(()) };
@@ -88,7 +99,7 @@ impl SharedSecurity {
             return Err(io::Error::other("its certificate was withdrawn"));
         }
         let proof = HolderProof::Certificate(chain.iter().map(|it| it.clone().into_owned()).collect());
-        let withdrawal = holders.admit(&name, role, proof);
+        let withdrawal = holders.admit(&name, role, proof, &security.authorities);
         Ok(ConnectionRights { principal: Principal::Certificate(name), access: role.access(), withdrawal })
     }
 
@@ -98,7 +109,7 @@ impl SharedSecurity {
         let security = self.get();
         let hash = digest(&SHA256, password.as_bytes()).as_ref().to_vec();
         let role = security.role_of_user(user, &hash)?;
-        Some((role.access(), holders.admit(&Arc::from(user), role, HolderProof::Password(hash))))
+        Some((role.access(), holders.admit(&Arc::from(user), role, HolderProof::Password(hash), &[])))
     }
 
     /// Returns a receiver that wakes after each reload.
@@ -133,24 +144,45 @@ impl SharedSecurity {
         let cut_off = |error| SecurityError(format!("would cut this node off: {error}"));
         certificate::check_own(&config.security).map_err(cut_off)?;
         let present = self.get();
-        let undone = present.identity.count_withdrawals_undone_by(&security.identity);
-        // A later list may leave out the certificates that have expired.
-        if undone > 0 && security.newest_list_at <= present.newest_list_at {
-            return Err(SecurityError(format!(
-                "would accept {undone} of the withdrawn certificates again; copy the newest ca.pem here. If you want \
-                 that, restart the node"
-            )));
+        let security = Security { accepts_plain: present.accepts_plain, ..security };
+        security.lists.check_names()?;
+        let mut warnings = present.lists.check_successor(&security.lists)?;
+        warnings.extend(certificate::check_kafka_host(config).map(|it| format!("{it}; renew it with `plimsoll cert`")));
+        if security.accepts_plain && !security.lists.is_empty() {
+            let advice = "remove `required = false`, and restart the node";
+            warnings.push(format!("holders of withdrawn certificates can still connect in plain; {advice}"));
         }
-        Ok(Some(CheckedSecurity(Security { accepts_plain: present.accepts_plain, ..security })))
+        let is_node = |holder: &AdmittedHolder| holder.role == CertificateRole::Node;
+        let stranded = self.names_in_use(|holder| {
+            let accepts = |security: &Security| security.identity.accepts_client(holder.proof.chain());
+            !is_node(holder) && security.keeps(holder) && !accepts(&security) && accepts(&present)
+        });
+        if !stranded.is_empty() {
+            let names = stranded.join(", ");
+            let advice = "add it again, unless they have new certificates";
+            warnings.push(format!("`ca` lacks the authority with which these clients connect: {names}; {advice}"));
+        }
+        let excluded_nodes = self.names_in_use(|holder| is_node(holder) && !security.keeps(holder));
+        Ok(Some(CheckedSecurity { security, excluded_nodes, warnings }))
+    }
+
+    /// Returns the names of the selected holders. The selection runs outside the lock, which handshakes need.
+    fn names_in_use(&self, is_selected: impl Fn(&AdmittedHolder) -> bool) -> Vec<String> {
+        let holders: Vec<AdmittedHolder> = self.holders().in_use(SystemTime::now()).cloned().collect();
+        let mut names: Vec<String> =
+            holders.iter().filter(|it| is_selected(it)).map(|it| it.name.to_string()).collect();
+        names.dedup();
+        names
     }
 
     /// Applies checked files. Ends the connections of holders that they withdraw, or give another role. Returns the
     /// names of these holders.
     pub(crate) fn install(&self, checked: CheckedSecurity) -> Vec<String> {
-        *self.0.present.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(checked.0);
+        *self.0.present.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(checked.security);
         let mut holders = self.holders();
         let security = self.get();
         let ended = holders.review(|holder| security.keeps(holder));
+        holders.update_expiries(&security.authorities);
         self.0.reloads.send_replace(());
         ended
     }
@@ -162,9 +194,13 @@ impl Security {
         let identity = credentials.load()?;
         let expiry = certificate::first_expiry(&credentials);
         let (roles, passwords) = (config.security.roles(), Passwords::load(&config.kafka.users)?);
-        let newest_list_at = certificate::newest_list_at(&credentials);
+        let kafka = identity.kafka_for(Box::new(roles.clone()), config.kafka.users.is_empty());
+        let authorities = certificate::read_all(&credentials.authorities);
+        let lists = RevocationLists::read(&credentials);
+        let node_name = config.security.node_name.clone();
         let accepts_plain = !config.security.required;
-        let security = Security { identity, roles, passwords, accepts_plain, expiry, newest_list_at };
+        let security =
+            Security { identity, roles, passwords, accepts_plain, expiry, kafka, authorities, lists, node_name };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
             let advice = "renew it with `plimsoll cert`, and run `plimsoll reload`";
@@ -215,21 +251,36 @@ impl Security {
         certificate: Option<&CertificateDer<'_>>,
         must_be_node: bool,
     ) -> io::Result<(Arc<str>, &CertificateRole)> {
-        let names = certificate.map(certificate::names).unwrap_or_default();
-        match self.roles.of(names.iter().map(String::as_str)) {
-            Some((name, role)) if !must_be_node || *role == CertificateRole::Node => Ok((Arc::from(name), role)),
-            _ => {
-                let wanted = if must_be_node { "the role `node`" } else { "a role" };
-                let names = names.join(" and ");
-                let what = format!("its certificate is for {names}, which lacks {wanted} in security.roles");
-                Err(io::Error::other(what))
-            }
-        }
+        role_in(&self.roles, certificate, must_be_node)
     }
 
     /// Returns for how long all certificates are valid.
     pub(crate) fn time_left(&self) -> Duration {
         self.expiry.map_or(Duration::ZERO, |expiry| expiry.duration_since(SystemTime::now()).unwrap_or_default())
+    }
+}
+
+fn role_in<'a>(
+    roles: &'a Roles,
+    certificate: Option<&CertificateDer<'_>>,
+    must_be_node: bool,
+) -> io::Result<(Arc<str>, &'a CertificateRole)> {
+    let names = certificate.map(certificate::names).unwrap_or_default();
+    match roles.of(names.iter().map(String::as_str)) {
+        Some((name, role)) if !must_be_node || *role == CertificateRole::Node => Ok((Arc::from(name), role)),
+        _ => {
+            let wanted = if must_be_node { "the role `node`" } else { "a role" };
+            let names = names.join(" and ");
+            let what = format!("its certificate is for {names}, which lacks {wanted} in security.roles");
+            Err(io::Error::other(what))
+        }
+    }
+}
+
+impl HolderCheck for Roles {
+    fn admits(&self, certificate: &CertificateDer<'_>) -> bool {
+        let role = role_in(self, Some(certificate), false);
+        role.inspect_err(|why| log(Level::Warning, format_args!("refused a Kafka client: {why}"))).is_ok()
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) enum HolderProof {
     Password(Vec<u8>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AdmittedHolder {
     pub(super) name: Arc<str>,
     pub(super) role: CertificateRole,
@@ -32,6 +32,7 @@ pub(super) struct AdmittedHolder {
     /// Each of the holder's connections has a clone.
     withdrawal: Withdrawal,
     expiry: Option<SystemTime>,
+    first_seen_at: SystemTime,
     seen_at: SystemTime,
     has_warned: bool,
 }
@@ -48,24 +49,31 @@ impl HolderProof {
         }
     }
 
-    fn chain(&self) -> &[CertificateDer<'static>] {
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
         if let HolderProof::Certificate(chain) = self { chain } else { &[] }
     }
 }
 
 impl AdmittedHolders {
     /// Notes a new connection, and warns once of a certificate that expires soon. Returns the signal that ends it.
-    pub(super) fn admit(&mut self, name: &Arc<str>, role: &CertificateRole, proof: HolderProof) -> Withdrawal {
+    pub(super) fn admit(
+        &mut self,
+        name: &Arc<str>,
+        role: &CertificateRole,
+        proof: HolderProof,
+        authorities: &[CertificateDer<'_>],
+    ) -> Withdrawal {
         let now = SystemTime::now();
         let holders = self.0.entry(Arc::clone(name)).or_default();
-        holders.retain(|holder| holder.withdrawal.is_shared() || holder.proof.id() == proof.id());
+        holders.retain(|holder| holder.withdrawal.is_shared() || now < holder.seen_at + REMEMBERED_FOR);
         let at = holders.iter().position(|holder| holder.proof.id() == proof.id()).unwrap_or_else(|| {
             holders.push(AdmittedHolder {
                 name: Arc::clone(name),
                 role: role.clone(),
                 proof: proof.clone(),
                 withdrawal: Withdrawal::default(),
-                expiry: None,
+                expiry: certificate::chain_expiry(proof.chain(), authorities),
+                first_seen_at: now,
                 seen_at: now,
                 has_warned: false,
             });
@@ -74,8 +82,8 @@ impl AdmittedHolders {
         let holder = &mut holders[at];
         holder.seen_at = now;
         // A holder may omit its intermediates if `ca` has them.
-        if proof.chain().len() >= holder.proof.chain().len() {
-            holder.expiry = proof.chain().iter().filter_map(certificate::expiry).min();
+        if proof.chain().len() >= holder.proof.chain().len() && proof.chain() != holder.proof.chain() {
+            holder.expiry = certificate::chain_expiry(proof.chain(), authorities);
             holder.proof = proof;
         }
         let left = holder.time_left(now).filter(|left| *left < EXPIRY_NOTICE);
@@ -102,16 +110,30 @@ impl AdmittedHolders {
         ended
     }
 
+    /// Finds the expiries again, after a reload has replaced the authorities.
+    pub(super) fn update_expiries(&mut self, authorities: &[CertificateDer<'_>]) {
+        for holder in self.0.values_mut().flatten() {
+            holder.expiry = certificate::chain_expiry(holder.proof.chain(), authorities);
+        }
+    }
+
+    /// Returns the holders that are connected, or have recently connected and were not replaced. A certificate that
+    /// connects after its successor has appeared is still in use, on another host.
+    pub(super) fn in_use(&self, now: SystemTime) -> impl Iterator<Item = &AdmittedHolder> {
+        self.0.values().flat_map(move |holders| {
+            let replaced_at = holders.last().map(|newest| newest.first_seen_at);
+            let is_recent = move |at: SystemTime| Some(at) >= replaced_at && now < at + REMEMBERED_FOR;
+            holders.iter().filter(move |holder| holder.withdrawal.is_shared() || is_recent(holder.seen_at))
+        })
+    }
+
     /// Returns the time until the first certificate of each client expires. Nodes report their own certificates.
     pub(super) fn times_left(&self, now: SystemTime) -> Vec<(String, Duration)> {
-        let first_of = |(name, holders): (&Arc<str>, &Vec<AdmittedHolder>)| {
-            let newest = holders.iter().map(|holder| holder.seen_at).max()?;
-            let is_recent = |at: SystemTime| at == newest && now < at + REMEMBERED_FOR;
-            let counted = holders.iter().filter(|holder| holder.withdrawal.is_shared() || is_recent(holder.seen_at));
-            let clients = counted.filter(|holder| holder.role != CertificateRole::Node);
-            Some((name.to_string(), clients.filter_map(|holder| holder.time_left(now)).min()?))
-        };
-        self.0.iter().filter_map(first_of).collect()
+        let clients = self.in_use(now).filter(|holder| holder.role != CertificateRole::Node);
+        let mut times: Vec<_> = clients.filter_map(|it| Some((it.name.to_string(), it.time_left(now)?))).collect();
+        times.sort();
+        times.dedup_by(|later, first| later.0 == first.0);
+        times
     }
 }
 

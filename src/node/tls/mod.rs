@@ -6,5 +6,6 @@ pub(super) mod credentials;
 pub(super) mod dial;
 pub(super) mod handshakes;
 mod holders;
+mod lists;
 mod passwords;
 pub(crate) mod probe;

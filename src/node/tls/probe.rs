@@ -6,6 +6,7 @@
 use std::io::{self, Read as _};
 use std::net::Shutdown;
 
+use super::certificate;
 use super::credentials::{CheckedSecurity, Security};
 use super::dial::{PEER_TIMEOUT, connect_plain};
 use crate::config::{Config, Member};
@@ -16,6 +17,8 @@ use crate::wire::hello::{Greeting, Hello, HelloError};
 #[derive(Debug, PartialEq, Eq)]
 enum ProbeResult {
     Connected,
+    /// The peer connects, but its certificate lacks `security.node_name`. Clients inside this node require that name.
+    Unnamed,
     /// The peer is down.
     Absent,
     /// The roles of this node do not name the peer as a node, or its lists withdraw the peer's certificate.
@@ -40,10 +43,22 @@ pub(crate) fn check_peers(
 ) -> Result<LostPeers, SecurityError> {
     let mut lost = LostPeers::default();
     for member in config.members.iter().filter(|member| member.id != config.node) {
-        let connects_now = || probe(config, member, present) == ProbeResult::Connected;
+        let connects_now = || matches!(probe(config, member, present), ProbeResult::Connected | ProbeResult::Unnamed);
         let node = member.node_id();
-        match probe(config, member, &new.0) {
-            ProbeResult::Connected => continue,
+        match probe(config, member, &new.security) {
+            ProbeResult::Unnamed if probe(config, member, present) == ProbeResult::Connected => {
+                return Err(SecurityError(format!(
+                    "requires the name {:?}, which the certificate of node {node} lacks; renew the certificates of all \
+                     nodes before you set node_name",
+                    new.security.node_name.as_deref().unwrap_or_default()
+                )));
+            }
+            ProbeResult::Connected | ProbeResult::Unnamed => continue,
+            ProbeResult::Absent if !new.excluded_nodes.is_empty() => {
+                let names = new.excluded_nodes.join(", ");
+                lost.warnings
+                    .push(format!("node {node} does not answer, and the files exclude a certificate of {names}"));
+            }
             ProbeResult::Excluded(why) if connects_now() => {
                 lost.warnings.push(format!("node {node} can no longer connect: {why}"));
             }
@@ -74,6 +89,9 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
     if let Err(error) = security.role_of(handshake.certificate(), true) {
         return Ok(ProbeResult::Excluded(error.to_string()));
     }
+    let required = handshake.certificate().zip(security.node_name.as_deref());
+    let is_named = required.is_none_or(|(certificate, name)| certificate::is_for_host(certificate, name));
+    let connected = if is_named { ProbeResult::Connected } else { ProbeResult::Unnamed };
     let mut socket = FrameSocket::new(socket, Some(keys));
     // After a refusal, the write may fail before the reason is read.
     let _ = socket.send(&Greeting::Hello(Hello::for_client(config.cluster_id(), LaneId(0), 0)).encode(), &[]);
@@ -88,7 +106,7 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
             socket.receive(&mut bytes)?;
             let has_role = Greeting::decode(&bytes) != Ok(Greeting::Reject(HelloError::NO_ROLE));
             let is_node = has_role && !refuses_as_node(member, security).unwrap_or(false);
-            Ok(if is_node { ProbeResult::Connected } else { no_role })
+            Ok(if is_node { connected } else { no_role })
         }
         // Earlier releases close the connection of a certificate without a role.
         Ok(_) => Ok(no_role),

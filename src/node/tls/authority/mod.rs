@@ -27,6 +27,9 @@ const VALID_YEARS: i32 = 10;
 /// The first label of the name that all nodes have, and no client.
 const NODES_LABEL: &str = "plimsoll-node";
 
+/// The start of the name of each authority that Plimsoll creates.
+pub(super) const NAME_PREFIX: &str = "Plimsoll cluster";
+
 /// Signs the certificates of a cluster. Its files are `ca.pem` and `ca.key`.
 pub struct Authority {
     directory: PathBuf,
@@ -191,6 +194,12 @@ impl Authority {
         })
     }
 
+    /// Returns whether these files have an authority that this directory's `ca.pem` lacks, as during a change.
+    pub fn lacks_authority_of(&self, files: &[PathBuf]) -> bool {
+        let own = certificate::read_all(&[self.certificate_path()]);
+        certificate::read_all(files).iter().any(|authority| !own.contains(authority))
+    }
+
     /// Returns for how long the authority's own certificate is valid.
     pub fn time_left(&self) -> Duration {
         let expiry = certificate::expiry_in(&self.certificate_path());
@@ -303,7 +312,7 @@ fn check_holder(name: &str) -> io::Result<()> {
 fn create_authority(cluster: &str, certificate: &Path, key: &Path) -> io::Result<()> {
     // OpenSSL finds an issuer by its name, so the two authorities of a rotation need different names. RFC 5280 allows
     // 64 characters.
-    let name = format!("Plimsoll cluster {cluster:.32} {:08x}", u32::from_le_bytes(random_bytes()));
+    let name = format!("{NAME_PREFIX} {cluster:.32} {:08x}", u32::from_le_bytes(random_bytes()));
     let mut params = parameters(&name, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
