@@ -4,7 +4,7 @@ use std::ffi::CString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User, getgrouplist};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -66,9 +66,6 @@ fn check_as(user: &User, config: &Config, file: &Path) -> io::Result<Vec<String>
     set_thread_gid(Gid::from_raw(user.gid.as_raw()))?;
     set_thread_uid(rustix::process::Uid::from_raw(user.uid.as_raw()))?;
 
-    let is_denied = |path: &Path, access: Access| {
-        accessat(CWD, path, access, AtFlags::empty()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-    };
     let security = &config.security;
     let secrets = security.ca.iter().chain([&security.certificate, &security.key]).chain(config.kafka.users.values());
     let read = [file].into_iter().chain(secrets.map(AsRef::as_ref)).filter(|path| is_denied(path, Access::READ_OK));
@@ -82,8 +79,40 @@ fn check_as(user: &User, config: &Config, file: &Path) -> io::Result<Vec<String>
     let mut faults: Vec<String> = read.map(|path| describe("read", path)).collect();
     // systemd gives the state directory to the user at each start.
     let is_state = config.data_dir.to_string_lossy().starts_with("/var/lib/plimsoll");
-    if !is_state && is_denied(&config.data_dir, Access::WRITE_OK | Access::EXEC_OK) {
-        faults.push(describe("write", &config.data_dir));
+    match find_closed_directory(&config.data_dir) {
+        Some(_) if is_state => {}
+        Some(closed) if closed == config.data_dir => faults.push(describe("write", closed)),
+        Some(_) => faults.push(describe_creation(name, &config.data_dir)),
+        None if has_denied_file(&config.data_dir, &config.checkpoints()) => {
+            faults.push(describe("write all files in", &config.data_dir));
+        }
+        None => {}
     }
+    // systemd creates the runtime directory, too.
+    let socket = config.engine.socket.iter().filter(|path| !path.to_string_lossy().starts_with("/run/plimsoll"));
+    let mut outside = socket.filter(|path| !path.starts_with(&config.data_dir));
+    let closed = outside.find(|path| path.parent().and_then(find_closed_directory).is_some());
+    faults.extend(closed.map(|path| describe_creation(name, path)));
     Ok(faults)
+}
+
+fn describe_creation(user: &str, path: &Path) -> String {
+    format!("the user {user} cannot create {}; use a directory that belongs to this user", path.display())
+}
+
+fn is_denied(path: &Path, access: Access) -> bool {
+    accessat(CWD, path, access, AtFlags::empty()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+/// Returns this directory, or the nearest one above it that exists, if the thread cannot create files there.
+fn find_closed_directory(directory: &Path) -> Option<&Path> {
+    let nearest = directory.ancestors().find(|path| !matches!(path.try_exists(), Ok(false)))?;
+    is_denied(nearest, Access::WRITE_OK | Access::EXEC_OK).then_some(nearest)
+}
+
+/// Returns whether the thread cannot write a file below a directory. Checkpoints may belong to an engine's user.
+fn has_denied_file(directory: &Path, checkpoints: &Path) -> bool {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_own = |path: &PathBuf| path != checkpoints && !path.ends_with("lost+found") && !path.is_symlink();
+    entries.filter(is_own).any(|path| is_denied(&path, Access::WRITE_OK) || has_denied_file(&path, checkpoints))
 }

@@ -155,6 +155,8 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         {
             // A node that differs from all of several peers is the one to change.
             let is_own = peers.len() > 1 && peers == members.intersection(connected);
+            // So is a node that reserves too few shards for the topics.
+            let is_own = is_own || peers.contains(witness.node);
             verdict.blame(problem, if is_own { only(witness.node) } else { peers });
         }
     }

@@ -98,7 +98,7 @@ problems! {
     FallbackLink Warning "fallback_link" "is not reached over the preferred link, so commits take longer. Its log or that of a peer says why; run `plimsoll doctor` there"
     NoLifeline Warning "no_lifeline" "lacks a lifeline to a peer, so a kill of this node is noticed late. Its log names the cause"
     LogFilling Warning "log_filling" "uses half of its log or more"
-    KafkaShardsDiffer Warning "kafka_shards_differ" "has another kafka.shards than its peers, or no [kafka]. A partition stops while its leader does not reserve it. Give all nodes the highest value, and restart the changed nodes in turn"
+    KafkaShardsDiffer Warning "kafka_shards_differ" "has another kafka.shards than its peers, a lower one than its topics need, or no [kafka]. A partition stops while its leader does not reserve it. Give all nodes the highest value so far, and restart the changed nodes in turn"
     KafkaSettingsDiffer Warning "kafka_settings_differ" "differs from its peers in kafka.topics, kafka.auto_create_topics, kafka.default_partitions or kafka.initial_rebalance_delay_ms. Make them equal, and restart the changed nodes in turn"
     KafkaCatalogFull Warning "kafka_catalog_full" "holds Kafka's catalog, which is full: new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
     KafkaCatalogFilling Warning "kafka_catalog_filling" "holds Kafka's catalog, which is three quarters full. Once it is full, new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"

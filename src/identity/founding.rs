@@ -40,6 +40,8 @@ pub struct FoundingState {
     /// Peers that have exchanged a greeting with this process, accepted or not.
     greeted: NodeSet,
     pub(crate) features: PeerFeatures,
+    /// This node's [`Origin::held_format`].
+    pub(crate) held_format: u8,
 }
 
 impl FoundingState {
@@ -55,7 +57,7 @@ impl FoundingState {
 
     pub(crate) fn origin(&self) -> Origin {
         let SavedFounding { founding, exists, .. } = self.saved;
-        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival) }
+        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival), held_format: self.held_format }
     }
 
     /// Returns whether this node may help to elect a leader whose log is empty.
@@ -121,7 +123,8 @@ impl FoundingState {
     pub(crate) fn connected(&mut self, peer: NodeId, extensions: &Extensions) {
         self.rival.take_if(|(rival, _)| *rival == peer);
         self.features.note_greeting(peer, extensions);
-        self.saved.writer_peers = self.features.with(Feature::Writers);
+        let holding = self.features.without(Feature::AllowsWriters);
+        self.saved.writer_peers = self.features.with(Feature::Writers).difference(holding);
         self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
     }
 

@@ -24,10 +24,14 @@ pub enum Feature {
     Surveys,
     /// Writers, and log format 4.
     Writers,
+    /// No `compatible_with` holds version 2 of Kafka's journals back.
+    AllowsJournal2,
+    /// No `compatible_with` holds writers back.
+    AllowsWriters,
 }
 
 impl Feature {
-    const ALL: [Feature; 8] = [
+    const ALL: [Feature; 10] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -36,6 +40,8 @@ impl Feature {
         Feature::Rewrites,
         Feature::Surveys,
         Feature::Writers,
+        Feature::AllowsJournal2,
+        Feature::AllowsWriters,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -49,6 +55,8 @@ impl Feature {
             Feature::Rewrites => versions.format_max >= REWRITTEN_LOG_VERSION,
             Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
             Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
+            Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
+            Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
         }
     }
 }

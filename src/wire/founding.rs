@@ -22,11 +22,13 @@ pub struct Origin {
     pub exists: bool,
     /// Another founding, which a peer of the node runs. Only a welcome carries it.
     pub rival: Option<FoundingId>,
+    /// The newest log format that the node's `compatible_with` allows; 0 without that key. Only greetings carry it.
+    pub held_format: u8,
 }
 
 impl Origin {
     /// The origin of a sender that states none.
-    pub const UNKNOWN: Origin = Origin { founding: None, exists: false, rival: None };
+    pub const UNKNOWN: Origin = Origin { founding: None, exists: false, rival: None, held_format: 0 };
 }
 
 /// The content of the frame.
@@ -54,7 +56,7 @@ impl FoundingNote {
         let (table, body) = frame::decode_kind(FrameKind::Founding, frame)?;
         let [row] = table else { return Err(DecodeError::Field("count")) };
         let [founding, term, exists, ..]: [u64; 8] = bytemuck::pod_read_unaligned(row);
-        let origin = Origin { founding: FoundingId::new(founding), exists: exists == 1, rival: None };
+        let origin = Origin { founding: FoundingId::new(founding), exists: exists == 1, ..Origin::UNKNOWN };
         let note = FoundingNote { origin, unnamed_in: (term != 0).then_some(Term(term)) };
         if note.row() == *row && body.is_empty() { Ok(note) } else { Err(DecodeError::Field("reserved")) }
     }
@@ -68,7 +70,7 @@ mod tests {
     fn notes_are_decoded_as_they_were_encoded() {
         for (founding, unnamed_in) in [(0, Some(Term(3))), (u64::MAX, None)] {
             let note = FoundingNote {
-                origin: Origin { founding: FoundingId::new(founding), exists: founding != 0, rival: None },
+                origin: Origin { founding: FoundingId::new(founding), exists: founding != 0, ..Origin::UNKNOWN },
                 unnamed_in,
             };
             assert_eq!(FoundingNote::decode(&note.encode()), Ok(note));

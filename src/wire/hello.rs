@@ -28,7 +28,8 @@
 //!          48 settings              u32  checksum of the settings that all nodes share
 //!          52 wire_min, wire_max    u8   the sender's oldest and newest version of the wire protocol; 0: version 1
 //!          54 format_max            u8   the newest log format that the sender reads; 0: version 1
-//!          55 flags                 u8   bit 0: the sender knows that the cluster exists; bit 1: a lifeline
+//!          55 flags                 u8   bit 0: the sender knows that the cluster exists; bit 1: a lifeline;
+//!                                        bits 2 to 5: the newest log format that its `compatible_with` allows
 //!          56 run                   u64  random number of the sender's process
 //!
 //! reject    0 reason    u64  1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
@@ -346,7 +347,7 @@ impl Extensions {
             wire_min,
             wire_max,
             format_max,
-            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1,
+            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1 | self.origin.held_format << 2,
             run: bytemuck::cast(run),
         }
     }
@@ -361,7 +362,12 @@ impl Extensions {
             return Err(DecodeError::Field("wire_max"));
         }
         let incarnation = Incarnation { number: row.opened, run: bytemuck::cast(row.run) };
-        let origin = Origin { founding: decode_founding(row.founding), exists: row.flags & 1 == 1, rival: None };
+        let origin = Origin {
+            founding: decode_founding(row.founding),
+            exists: row.flags & 1 == 1,
+            rival: None,
+            held_format: row.flags >> 2 & 15,
+        };
         let is_lifeline = row.flags & 2 == 2;
         Ok(Extensions { incarnation, settings: row.settings, versions, shape: row.shape, origin, is_lifeline })
     }

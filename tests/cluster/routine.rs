@@ -39,6 +39,7 @@ fn wait_returns_only_when_the_restarted_node_has_all_entries() {
     cluster.start(NodeId(3)).unwrap();
     assert_says(&run(&cluster, &["wait"]), 0, "any one may stop");
     assert!(ledger.client.status(NodeId(3), ShardId(0), PATIENCE).unwrap().durable >= last);
+    assert_says(&run(&cluster, &["wait", "--except", "3"]), 1, "has 2 of the 3 voters");
 }
 
 #[test]
@@ -63,6 +64,52 @@ fn key_keeps_the_way_back_open_and_its_end_is_logged() {
     Writer::open(cluster.client_options(), ShardId(0)).unwrap();
     assert_eq!(way_back(&cluster), json!([null, null]));
     wait_for_nodes(&cluster, "a warning", || cluster.log(ONE).contains("the way back to release 0.1.1 has ended"));
+}
+
+#[test]
+fn key_of_a_follower_refuses_writers() {
+    let mut cluster = cluster("one-key", &stable());
+    cluster.reconfigure(NodeId(2), |config| config.compatible_with = Some(CompatibleRelease::V0_1_1)).unwrap();
+    cluster.start_all().unwrap();
+    assert_done(&run(&cluster, &["wait"]));
+    assert_done(&run(&cluster, &["transfer", "--shard", "0", "--to", "1"]));
+    let refused = Writer::open(cluster.client_options(), ShardId(0)).map(drop);
+    assert_eq!(refused, Err(WriterError::EarlierRelease { node: NodeId(2) }));
+}
+
+#[test]
+fn way_back_is_in_doubt_until_the_catalog_is_read() {
+    let mut cluster = cluster("unread", &ClusterOptions { shards: 3, kafka_shards: 2, ..stable() });
+    let release = |cluster: &Cluster| {
+        let status: Value = serde_json::from_slice(&run(cluster, &["status", "--json"]).stdout).unwrap_or_default();
+        status["way_back"]["release"].clone()
+    };
+    cluster.start(ONE).unwrap();
+    wait_for("one node doubts", || release(&cluster) == "0.1.1");
+    cluster.start(NodeId(2)).unwrap();
+    wait_for("a majority knows", || release(&cluster) == "0.1.0");
+}
+
+#[test]
+fn status_names_a_node_that_reserves_too_few_shards_for_its_topics() {
+    let mut cluster = cluster("too-few", &ClusterOptions { nodes: 1, shards: 4, kafka_shards: 3, ..stable() });
+    let topic = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    cluster.reconfigure(ONE, |config| drop(config.kafka.topics.insert("orders".to_owned(), topic))).unwrap();
+    cluster.start_all().unwrap();
+    let catalog = || String::from_utf8_lossy(&run(&cluster, &["read", "--shard", "3"]).stdout).into_owned();
+    wait_for("the gateway creates the topic", || catalog().contains("orders"));
+    cluster.kill(ONE).unwrap();
+    cluster.reconfigure(ONE, |config| config.kafka.topics.clear()).unwrap();
+    cluster.reconfigure(ONE, |config| config.kafka.shards = 2).unwrap();
+    cluster.start_all().unwrap();
+    await_findings(&cluster, &[("kafka_shards_differ", &[1])]);
+}
+
+#[test]
+fn removal_of_a_running_voter_names_the_silent_one() {
+    let mut cluster = started("wrong-voter", ClusterOptions { nodes: 4, ..stable() });
+    cluster.kill(NodeId(4)).unwrap();
+    assert_says(&run(&cluster, &["members", "remove", "3"]), 0, "keeps voters that do not answer: 4");
 }
 
 #[test]

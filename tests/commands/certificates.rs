@@ -208,6 +208,7 @@ fn doctor_counts_an_intermediate_and_the_rights_of_the_nodes_user() {
     let node = Secured::new("chain");
     let printed = run_expecting(1, &["doctor", "--config", &node.config, "--user", "nobody"]);
     assert!(printed.contains("the user nobody cannot read") && printed.contains("node1.key"), "{printed}");
+    assert!(printed.contains(&format!("{};", node.load().data_dir.display())), "{printed}");
 
     let name = node.load().cluster;
     let new = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";

@@ -91,11 +91,25 @@ fn local_cluster_with_tls_takes_records_and_continues() {
 }
 
 #[test]
+fn local_cluster_outlives_a_node_that_fails() {
+    let (reserved, port) = reserve("local-failure");
+    let home = reserved.directory();
+    let local = Local::start(shell(home, &format!("ulimit -c 0; exec plimsoll local rack --port {port}")));
+    let process = || fs::read_to_string(home.join("rack/node1/data/lock")).unwrap();
+    let first = process();
+    succeed(shell(home, &format!("kill -ABRT {first}")));
+    crate::support::wait_for("the node starts again", || process() != first);
+    succeed(shell(home, "plimsoll wait --config rack/client/client.toml"));
+    local.interrupt();
+}
+
+#[test]
 fn init_writes_files_that_need_no_edit() {
     let (reserved, _) = reserve("init");
     let rack = reserved.directory().join("rack");
     let init = ["config", "init", "db1", "10.0.0.2", "fd00::3", "--cluster", "a \"b\"", "--kafka", "-o"];
     let init = [&init[..], &[rack.to_str().unwrap()]].concat();
+    assert!(run_failing(&[&init[..6], &["a "], &init[7..]].concat()).contains("remove the spaces"));
     run_expecting(0, &init);
     assert!(run_failing(&init).contains("is not empty"));
     // Each folder is complete by itself.

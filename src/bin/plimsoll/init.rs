@@ -51,6 +51,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         return Err(CommandError(format!("nodes on one machine cannot share {data_dir}; give a relative --data-dir")));
     }
     let cluster = arguments.cluster.clone();
+    if cluster.trim() != cluster {
+        return Err(CommandError(format!("--cluster is {cluster:?}; remove the spaces around the name")));
+    }
     let directory = match &arguments.output {
         Some(directory) => directory.clone(),
         None if cluster.contains('/') || cluster.starts_with('.') => {

@@ -29,6 +29,9 @@ const RESTART_AFTER: Duration = Duration::from_secs(10);
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
+/// Pause before a node that has failed is started again.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     /// Directory of the cluster; an existing cluster continues [default: ~/.local/share/plimsoll/local]
@@ -131,7 +134,12 @@ fn watch(nodes: &mut [LocalNode], directory: &Path, interrupt: &Interrupt) -> Re
     let mut is_announced = false;
     while !interrupt.is_set() {
         for node in nodes.iter_mut() {
-            node.keep_running()?;
+            match node.keep_running() {
+                Err(error) if !is_announced => return Err(error),
+                // The other nodes go on, and their pages show the failure.
+                Err(error) => print_error(&format!("{error}; it starts again in {RETRY_AFTER:?}")),
+                Ok(()) => {}
+            }
         }
         if !is_announced && serves(nodes) {
             announce(nodes, directory);
@@ -216,6 +224,7 @@ impl LocalNode {
         };
         self.child = None;
         if !status.success() && status.signal() != Some(Signal::KILL.as_raw()) {
+            self.start_at = Instant::now() + RETRY_AFTER;
             return Err(self.failure());
         }
         self.start_at = Instant::now() + RESTART_AFTER;
@@ -224,6 +233,7 @@ impl LocalNode {
     }
 
     fn start(&mut self) -> Result<(), CommandError> {
+        self.start_at = Instant::now() + RETRY_AFTER;
         let log_path = self.log_path();
         let log = File::options().create(true).append(true).open(&log_path);
         let log = log.map_err(CommandError::context(log_path.display()))?;

@@ -126,7 +126,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             let voters = change.known_nodes(&arguments.voters)?;
             let learners = change.known_nodes(&arguments.learners)?;
             match change.present_members() {
-                Ok(present) => confirm(present, (voters, learners), arguments.yes)?,
+                Ok(present) => confirm(&mut change.client, present, (voters, learners), arguments.yes)?,
                 Err(error) if is_interactive() && !arguments.yes => return Err(error),
                 // A script waits for a leader.
                 Err(_) => {}
@@ -156,7 +156,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             if voters.is_empty() {
                 return Err(CommandError("no voter would be left; add the new voters first".to_owned()));
             }
-            confirm(present, (voters, learners), arguments.yes)?;
+            confirm(&mut change.client, present, (voters, learners), arguments.yes)?;
             change.set(voters, learners)
         }
         Command::Replace(arguments) => {
@@ -188,17 +188,28 @@ fn is_interactive() -> bool {
 
 /// Names the nodes that a change removes. On a terminal, asks before the cluster survives fewer failures. Each pair
 /// has the voters and the learners.
-fn confirm(before: (NodeSet, NodeSet), after: (NodeSet, NodeSet), is_confirmed: bool) -> Result<(), CommandError> {
+fn confirm(
+    client: &mut Client,
+    before: (NodeSet, NodeSet),
+    after: (NodeSet, NodeSet),
+    is_confirmed: bool,
+) -> Result<(), CommandError> {
     let removed = before.0.union(before.1).difference(after.0.union(after.1));
     if !removed.is_empty() {
         print_error(&format!("this removes {} {removed}", if removed.len() == 1 { "node" } else { "the nodes" }));
     }
     let [survived, will_survive] = [before.0, after.0].map(|voters| voters.len().saturating_sub(1) / 2);
-    if will_survive >= survived {
+    let silent: NodeSet =
+        before.0.iter().filter(|node| client.status(*node, ShardId(0), GREETING_TIME).is_err()).collect();
+    let kept_silent = silent.intersection(after.0);
+    if will_survive < survived {
+        let failures = counted(will_survive as u64, "failure", "failures");
+        print_error(&format!("with the voters {}, the cluster survives {failures} instead of {survived}", after.0));
+    } else if !kept_silent.is_empty() && !before.0.difference(after.0).difference(silent).is_empty() {
+        print_error(&format!("this removes a running voter, and keeps voters that do not answer: {kept_silent}"));
+    } else {
         return Ok(());
     }
-    let failures = counted(will_survive as u64, "failure", "failures");
-    print_error(&format!("with the voters {}, the cluster survives {failures} instead of {survived}", after.0));
     if is_confirmed || !is_interactive() {
         return Ok(());
     }

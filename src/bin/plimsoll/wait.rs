@@ -46,8 +46,8 @@ pub(crate) struct Arguments {
 enum WaitObstacle {
     /// It may pass.
     Present(String),
-    /// The cluster has fewer than three voters.
-    TooFewVoters(usize),
+    /// The awaited voters are no majority if one of them stops.
+    TooFewVoters { awaited: usize, needed: usize },
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
@@ -72,8 +72,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
                 print_line("ready: all nodes have caught up, and any one may stop");
                 return Ok(CommandResult::Passed);
             }
-            Some(WaitObstacle::TooFewVoters(voters)) => {
-                let why = format!("the cluster has {voters} of the 3 voters that it needs to commit while one stops");
+            Some(WaitObstacle::TooFewVoters { awaited, needed }) => {
+                let cluster = if arguments.except.is_empty() { "the cluster" } else { "the rest of the cluster" };
+                let why =
+                    format!("{cluster} has {awaited} of the {needed} voters that it needs to commit while one stops");
                 print_error(&format!("all nodes have caught up, but {why}"));
                 return Ok(CommandResult::Failed);
             }
@@ -93,16 +95,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 /// `goals` gets the commit of each shard in the first overview in which all shards commit.
 fn find_obstacle(overview: &Overview, excepted: &[u32], goals: &mut Vec<Index>) -> Option<WaitObstacle> {
     let is_awaited = |node: NodeId| !excepted.contains(&node.0);
-    let voters = overview.voters.values().map(|voters| voters.len()).min().filter(|voters| *voters < 3);
+    let is_small = overview.voters.values().any(|voters| voters.len() < 3);
     let is_obstacle = |problem: &ClusterProblem| match problem.name {
         // A removed node may still run.
         "no_member" => false,
-        "no_spare" if voters.is_some() => false,
+        "no_spare" if is_small => false,
         name => problem.effect != "warning" || OBSTACLES.contains(&name),
     };
-    let mut problems = overview.problems_by_node().into_iter();
-    if let Some((.., text)) = problems.find(|(problem, node, _)| is_obstacle(problem) && node.is_none_or(is_awaited)) {
-        return Some(WaitObstacle::Present(text));
+    let mut problems = overview.problems_by_node();
+    problems.retain(|(_, node, _)| node.is_none_or(is_awaited));
+    if let Some((_, node, text)) = problems.iter().find(|(problem, ..)| is_obstacle(problem)) {
+        // A problem of the whole cluster usually has its cause at one node.
+        let cause = problems.iter().find(|(_, other, _)| node.is_none() && other.is_some());
+        return Some(WaitObstacle::Present(cause.map_or_else(|| text.clone(), |(.., why)| format!("{text}; {why}"))));
     }
     for (at, (&shard, voters)) in overview.voters.iter().enumerate() {
         let statuses = || overview.nodes.iter().filter_map(|node| Some((node.node, node.status(shard)?)));
@@ -120,6 +125,10 @@ fn find_obstacle(overview: &Overview, excepted: &[u32], goals: &mut Vec<Index>) 
             goals.clear();
             Some(WaitObstacle::Present(format!("the leader of shard {shard} does not answer")))
         }
-        None => voters.map(WaitObstacle::TooFewVoters),
+        None => overview.voters.values().find_map(|voters| {
+            let awaited = voters.iter().filter(|node| is_awaited(*node)).count();
+            let needed = (voters.majority() + 1).max(3);
+            (awaited < needed).then_some(WaitObstacle::TooFewVoters { awaited, needed })
+        }),
     }
 }

@@ -106,6 +106,9 @@ impl GatewayCluster {
         });
         spawn_local(Rc::clone(&cluster).send_beats(SharedSettings::of(options)));
         spawn_local(Rc::clone(&cluster).receive());
+        // The report on the catalog waits for this.
+        let reading = Rc::clone(&cluster);
+        spawn_local(async move { reading.await_catalog_of(Instant::now()).await });
         cluster
     }
 
@@ -119,7 +122,11 @@ impl GatewayCluster {
             self.send(&GatewayMessage::Settings(settings)).await;
             let mut report = self.view.borrow().compare_settings(settings, Instant::now());
             report.catalog_permille = self.catalog.used_permille();
-            report.has_version_2 = self.catalog.has_version_2().into();
+            let is_read = self.current_at.get().is_some();
+            report.catalog_version = if self.catalog.has_version_2() { 2 } else { is_read.into() };
+            if is_read && self.catalog.has_partition_below(settings.first_shard) {
+                report.other_shards.insert(self.node);
+            }
             if report != reported {
                 self.catalog.journal.shard.report(&report).await;
                 reported = report;

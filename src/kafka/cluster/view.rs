@@ -30,7 +30,7 @@ pub(super) struct Beat {
 /// The parts of `[kafka]` that must be equal on all nodes. Gateways of release 0.1.1 do not send them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SharedSettings {
-    first_shard: u32,
+    pub(super) first_shard: u32,
     /// The checksum of all other such settings.
     checksum: u32,
 }
@@ -152,7 +152,8 @@ impl ClusterView {
     }
 
     pub(super) fn own_beat(&self, catalog_index: Index) -> Beat {
-        Beat { behind: self.survey.behind.0, upgraded: self.survey.relaying.0, catalog_index: catalog_index.0 }
+        let upgraded = self.survey.relaying.difference(self.survey.holding);
+        Beat { behind: self.survey.behind.0, upgraded: upgraded.0, catalog_index: catalog_index.0 }
     }
 
     /// Returns all nodes that receive the log. Empty on a node that has joined and received nothing yet.
@@ -205,7 +206,7 @@ impl ClusterView {
         let beats = self.peers.values().filter_map(|news| news.beat);
         let reported = beats.fold(NodeSet::default(), |all, beat| all.union(NodeSet(beat.upgraded)));
         let upgraded = self.survey.relaying.union(reported.difference(self.survey.connected));
-        self.members().without(self.node).difference(upgraded).iter().next()
+        self.members().without(self.node).difference(upgraded.difference(self.survey.holding)).iter().next()
     }
 
     /// Notes that this node knows no leader of a shard. Returns whether that has lasted longer than an election.
@@ -230,8 +231,16 @@ mod tests {
     fn view(connected: &[u32], relaying: &[u32]) -> (ClusterView, Instant) {
         let (mut view, now) = (ClusterView::new(NodeId(1), Duration::from_millis(150)), Instant::now());
         let (voters, connected, relaying) = (set(&[1, 2, 3]), set(connected), set(relaying));
-        view.note_survey(PeerSurvey { voters, members: voters, connected, relaying, behind: set(&[]) }, now);
+        view.note_survey(PeerSurvey { voters, members: voters, connected, relaying, ..PeerSurvey::default() }, now);
         (view, now)
+    }
+
+    #[test]
+    fn key_of_one_peer_holds_version_2_back() {
+        let (mut view, _) = view(&[2, 3], &[2, 3]);
+        view.survey.holding = set(&[3]);
+        assert_eq!(view.outdated_member(), Some(NodeId(3)));
+        assert_eq!(NodeSet(view.own_beat(Index(0)).upgraded), set(&[2]));
     }
 
     #[test]

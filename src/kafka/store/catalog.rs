@@ -235,6 +235,11 @@ impl Catalog {
         self.state.borrow().has_version_2
     }
 
+    /// Returns whether a topic uses a shard with a lower number.
+    pub(in crate::kafka) fn has_partition_below(&self, shard: u32) -> bool {
+        self.state.borrow().lowest_owned().is_some_and(|lowest| lowest < shard)
+    }
+
     /// Returns the number of deleted topics that had the shard.
     pub(in crate::kafka) fn generation(&self, shard: ShardId) -> u64 {
         self.state.borrow().generation(shard.0)

@@ -106,6 +106,11 @@ impl CatalogState {
         (*found == shard).then_some(name)
     }
 
+    /// Returns the lowest shard that a topic has.
+    pub(super) fn lowest_owned(&self) -> Option<u32> {
+        self.owners.first().map(|(shard, _)| *shard)
+    }
+
     /// Returns the shards in this range that no topic has, the highest first.
     pub(super) fn unowned(&self, shards: Range<u32>) -> impl Iterator<Item = u32> {
         let mut owned = self.owners.iter().rev().map(|(shard, _)| *shard).peekable();

@@ -61,6 +61,7 @@ impl GatewayRelay {
             connected: report.connected,
             relaying: cx.peers_with(Feature::LaneFrames),
             behind: shards.iter().flat_map(Shard::followers_behind).collect(),
+            holding: cx.connected_peers.features.without(Feature::AllowsJournal2),
         };
         if !message.is_empty() {
             self.outgoing.push((survey.connected.intersection(survey.relaying), wire::relay::encode(&message)));

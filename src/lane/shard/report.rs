@@ -70,7 +70,7 @@ impl Shard {
 
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
     pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
-        let of_gateway = if self.gateway_report.has_version_2 == 0 { 0 } else { REWRITTEN_LOG_VERSION };
+        let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
         cx.log.needed_format().max(of_gateway)
     }
 
@@ -80,13 +80,15 @@ impl Shard {
         let members = raft.members();
         let peers = cx.options.peers.iter().copied();
         let connected: NodeSet = peers.filter(|peer| cx.connected_peers.store_tag(*peer).is_some()).collect();
+        // A catalog that the gateway has not read yet may have newer records.
+        let is_unread = cx.is_catalog(self.id) && self.gateway_report.catalog_version == 0;
         let mut report = HealthReport {
             voters: members.voters,
             outgoing: members.outgoing,
             members: members.all(),
             connected,
             behind: self.followers_behind().chain(self.is_behind().then_some(cx.options.node)).collect(),
-            needed_format: self.needed_format(cx).into(),
+            needed_format: self.needed_format(cx).max(if is_unread { REWRITTEN_LOG_VERSION } else { 0 }).into(),
             node: cx.facts,
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),

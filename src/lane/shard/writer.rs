@@ -315,7 +315,8 @@ impl Shard {
         cx.refresh_features();
         let features = cx.connected_peers.features;
         let others = self.raft.members().all().without(cx.options.node);
-        let earlier = others.intersection(features.without(Feature::Writers));
+        let holding = if cx.log.has_writers() { NodeSet::default() } else { features.without(Feature::AllowsWriters) };
+        let earlier = others.intersection(features.without(Feature::Writers).union(holding));
         let unknown =
             if cx.log.is_new() { NodeSet::default() } else { others.difference(features.with(Feature::Writers)) };
         let node = earlier.iter().chain(unknown.iter()).next()?;

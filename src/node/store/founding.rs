@@ -127,6 +127,7 @@ impl SharedFounding {
         }
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));
+        state.held_format = config.compatible_with.map_or(0, |release| release.format_max());
         // The first entry of a restored log names the founding that the backup is from.
         if let Some(founding) = restored.and_then(|sum| FoundingId::new(mix(config.cluster_id().0 ^ mix(sum.into())))) {
             state.adopt(founding);

@@ -24,9 +24,9 @@ pub(crate) fn check(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> 
         }
         if log.read_last_record(shard).is_some_and(|payload| !payload.starts_with(GATEWAY_PREFIX)) {
             return Err(StartError::Kafka(io::Error::other(format!(
-                "kafka.shards = {} reserves shard {shard}, which holds records of other clients. If nobody needs \
-                 any record of that shard, start without [kafka], run `plimsoll release --shard {shard} --through {} \
-                 --force`, and add [kafka] again",
+                "kafka.shards = {} reserves shard {shard}, which holds records of other clients. Reserve only the \
+                 shards after it. If nobody needs any record of that shard, start without [kafka], run `plimsoll \
+                 release --shard {shard} --through {} --force`, and add [kafka] again",
                 config.kafka.shards,
                 log.last(shard).index
             ))));

@@ -27,6 +27,8 @@ pub(crate) struct PeerSurvey {
     pub(crate) relaying: NodeSet,
     /// Followers that lack entries which this lane, as leader of any shard, committed a second ago or earlier.
     pub(crate) behind: NodeSet,
+    /// Peers whose `compatible_with` holds version 2 of journals back.
+    pub(crate) holding: NodeSet,
 }
 
 /// First byte of a message that holds a [`GatewayReport`] and stays on its node. No MessagePack begins with it.
@@ -38,7 +40,7 @@ const REPORT_TAG: u8 = 0xc1;
 pub(crate) struct GatewayReport {
     /// In the catalog's shard: the used part of the catalog's room for offsets, in thousandths.
     pub(crate) catalog_permille: u64,
-    /// In the catalog's shard: members with another `kafka.shards`, or without a gateway.
+    /// In the catalog's shard: members with another `kafka.shards`, without a gateway, or with too few shards.
     pub(crate) other_shards: NodeSet,
     /// In the catalog's shard: members that differ in other settings of `[kafka]`.
     pub(crate) other_settings: NodeSet,
@@ -46,8 +48,8 @@ pub(crate) struct GatewayReport {
     pub(crate) retention_ms: u64,
     /// In a partition's shard: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
     pub(crate) topic: [[u8; 32]; 2],
-    /// In the catalog's shard: 1 if the catalog has records of version 2.
-    pub(crate) has_version_2: u64,
+    /// In the catalog's shard: the newest version of the catalog's records; 0 until the gateway has read them.
+    pub(crate) catalog_version: u64,
 }
 
 impl GatewayReport {

@@ -9,6 +9,7 @@ use crate::client::ClientError;
 use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
 };
+use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::Symptom;
 use crate::wire::engine::EngineState;
@@ -210,9 +211,11 @@ impl Overview {
                  no reader needs them"
             )
         };
+        let is_held = self.facts_of(node.node).is_some_and(|facts| !facts.allows_format(REWRITTEN_LOG_VERSION));
+        let key = if is_held { ", or remove `compatible_with`, with which one entry holds the whole log" } else { "" };
         Some(format!(
             "node {} uses {} % of its log; leaders reject submits from 87 % on, or earlier in a short log. {advice}. Or \
-             raise log.capacity_mib",
+             raise log.capacity_mib{key}",
             node.node,
             status.log_used_permille / 10,
         ))

@@ -60,7 +60,7 @@ impl Overview {
         Some(format!("{}://{address}/", if facts.has_https != 0 { "https" } else { "http" }))
     }
 
-    fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
+    pub(super) fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
         let report = self.reports_of(node).next().filter(|_| self.formats.contains_key(&node))?;
         (report.node.format_max != 0).then_some(report.node)
     }
