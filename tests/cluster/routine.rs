@@ -189,6 +189,22 @@ fn restore_adds_no_shards_after_the_catalog_of_kafka() {
 }
 
 #[test]
+fn restore_reserves_no_shard_with_needed_records() {
+    let shape = ClusterOptions { nodes: 1, shards: 1, ..stable() };
+    let old = started("needed", shape.clone());
+    let new = cluster("reserving", &ClusterOptions { shards: 2, kafka_shards: 2, ..shape });
+    let last = Ledger::open(&old, 0).commit_last();
+    let restore = |name: &str| {
+        let backup = old.directory().join(name).display().to_string();
+        assert_done(&run(&old, &["backup", &backup]));
+        run(&new, &["restore", &backup, "--dry-run"])
+    };
+    assert_says(&restore("before"), 2, "reserves shard 0");
+    assert_done(&run(&old, &["release", "--shard", "0", "--through", &last.to_string()]));
+    assert_done(&restore("after"));
+}
+
+#[test]
 fn restore_adds_shards_and_names_the_capacity() {
     let plain = ClusterOptions { nodes: 1, shards: 3, segment_mib: 8, capacity_mib: 64, ..stable() };
     let old = started("few-shards", plain.clone());

@@ -418,10 +418,10 @@ impl RecordHeader {
         self.session == WRITER_SESSION && self.kind == RecordKind::Data as u8
     }
 
-    /// Returns whether the entry is a client's record, or its first part.
+    /// Returns whether the entry is a client's record, or its first part. A stand-in for a lost entry is neither.
     #[cfg(feature = "node")]
-    pub(in crate::log) fn begins_record(&self) -> bool {
-        self.kind == RecordKind::Data as u8 && self.flags & FLAG_CONTINUES == 0
+    pub(crate) fn begins_record(&self) -> bool {
+        self.kind == RecordKind::Data as u8 && self.flags & FLAG_CONTINUES == 0 && self.lost_through().is_none()
     }
 
     /// Encodes a vote as a record's header.

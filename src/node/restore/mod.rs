@@ -16,7 +16,7 @@ use super::store::reservation::GATEWAY_PREFIX;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::config::Config;
-use crate::log::record;
+use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
 use crate::types::{EntryId, LaneId, ShardId, StoreId};
 
@@ -52,6 +52,9 @@ impl Node {
         let backup = Backup::load(directory)?;
         check_config(&backup, config)?;
         check_catalog(directory, &backup, config)?;
+        for shard in (config.first_reserved_shard().0..config.shards).rev() {
+            check_reservation(directory, &backup, ShardId(shard), config)?;
+        }
         Ok(capacity_mib(&backup, config))
     }
 }
@@ -84,6 +87,31 @@ fn check_catalog(directory: &Path, backup: &Backup, config: &Config) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Refuses to reserve a shard for Kafka that other clients use. The node would not start.
+fn check_reservation(directory: &Path, backup: &Backup, shard: ShardId, config: &Config) -> Result<(), String> {
+    let copy = open_shard(directory, backup, shard)?;
+    let mut writer = WriterState::of_base(&copy.state);
+    let mut released = 0;
+    let mut last_foreign = None;
+    for piece in copy.pieces {
+        for entry in record::records(&piece?).flatten() {
+            writer = WriterState::of_entry(&entry.header).unwrap_or(writer);
+            if entry.header.kind() == Some(RecordKind::Release) {
+                released = entry.header.serial.max(released);
+            } else if entry.header.begins_record() {
+                last_foreign = (!entry.payload.starts_with(GATEWAY_PREFIX)).then_some(entry.header.index);
+            }
+        }
+    }
+    if writer == WriterState::Plain && last_foreign.is_none_or(|index| index <= released) {
+        return Ok(());
+    }
+    Err(format!(
+        "kafka.shards = {} reserves shard {shard}, which other clients use in the backup; reserve only the shards after it",
+        config.kafka.shards
+    ))
 }
 
 /// Writes the logs and the checkpoint. Formats no device before the whole backup has been verified.
