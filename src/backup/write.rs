@@ -55,8 +55,9 @@ impl From<String> for Failure {
 /// If a shard has no leader, the node cannot be reached or lacks committed entries for a deadline, its checkpoint is
 /// damaged, or a file cannot be written. The error says which. The directory is then empty.
 pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
+    let mut bases = Vec::new();
     for attempt in 0..ATTEMPTS {
-        match write_once(source, attempt, BackupOutput::create(directory)?) {
+        match write_once(source, attempt, &mut bases, BackupOutput::create(directory)?) {
             Ok(backup) => return Ok(backup),
             Err(Failure::Other(what)) => return Err(what),
             Err(Failure::Dropped) => {}
@@ -68,7 +69,13 @@ pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> 
     ))
 }
 
-fn write_once(source: &BackupSource, attempt: u32, mut output: BackupOutput) -> Result<Backup, Failure> {
+/// The first attempt fills `bases`: see [`Copy::bases`].
+fn write_once(
+    source: &BackupSource,
+    attempt: u32,
+    bases: &mut Vec<Index>,
+    mut output: BackupOutput,
+) -> Result<Backup, Failure> {
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
     // The checkpoint comes first: it must cover no entry that the backup lacks. Shard 0 is the next, because it says
     // which epochs are closed, and the ends of these epochs are in the other shards.
@@ -79,8 +86,13 @@ fn write_once(source: &BackupSource, attempt: u32, mut output: BackupOutput) -> 
     }
     let deadline = source.cluster.deadline;
     let shards = (0..client.shards()).map(ShardId);
+    for shard in shards.clone().skip(bases.len()) {
+        let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
+        bases.push(decode_base(&base.bytes, shard)?.0.index);
+    }
     let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
-    let mut copy = Copy { client, cluster, has_streams, node, attempt, deadline, begun: Instant::now(), bytes: 0 };
+    let mut copy =
+        Copy { client, cluster, has_streams, node, attempt, bases, deadline, begun: Instant::now(), bytes: 0 };
     for shard in shards {
         let covered = checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
@@ -97,6 +109,8 @@ struct Copy<'a> {
     node: NodeId,
     /// Number of earlier attempts that the log has outrun.
     attempt: u32,
+    /// The index before each shard's first entry when the backup began.
+    bases: &'a [Index],
     deadline: Duration,
     begun: Instant,
     bytes: u64,
@@ -123,7 +137,8 @@ impl Copy<'_> {
             return Err(Failure::Dropped);
         }
         let unneeded = retention.map_or(Index::ZERO, |retention| {
-            if retention.drops_oldest {
+            // A shard that the log has left alone stays whole.
+            if retention.drops_oldest && last.index > self.bases[shard.0 as usize] {
                 // Each attempt keeps the newer half of the entries of the previous one.
                 return Index(end.0 - (end.0.saturating_sub(last.index.0) >> self.attempt));
             }

@@ -8,8 +8,10 @@ use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
 use plimsoll::types::{LaneId, NodeId, ShardId};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::ledger::Ledger;
+use crate::support::KillOnDrop;
 use crate::{PATIENCE, assert_done, binary, cluster, run_documented, small, wait_for};
 
 const LONG: usize = 64 << 10;
@@ -99,6 +101,32 @@ fn the_backup_was_needed() {
     new.load(16, |ledger| ledger.acknowledged.len() >= 100);
     new.await_outcomes();
     new.check(&restored, &ids);
+}
+
+#[test]
+fn backup_that_is_outrun_in_one_shard_keeps_the_others_whole() {
+    fn tune(config: &mut Config) {
+        relax_timeouts(config);
+        config.log.reclaim = Reclaim::Oldest;
+    }
+    let shape = ClusterOptions { nodes: 1, shards: 2, segment_mib: 8, capacity_mib: 64, tune, ..small() };
+    let cluster = crate::health::started("outrun", shape);
+    let mut busy = Ledger::with_lengths(&cluster, 0, |_| 1 << 16);
+    busy.load(16, |ledger| ledger.acknowledged.len() >= 1100);
+    let mut quiet = Ledger::with_lengths(&cluster, 1, |_| 100);
+    let first = quiet.commit_last();
+    quiet.load(16, |ledger| ledger.acknowledged.len() >= 100);
+
+    let directory = cluster.directory().join("backup");
+    let mut command = Command::new(binary());
+    command.arg("backup").arg(&directory).arg("--config").arg(cluster.config_path(NodeId(1)));
+    let mut backup = KillOnDrop(command.spawn().unwrap());
+    crate::wait_for("the copy begins", || directory.join("shard-00000").exists());
+    kill_process(Pid::from_child(&backup), Signal::STOP).unwrap();
+    busy.load(16, |ledger| ledger.acknowledged.len() >= 1500);
+    kill_process(Pid::from_child(&backup), Signal::CONT).unwrap();
+    assert!(backup.wait().unwrap().success());
+    assert!(plimsoll::backup::Backup::load(&directory).unwrap().shard[1].first <= first.0);
 }
 
 /// No node starts where a restore has failed. The remains stay, because the next restore needs no cleaning up.
