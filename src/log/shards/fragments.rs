@@ -201,7 +201,8 @@ impl ShardLog {
         // Copies are committed, so entries that contradict them were replaced in a hole.
         if let Some(highest) = copies.highest().filter(|highest| highest.index > self.newest_base.index) {
             committed = committed.max(highest.index);
-            if highest.index > last.index || highest.index > self.before.index && !self.holds(highest) {
+            let is_later = highest.index > last.index || highest.term > last.term;
+            if is_later || highest.index > self.before.index && !self.holds(highest) {
                 last = highest;
             }
         }

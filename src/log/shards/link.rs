@@ -59,7 +59,12 @@ impl Shards {
             lost_max,
             means,
         };
-        let firm = search.ending_with(fragments.last)?;
+        let mut firm = search.ending_with(fragments.last)?;
+        // A copy is committed. If the last entries follow another entry in its place, a hole has replaced them.
+        let copy = fragments.copies.highest().filter(|copy| log.is_in_doubt && copy.index > firm.before.index);
+        if let Some(copy) = copy.filter(|copy| !firm.contains(*copy)) {
+            firm = search.ending_with(copy)?;
+        }
 
         let others = log.patches.extents.iter().chain(&log.patches.loose).map(DiskExtent::last);
         let mut later: Vec<EntryId> = others.filter(|id| log.is_in_doubt && *id > firm.last()).collect();
@@ -201,5 +206,38 @@ impl ShardLog {
         }
         (self.retention.last_data, self.retention.last_state) = (data.min(self.last.index), state.min(self.last.index));
         self.non_records.merge(non_records);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rewritten::push_copy;
+    use super::super::sketch::CONTINUES;
+    use super::*;
+    use crate::types::{ShardId, Term};
+
+    /// A hole has taken entries 1 and 2 of term 1. Entry 3 follows them. Another hole has replaced entry 2, and only
+    /// the copy of that replacement is left.
+    #[test]
+    fn committed_copy_ends_the_entries_that_follow_its_rival() {
+        let id = |term, index| EntryId { term: Term(term), index: Index(index) };
+        let place = |offset| LogPosition { segment: 0, offset };
+        for stale_term in [2, 4] {
+            let mut shards = Shards::new(&[ShardId(0)]);
+            shards.add_hole(place(0)..place(512));
+            shards.logs[0].prepare_after_hole(id(stale_term, 3));
+            let mut stale = Vec::new();
+            push_copy(&mut stale, id(stale_term, 3), place(512), 64);
+            shards.logs[0].push_extent(DiskExtent { is_rewritten: false, ..stale[0] });
+            shards.add_hole(place(1024)..place(1536));
+            push_copy(&mut shards.logs[0].copies.get_or_insert_default().extents, id(3, 2), place(1536), 64);
+            shards.logs[0].unlink();
+
+            let mut peer = LogSketch::default();
+            peer.push(1, 1..3, Index(1), 0);
+            peer.push(stale_term, 3..4, Index(1), CONTINUES);
+            let chain = shards.find_chain(0, &[&peer], ChainMeans::Entries);
+            assert_eq!(chain.map(|chain| chain.last()), Some(id(3, 2)), "{stale_term}");
+        }
     }
 }
