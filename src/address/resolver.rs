@@ -1,5 +1,6 @@
 //! DNS lookups that do not block the caller: getaddrinfo may take many seconds.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -13,7 +14,7 @@ type LookupFn = fn(&str) -> io::Result<Vec<IpAddr>>;
 /// Resolves each [`Address`] to a socket address. Has one owner, which polls it.
 ///
 /// Every call starts a new lookup and uses the latest answer. If DNS fails later, the last good answer stays in use.
-/// Lookups run on their own thread, which starts with the first name.
+/// Each lookup has a thread of its own, so that a slow name delays no other.
 #[derive(Debug)]
 pub struct Resolver {
     lookup: LookupFn,
@@ -36,8 +37,8 @@ struct CachedName {
     /// The error of the last lookup, if it failed.
     error: Option<io::Error>,
     is_pending: bool,
-    /// Number of connections so far. Each one uses the next address.
-    dials: usize,
+    /// Number of connections to each port so far. Each one uses the next address.
+    dials: BTreeMap<u16, usize>,
 }
 
 /// Result of resolving an address.
@@ -81,8 +82,9 @@ impl Resolver {
             }
         }
         let known = &mut self.cache[at];
-        if let Some(ip) = known.addresses.get(known.dials % known.addresses.len().max(1)) {
-            known.dials += 1;
+        let dials = known.dials.entry(address.port).or_default();
+        if let Some(ip) = known.addresses.get(*dials % known.addresses.len().max(1)) {
+            *dials += 1;
             return Resolution::Ready(SocketAddr::new(*ip, address.port));
         }
         failed.map_or(Resolution::Pending, Resolution::Failed)
@@ -125,9 +127,11 @@ impl LookupThread {
         crate::os::thread::spawn("resolver", move || {
             crate::os::affinity::use_all_cores();
             for name in incoming {
-                let found = lookup(&name);
-                if sender.send((name, found)).is_err() {
-                    return;
+                let sender = sender.clone();
+                // The send fails if the resolver was dropped.
+                let look_up = move || drop(sender.send((name.clone(), lookup(&name))));
+                if crate::os::thread::spawn("lookup", look_up.clone()).is_err() {
+                    look_up();
                 }
             }
         })?;
@@ -196,5 +200,19 @@ mod tests {
             Resolver::with_lookup(|_| Ok(vec![[10, 0, 0, 1].into(), "2001:db8::1".parse().map_err(io::Error::other)?]));
         let dials = [(); 3].map(|()| resolve_blocking(&mut resolver, "db1:7100").unwrap());
         assert_eq!(dials, ["10.0.0.1:7100", "[2001:db8::1]:7100", "10.0.0.1:7100"]);
+        assert_eq!(resolve_blocking(&mut resolver, "db1:7200").unwrap(), "10.0.0.1:7200");
+    }
+
+    #[test]
+    fn slow_name_delays_no_other() {
+        static GATE: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _closed = GATE.lock().unwrap();
+        let mut resolver = Resolver::with_lookup(|name| {
+            drop((name == "slow").then(|| GATE.lock()));
+            Ok(vec![[10, 0, 0, 1].into()])
+        });
+        assert!(matches!(resolver.resolve(&"slow:1".parse().unwrap()), Resolution::Pending));
+        let fast = "fast:1".parse().unwrap();
+        crate::support::wait_for("the other name", || matches!(resolver.resolve(&fast), Resolution::Ready(_)));
     }
 }

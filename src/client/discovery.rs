@@ -40,11 +40,7 @@ impl ClientOptions {
     pub fn with_reported_members(self) -> Result<ClientOptions, ClientError> {
         let until = Instant::now() + self.deadline;
         let mut client = Client::connect_to_members(self.clone(), None)?;
-        let has_asked = client.slots.iter().any(|slot| slot.knows_terms());
-        while has_asked && !client.has_learnt_addresses && Instant::now() < until {
-            client.write_all(Instant::now());
-            client.poll_io(until.min(Instant::now() + RETRY_PAUSE));
-        }
+        client.await_addresses(until);
         // The caller's addresses come first, because they may lead through a proxy.
         let answered = client.slots.iter().filter_map(|slot| Some((slot.node?, slot.address.clone())));
         let mut members: Vec<(NodeId, Address)> = answered.chain(client.options.members.iter().cloned()).collect();
@@ -52,6 +48,17 @@ impl ClientOptions {
         members.sort_by_key(|(node, _)| *node);
         members.dedup_by_key(|(node, _)| *node);
         Ok(ClientOptions { members, ..self })
+    }
+}
+
+impl Client {
+    /// Waits until a node has reported the members, if a connected node can do that.
+    pub(super) fn await_addresses(&mut self, until: Instant) {
+        let has_asked = self.slots.iter().any(|slot| slot.knows_terms());
+        while has_asked && !self.has_learnt_addresses && Instant::now() < until {
+            self.write_all(Instant::now());
+            self.poll_io(until.min(Instant::now() + RETRY_PAUSE));
+        }
     }
 }
 

@@ -9,11 +9,15 @@ use crate::wire::founding::Origin;
 /// The foundings that nodes have stated. The client belongs to the first one, for its whole life.
 #[derive(Debug, Default)]
 pub(super) struct Foundings {
-    own: Option<FoundingId>,
+    pub(super) own: Option<FoundingId>,
     stated: BTreeMap<NodeId, FoundingId>,
 }
 
 impl Foundings {
+    pub(super) fn new(own: Option<FoundingId>) -> Foundings {
+        Foundings { own, ..Foundings::default() }
+    }
+
     /// Records a node's statement. Fails if the client must not use the node.
     pub(super) fn check(&mut self, node: NodeId, origin: Origin) -> Result<(), String> {
         let Some(found) = origin.founding else {

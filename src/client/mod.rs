@@ -63,6 +63,7 @@ mod members;
 mod options;
 mod reader;
 mod records;
+mod release;
 mod requests;
 pub mod ring;
 mod shape;
@@ -145,7 +146,12 @@ pub struct Client {
 impl Client {
     /// Connects to one node, which reports the topology. Fails if none answers within [`ClientOptions::deadline`].
     pub fn connect(options: ClientOptions) -> Result<Client, ClientError> {
-        Client::connect_through(options, None)
+        let mut client = Client::connect_through(options, None)?;
+        // The few configured members may fail before the caller's next poll.
+        if client.configured < 3 {
+            client.await_addresses(Instant::now() + client.options.connect_timeout.min(client.options.deadline));
+        }
+        Ok(client)
     }
 
     /// Like [`Client::connect`], but waits for the node `only`, if given.
@@ -174,7 +180,7 @@ impl Client {
             lanes: 0,
             shards: 0,
             welcomes: BTreeMap::new(),
-            foundings: foundings::Foundings::default(),
+            foundings: foundings::Foundings::new(options.founding),
             submitter: Submitter::new(options.for_submitter(), session),
             created: Instant::now(),
             requests: BTreeMap::new(),
@@ -296,10 +302,10 @@ impl Client {
         self.last_error.as_ref()
     }
 
-    /// Returns options with which another client reaches the members that this client knows.
+    /// Returns options with which another client reaches the members that this client knows, and only its history.
     #[cfg(feature = "async")]
     pub(crate) fn present_options(&self) -> ClientOptions {
-        self.options.clone()
+        ClientOptions { founding: self.foundings.own, ..self.options.clone() }
     }
 
     /// Converts a time to the submitter's clock.

@@ -7,7 +7,7 @@ use super::submitter::SubmitterOptions;
 use crate::address::Address;
 use crate::limits::RECORD_BYTES_MAX;
 use crate::security::Credentials;
-use crate::types::{ClusterId, Index, LaneId, NodeId, ShardId};
+use crate::types::{ClusterId, FoundingId, Index, LaneId, NodeId, ShardId};
 
 /// Pause before the next attempt after a failed connection, and the longest pause in the search for a leader.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -20,6 +20,8 @@ const REFRESH_AFTER: Duration = Duration::from_millis(100);
 pub struct ClientOptions {
     /// The cluster. Nodes of other clusters reject the client.
     pub cluster: ClusterId,
+    /// The history that the nodes must have, as [`super::Client::founding`] returns it. `None`: the first one found.
+    pub founding: Option<FoundingId>,
     /// Nodes, each with the address of its lane 0 for clients. One node that can be reached is enough, because it
     /// reports the addresses of the others. If an address here fails, the client tries the reported addresses.
     pub members: Vec<(NodeId, Address)>,
@@ -107,6 +109,7 @@ impl ClientOptions {
         ClientOptions {
             cluster,
             members,
+            founding: None,
             credentials: None,
             node_name: None,
             lanes: 0,

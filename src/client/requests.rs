@@ -212,22 +212,6 @@ impl Client {
         self.request_members(shard, (voters, learners), timeout).map(|(leader, _)| leader)
     }
 
-    /// Lets all nodes drop the shard's entries up to `through`, which must be committed. Do that once their effect is
-    /// saved elsewhere. A node keeps them until its log needs the space; later reads fail with
-    /// [`ClientError::Compacted`]. Returns the leader that has committed the release. It also gives up the stored state
-    /// of a state machine: see [`Client::releases_state`].
-    ///
-    /// # Errors
-    /// If no leader accepts it within `timeout`, `through` is not committed yet, or the cluster serves an engine
-    /// (`engine.streams`).
-    pub fn release(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<NodeId, ClientError> {
-        let ask = |request| Request::Release { request, shard, through };
-        self.repeat_at_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
-            Response::Outcome(wire::Outcome::Committed { .. } | wire::Outcome::Accepted) => Ok(node),
-            answer => Err(unexpected_response(node, answer)),
-        })
-    }
-
     /// Like [`Client::request_leader`], for a request that may take effect twice. Also repeats it while the leader is
     /// busy, or does not know the outcome.
     pub(super) fn repeat_at_leader<T>(

@@ -188,7 +188,8 @@ impl fmt::Display for SubmitOutcome {
                     f,
                     "rejected: this client may not do that. With TLS, its role in `security.roles` decides: records need \
                      \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
-                     A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`"
+                     A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`. \
+                     The streams of a takeover take stamped records only from its engines"
                 )
             }
             SubmitOutcome::Withdrawn => {

@@ -1,15 +1,56 @@
 //! The client for tokio, on real nodes.
 
-use plimsoll::client::{AppendError, AsyncClient, ClientOptions, SubmitError};
-use plimsoll::types::{Index, ShardId};
+use std::time::Duration;
+
+use plimsoll::client::{AppendError, AsyncClient, Client, ClientOptions, SubmitError};
+use plimsoll::local::ClusterOptions;
+use plimsoll::types::{Index, NodeId, ShardId};
 use tokio::task::JoinSet;
 
+use crate::ledger::Ledger;
 use crate::support::PATIENCE;
 use crate::{cluster, stable};
 
 const SHARD: ShardId = ShardId(0);
 const TASKS: u8 = 16;
 const RECORDS_EACH: u8 = 40;
+
+#[tokio::test]
+async fn readers_and_releases_of_a_client_keep_to_its_history() {
+    let mut cluster = crate::health::started("async-history", ClusterOptions { nodes: 1, ..stable() });
+    let options = ClientOptions { deadline: Duration::from_secs(3), ..cluster.client_options() };
+    Ledger::open(&cluster, 0).commit_last();
+    let client = AsyncClient::connect(options).await.unwrap();
+    cluster.kill(NodeId(1)).unwrap();
+    std::fs::remove_dir_all(&cluster.config(NodeId(1)).data_dir).unwrap();
+    cluster.start_all().unwrap();
+    let last = Ledger::open(&cluster, 0).commit_last();
+    let (released, followed) = tokio::join!(client.release(SHARD, last), client.follow(SHARD, Index(1)));
+    assert!(released.is_err() && followed.is_err());
+}
+
+#[tokio::test]
+async fn client_with_one_numbered_address_outlives_that_node() {
+    let mut cluster = crate::health::started("async-one", stable());
+    let mut options = ClientOptions { deadline: PATIENCE, ..cluster.client_options() };
+    options.members.truncate(1);
+    let client = AsyncClient::connect(options).await.unwrap();
+    cluster.kill(NodeId(1)).unwrap();
+    client.follow(SHARD, Index(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn release_before_a_long_record_keeps_all_its_parts() {
+    let cluster = crate::health::started("async-release", ClusterOptions { nodes: 1, ..stable() });
+    let options = ClientOptions { deadline: PATIENCE, ..cluster.client_options() };
+    let client = AsyncClient::connect(options.clone()).await.unwrap();
+    let before = client.append(SHARD, "before").await.unwrap().index;
+    let long = client.append(SHARD, vec![7; 3 << 20]).await.unwrap().index;
+    client.release(SHARD, long.previous()).await.unwrap();
+    let read = Client::connect(options).unwrap().read(NodeId(1), SHARD, long.next(), 1, Some(PATIENCE));
+    let records = read.unwrap().unwrap().bytes;
+    assert_eq!(plimsoll::log::record::decode(&records).unwrap().0.header.serial, before.0);
+}
 
 #[tokio::test]
 async fn records_of_many_tasks_arrive_once_and_in_order_while_the_leader_is_killed() {

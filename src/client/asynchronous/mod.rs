@@ -6,7 +6,7 @@ mod writer;
 
 use core::fmt;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
@@ -34,7 +34,7 @@ const QUEUED_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct AsyncClient {
     queue: mpsc::Sender<QueuedSubmit>,
-    options: std::sync::Arc<ClientOptions>,
+    options: watch::Receiver<ClientOptions>,
     generation: ForkGeneration,
 }
 
@@ -55,9 +55,9 @@ impl AsyncClient {
     pub async fn connect(options: ClientOptions) -> Result<AsyncClient, ClientError> {
         let client =
             unblock(move || Client::connect(ClientOptions { spin: core::time::Duration::ZERO, ..options })).await?;
-        let options = client.present_options().into();
         let (queue, submits) = mpsc::channel(QUEUED_MAX);
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
+        let options = driver.options.subscribe();
         tokio::spawn(driver.run());
         Ok(AsyncClient { queue, options, generation: ForkGeneration::current() })
     }
@@ -81,14 +81,14 @@ impl AsyncClient {
     /// and connections of its own, and changes to another node when its node fails.
     pub async fn follow(&self, shard: ShardId, from: Index) -> Result<RecordStream, ClientError> {
         check_process(self.generation)?;
-        let options = ClientOptions::clone(&self.options);
+        let options = self.options.borrow().clone();
         RecordStream::start(unblock(move || Reader::open_any(options, shard, from)).await?)
     }
 
     /// Like [`AsyncClient::follow`], from the oldest record that a node still has.
     pub async fn follow_oldest(&self, shard: ShardId) -> Result<RecordStream, ClientError> {
         check_process(self.generation)?;
-        let options = ClientOptions::clone(&self.options);
+        let options = self.options.borrow().clone();
         let mut reader = unblock(move || Reader::open_any(options, shard, Index(1))).await?;
         reader.seek_oldest();
         RecordStream::start(reader)
@@ -97,7 +97,7 @@ impl AsyncClient {
     /// Opens the shard's writer, as [`Writer::open`] does.
     pub async fn writer(&self, shard: ShardId) -> Result<AsyncWriter, WriterError> {
         check_process(self.generation)?;
-        let options = ClientOptions::clone(&self.options);
+        let options = self.options.borrow().clone();
         Ok(AsyncWriter::new(unblock(move || Ok(Writer::open(options, shard))).await??)?)
     }
 
@@ -105,7 +105,7 @@ impl AsyncClient {
     /// of its own.
     pub async fn release(&self, shard: ShardId, through: Index) -> Result<(), ClientError> {
         check_process(self.generation)?;
-        let options = ClientOptions::clone(&self.options);
+        let options = self.options.borrow().clone();
         let deadline = options.deadline;
         unblock(move || Client::connect(options)?.release(shard, through, deadline).map(drop)).await
     }

@@ -19,9 +19,11 @@ fn accept_fallback(listener: &TcpListener, dialect: Dialect) -> FakeConnection {
     end
 }
 
-/// Answers a request for the status as the leader. Panics at any other request.
+/// Answers a request for the status, or a read, with the status of a leader. Panics at any other request.
 fn answer_status(end: &mut FakeConnection) {
-    let ReceivedRequest::Status { request } = end.next() else { panic!("a legacy node knows no such request") };
+    let (ReceivedRequest::Status { request } | ReceivedRequest::Read { request, .. }) = end.next() else {
+        panic!("a legacy node knows no such request")
+    };
     let status = ShardStatus { leader: Some(NodeId(1)), ..ShardStatus::of_leader(1, 5) };
     end.reply(&Reply::Status { request, status }, &[]);
 }
@@ -33,8 +35,8 @@ fn client_falls_back_and_sends_only_requests_that_a_legacy_node_knows() {
         // A later build answers the first fallback, and the client begins again.
         let _later = accept_fallback(&listener, Dialect::Current);
         let mut end = accept_fallback(&listener, Dialect::Legacy);
-        // The mark of the fallback, and the three requests below.
-        (0..4).for_each(|_| answer_status(&mut end));
+        // The mark of the fallback, and the three calls below. The release reads first.
+        (0..5).for_each(|_| answer_status(&mut end));
         end
     });
     let mut client = Client::connect(ClientOptions { connect_timeout: PATIENCE, ..options(&[member]) }).unwrap();

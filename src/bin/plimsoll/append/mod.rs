@@ -2,6 +2,7 @@
 
 mod resume;
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use plimsoll::client::{Client, Completion, Submit, SubmitError, SubmitOutcome};
+use plimsoll::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use plimsoll::limits::RECORD_BYTES_MAX;
 use plimsoll::types::{self, Epoch, Index, ShardId, Timestamp};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -72,6 +73,10 @@ impl AcksArg {
 #[derive(Default)]
 struct AppendCounts {
     completions: Vec<Completion>,
+    /// The input's number of each record that was submitted and has not committed.
+    open: BTreeMap<RequestId, u64>,
+    /// The highest number of a committed record.
+    highest: u64,
     committed: u64,
     first: Option<Index>,
     last: Option<Index>,
@@ -93,8 +98,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
     let (mut number, started) = (0_u64, Instant::now());
-    // Nothing is submitted after a failure. The appended records are a prefix of the input, except for those with an
-    // unknown outcome.
+    // Nothing is submitted after a failure. Records that were already sent may still commit.
     while counts.failed.is_none() && !interrupt.is_set() {
         let sent = match input.next(&mut record) {
             InputStatus::Record => {
@@ -147,9 +151,11 @@ fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), Str
 
 /// Submits a record. Waits while too many are in flight, and gives the record up if one of them fails.
 fn send(client: &mut Client, submit: Submit<'_>, counts: &mut AppendCounts) -> Result<(), SubmitError> {
-    while let Err(error) = client.submit(submit) {
-        if error != SubmitError::Full {
-            return Err(error);
+    loop {
+        match client.submit(submit) {
+            Ok(request) => break counts.open.extend([(request, submit.timestamp.0)]),
+            Err(SubmitError::Full) => {}
+            Err(error) => return Err(error),
         }
         counts.poll(client, Duration::from_millis(100));
         if counts.failed.is_some() {
@@ -218,6 +224,7 @@ impl AppendCounts {
             match completion.outcome {
                 SubmitOutcome::Committed { id, .. } => {
                     self.committed += 1;
+                    self.highest = self.highest.max(self.open.remove(&completion.request).unwrap_or(0));
                     self.first = Some(self.first.map_or(id.index, |first| first.min(id.index)));
                     self.last = self.last.max(Some(id.index));
                 }
@@ -250,6 +257,15 @@ impl AppendCounts {
                 _ => format!("{outcome}{cause}"),
             };
             print_error(&format!("stopped with {committed} of {read} records {state}: {why}"));
+        }
+        let gaps: Vec<String> = self.open.values().filter(|it| **it < self.highest).map(u64::to_string).collect();
+        if !gaps.is_empty() {
+            print_error(&format!(
+                "the input is {state} up to its record {}, except for these records: {}. With --resume, `append` leaves \
+                 no gap",
+                self.highest,
+                gaps.join(", ")
+            ));
         }
         if let Some(CommandError(why)) = &self.input_error {
             print_error(&format!("nothing more was sent: {why}"));

@@ -1,0 +1,63 @@
+//! Releases, which end between two records.
+
+use core::time::Duration;
+use std::time::Instant;
+
+use super::requests::{Response, unexpected_response};
+use super::{Client, ClientError};
+use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordHeader};
+use crate::types::{Index, NodeId, ShardId};
+use crate::wire::client::{Outcome, Request};
+
+impl Client {
+    /// Lets all nodes drop the shard's entries up to `through`, which must be committed. Do that once their effect is
+    /// saved elsewhere. A node keeps them until its log needs the space; later reads fail with
+    /// [`ClientError::Compacted`]. Returns the leader that has committed the release. It also gives up the stored state
+    /// of a state machine: see [`Client::releases_state`]. A record in parts that ends after `through` stays whole.
+    ///
+    /// # Errors
+    /// If no leader accepts it within `timeout`, `through` is not committed yet, or the cluster serves an engine
+    /// (`engine.streams`).
+    pub fn release(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<NodeId, ClientError> {
+        // The search goes on in each attempt, because a long record may take more time than one attempt has.
+        let mut through = through;
+        self.repeat_at_leader(shard, timeout, |client, node, until| {
+            while client.splits_record(node, shard, through, until)? {
+                through = through.previous();
+            }
+            match client.request(node, shard, until, |request| Request::Release { request, shard, through })? {
+                Response::Outcome(Outcome::Committed { .. } | Outcome::Accepted) => Ok(node),
+                answer => Err(unexpected_response(node, answer)),
+            }
+        })
+    }
+
+    /// Returns whether a record has the entry `last`, and a later one.
+    fn splits_record(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        last: Index,
+        until: Instant,
+    ) -> Result<bool, ClientError> {
+        let is_part = |it: RecordHeader| it.flags & FLAG_MORE != 0 && it.len_bytes > 0 && !it.is_state_part();
+        if last == Index::ZERO || !self.read_header(node, shard, last, until)?.is_some_and(is_part) {
+            return Ok(false);
+        }
+        // The leader may have abandoned the record.
+        Ok(self.read_header(node, shard, last.next(), until)?.is_none_or(|next| next.flags & FLAG_CONTINUES != 0))
+    }
+
+    /// Returns the header of an entry. `None` if it is dropped, damaged or not committed on this node.
+    fn read_header(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        from: Index,
+        until: Instant,
+    ) -> Result<Option<RecordHeader>, ClientError> {
+        let ask = |request| Request::Read { request, shard, from, bytes_max: 1, wait: false };
+        let Response::Records(records) = self.request(node, shard, until, ask)? else { return Ok(None) };
+        Ok(record::decode(&records.bytes).ok().map(|(entry, _)| entry.header).filter(|header| header.index == from.0))
+    }
+}
