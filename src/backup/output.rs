@@ -1,6 +1,6 @@
 //! The directory of a backup that is being written. Only its owner may read it.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,9 @@ use super::{
     checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
+use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, WriterState};
+use crate::os::flock::LockedFile;
 use crate::types::{Index, ShardId};
 
 /// Length up to which entries are joined to one piece.
@@ -36,6 +38,9 @@ pub(crate) struct BackupOutput {
     /// The oldest format that holds the entries and bases so far.
     format: u32,
     is_finished: bool,
+    _lock: LockedFile,
+    /// Set this before the first entry, if shards are reserved for Kafka.
+    pub(crate) alignment: CatalogAlignment,
 }
 
 struct ShardFile {
@@ -50,13 +55,27 @@ impl BackupOutput {
     pub(crate) fn create(directory: &Path) -> Result<BackupOutput, String> {
         let failed = |error| file_error(directory, &error);
         fs::create_dir_all(directory).map_err(failed)?;
+        let lock = File::open(directory).map_err(failed)?;
+        // Some network filesystems lock no directories.
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(format!("another backup is writing to {}; give a new directory", directory.display()));
+        }
         if fs::read_dir(directory).map_err(failed)?.next().is_some() {
             return Err(format!("{} is not empty; give a new directory", directory.display()));
         }
         // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
         let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
         let directory = directory.to_owned();
-        Ok(BackupOutput { directory, shards: Vec::new(), pending_bytes: 0, format: FORMAT, is_finished: false })
+        let alignment = CatalogAlignment::default();
+        Ok(BackupOutput {
+            directory,
+            shards: Vec::new(),
+            pending_bytes: 0,
+            format: FORMAT,
+            is_finished: false,
+            _lock: LockedFile::new(lock),
+            alignment,
+        })
     }
 
     /// Starts the file of the next shard, whose entries follow `before`. `base` is empty if its log is whole.
@@ -92,6 +111,7 @@ impl BackupOutput {
             }
             rest = &rest[span_bytes..];
         }
+        self.alignment.add(shard, records);
         file.pending.extend_from_slice(records);
         file.content.last = last.0;
         self.pending_bytes += records.len();
@@ -111,6 +131,9 @@ impl BackupOutput {
         checkpoint: Option<&Checkpoint>,
         stopped: Option<&StoppedNode>,
     ) -> Result<Backup, String> {
+        if let Some((shard, index, entry)) = std::mem::take(&mut self.alignment).finish() {
+            self.append(shard, &entry, index)?;
+        }
         self.write_pending()?;
         backup.format = self.format;
         for ShardFile { path, content, .. } in &self.shards {

@@ -150,3 +150,12 @@ fn streams_end_within_the_first_epoch_whose_end_one_of_them_lacks() {
     assert_eq!(ends_of([&registry, &second[..1]]), [Some(Index(4)), None]);
     assert_eq!(ends_of([&registry[..3], &second]), [None, Some(Index(2))]);
 }
+
+#[test]
+fn directory_takes_one_backup_at_a_time() {
+    let directory = crate::support::temp_dir();
+    let first = BackupOutput::create(directory.path());
+    assert!(BackupOutput::create(directory.path()).is_err_and(|what| what.contains("another backup")));
+    drop(first);
+    assert!(BackupOutput::create(directory.path()).is_ok());
+}

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::{Backup, BackupOutput, check_entries, decode_base, last_dropped};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, RecordHeader, WriterState, encode_base};
 use crate::types::{ClusterId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
@@ -85,6 +86,7 @@ fn write_once(
         checkpoint.verify().map_err(|error| error.to_string())?;
     }
     let deadline = source.cluster.deadline;
+    output.alignment = CatalogAlignment::new(source.first_reserved.0..client.shards());
     let shards = (0..client.shards()).map(ShardId);
     for shard in shards.clone().skip(bases.len()) {
         let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
@@ -138,7 +140,7 @@ impl Copy<'_> {
         }
         let unneeded = retention.map_or(Index::ZERO, |retention| {
             // A shard that the log has left alone stays whole.
-            if retention.drops_oldest && last.index > self.bases[shard.0 as usize] {
+            if retention.drops_oldest && covered.is_none() && last.index > self.bases[shard.0 as usize] {
                 // Each attempt keeps the newer half of the entries of the previous one.
                 return Index(end.0 - (end.0.saturating_sub(last.index.0) >> self.attempt));
             }

@@ -44,6 +44,7 @@ use self::broker::Broker;
 #[cfg(feature = "sim")]
 pub use self::codec::fuzz;
 pub(crate) use self::metrics::GatewayMetrics;
+pub(crate) use self::store::alignment::CatalogAlignment;
 pub(crate) use self::store::catalog::check_topic_name;
 use self::store::ring::LaneRing;
 use crate::address::Address;

@@ -27,6 +27,9 @@ fn faulty_batches_are_refused() {
     let mut client = leader(&cluster, "orders");
     let cut_off = compressed(&batch(0..3, 8), |bytes| bytes.truncate(bytes.len() - 14));
     let counted_as_one = compressed(&batch(0..3, 8), |bytes| (bytes[26], bytes[60]) = (0, 1));
+    let empty_member = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast()).finish().unwrap();
+    let two_members = compressed(&batch(0..3, 8), |bytes| drop(bytes.splice(61..61, empty_member)));
+    assert_eq!(client.produce("orders", two_members), Err(ResponseError::InvalidRecord));
     assert_eq!(client.produce("orders", cut_off), Err(ResponseError::InvalidRecord));
     assert_eq!(client.produce("orders", counted_as_one), Err(ResponseError::InvalidRecord));
     assert_eq!(

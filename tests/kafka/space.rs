@@ -79,6 +79,34 @@ fn backup_restores_topics_offsets_and_groups() {
 }
 
 #[test]
+fn restored_survivor_serves_past_its_losses_and_keeps_offsets_within_the_partition() {
+    let mut lost = start(&shape(1));
+    produce(&lost, "orders", 0..3);
+    for (offset, metadata) in [(1, "superseded"), (17, "")] {
+        retry(&lost, |it| it.commit("audit", ("", -1), offset, metadata)).unwrap();
+    }
+    produce(&lost, "quiet", 0..3);
+    lost.kill(NodeId(1)).unwrap();
+    let segment = lost.lane_directories(NodeId(1))[0].join("segment-00000000.log");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    for payload in [&value(1, 400)[..], b"superseded"] {
+        let at = bytes.windows(payload.len()).position(|found| found == payload).unwrap();
+        bytes[at + 5] ^= 1;
+    }
+    std::fs::write(segment, bytes).unwrap();
+    let mut restored = create(&shape(1));
+    for (command, cluster, code) in [("backup", &lost, 1), ("restore", &restored, 0)] {
+        let (backup, config) = (lost.directory().join("backup"), cluster.config_path(NodeId(1)));
+        let output = Command::new(PROGRAM).arg(command).arg(backup).arg("--config").arg(config).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+    restart(&mut restored);
+    assert_eq!(retry(&restored, |it| it.committed("audit")), Ok(Some(3)));
+    assert!(retry(&restored, |it| it.fetch("orders", 1)).unwrap().starts_with(&batch(2..3, LONG)));
+    produce(&restored, "orders", 3..4);
+}
+
+#[test]
 fn retention_fills_the_log_instead_of_losing_records() {
     let mut cluster = start(&shape(1));
     retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();

@@ -92,10 +92,21 @@ fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, C
     cluster.deadline = DEADLINE;
     let streams = config.engine.streams;
     let needs_checkpoints = streams && config.log.reclaim == Reclaim::Saved;
-    let checkpoints = needs_checkpoints.then(|| CheckpointStore::new(config.checkpoints()));
+    let has_checkpoint = |store: &CheckpointStore| streams && !matches!(store.newest(), Ok(None));
+    let checkpoints =
+        Some(CheckpointStore::new(config.checkpoints())).filter(|it| needs_checkpoints || has_checkpoint(it));
     let first_reserved = config.first_reserved_shard();
     let source = BackupSource { cluster, node: config.node_id(), streams, checkpoints, first_reserved };
-    let backup = backup::write(&source, directory).map_err(CommandError)?;
+    let written = backup::write(&source, directory).or_else(|why| {
+        if needs_checkpoints || source.checkpoints.is_none() {
+            return Err(why);
+        }
+        // This log also drops entries that no checkpoint covers.
+        let backup = backup::write(&BackupSource { checkpoints: None, ..source.clone() }, directory)?;
+        print_error(&format!("warning: the backup has no checkpoint, so an engine may not start from it: {why}"));
+        Ok(backup)
+    });
+    let backup = written.map_err(CommandError)?;
     print_line(&format!("backed up {} in {:.1?}", describe(&backup), begun.elapsed()));
     if config.log.reclaim == Reclaim::Oldest {
         for (shard, content) in backup.shard.iter().enumerate().filter(|(_, content)| content.first > 1) {
@@ -190,9 +201,10 @@ fn print_stopped(backup: &Backup, stopped: &StoppedNode) {
     for (shard, (content, report)) in backup.shard.iter().zip(&stopped.shard).enumerate() {
         let &StoppedShard { committed, held, held_term, .. } = report;
         let mut parts = vec![format!("shard {shard}: known as committed up to entry {committed}")];
-        if content.last > committed {
+        // The backup may have added an entry to Kafka's catalog.
+        if content.last.min(held) > committed {
             has_uncertain = true;
-            parts.push(format!("entries {} to {} are uncertain", committed + 1, content.last));
+            parts.push(format!("entries {} to {} are uncertain", committed + 1, content.last.min(held)));
         }
         if content.last < held {
             has_omitted = true;

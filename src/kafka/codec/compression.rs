@@ -75,8 +75,10 @@ fn read_all(decoder: &mut impl BufRead, records: &mut Vec<u8>) -> KafkaResult<()
     }
 }
 
-fn gzip(input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {
-    read_all(&mut io::BufReader::with_capacity(64 << 10, flate2::bufread::MultiGzDecoder::new(input)), records)
+fn gzip(mut input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {
+    read_all(&mut io::BufReader::with_capacity(64 << 10, flate2::bufread::GzDecoder::new(&mut input)), records)?;
+    // librdkafka reads only one member.
+    if input.is_empty() { Ok(()) } else { Err(DAMAGED) }
 }
 
 fn snappy(input: &[u8], records: &mut Vec<u8>) -> KafkaResult<()> {

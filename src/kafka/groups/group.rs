@@ -98,6 +98,8 @@ struct GroupMember {
     heard_at: Instant,
     /// Whether the member has been in no generation yet.
     is_new: bool,
+    /// Whether only the catalog names the member. An earlier coordinator may have given its successor another id.
+    is_unheard: bool,
     join: Option<oneshot::Sender<KafkaResult<JoinedGeneration>>>,
     sync: Option<oneshot::Sender<KafkaResult<Bytes>>>,
 }
@@ -127,7 +129,7 @@ pub(super) fn member_bytes(member: &StoredMember) -> usize {
 
 impl GroupMember {
     fn new(stored: StoredMember, now: Instant) -> GroupMember {
-        GroupMember { stored, heard_at: now, is_new: false, join: None, sync: None }
+        GroupMember { stored, heard_at: now, is_new: false, is_unheard: false, join: None, sync: None }
     }
 
     /// Whether the member waits for a response, and is still connected. It sends no heartbeats meanwhile.
@@ -144,7 +146,10 @@ impl GroupMember {
 impl ConsumerGroup {
     pub(super) fn restore(stored: StoredGroup, now: Instant) -> ConsumerGroup {
         let StoredGroup { generation, protocol_type, protocol, members, .. } = stored;
-        let members = members.into_iter().map(|member| GroupMember::new(member, now)).collect();
+        let members = members
+            .into_iter()
+            .map(|member| GroupMember { is_unheard: true, ..GroupMember::new(member, now) })
+            .collect();
         ConsumerGroup { generation, protocol_type, protocol, members, ..ConsumerGroup::default() }
     }
 
@@ -201,6 +206,9 @@ impl ConsumerGroup {
         };
         let at = self.members.iter().position(is_claimed).ok_or(ResponseError::UnknownMemberId)?;
         let is_replaced = !claim.id.is_empty() && self.members[at].stored.id != claim.id;
+        if is_replaced && self.members[at].is_unheard {
+            return Err(ResponseError::UnknownMemberId);
+        }
         if is_replaced { Err(ResponseError::FencedInstanceId) } else { Ok(at) }
     }
 
@@ -211,6 +219,7 @@ impl ConsumerGroup {
             return Err(ResponseError::IllegalGeneration);
         }
         self.members[at].heard_at = now;
+        self.members[at].is_unheard = false;
         Ok(at)
     }
 

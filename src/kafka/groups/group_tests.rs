@@ -148,3 +148,12 @@ fn offsets_of_subscribed_topics_are_needed() {
     assert_eq!(group.check_unsubscribed("t"), Err(ResponseError::GroupSubscribedToTopic));
     assert_eq!(group.check_unsubscribed("u"), Ok(()));
 }
+
+#[test]
+fn new_coordinator_fences_a_static_member_only_for_a_rival_that_it_has_heard() {
+    let (mut group, now) = stable(vec![named("old", b't', 1)]);
+    let successor = MemberClaim { id: "new", instance: Some("cache") };
+    assert_eq!(group.heartbeat(successor, 2, now), Err(ResponseError::UnknownMemberId));
+    assert_eq!(group.heartbeat(claim("old"), 1, now), Ok(()));
+    assert_eq!(group.heartbeat(successor, 2, now), Err(ResponseError::FencedInstanceId));
+}

@@ -15,7 +15,7 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytemuck::{Pod, Zeroable};
 use bytes::Bytes;
@@ -103,6 +103,11 @@ impl JournalHeader {
         self.format & VERSION_BITS == 2
     }
 
+    /// Returns this header for a writer that has recovered the state in this term.
+    pub(super) fn of_term(self, term: Term) -> JournalHeader {
+        JournalHeader { magic: MAGIC, format: self.format.max(1), term: term.0, ..self }
+    }
+
     /// Returns this header in version 2. Write it only if the gateways of all members read that version.
     pub(super) fn in_version_2(self) -> JournalHeader {
         JournalHeader { format: 2, ..self }
@@ -129,7 +134,7 @@ impl JournalRecord {
     }
 
     /// Returns the header of an empty record that follows this one.
-    fn next_header(&self) -> JournalHeader {
+    pub(super) fn next_header(&self) -> JournalHeader {
         let snapshot = if self.is_snapshot { self.index.0 } else { self.header.snapshot };
         JournalHeader {
             snapshot,
@@ -201,7 +206,7 @@ impl Journal {
         let mut state = S::default();
         let Some(last) = self.last_record(through).await? else { return Ok((state, JournalHeader::default())) };
         let header = last.next_header();
-        self.scan(Index(header.snapshot), last.index, |record| state.apply(&record)).await?;
+        self.scan(self.replay_from(Index(header.snapshot)).await?, last.index, |record| state.apply(&record)).await?;
         Ok((state, header))
     }
 
@@ -213,9 +218,15 @@ impl Journal {
         let mut state = S::default();
         let last = self.last_record(self.shard.status().await?.commit).await?;
         if let Some(index) = last.map(|last| Index(last.next_header().snapshot)).filter(|index| *index > Index::ZERO) {
-            self.scan(index, index, |record| state.apply(&record)).await?;
+            self.scan(self.replay_from(index).await?, index, |record| state.apply(&record)).await?;
         }
         Ok(state)
+    }
+
+    /// Returns the index of a snapshot. If a restore has lost that snapshot, returns the beginning of the log.
+    async fn replay_from(&self, snapshot: Index) -> KafkaResult<Index> {
+        let page = self.shard.read(snapshot, 1).await?;
+        Ok(if page.entries.first().is_some_and(LogEntry::is_lost) { Index::ZERO } else { snapshot })
     }
 
     async fn last_record(&self, mut through: Index) -> KafkaResult<Option<JournalRecord>> {
@@ -252,13 +263,13 @@ impl Journal {
     }
 
     /// Passes the records in these entries to `each`, which returns `None` for a malformed one. Skips the released
-    /// entries of other clients.
+    /// entries of other clients, and stand-ins.
     pub(super) async fn visit(
         &self,
         entries: &[LogEntry],
         mut each: impl FnMut(JournalRecord) -> Option<()>,
     ) -> KafkaResult<()> {
-        let entries = entries.iter().filter(|entry| entry.header.kind() == Some(RecordKind::Data));
+        let entries = entries.iter().filter(|entry| entry.header.kind() == Some(RecordKind::Data) && !entry.is_lost());
         let is_foreign = |entry| JournalHeader::of(entry).is_none();
         let released = if entries.clone().any(is_foreign) { self.shard.released().await? } else { Index::ZERO };
         for entry in entries.filter(|entry| entry.header.index > released.0 || !is_foreign(entry)) {
@@ -287,6 +298,8 @@ pub(super) struct JournalWriter {
     /// Records and bytes after the last snapshot.
     since_snapshot: Cell<(usize, usize)>,
     snapshot_wanted: Notify,
+    /// An instant, and the commit index before it.
+    age_mark: Cell<Option<(Instant, Index)>>,
     /// The last snapshot that is known to be committed. Changes after each attempt to write a wanted one.
     committed_snapshot: watch::Sender<Index>,
 }
@@ -309,16 +322,12 @@ impl JournalWriter {
         let writer = JournalWriter {
             journal: journal.clone(),
             term,
-            next_header: Cell::new(JournalHeader {
-                magic: MAGIC,
-                format: header.format.max(1),
-                term: term.0,
-                ..header
-            }),
+            next_header: Cell::new(header.of_term(term)),
             start: Index::ZERO,
             // Short terms must not postpone snapshots for ever.
             since_snapshot: Cell::new((RECORDS_PER_SNAPSHOT - 1, 0)),
             snapshot_wanted: Notify::new(),
+            age_mark: Cell::default(),
             committed_snapshot: watch::Sender::new(Index(header.snapshot)),
         };
         Ok((writer, state))
@@ -455,12 +464,25 @@ impl JournalWriter {
         }
     }
 
+    /// Returns an entry that is older than `age` by this process's own clock, or 0. A journal's times never fall, so
+    /// a wall clock that was ahead would keep all later records.
+    async fn aged_through(&self, age: Duration) -> KafkaResult<Index> {
+        let mark = self.age_mark.get();
+        if mark.is_some_and(|(at, _)| at.elapsed() < age) {
+            return Ok(Index::ZERO);
+        }
+        let commit = self.journal.shard.status().await?.commit;
+        self.age_mark.set(Some((Instant::now(), commit)));
+        Ok(mark.map_or(Index::ZERO, |(_, index)| index))
+    }
+
     /// Returns the first entry that the state or the retention needs. Writes a snapshot if that makes it a later one.
     async fn first_needed(&self, retention_ms: u64) -> KafkaResult<Index> {
         let expired_ms = wall_clock_ms().saturating_sub(retention_ms);
+        let aged = self.aged_through(Duration::from_millis(retention_ms)).await?;
         let first_retained = async || match retention_ms {
             0 => Ok(None),
-            _ => self.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index)),
+            _ => self.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index.max(aged))),
         };
         let mut committed = self.committed_snapshot.subscribe();
         let mut retained = first_retained().await?;

@@ -4,11 +4,13 @@
 //! partition, producers   batches of producers: offsets and sequence numbers
 //! catalog, catalog_state topics, groups and committed offsets
 //! deletions              when the name and the shards of a deleted topic return
+//! alignment              the catalog of a backup
 //! stream                 an engine's stream as a read-only partition
 //! journal                the format of partitions and the catalog: snapshots, recovery, releases
 //! ring                   requests to a lane
 //! ```
 
+pub(super) mod alignment;
 pub(super) mod catalog;
 pub(super) mod catalog_state;
 pub(super) mod deletions;

@@ -380,8 +380,12 @@ impl PartitionLeader {
             return Ok(fetched);
         }
         let found = self.writer.search(|header| header.end_offset > offset).await?;
-        let found = found.filter(|record| record.header.base_offset <= offset);
-        self.read(found.ok_or(ResponseError::OffsetOutOfRange)?.index, offset, bytes_max).await
+        let found = found.ok_or(ResponseError::OffsetOutOfRange)?;
+        // A gap after the first offset has records that a restore has lost.
+        if offset < found.header.base_offset && offset < self.find_start_offset().await? {
+            return Err(ResponseError::OffsetOutOfRange);
+        }
+        self.read(found.index, offset, bytes_max).await
     }
 
     /// Reads batches from `offset` on, which is in the entry `from` or a later one.
@@ -443,6 +447,9 @@ impl PartitionLeader {
         }
         let (head, index) = record.body.split_last_chunk::<8>().ok_or(ResponseError::CorruptMessage)?;
         let page = self.writer.journal.shard.read(Index(u64::from_le_bytes(*index)), 1).await?;
+        if page.entries.first().is_some_and(|tail| tail.is_lost()) {
+            return Ok(Bytes::new());
+        }
         let tail = page.entries.first().and_then(JournalRecord::of).ok_or(ResponseError::CorruptMessage)?;
         Ok([head, &tail.body].concat().into())
     }

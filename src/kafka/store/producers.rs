@@ -99,15 +99,11 @@ impl PartitionState {
 
     /// Returns the sequence number with which an unknown producer may begin.
     fn first_sequence_of_stranger(&mut self, batch: ProducerSequence) -> KafkaResult<i32> {
-        if self.producers.len() == PRODUCERS_MAX {
-            // The producer may have been forgotten.
-            return Ok(batch.first);
-        }
-        if !self.follows_deletion {
+        if !self.follows_deletion && self.producers.len() < PRODUCERS_MAX {
             return Ok(0);
         }
-        // The producer may have written a deleted topic of the same name, or its first batch is still on its way. A
-        // retry tells these apart, because it begins with the oldest batch that has no answer.
+        // The producer may be forgotten, or have written a deleted topic of the same name. Or its first batch is still
+        // on its way. A retry tells these apart, because it begins with the oldest batch that has no answer.
         if self.doubted.len() == PRODUCERS_MAX {
             self.doubted.pop_first();
         }
@@ -198,6 +194,7 @@ mod tests {
         }
         assert_eq!(append(&mut table, batch(4999, 0, 7, 7), 2000), Err(ResponseError::OutOfOrderSequenceNumber));
         assert_eq!(stage_behind(&mut table, batch(5000, 0, 8, 8)), Err(RETRY_IN_ORDER), "batch 7 would be lost");
+        assert_eq!(append(&mut table, batch(5000, 0, 7, 7), 2000), Err(RETRY_IN_ORDER), "batch 0 may be on its way");
         assert_eq!(append(&mut table, batch(5000, 0, 7, 7), 2000), Ok(None));
         assert_eq!(append(&mut table, batch(5000, 0, 7, 7), 2001), Ok(Some(2000)));
     }

@@ -28,7 +28,7 @@ use crate::wire::client::{
 };
 
 /// The session of the gateway's attachments and records.
-const SESSION: u64 = u64::from_be_bytes(*b"\0\0\0kafka");
+pub(super) const SESSION: u64 = u64::from_be_bytes(*b"\0\0\0kafka");
 
 /// Bytes that one step of a search reads.
 const PROBE_BYTES: usize = 4096;
@@ -53,6 +53,13 @@ enum LaneReply {
 pub(super) struct LogEntry {
     pub(super) header: RecordHeader,
     pub(super) payload: Bytes,
+}
+
+impl LogEntry {
+    /// Whether the entry stands in for one that a restore has lost.
+    pub(super) fn is_lost(&self) -> bool {
+        self.header.lost_through().is_some()
+    }
 }
 
 /// Consecutive committed entries.

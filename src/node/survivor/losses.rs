@@ -152,6 +152,12 @@ impl ShardPlan {
         let mut losses: Vec<String> = needed
             .map(|lost| format!("entries {} to {} of shard {shard} are lost", lost.start, lost.end - 1))
             .collect();
+        if self.is_stream && self.lost.iter().any(|lost| lost.end > unneeded.next().0 && lost.start <= self.end.0) {
+            losses.push(format!(
+                "shard {shard} cannot end before its loss, so no engine will start from this backup; begin a new cluster \
+                 from the engine's files in the checkpoint, with `plimsoll import`"
+            ));
+        }
         for entries in self.found.uncertain.iter().filter(|entries| entries.end > unneeded.next().0) {
             let (first, last) = (entries.start, entries.end - 1);
             losses.push(format!(

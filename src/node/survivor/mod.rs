@@ -14,6 +14,7 @@ use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedSh
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::io::pool::BufferPool;
+use crate::kafka::CatalogAlignment;
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::log::{LogOptions, Reclaim};
 use crate::node::store::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
@@ -45,6 +46,7 @@ pub fn is_stopped(config: &Config) -> bool {
 pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> Result<(Backup, StoppedNode), String> {
     let (data_dir, logs) = open_places(config, &options.places)?;
     let mut output = BackupOutput::create(directory)?;
+    output.alignment = CatalogAlignment::new(config.first_reserved_shard().0..config.shards);
     let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
     let mut logs = read_logs(config, logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
@@ -55,8 +57,8 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let checkpoint = loop {
         let streams = &mut shards[..stream_count];
         cut_epochs(&mut logs, streams)?;
-        let chosen = needs_checkpoint.then(|| choose_checkpoint(config, store.as_ref(), streams, &mut report));
-        let checkpoint = chosen.transpose()?.flatten();
+        let chosen = config.engine.streams.then(|| choose_checkpoint(config, store.as_ref(), streams, &mut report));
+        let checkpoint = chosen.filter(|chosen| needs_checkpoint || chosen.is_ok()).transpose()?.flatten();
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         if streams.iter_mut().map(|it| it.end_stream_at_loss(covered(it.found.shard))).filter(|cut| *cut).count() == 0 {
             break checkpoint;
