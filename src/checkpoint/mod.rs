@@ -30,6 +30,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::{Errno, retry_on_intr};
@@ -86,6 +87,8 @@ pub struct CheckpointWriter {
     path: PathBuf,
     cluster: ClusterId,
     covered: Vec<Index>,
+    /// The content of the file `replica`, if the library has written it.
+    replica: OnceLock<Vec<u8>>,
     lock: LockedFile,
 }
 
@@ -121,7 +124,15 @@ impl CheckpointStore {
             if path.exists() {
                 let lock = lock?;
                 sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
-                return Ok(CheckpointWriter { store: self.clone(), number, path, cluster, covered, lock });
+                return Ok(CheckpointWriter {
+                    store: self.clone(),
+                    number,
+                    path,
+                    cluster,
+                    covered,
+                    replica: OnceLock::new(),
+                    lock,
+                });
             }
         }
     }
@@ -147,6 +158,21 @@ impl CheckpointStore {
         let mut finished = self.entries()?;
         finished.retain(|(_, path)| path.extension().is_none());
         Ok(finished.into_iter().map(|(_, path)| path).collect())
+    }
+
+    /// Gives each checkpoint that may cover entries this extension, with which nobody uses or deletes it. Returns the
+    /// new paths.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_aside(&self, extension: &str) -> io::Result<Vec<PathBuf>> {
+        let covers_none = |found: Checkpoint| found.manifest.covered.iter().all(|index| *index == Index::ZERO);
+        let mut paths = self.finished()?;
+        paths.retain(|path| !Checkpoint::open(path.clone()).is_ok_and(covers_none));
+        for path in &mut paths {
+            fs::rename(&path, path.with_extension(extension)).at("rename", path)?;
+            path.set_extension(extension);
+            self.lock()?.sync_all().at("flush", &self.directory)?;
+        }
+        Ok(paths)
     }
 
     /// Deletes checkpoints that are neither among the newest nor in use, and those whose writer has ended.
@@ -272,11 +298,25 @@ pub(crate) fn write_manifest(directory: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Writes the state of a replica into an unfinished checkpoint.
-fn write_replica(directory: &Path, replica: &ReplayQueue) -> io::Result<()> {
+fn write_replica(directory: &Path, replica: &ReplayQueue) -> io::Result<Vec<u8>> {
     let path = directory.join(REPLICA);
     let mut state = Vec::new();
     replica.encode(&mut state);
-    fs::write(&path, state).at("write", &path)
+    fs::write(&path, &state).at("write", &path)?;
+    Ok(state)
+}
+
+/// Writes the replica's file again if the engine has emptied or replaced the directory. No engine loads without it.
+fn keep_replica(directory: &Path, state: &[u8]) -> io::Result<()> {
+    let path = directory.join(REPLICA);
+    if !path.exists() {
+        return fs::write(&path, state).at("write", &path);
+    }
+    if fs::read(&path).at("read", &path)? == state {
+        return Ok(());
+    }
+    let what = format!("{}: this name belongs to the library; give the engine's file another one", path.display());
+    Err(io::Error::new(io::ErrorKind::InvalidInput, what))
 }
 
 impl CheckpointWriter {
@@ -287,7 +327,7 @@ impl CheckpointWriter {
 
     /// Writes the state of the replica.
     pub(crate) fn write_replica(&self, replica: &ReplayQueue) -> io::Result<()> {
-        write_replica(&self.path, replica)
+        write_replica(&self.path, replica).map(|state| drop(self.replica.set(state)))
     }
 
     /// Makes all files durable and finishes the checkpoint. The node's log may then drop the entries that it covers.
@@ -298,12 +338,13 @@ impl CheckpointWriter {
     /// If a file cannot be read or written, or if the directory contains anything but files. Also in a forked
     /// child: it may write the files, but its parent saves them.
     pub fn save(self) -> io::Result<Checkpoint> {
-        let CheckpointWriter { store, number, path, cluster, covered, lock: writing } = self;
+        let CheckpointWriter { store, number, path, cluster, covered, replica, lock: writing } = self;
         writing.check_process()?;
         // No child keeps the lock that makes readers wait.
         let lock = lock(&path, FlockOperation::LockShared)?;
         drop(writing);
         retry_on_intr(|| flock(&*lock, FlockOperation::LockExclusive)).at("lock", &path)?;
+        replica.get().map_or(Ok(()), |state| keep_replica(&path, state))?;
         let mut files = Vec::new();
         // The engine may have given its files any mode.
         store.share(&path)?;

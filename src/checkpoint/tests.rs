@@ -292,3 +292,17 @@ fn node_merges_a_private_checkpoint_of_another_user() {
     };
     assert_eq!(as_user(ENGINE_USER, load).unwrap(), [Index(20), Index(21)]);
 }
+
+#[test]
+fn engine_can_neither_remove_nor_replace_the_file_of_the_replica() {
+    let directory = crate::support::temp_dir();
+    let store = CheckpointStore::new(directory.path().to_owned());
+    let [emptied, overwritten] = [(); 2].map(|()| store.begin(ClusterId(7), Vec::new()).unwrap());
+    for writer in [&emptied, &overwritten] {
+        writer.write_replica(&ReplayQueue::new(1)).unwrap();
+    }
+    fs::remove_file(emptied.path().join(REPLICA)).unwrap();
+    assert!(emptied.save().unwrap().path().join(REPLICA).exists());
+    fs::write(overwritten.path().join(REPLICA), "tables").unwrap();
+    assert!(overwritten.save().is_err());
+}

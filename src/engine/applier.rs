@@ -404,6 +404,12 @@ impl<E: Engine> Applier<E> {
         }
     }
 
+    /// Forgets the last checkpoint, for which the disk had no room.
+    #[cfg(feature = "client")]
+    pub(crate) fn forget_save(&mut self) {
+        self.saved.clear();
+    }
+
     /// Starts no checkpoint for a while: the node needs time to notice the last checkpoint, and the takeover needs time
     /// to see the space that it has freed.
     pub(crate) fn pause_checkpoints(&mut self, now: Time) {

@@ -118,6 +118,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     for (problem, symptom) in [
         (Problem::EntriesLost, Symptom::EntriesLost),
         (Problem::DiskStalled, Symptom::DiskStalled),
+        (Problem::DirectoryLost, Symptom::DirectoryLost),
         (Problem::LogFull, Symptom::LogFull),
         (Problem::NoSpace, Symptom::NoSpace),
         (Problem::LogDamaged, Symptom::LogDamaged),

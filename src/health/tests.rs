@@ -341,3 +341,13 @@ fn missing_lifeline_is_a_warning_unless_the_peer_is_gone() {
     scene.report(1).connected = set(&[2]);
     assert!(scene.verdict().blamed_for([Problem::NoLifeline]).is_empty());
 }
+
+#[test]
+fn voter_of_another_shard_gets_no_advice_to_stop() {
+    let mut changed = Scene::well();
+    changed.report(2).voters = set(&[1, 2]);
+    changed.report(2).members = set(&[1, 2]);
+    assert_eq!(changed.verdict().merge(changed.verdict()).blamed_for([Problem::NoMember]), set(&[3]));
+    let both = changed.verdict().merge(Scene::well().verdict());
+    assert!(both.problems().all(|(problem, _)| problem != Problem::NoMember));
+}

@@ -15,6 +15,8 @@ pub(crate) struct Verdict {
     spare: Option<usize>,
     /// The voters and all members, according to a leader.
     members: Option<(NodeSet, NodeSet)>,
+    /// The members of any of the shards.
+    needed: NodeSet,
 }
 
 /// The shards and nodes that have one problem.
@@ -34,7 +36,13 @@ impl Default for Verdict {
 
 impl Verdict {
     pub(super) fn of_shard(shard: ShardId) -> Verdict {
-        Verdict { shard, occurrences: [Occurrence::default(); Problem::ALL.len()], spare: None, members: None }
+        Verdict {
+            shard,
+            occurrences: [Occurrence::default(); Problem::ALL.len()],
+            spare: None,
+            members: None,
+            needed: NodeSet::default(),
+        }
     }
 
     /// Records a problem of the whole shard, if it is present.
@@ -58,6 +66,7 @@ impl Verdict {
 
     pub(super) fn set_members(&mut self, voters: NodeSet, all: NodeSet) {
         self.members = Some((voters, all));
+        self.needed = all;
     }
 
     /// Adds the verdict on one further shard.
@@ -70,6 +79,16 @@ impl Verdict {
             }
             sum.shards += more.shards;
             sum.nodes = sum.nodes.union(more.nodes);
+        }
+        self.needed = self.needed.union(next.needed);
+        // During a change, a node that one shard lacks may vote in another. It must not get the advice to stop.
+        let is_changing = self.occurrences[Problem::Changing as usize].shards > 0;
+        let outsiders = &mut self.occurrences[Problem::NoMember as usize];
+        if is_changing {
+            outsiders.nodes = outsiders.nodes.difference(self.needed);
+        }
+        if outsiders.nodes.is_empty() {
+            *outsiders = Occurrence::default();
         }
         self.spare = self.spare.into_iter().chain(next.spare).min();
         self.members = self.members.or(next.members);

@@ -316,6 +316,15 @@ pub trait ClientTransport {
         false
     }
 
+    /// Returns whether the client has connected over the network, which no takeover does for its records.
+    fn is_remote(client: ClientId) -> bool
+    where
+        Self: Sized,
+    {
+        let _ = client;
+        false
+    }
+
     /// Disconnects a client that broke the protocol, and logs the reason.
     fn close(&mut self, client: ClientId, why: &str);
 

@@ -23,6 +23,11 @@ pub trait LaneHost {
     /// Returns the peers to which the lane fails to hold its lifelines.
     fn missing_lifelines(&self) -> NodeSet;
 
+    /// Returns whether the data directory has vanished since the start.
+    fn has_lost_directory(&self) -> bool {
+        false
+    }
+
     /// Returns the peers that the preferred link is not used for.
     fn fallback(&self) -> LinkFallback;
 

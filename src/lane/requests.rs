@@ -205,7 +205,10 @@ fn on_request<P: Platform>(
     request: &Request<'_>,
 ) -> Admission {
     let (number, id) = number_and_shard(request);
-    if !cx.clients.may_make(client, request) || cx.violates_reservation(client, request) {
+    if !cx.clients.may_make(client, request)
+        || cx.violates_reservation(client, request)
+        || cx.disturbs_takeover(client, request)
+    {
         cx.clients.answer(client, number, Outcome::Forbidden);
         return Admission::Done;
     }

@@ -49,6 +49,10 @@ impl ClientTransport for ClientMux {
         RingClientTransport::is_ring_client(client)
     }
 
+    fn is_remote(client: ClientId) -> bool {
+        !RingClientTransport::is_ring_client(client)
+    }
+
     fn close(&mut self, client: ClientId, why: &str) {
         if RingClientTransport::is_ring_client(client) {
             self.rings.close(client, why)

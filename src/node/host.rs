@@ -48,6 +48,10 @@ impl LaneHost for NodeHost {
         self.missing_lifelines.get()
     }
 
+    fn has_lost_directory(&self) -> bool {
+        self.peers.is_directory_lost.load()
+    }
+
     fn fallback(&self) -> LinkFallback {
         self.fallback.load()
     }

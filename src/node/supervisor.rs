@@ -36,6 +36,9 @@ const RAISE_AFTER_MIN: Duration = Duration::from_secs(1);
 /// Peers cannot recognise a copy of the data directory that was made in the last period of this length.
 const RAISE_AFTER_MAX: Duration = Duration::from_secs(60);
 
+/// Pause between two checks that the data directory exists.
+const PRESENCE_PERIOD: Duration = Duration::from_secs(2);
+
 /// The lanes of a node, and the resources that they use. Dropping it stops the lanes and waits for their end.
 #[derive(Debug)]
 pub(super) struct Supervisor {
@@ -161,17 +164,22 @@ impl Supervisor {
         let mut raise_after = RAISE_AFTER_MIN;
         let mut raise_at = Instant::now() + raise_after;
         loop {
-            let event = match self.events.recv_timeout(raise_at.saturating_duration_since(Instant::now())) {
-                Ok(event) => event,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.raise_incarnation();
-                    raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
-                    raise_at = Instant::now() + raise_after;
-                    continue;
-                }
-                // The channel closes when the last lane's thread has ended, by a panic or otherwise.
-                Err(RecvTimeoutError::Disconnected) => break,
-            };
+            let event =
+                match self.events.recv_timeout(raise_at.saturating_duration_since(Instant::now()).min(PRESENCE_PERIOD))
+                {
+                    Ok(event) => event,
+                    Err(RecvTimeoutError::Timeout) => {
+                        self.data_dir.check_presence();
+                        if Instant::now() >= raise_at {
+                            self.raise_incarnation();
+                            raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
+                            raise_at = Instant::now() + raise_after;
+                        }
+                        continue;
+                    }
+                    // The channel closes when the last lane's thread has ended, by a panic or otherwise.
+                    Err(RecvTimeoutError::Disconnected) => break,
+                };
             match event {
                 LaneEvent::PeersChanged => self.write_peers(),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),

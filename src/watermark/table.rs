@@ -49,6 +49,8 @@ pub struct WatermarkTable {
     /// The number of lanes that cannot scan a stream, because an entry is damaged.
     stuck_scans: AtomicU32,
     pub(crate) hints: CachePadded<EngineHints>,
+    /// Whether an engine of the cluster has held a lease. The lane of shard 0 sets it for all lanes.
+    pub(crate) has_takeover: AtomicBool,
 }
 
 /// The state of all registered streams, from one consistent view.
@@ -127,6 +129,7 @@ impl WatermarkTable {
             has_damaged_checkpoint: AtomicBool::new(false),
             stuck_scans: AtomicU32::new(0),
             hints: CachePadded::default(),
+            has_takeover: AtomicBool::default(),
         }
     }
 

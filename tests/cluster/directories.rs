@@ -262,3 +262,50 @@ fn new_log_remembers_that_absent_members_need_no_earlier_format() {
         fs::read_to_string(&history).is_ok_and(|text| text.contains("rewrite_readers = [2, 3]"))
     });
 }
+
+/// Starts a node that must fail, and returns its log.
+fn refused_start(cluster: &mut Cluster, node: NodeId) -> String {
+    cluster.start(node).unwrap();
+    crate::wait_for("the node ends", || cluster.try_wait(node).unwrap().is_some());
+    assert!(!cluster.wait(node).unwrap().success());
+    cluster.log(node)
+}
+
+#[test]
+fn changed_digit_in_the_records_of_the_peers_prevents_the_start() {
+    let mut cluster = crate::health::started("flipped", stable());
+    let node = cluster.await_leaders().unwrap()[0];
+    for name in ["history.toml", "peers.toml"] {
+        let path = cluster.config(node).data_dir.join(name);
+        crate::wait_for(name, || fs::read_to_string(&path).is_ok_and(|text| text.contains("incarnation = ")));
+    }
+    cluster.kill(node).unwrap();
+    for (count, name) in [(1, "history.toml"), (2, "peers.toml")] {
+        let path = cluster.config(node).data_dir.join(name);
+        let sound = fs::read_to_string(&path).unwrap();
+        fs::write(&path, sound.replace("incarnation = ", "incarnation = 9")).unwrap();
+        assert_eq!(refused_start(&mut cluster, node).matches("checksum differs").count(), count);
+        fs::write(&path, sound).unwrap();
+    }
+}
+
+#[test]
+fn new_cluster_ignores_the_checkpoints_of_an_earlier_one() {
+    let mut cluster = cluster("old-checkpoint", &ClusterOptions { nodes: 1, ..stable() });
+    let config = cluster.config(NodeId(1));
+    let store = plimsoll::CheckpointStore::new(config.checkpoints());
+    store.begin(config.cluster_id(), vec![plimsoll::Index(9)]).unwrap().save().unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    assert!(store.newest().unwrap().is_none());
+}
+
+#[test]
+fn status_names_a_directory_that_has_vanished() {
+    let cluster = crate::health::started("vanished", ClusterOptions { nodes: 1, ..stable() });
+    fs::remove_file(cluster.config(NodeId(1)).data_dir.join("identity.toml")).unwrap();
+    assert_eq!(
+        crate::health::await_findings(&cluster, &[("directory_lost", &[1])]).1["findings"][0]["effect"],
+        "node_outage"
+    );
+}

@@ -323,3 +323,26 @@ fn nodes_from_backups_that_differ_only_in_content_reject_each_other() {
     wait_for("the nodes reject each other", || mixed.all_log_tails().contains("founding"));
     assert!(!mixed.all_log_tails().contains("leads term"), "{}", mixed.all_log_tails());
 }
+
+#[test]
+fn restored_node_keeps_its_founding_without_its_history() {
+    let old = started("founded", &shape(1));
+    let backup = old.directory().join("backup");
+    assert_done(&run(&old, ONE, &["backup", text(&backup)], ""));
+    let mut restored = restored_from(&backup, "forgetful");
+    let founding =
+        |cluster: &Cluster| plimsoll::Client::connect(cluster.client_options()).unwrap().founding(ONE).unwrap();
+    let before = founding(&restored);
+    restored.kill(ONE).unwrap();
+    fs::remove_file(restored.config(ONE).data_dir.join("history.toml")).unwrap();
+    restored.start(ONE).unwrap();
+    assert_eq!(founding(&restored), before);
+}
+
+#[test]
+fn append_names_the_records_that_a_full_log_has_left_out() {
+    let cluster = started("gaps", &ClusterOptions { segment_mib: 8, capacity_mib: 24, ..shape(1) });
+    let output = run(&cluster, ONE, &["append"], &format!("first\n{}\nthird\n", "x".repeat(30 << 20)));
+    let has_third = run(&cluster, ONE, &["read"], "").stdout.ends_with(b"third\n");
+    assert_eq!(printed(&output, 1).contains("except for these records: 2."), has_third);
+}

@@ -318,7 +318,8 @@ fn damaged_checkpoint_is_found_by_backup_restore_verify_and_scrubber() {
 /// save no others, because the engine submits nothing. Theirs cover all that the leaders' logs have dropped.
 #[test]
 fn node_gets_a_checkpoint_that_covers_less_of_a_quiet_shard_than_its_own() {
-    let mut nodes = EngineCluster::start("checkpoints-quiet-shard", 2, NODES - 1);
+    let mut nodes = EngineCluster::start("checkpoints-quiet-shard", 2, NODES);
+    nodes.nodes.remove(&NODES).unwrap().stop();
     nodes.register();
     nodes.submit(TWO_LAPS);
     nodes.await_equal_tables();

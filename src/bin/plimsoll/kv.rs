@@ -154,7 +154,12 @@ fn prepare_write(
     if stored.is_err() {
         store.read().map_err(CommandError::new)?;
     }
-    if let Some(foreign) = store.foreign_record() {
+    if matches!(store.can_store(), Ok(false)) {
+        print_error(&format!(
+            "warning: shard {shard} stores no state. With engine.streams, the engine's checkpoints let the log drop the \
+             keys; give the store a cluster of its own"
+        ));
+    } else if let Some(foreign) = store.foreign_record() {
         print_error(&format!(
             "warning: this write goes among the records of another program in shard {shard}. No state is stored there, \
              because that would release entry {foreign}, so log.reclaim = \"oldest\" may drop the keys. Give the store \

@@ -12,6 +12,7 @@ use plimsoll::wire::client::ShardMembers;
 use serde_json::json;
 
 use crate::common::{ClusterArgs, counted, print_error};
+use plimsoll::client::overview::Overview;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
 #[derive(Debug, Subcommand)]
@@ -199,15 +200,25 @@ fn confirm(
         print_error(&format!("this removes {} {removed}", if removed.len() == 1 { "node" } else { "the nodes" }));
     }
     let [survived, will_survive] = [before.0, after.0].map(|voters| voters.len().saturating_sub(1) / 2);
+    let overview = Overview::collect(client, 0..1, GREETING_TIME);
     let silent: NodeSet =
-        before.0.iter().filter(|node| client.status(*node, ShardId(0), GREETING_TIME).is_err()).collect();
+        overview.nodes.iter().filter(|it| it.status(ShardId(0)).is_none()).map(|it| it.node).collect();
+    let silent = silent.intersection(before.0);
+    let engines = overview.engines().into_iter().filter(|(_, state)| state.name() != "absent");
+    let engines: NodeSet = engines.map(|(node, _)| node).collect();
+    let loses_engines = !engines.is_empty() && engines.intersection(after.0).is_empty();
+    if loses_engines {
+        print_error(
+            "no remaining voter has an engine; add the new nodes and start their engines before you remove the others",
+        );
+    }
     let kept_silent = silent.intersection(after.0);
     if will_survive < survived {
         let failures = counted(will_survive as u64, "failure", "failures");
         print_error(&format!("with the voters {}, the cluster survives {failures} instead of {survived}", after.0));
     } else if !kept_silent.is_empty() && !before.0.difference(after.0).difference(silent).is_empty() {
         print_error(&format!("this removes a running voter, and keeps voters that do not answer: {kept_silent}"));
-    } else {
+    } else if !loses_engines {
         return Ok(());
     }
     if is_confirmed || !is_interactive() {
@@ -428,10 +439,12 @@ impl Change {
         };
         self.status = match answer {
             Ok(status) => status,
-            Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, .. }) => {
-                let what = "the shard's leader rejects these members: at most 15 may vote, none may be both voter and learner, and \
-                            the leader's configuration must have a [[member]] for each";
-                return Err(CommandError(what.to_owned()));
+            Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, node }) => {
+                let begun = if shard == ShardId(0) { "" } else { ". Other shards have begun the change" };
+                return Err(CommandError(format!(
+                    "node {node} leads shard {shard}, and rejects these members: at most 15 may vote, none may be both voter \
+                     and learner, and the leader's configuration must have a [[member]] for each{begun}"
+                )));
             }
             Err(ClientError::Rejected { outcome: SubmitOutcome::Busy(_) | SubmitOutcome::Stopping, .. }) => {
                 return Ok(before);

@@ -1,6 +1,7 @@
 //! The thread that connects an [`Applier`] to the node's log and checkpoints.
 
 use core::time::Duration;
+use std::io;
 use std::thread::JoinHandle;
 
 use super::leadership_thread::NODE_ENDED;
@@ -22,6 +23,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pause between two looks for a checkpoint that the node fetches.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
+
+/// Pause before a checkpoint that has found no room is tried again.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The pause between two looks for the node's answer about its history.
 const HISTORY_PAUSE: Duration = Duration::from_millis(2);
@@ -46,23 +50,27 @@ pub(super) struct ApplyThread<'a, E> {
 
 /// The thread that writes a pinned view, and makes a checkpoint durable. Dropping it waits for that thread.
 #[derive(Default)]
-struct SavingThread(Option<JoinHandle<Result<(), String>>>);
+struct SavingThread(Option<JoinHandle<io::Result<()>>>);
 
 impl SavingThread {
     fn start(&mut self, writer: CheckpointWriter, view: Option<PinnedView>) -> Result<(), String> {
         self.0 = Some(spawn("engine-save", move || {
             if let Some(view) = view {
-                view.write(writer.path())
-                    .map_err(|error| format!("the engine cannot write its pinned view: {error}"))?;
+                view.write(writer.path()).map_err(explain("the engine cannot write its pinned view"))?;
             }
-            writer.save().map(drop).map_err(|error| format!("cannot finish a checkpoint: {error}"))
+            writer.save().map(drop).map_err(explain("cannot finish a checkpoint"))
         })?);
         Ok(())
     }
 
-    fn finish(&mut self) -> Result<(), String> {
+    fn finish(&mut self) -> io::Result<()> {
         self.0.take().map_or(Ok(()), |thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     }
+}
+
+/// Adds the failed step to an error, and keeps its kind.
+fn explain(step: &str) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{step}: {error}"))
 }
 
 impl Drop for SavingThread {
@@ -90,6 +98,12 @@ impl<E: Engine> ApplyThread<'_, E> {
     pub(super) fn run(&mut self) -> Result<(), String> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
+        if shared.options.checkpoints && !shared.options.keeps_records {
+            self.retries.report(format_args!(
+                "saves checkpoints only on request, and cannot restart once the log has dropped a later record; set \
+                 `log.reclaim = \"saved\"`"
+            ));
+        }
         self.note_history();
         if !self.find_bookmark()? {
             return Ok(());
@@ -108,7 +122,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         if shared.failure.get().is_none() {
             self.applier.announce(&shared.state)?;
         }
-        self.saving.finish()
+        self.saving.finish().or_else(|error| self.survive_full_disk(&error))
     }
 
     /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node knows its history.
@@ -161,7 +175,7 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     fn load(&mut self, checkpoint: Option<Checkpoint>) -> Result<(), String> {
         let state = &self.shared.state;
-        self.saving.finish()?;
+        self.saving.finish().or_else(|error| self.survive_full_disk(&error))?;
         self.applier.load(checkpoint.as_ref().map(Checkpoint::path), self.replica.replay().epochs(), state)?;
         state.begin(ApplierTask::Applying);
         Ok(())
@@ -272,18 +286,35 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(())
     }
 
+    /// Fails unless a checkpoint has lacked room. The disks of all nodes may fill at once, so that must end no engine.
+    fn survive_full_disk(&mut self, error: &io::Error) -> Result<(), String> {
+        if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            return Err(error.to_string());
+        }
+        self.retries.report(format_args!("{error}; free space there before the log is full"));
+        self.applier.forget_save();
+        self.applier.pause_checkpoints(self.shared.now().plus(FULL_DISK_PAUSE));
+        Ok(())
+    }
+
     fn checkpoint_if_due(&mut self) -> Result<(), String> {
         let shared = self.shared;
         if self.saving.0.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.saving.finish()?;
             self.applier.pause_checkpoints(shared.now());
+            self.saving.finish().or_else(|error| self.survive_full_disk(&error))?;
         }
         if !shared.options.checkpoints || self.saving.0.is_some() || self.replica.has_ended() {
             return Ok(());
         }
         let Some(due) = self.applier.due_save(shared.now(), &shared.state)? else { return Ok(()) };
         shared.leadership_waker.wake();
-        let writer = self.replica.checkpoint().map_err(|error| format!("cannot begin a checkpoint: {error}"))?;
+        let writer = match self.replica.checkpoint().map_err(explain("cannot begin a checkpoint")) {
+            Ok(writer) => writer,
+            Err(error) => {
+                shared.state.begin(ApplierTask::Applying);
+                return self.survive_full_disk(&error);
+            }
+        };
         match due {
             DueSave::Pinned(view) => self.saving.start(writer, Some(view))?,
             DueSave::Blocking if self.applier.save(writer.path(), &shared.state)? => self.saving.start(writer, None)?,

@@ -2,15 +2,16 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 
 use super::Context;
 use super::clients::{ClientRef, Clients};
-use crate::io::PeerTransport;
+use crate::io::{ClientTransport as _, PeerTransport};
 use crate::lane::Platform;
 use crate::types::{Index, NodeId, Time};
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseRequest, Reply};
+use crate::wire::client::{LeaseRequest, Reply, Request, StreamRequest};
 use crate::wire::engine::{EngineMessage, EngineNote};
 
 /// The pauses between moves double at most this many times.
@@ -124,6 +125,20 @@ impl<P: Platform> Context<P> {
     pub(crate) fn are_engines_due(&self) -> bool {
         let Some(streams) = &self.streams else { return false };
         self.now >= self.engines.next_at || streams.table.hints.home() != self.engines.home
+    }
+
+    /// Whether the request would move the clock of a takeover's stream, and its client is no takeover. The watermark
+    /// would then pass records that the log lacks.
+    #[inline]
+    pub(crate) fn disturbs_takeover(&self, client: ClientRef, request: &Request<'_>) -> bool {
+        let has_stamp = || match request {
+            Request::Submit(submit) | Request::Shrink(submit) => submit.timestamp.0 > 0,
+            Request::Idle { .. } | Request::Stream { command: StreamRequest::Advance(_), .. } => true,
+            _ => false,
+        };
+        self.streams.as_ref().is_some_and(|streams| streams.table.has_takeover.load(Ordering::Relaxed))
+            && self.clients.id(client).is_some_and(P::ClientTransport::is_remote)
+            && has_stamp()
     }
 
     /// Returns the note of the engine beside this node.

@@ -155,6 +155,8 @@ pub(super) struct AdmissionState {
     pub(super) is_log_busy: bool,
     /// The length of the last record that the log had no room for, and the time of its rejection.
     pub(super) shortage: Option<(usize, Time)>,
+    /// The earliest large record of a stream that waits for room, and the time of its last rejection.
+    pub(super) starved: Option<(crate::types::Stamp, Time)>,
 }
 
 /// The result of offering a request to a shard.

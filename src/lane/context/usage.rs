@@ -6,7 +6,7 @@ use super::Context;
 use crate::lane::Platform;
 use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::log::NoRoom;
-use crate::types::ShardId;
+use crate::types::{ShardId, Stamp};
 
 /// Time for which a rejected record counts as waiting for room. Its client retries sooner.
 const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
@@ -25,6 +25,20 @@ impl<P: Platform> Context<P> {
     pub(crate) fn streams_used_permille(&self, shard: Option<ShardId>) -> u16 {
         let used = self.log.age_permille(shard);
         if self.is_short_of_room() { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
+    }
+
+    /// Notes that the log has no room for a large record of a stream.
+    pub(crate) fn note_starved(&mut self, stamp: Stamp) {
+        let has_earlier = self.starved().is_some_and(|known| known.epoch == stamp.epoch && known < stamp);
+        if self.streams.is_some() && stamp.is_submittable() && !has_earlier {
+            self.admission.starved = Some((stamp, self.now));
+        }
+    }
+
+    /// Returns the stamp of the large record that gets the next room.
+    #[inline]
+    pub(crate) fn starved(&self) -> Option<Stamp> {
+        self.admission.starved.filter(|(_, at)| self.now.since(*at) < SHORTAGE_LIFETIME).map(|(stamp, _)| stamp)
     }
 
     /// Whether the log still has no room for a record that it has rejected a moment ago.

@@ -194,6 +194,7 @@ impl Shard {
                     return appended;
                 }
                 Err(NoRoom::Full) => {
+                    cx.note_starved(record.parts.stamp());
                     let outcome = self.reject_log_full(cx, record.parts.len_bytes());
                     self.reject_large_record(cx, &record, outcome);
                     return appended;

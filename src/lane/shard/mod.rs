@@ -235,6 +235,7 @@ impl Shard {
         // All parts of a record have the stamp of the first.
         if entry.flags & FLAG_CONTINUES == 0 {
             self.check_stamp(cx, Stamp::new(entry.epoch, entry.timestamp))?;
+            self.yield_room(cx, Stamp::new(entry.epoch, entry.timestamp))?;
         }
         let id = self.raft.propose().map_err(outcome_of)?;
         cx.active.insert(self.position);

@@ -119,6 +119,7 @@ impl Shard {
         report.note(Symptom::LogFull, cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room());
         report.note(Symptom::NoSpace, cx.log.lacks_space());
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
+        report.note(Symptom::DirectoryLost, cx.host().has_lost_directory());
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));

@@ -32,6 +32,9 @@ impl<P: Platform> Context<P> {
     fn note_takeover(&mut self) {
         if !core::mem::replace(&mut self.engines.has_takeover, true) {
             self.with_founding(|state| state.saved.has_takeover = true);
+            if let Some(streams) = &self.streams {
+                streams.table.has_takeover.store(true, core::sync::atomic::Ordering::Relaxed);
+            }
             self.engines.wake();
         }
     }

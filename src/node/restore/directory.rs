@@ -71,7 +71,11 @@ impl RestoredDirectory {
                 remains.push(path);
             }
         }
-        for path in [COMPLETE, founding::FILE].map(|name| self.path.join(name)).iter().filter(|path| path.exists()) {
+        for path in [COMPLETE, founding::FILE, founding::RESTORED_FILE]
+            .map(|name| self.path.join(name))
+            .iter()
+            .filter(|path| path.exists())
+        {
             fs::remove_file(path)?;
         }
         remains.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)

@@ -3,11 +3,15 @@
 use std::path::Path;
 use std::{fs, io};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::parse;
 use crate::node::error::StartError;
-use crate::types::StoreId;
+use crate::types::{StoreId, crc32c};
+
+/// The start of an optional first line with the checksum of the others. Releases before 0.1.2 see a comment.
+const CHECKSUM: &str = "# checksum ";
 
 /// Returns `None` instead of an error if there is no such file or directory.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -21,8 +25,24 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(crate) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, StartError> {
     let text = if_exists(fs::read_to_string(file));
     let text = text.map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
+    if let Some((line, rest)) = text.as_deref().and_then(|text| text.split_once('\n'))
+        && line.starts_with(CHECKSUM)
+        && line != checksum_line(rest)
+    {
+        return Err(damaged(file, "its checksum differs"));
+    }
     let parsed = text.map(|text| parse(&text)).transpose();
     parsed.map_err(|what| damaged(file, what))
+}
+
+/// Returns the text of a file whose damage [`read_toml`] notices. Such damage could make the node reject sound peers.
+pub(crate) fn to_checked_toml(content: &impl Serialize) -> io::Result<String> {
+    let text = toml::to_string(content).map_err(io::Error::other)?;
+    Ok(format!("{}\n{text}", checksum_line(&text)))
+}
+
+fn checksum_line(text: &str) -> String {
+    format!("{CHECKSUM}{:08x}", crc32c(text.as_bytes()))
 }
 
 /// Returns the error for a small file that cannot be parsed.

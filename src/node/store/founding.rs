@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::files::{hex, parse_store, read_toml};
+use super::files::{hex, parse_store, read_toml, to_checked_toml};
 use crate::config::{Config, Member};
 use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
@@ -27,6 +27,9 @@ use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
 
 pub(crate) const FILE: &str = "history.toml";
+
+/// The first [`FILE`] of a restored directory. Its log cannot tell its founding anew.
+pub(crate) const RESTORED_FILE: &str = "history.restored.toml";
 
 /// An empty file whose existence says that an engine of the cluster has held a lease.
 const TAKEOVER_FILE: &str = "takeover";
@@ -88,7 +91,8 @@ impl TimedFounding {
 pub(crate) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
     let file = HistoryFile { format: FORMAT, founding, cluster_exists: true, ..HistoryFile::default() };
-    let text = toml::to_string(&file).map_err(io::Error::other)?;
+    let text = to_checked_toml(&file)?;
+    durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
 }
 
@@ -104,7 +108,7 @@ impl SharedFounding {
         restored: Option<u32>,
         records: &mut PeerRecords,
     ) -> Result<SharedFounding, StartError> {
-        let path = config.data_dir.join(FILE);
+        let path = config.data_dir.join(if config.data_dir.join(FILE).exists() { FILE } else { RESTORED_FILE });
         let mut saved = SavedFounding::default();
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
             if file.format != FORMAT {
@@ -165,7 +169,7 @@ impl SharedFounding {
                 });
             }
         }
-        let text = toml::to_string(&file).map_err(io::Error::other)?;
+        let text = to_checked_toml(&file)?;
         durable_file::replace(&directory.join(FILE), text.as_bytes())
     }
 

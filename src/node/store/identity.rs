@@ -26,10 +26,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
+use crossbeam_utils::atomic::AtomicCell;
 use serde::{Deserialize, Serialize};
 
-use super::files::{damaged, hex, if_exists, parse_store, read_toml};
+use super::files::{damaged, hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::SharedFounding;
+use crate::checkpoint::CheckpointStore;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
 use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
@@ -46,7 +48,7 @@ const FORMAT: u32 = 1;
 /// File that marks a directory whose lanes all had a log.
 pub(crate) const COMPLETE: &str = "complete";
 
-/// File that marks a directory that a peer has rejected as an older copy.
+/// File that marks a directory that a peer has rejected as an older copy. It may hold the rejected number.
 const OLDER_COPY: &str = "older-copy";
 
 /// The bit of a directory's mode that lets its group pass through it.
@@ -80,6 +82,8 @@ pub(crate) struct DataDir {
 pub(crate) struct SharedPeerRecords {
     records: Arc<Mutex<PeerRecords>>,
     pub(crate) founding: SharedFounding,
+    /// Whether this node's own directory has vanished.
+    pub(crate) is_directory_lost: Arc<AtomicCell<bool>>,
 }
 
 impl SharedPeerRecords {
@@ -157,7 +161,9 @@ impl DataDir {
     /// Checks that a node with this configuration may use its data directory. Changes nothing, and takes no lock.
     pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         let path = &config.data_dir;
-        let Some(found) = read_identity(path)? else { return check_new(config) };
+        let Some(found) = read_identity(path)? else {
+            return check_new(config);
+        };
         found.check_config(config, path)?;
         parse_store(path, &found.store)?;
         SharedFounding::load(config, None, &mut read_peers(path)?).map(drop)
@@ -192,7 +198,8 @@ impl DataDir {
         let founding = SharedFounding::load(config, restored, &mut peers)?;
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
-        let peers = SharedPeerRecords { records: Arc::new(Mutex::new(peers)), founding };
+        let peers =
+            SharedPeerRecords { records: Arc::new(Mutex::new(peers)), founding, is_directory_lost: Arc::default() };
         Ok(DataDir {
             path,
             store,
@@ -229,6 +236,11 @@ impl DataDir {
             .map_err(|error| StartError::data_dir(&self.path, "cannot complete it", error))
     }
 
+    /// Checks that the directory still exists. Writes to its open files succeed even after its deletion.
+    pub(crate) fn check_presence(&self) {
+        self.peers.is_directory_lost.store(matches!(self.path.join("identity.toml").try_exists(), Ok(false)));
+    }
+
     /// Raises the number of the directory, so that peers can tell copies made until now from the directory itself.
     pub(crate) fn raise_incarnation(&self) -> Result<(), StartError> {
         // A run that no peer has accepted makes no promises. An older copy must not become the newest one by waiting.
@@ -243,7 +255,8 @@ impl DataDir {
     pub(crate) fn freeze_incarnation(&self) {
         let marker = self.path.join(OLDER_COPY);
         if !marker.exists()
-            && let Err(error) = durable_file::replace(&self.path.join(OLDER_COPY), b"")
+            && let Err(error) =
+                durable_file::replace(&marker, self.number.load(Ordering::Relaxed).to_string().as_bytes())
         {
             crate::logging::log_info(format_args!("cannot write {}: {error}", marker.display()));
         }
@@ -262,7 +275,7 @@ impl DataDir {
             pins.map(|pinned| entry((record.node, *pinned))).collect::<Vec<_>>()
         };
         let peers = PeersFile { peer: records.0.iter().flat_map(pins).collect() };
-        let text = toml::to_string(&peers).map_err(io::Error::other)?;
+        let text = to_checked_toml(&peers)?;
         directory::write_peers(&self.path, &text)
     }
 }
@@ -314,7 +327,7 @@ impl IdentityFile {
         check("a cluster whose number of lanes is", &self.lanes, &expected.lanes)?;
         check("a cluster whose number of shards is", &self.shards, &expected.shards)?;
         check("a log with segment_mib", &self.segment_mib, &expected.segment_mib)?;
-        if !self.members.is_empty() {
+        if !self.members.is_empty() || parse_store(path, &self.store)?.tag() != 0 {
             check("a cluster with engine.streams =", &self.streams, &expected.streams)?;
         }
         // Logs on devices were checked when the devices were claimed.
@@ -363,8 +376,12 @@ fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
     let failed = |error| StartError::data_dir(&file, "cannot increment the number of the directory", error);
     let text = if_exists(fs::read_to_string(&file)).map_err(failed)?.unwrap_or_else(|| "0".to_owned());
     let before: u32 = text.trim().parse().map_err(|error| damaged(&file, format!("{error}: {text:?}")))?;
-    if path.join(OLDER_COPY).exists() {
-        return Ok(before);
+    if let Some(marker) = if_exists(fs::read_to_string(path.join(OLDER_COPY))).map_err(failed)? {
+        if marker.parse().ok().is_none_or(|rejected: u32| before <= rejected) {
+            return Ok(before);
+        }
+        // A newer copy was written over the rejected one.
+        fs::remove_file(path.join(OLDER_COPY)).map_err(failed)?;
     }
     let number = before.checked_add(step).ok_or_else(|| failed(io::Error::other("the number is at its maximum")))?;
     let text = format!("{number:010}\n");
@@ -460,6 +477,13 @@ pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
 
 fn format(config: &Config, path: &Path) -> Result<StoreId, StartError> {
     let store = new_store(config.join);
+    if !config.join {
+        // An engine would skip the entries of a new cluster that an earlier cluster's checkpoint seems to cover.
+        let moved = CheckpointStore::new(config.checkpoints()).set_aside(&format!("before-{}", hex(store.0)));
+        for to in moved.map_err(|error| StartError::data_dir(path, "cannot move earlier checkpoints away", error))? {
+            crate::logging::log_info(format_args!("moved the checkpoint of an earlier log to {}", to.display()));
+        }
+    }
     write_identity(path, &IdentityFile::of(config, store))?;
     // With a wrong configuration the node seems to have lost everything. This line explains it.
     let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());

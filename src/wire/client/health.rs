@@ -50,6 +50,8 @@ pub(crate) enum Symptom {
     ServesKafka = 21,
     /// The node drops the oldest entries of the shard without a release.
     DropsOldest = 22,
+    /// The data directory was deleted or moved while the node runs.
+    DirectoryLost = 23,
 }
 
 /// Observations of one node about a shard. They contain no judgement.

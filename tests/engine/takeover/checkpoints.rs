@@ -228,3 +228,56 @@ fn node_replaces_a_checkpoint_that_its_engine_finds_damaged() {
     members.push(Member::attach(&cluster, 2, |it| it.may_lead = false));
     assert_equal_tables(&members, 150);
 }
+
+#[test]
+fn checkpoint_follows_a_full_disk_and_is_backed_up_from_a_log_that_drops_its_oldest() {
+    let mut cluster = with_streams("takeover-full-disk", small(1, 2));
+    cluster.reconfigure(NODE, |config| config.log.reclaim = plimsoll::log::Reclaim::Oldest).unwrap();
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let tables = Observed { pins_views: true, lacks_space: true, ..Observed::default() };
+    let members = [Member::with_tables(node.takeover_options(), tables)];
+    commit(&members, 1, 5, 10);
+    members[0].takeover.request_checkpoint();
+    wait_for("the first attempt", || !members[0].observed().lacks_space);
+    members[0].takeover.request_checkpoint();
+    wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
+
+    let backup = cluster.directory().join("backup");
+    let mut command = std::process::Command::new(cluster.program());
+    assert!(
+        command.arg("backup").arg(&backup).arg("--config").arg(cluster.config_path(NODE)).status().unwrap().success()
+    );
+    assert!(plimsoll::backup::Backup::load(&backup).unwrap().checkpoint);
+}
+
+#[test]
+fn stream_of_a_takeover_refuses_the_stamps_of_other_clients() {
+    let cluster = with_streams("takeover-stranger", small(1, 1));
+    let members = [Member::start(&cluster, 1, |_| {})];
+    commit(&members, 0, 1, 10);
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    let (epoch, timestamp) = (leader(&members).1, plimsoll::types::Timestamp(1000));
+    client.submit(plimsoll::Submit { epoch, timestamp, ..plimsoll::Submit::new(SHARD, b"line") }).unwrap();
+    let mut ended = Vec::new();
+    client.poll(PATIENCE, &mut ended);
+    assert_eq!(ended[0].outcome, client::SubmitOutcome::Forbidden);
+    commit(&members, 0, 1, 10);
+    assert_equal_tables(&members, 2);
+}
+
+#[test]
+fn long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream() {
+    let cluster = with_streams("takeover-starved", ClusterOptions { capacity_mib: 64, ..small(1, 2) });
+    let members = [Member::start(&cluster, 1, |_| {})];
+    members[0].observed().postpones_saves = true;
+    commit(&members, 0, 27, 1_000_000);
+    let (takeover, epoch) = (&members[0].takeover, leader(&members).1);
+    let long = takeover.submit(ShardId(1), epoch, &vec![1; 30 << 20]).unwrap();
+    let mut refusals = 0;
+    wait_for("the busy stream stands still", || {
+        refusals = if takeover.try_submit(SHARD, epoch, &[&vec![1; 300_000]]).is_ok() { 0 } else { refusals + 1 };
+        refusals == 100
+    });
+    members[0].observed().postpones_saves = false;
+    wait_for("the long record", || members[0].observed().applied.contains(&long));
+}

@@ -35,6 +35,8 @@ pub(super) struct Observed {
     pub(super) loads: u32,
     pub(super) postpones_saves: bool,
     pub(super) pins_views: bool,
+    /// Whether the next pinned view finds its disk full.
+    pub(super) lacks_space: bool,
     /// `Some` in an engine with durable tables.
     pub(super) bookmark: Option<Bookmark>,
     /// Calls of this function do not return.
@@ -89,6 +91,9 @@ impl Engine for Counter {
         let Observed { digest, pins_views, .. } = *self.0.lock().unwrap();
         let view = PinnedView::new(move |directory| {
             pass(&observed, "write");
+            if std::mem::take(&mut observed.lock().unwrap().lacks_space) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
             observed.lock().unwrap().saves += 1;
             write_digest(directory, digest)
         });

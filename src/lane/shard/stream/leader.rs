@@ -182,6 +182,17 @@ impl Shard {
         may_submit_next(self, &streams.table, stamp)
     }
 
+    /// Rejects the records of a stream that has passed a large record which waits for room. They cannot become safe
+    /// before it, so no checkpoint would free the room that they take.
+    #[inline]
+    pub(in crate::lane) fn yield_room<P: Platform>(&self, cx: &mut Context<P>, stamp: Stamp) -> Result<(), Outcome> {
+        let Some(starved) = cx.starved() else { return Ok(()) };
+        cx.admission.starved.take_if(|_| stamp == starved);
+        let last = self.stream.leader.as_ref().and_then(|leader| leader.last_appended);
+        let has_passed = stamp.epoch == starved.epoch && stamp > starved && last > Some(starved);
+        if has_passed { Err(Outcome::Busy(BusyReason::Room)) } else { Ok(()) }
+    }
+
     pub(in crate::lane) fn note_appended(&mut self, stamp: Stamp) {
         if let Some(leader) = &mut self.stream.leader {
             leader.last_appended = leader.last_appended.max(Some(stamp).filter(|_| stamp.timestamp.0 > 0));
