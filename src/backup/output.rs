@@ -131,7 +131,7 @@ impl BackupOutput {
         checkpoint: Option<&Checkpoint>,
         stopped: Option<&StoppedNode>,
     ) -> Result<Backup, String> {
-        if let Some((shard, index, entry)) = std::mem::take(&mut self.alignment).finish() {
+        for (shard, index, entry) in std::mem::take(&mut self.alignment).finish() {
             self.append(shard, &entry, index)?;
         }
         self.write_pending()?;

@@ -19,33 +19,38 @@ impl Client {
     /// If no leader accepts it within `timeout`, `through` is not committed yet, or the cluster serves an engine
     /// (`engine.streams`).
     pub fn release(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<NodeId, ClientError> {
+        let (leader, released) = self.release_records(shard, through, timeout, true)?;
+        if released == through {
+            return Ok(leader);
+        }
+        // A leader releases only between two records. So a part that still ends the shard was abandoned.
+        Ok(self.release_records(shard, through, timeout, false)?.0)
+    }
+
+    /// Releases the records that end at `through` or before. Returns the leader and the last released entry.
+    /// `may_grow`: the leader may still append further parts of the shard's last record.
+    fn release_records(
+        &mut self,
+        shard: ShardId,
+        mut through: Index,
+        timeout: Duration,
+        may_grow: bool,
+    ) -> Result<(NodeId, Index), ClientError> {
+        let has_more = |it: RecordHeader| it.flags & FLAG_MORE != 0 && it.len_bytes > 0 && !it.is_state_part();
+        let continues = |it: RecordHeader| it.flags & FLAG_CONTINUES != 0;
         // The search goes on in each attempt, because a long record may take more time than one attempt has.
-        let mut through = through;
         self.repeat_at_leader(shard, timeout, |client, node, until| {
-            while client.splits_record(node, shard, through, until)? {
+            while through > Index::ZERO
+                && client.read_header(node, shard, through, until)?.is_some_and(has_more)
+                && client.read_header(node, shard, through.next(), until)?.map_or(may_grow, continues)
+            {
                 through = through.previous();
             }
             match client.request(node, shard, until, |request| Request::Release { request, shard, through })? {
-                Response::Outcome(Outcome::Committed { .. } | Outcome::Accepted) => Ok(node),
+                Response::Outcome(Outcome::Committed { .. } | Outcome::Accepted) => Ok((node, through)),
                 answer => Err(unexpected_response(node, answer)),
             }
         })
-    }
-
-    /// Returns whether a record has the entry `last`, and a later one.
-    fn splits_record(
-        &mut self,
-        node: NodeId,
-        shard: ShardId,
-        last: Index,
-        until: Instant,
-    ) -> Result<bool, ClientError> {
-        let is_part = |it: RecordHeader| it.flags & FLAG_MORE != 0 && it.len_bytes > 0 && !it.is_state_part();
-        if last == Index::ZERO || !self.read_header(node, shard, last, until)?.is_some_and(is_part) {
-            return Ok(false);
-        }
-        // The leader may have abandoned the record.
-        Ok(self.read_header(node, shard, last.next(), until)?.is_none_or(|next| next.flags & FLAG_CONTINUES != 0))
     }
 
     /// Returns the header of an entry. `None` if it is dropped, damaged or not committed on this node.

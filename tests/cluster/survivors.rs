@@ -346,3 +346,15 @@ fn append_names_the_records_that_a_full_log_has_left_out() {
     let has_third = run(&cluster, ONE, &["read"], "").stdout.ends_with(b"third\n");
     assert_eq!(printed(&output, 1).contains("except for these records: 2."), has_third);
 }
+
+#[test]
+fn one_release_frees_the_parts_of_an_abandoned_record() {
+    let cluster = started("abandoned", &ClusterOptions { segment_mib: 8, capacity_mib: 24, ..shape(1) });
+    printed(&run(&cluster, ONE, &["append"], &"x".repeat(30 << 20)), 1);
+    let (shard, patience) = (plimsoll::ShardId(0), crate::PATIENCE);
+    let mut client = plimsoll::Client::connect(cluster.client_options()).unwrap();
+    let last = client.status(ONE, shard, patience).unwrap().last.index;
+    wait_for("the parts commit", || client.read_index(shard, patience).unwrap().1 >= last);
+    client.release(shard, last, patience).unwrap();
+    wait_for("room", || run(&cluster, ONE, &["append"], &"x".repeat(2 << 20)).status.success());
+}

@@ -1,10 +1,11 @@
 //! Makes the catalog of a backup fit its partitions. It does no I/O.
 //!
-//! A backup has each shard as of another moment, and so has the last disk of a cluster. One further record of the
-//! catalog settles the differences:
+//! A backup has each shard as of another moment, and so has the last disk of a cluster. Further snapshots
+//! settle the differences:
 //! - A group's offset after its partition's end moves to that end. The group would otherwise skip new records.
-//! - A topic is deleted if one of its journals has carried out the deletion.
+//! - A topic is deleted if one of its journals has carried out the deletion, or a later topic has its shard.
 //! - Records whose topic the catalog lacks get the topic `recovered-SHARD`. A new topic would otherwise inherit them.
+//! - A partition that has lost the snapshot with its generation gets the catalog's. Its leader would drop its records.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,28 +15,90 @@ use bytes::Bytes;
 use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset, Topic};
 use super::catalog_state::CatalogState;
 use super::deletions::deletion;
-use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState as _, encode};
+use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState as _};
 use super::producers::PartitionState;
 use super::ring::{LogEntry, SESSION};
 use crate::log::record::{self, RecordHeader, RecordKind};
 use crate::types::{EntryId, Index, ShardId};
+use crate::wire::client::SNAPSHOT_SERIAL;
 
 /// Follows the entries of the reserved shards.
 #[derive(Default)]
 pub(crate) struct CatalogAlignment {
     shards: Range<u32>,
     catalog: CatalogState,
-    /// The header for a record after the catalog's last one.
-    next_header: JournalHeader,
-    /// The last entry of the catalog's shard.
-    last: EntryId,
+    /// Whether `catalog` differs from the state that its entries give.
+    is_changed: bool,
+    catalog_end: JournalEnd,
     partitions: BTreeMap<u32, PartitionEnd>,
+}
+
+/// An encoded entry, with its shard and index.
+type AddedEntry = (ShardId, Index, Vec<u8>);
+
+#[derive(Clone, Copy, Default)]
+struct JournalEnd {
+    last: EntryId,
+    /// The header for a record after the last one.
+    next_header: JournalHeader,
 }
 
 #[derive(Clone, Copy, Default)]
 struct PartitionEnd {
+    journal: JournalEnd,
     generation: u64,
     offset: i64,
+    has_snapshot: bool,
+    /// The entry from which on the records may have a later generation, because a snapshot is missing.
+    unsure_from: Option<Index>,
+}
+
+impl JournalEnd {
+    fn snapshot_entry(&self, shard: u32, body: &[u8], has_version_2: bool) -> Option<AddedEntry> {
+        if self.last == EntryId::default() || body.len() > BODY_BYTES_MAX {
+            return None;
+        }
+        let header = self.next_header.of_term(self.last.term);
+        let header = if has_version_2 { header.in_version_2() } else { header };
+        let payload = [bytemuck::bytes_of(&header), body].concat();
+        let header = RecordHeader {
+            shard,
+            term: self.last.term.0,
+            index: self.last.index.next().0,
+            session: SESSION,
+            serial: SNAPSHOT_SERIAL,
+            kind: RecordKind::Data as u8,
+            len_bytes: payload.len() as u32,
+            payload_crc: record::payload_crc(&payload),
+            ..RecordHeader::default()
+        };
+        let mut bytes = vec![0; record::span_bytes(payload.len())];
+        record::encode(header, &payload, &mut bytes);
+        Some((ShardId(shard), Index(header.index), bytes))
+    }
+}
+
+impl PartitionEnd {
+    fn add(&mut self, record: &JournalRecord) {
+        let mut state = PartitionState::default();
+        if record.is_snapshot && state.apply(record).is_some() {
+            *self = PartitionEnd { generation: state.generation, has_snapshot: true, unsure_from: None, ..*self };
+        } else if record.header.snapshot != self.journal.next_header.snapshot && record.header.has_version_2() {
+            let begins_anew = record.header.base_offset < self.offset.max(1);
+            let unsure_from = self.unsure_from.or((!self.has_snapshot).then_some(Index(1)));
+            self.unsure_from = if begins_anew { Some(record.index) } else { unsure_from };
+        }
+        self.offset = record.header.end_offset;
+        self.journal.next_header = record.next_header();
+    }
+
+    /// Takes the catalog's generation if the own one is lost. Returns the snapshot that says so.
+    fn restore_generation(&mut self, shard: u32, generation: u64) -> Option<AddedEntry> {
+        let mut state = PartitionState::of_generation(generation);
+        state.start = self.unsure_from.filter(|_| generation > self.generation)?;
+        self.generation = generation;
+        self.journal.snapshot_entry(shard, &state.snapshot(true), true)
+    }
 }
 
 impl CatalogAlignment {
@@ -53,60 +116,58 @@ impl CatalogAlignment {
             let found =
                 JournalRecord::of(&LogEntry { header: entry.header, payload: Bytes::copy_from_slice(entry.payload) });
             if shard.0 + 1 == self.shards.end {
-                self.last = entry.header.id();
-                if let Some(record) = found {
-                    self.catalog.apply(&record);
-                    self.next_header = record.next_header();
-                }
-            } else if let Some(record) = found {
+                self.catalog_end.last = entry.header.id();
+                found.inspect(|record| self.add_to_catalog(record));
+            } else {
                 let end = self.partitions.entry(shard.0).or_default();
-                end.offset = record.header.end_offset;
-                let mut state = PartitionState::default();
-                if record.is_snapshot && state.apply(&record).is_some() {
-                    end.generation = state.generation;
-                }
+                end.journal.last = entry.header.id();
+                found.inspect(|record| end.add(record));
             }
         }
     }
 
-    /// Returns the entry that the catalog's shard still needs, with its index.
-    pub(crate) fn finish(mut self) -> Option<(ShardId, Index, Vec<u8>)> {
-        let changes = self.settle();
-        let body = encode(&changes);
-        if changes.is_empty() || self.last == EntryId::default() || body.len() > BODY_BYTES_MAX {
-            return None;
+    fn add_to_catalog(&mut self, record: &JournalRecord) {
+        let mut displaced = Vec::new();
+        for change in record.decode::<Vec<CatalogChange>>().unwrap_or_default() {
+            let (CatalogKey::Topic(name), Some(CatalogValue::Topic(topic))) = change else { continue };
+            for &shard in topic.shards.iter().filter(|_| !topic.is_stream) {
+                let owner = self.catalog.owner(shard).filter(|owner| *owner != name);
+                displaced.extend(owner.map(|owner| (shard, owner.to_owned())));
+            }
         }
-        let header = self.next_header.of_term(self.last.term);
-        let header = if self.catalog.has_version_2 { header.in_version_2() } else { header };
-        let payload = [bytemuck::bytes_of(&header), &body].concat();
-        let header = RecordHeader {
-            shard: self.shards.end - 1,
-            term: self.last.term.0,
-            index: self.last.index.next().0,
-            session: SESSION,
-            kind: RecordKind::Data as u8,
-            len_bytes: payload.len() as u32,
-            payload_crc: record::payload_crc(&payload),
-            ..RecordHeader::default()
-        };
-        let mut bytes = vec![0; record::span_bytes(payload.len())];
-        record::encode(header, &payload, &mut bytes);
-        Some((ShardId(header.shard), Index(header.index), bytes))
+        self.catalog.apply(record);
+        self.catalog_end.next_header = record.next_header();
+        for (shard, name) in displaced {
+            // The record that has deleted this topic is lost.
+            let topic = self.catalog.topic(&name).filter(|topic| !topic.is_stream && topic.shards.contains(&shard));
+            self.change(topic.map(|topic| deletion(&self.catalog, &name, topic)).unwrap_or_default());
+        }
     }
 
-    /// Applies the necessary changes to the catalog, and returns them.
-    fn settle(&mut self) -> Vec<CatalogChange> {
-        let mut changes = Vec::new();
+    fn change(&mut self, changes: Vec<CatalogChange>) {
+        for change in changes {
+            self.is_changed = true;
+            self.catalog.change(change);
+        }
+    }
+
+    /// Returns the entries that the shards still need.
+    pub(crate) fn finish(mut self) -> Vec<AddedEntry> {
+        let mut entries = Vec::new();
+        for (&shard, end) in &mut self.partitions {
+            entries.extend(end.restore_generation(shard, self.catalog.generation(shard)));
+        }
         for step in [delete_outdated, adopt_records] {
-            for (&shard, &end) in &self.partitions {
-                for change in step(&self.catalog, shard, end) {
-                    self.catalog.change(change.clone());
-                    changes.push(change);
-                }
+            for (shard, end) in self.partitions.clone() {
+                self.change(step(&self.catalog, shard, end));
             }
         }
-        changes.extend(self.catalog.entries.iter().filter_map(|(key, value)| self.limit_offset(key, value)));
-        changes
+        self.change(self.catalog.entries.iter().filter_map(|(key, value)| self.limit_offset(key, value)).collect());
+        if self.is_changed {
+            let CatalogAlignment { shards, catalog, catalog_end, .. } = self;
+            entries.extend(catalog_end.snapshot_entry(shards.end - 1, &catalog.snapshot(), catalog.has_version_2));
+        }
+        entries
     }
 
     fn limit_offset(&self, key: &CatalogKey, value: &CatalogValue) -> Option<CatalogChange> {
@@ -146,22 +207,50 @@ fn adopt_records(catalog: &CatalogState, shard: u32, end: PartitionEnd) -> Vec<C
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kafka::store::journal::encode;
     use crate::types::Term;
 
     /// Returns the catalog of a backup in which `orders` has shard 0, and a group has read it up to offset 9.
     fn restored(partitions: &[(u64, i64)]) -> Option<CatalogState> {
         let mut backup = CatalogAlignment::new(0..3);
-        backup.last = EntryId { term: Term(2), index: Index(5) };
+        backup.catalog_end.last = EntryId { term: Term(2), index: Index(5) };
         let topic = Topic { shards: vec![0], is_stream: false, retention_ms: 0 };
         backup.catalog.change((CatalogKey::Topic("orders".to_owned()), Some(CatalogValue::Topic(topic))));
         let offset = CommittedOffset { offset: 9, metadata: String::new(), updated_ms: 0 };
         backup.catalog.change((offset_key(), Some(CatalogValue::Offset(offset))));
-        let ends = partitions.iter().map(|&(generation, offset)| PartitionEnd { generation, offset });
+        let ends = partitions.iter().map(|&(generation, offset)| PartitionEnd {
+            generation,
+            offset,
+            ..PartitionEnd::default()
+        });
         backup.partitions = (0..).zip(ends).collect();
-        let mut reader = CatalogAlignment { catalog: backup.catalog.clone(), ..CatalogAlignment::new(0..3) };
-        let (shard, _, entry) = backup.finish()?;
+        let mut reader = CatalogAlignment::new(0..3);
+        let (shard, _, entry) = backup.finish().pop()?;
         reader.add(shard, &entry);
         Some(reader.catalog)
+    }
+
+    #[test]
+    fn later_topic_keeps_its_shard_although_the_deletion_and_its_first_snapshot_are_lost() {
+        let mut backup = CatalogAlignment::new(1..3);
+        let mut record =
+            JournalRecord { index: Index(8), header: JournalHeader::default(), is_snapshot: false, body: Bytes::new() };
+        for (name, shard) in [("stream", 0), ("scratch", 1), ("orders", 1)] {
+            let topic = Topic { shards: vec![shard], is_stream: shard == 0, retention_ms: 0 };
+            record.body = encode(&vec![(CatalogKey::Topic(name.to_owned()), Some(CatalogValue::Topic(topic)))]).into();
+            backup.add_to_catalog(&record);
+        }
+        assert_eq!((backup.catalog.topic("scratch").is_some(), backup.catalog.lowest_owned()), (false, Some(1)));
+
+        record.header = record.header.in_version_2();
+        record.header.snapshot = 7;
+        record.header.end_offset = 10;
+        let partition = backup.partitions.entry(1).or_default();
+        partition.journal.last = EntryId { term: Term(1), index: record.index };
+        partition.add(&record);
+        let mut reader = CatalogAlignment::new(1..3);
+        backup.finish().iter().for_each(|(shard, _, entry)| reader.add(*shard, entry));
+        assert_eq!((reader.partitions[&1].generation, reader.partitions[&1].offset), (1, 10));
     }
 
     fn offset_key() -> CatalogKey {

@@ -106,9 +106,12 @@ impl CatalogState {
         (*found == shard).then_some(name)
     }
 
-    /// Returns the lowest shard that a topic has.
+    /// Returns the lowest shard that a topic has, apart from the streams of an engine.
     pub(super) fn lowest_owned(&self) -> Option<u32> {
-        self.owners.first().map(|(shard, _)| *shard)
+        self.owners
+            .iter()
+            .find(|(_, name)| self.topic(name).is_some_and(|topic| !topic.is_stream))
+            .map(|(shard, _)| *shard)
     }
 
     /// Returns the shards in this range that no topic has, the highest first.

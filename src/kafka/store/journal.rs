@@ -75,7 +75,7 @@ pub(super) struct JournalHeader {
     format: u8,
     term: u64,
     /// Index of the last snapshot before this record; 0: none.
-    snapshot: u64,
+    pub(super) snapshot: u64,
     /// Offsets of the Kafka records in this one. The range is empty in snapshots and in the catalog.
     pub(super) base_offset: i64,
     pub(super) end_offset: i64,

@@ -327,7 +327,7 @@ impl IdentityFile {
         check("a cluster whose number of lanes is", &self.lanes, &expected.lanes)?;
         check("a cluster whose number of shards is", &self.shards, &expected.shards)?;
         check("a log with segment_mib", &self.segment_mib, &expected.segment_mib)?;
-        if !self.members.is_empty() || parse_store(path, &self.store)?.tag() != 0 {
+        if !self.members.is_empty() {
             check("a cluster with engine.streams =", &self.streams, &expected.streams)?;
         }
         // Logs on devices were checked when the devices were claimed.

@@ -273,11 +273,17 @@ fn long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream() {
     commit(&members, 0, 27, 1_000_000);
     let (takeover, epoch) = (&members[0].takeover, leader(&members).1);
     let long = takeover.submit(ShardId(1), epoch, &vec![1; 30 << 20]).unwrap();
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("its rejection", || client.status(NODE, ShardId(1), PATIENCE).unwrap().log_used_permille >= 750);
     let mut refusals = 0;
+    let mut accepted = 0;
     wait_for("the busy stream stands still", || {
         refusals = if takeover.try_submit(SHARD, epoch, &[&vec![1; 300_000]]).is_ok() { 0 } else { refusals + 1 };
+        accepted += usize::from(refusals == 0);
         refusals == 100
     });
+    // A checkpoint covers only 16 MiB of the records that wait for the watermark.
+    assert!(accepted * 300_000 < 16 << 20, "{accepted}");
     members[0].observed().postpones_saves = false;
     wait_for("the long record", || members[0].observed().applied.contains(&long));
 }
