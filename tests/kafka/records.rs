@@ -183,3 +183,21 @@ fn gateway_and_other_clients_never_share_a_shard() {
     create_topic(&cluster, "last", 1);
     assert_eq!(retry(&cluster, |it| it.produce("last", batch(0..1, 8))), Ok(0));
 }
+
+#[test]
+fn burst_of_producers_waits_and_gets_no_rejection() {
+    let cluster = start(&shape(1));
+    let request = produce_request("orders", batch(0..1, 1_000_000), -1);
+    let connections: Vec<_> = (0..40).map(|_| leader(&cluster, "orders")).collect();
+    std::thread::scope(|scope| {
+        for mut connection in connections {
+            let request = &request;
+            scope.spawn(move || {
+                for _ in 0..8 {
+                    connection.send(9, request);
+                }
+                assert_eq!([(); 8].map(|()| connection.produced()), [Ok(0); 8]);
+            });
+        }
+    });
+}

@@ -56,6 +56,7 @@ async fn read_requests<'a>(
         if len_bytes > bytes_max {
             return Err(io::Error::other(format!("a request has {len_bytes} bytes; send at most {bytes_max}")));
         }
+        let _announced = permit.intake().admit(len_bytes).await;
         let buffer = permit.buffer();
         let request = decode_request(read_frame(&mut reader, len_bytes, &buffer).await?).map_err(io::Error::other)?;
         buffer.resize(request.memory_bytes);

@@ -9,7 +9,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::intake::RequestIntake;
+
 const CONNECTIONS_MAX: usize = 1024;
+
+/// One in this many connections may be without a request before such connections replace each other.
+const NEWCOMER_SHARE: usize = 16;
 
 /// Memory of all requests without a response, and of all responses that are being sent.
 const BUFFER_BYTES_MAX: usize = 128 << 20;
@@ -31,6 +36,7 @@ pub(super) struct ConnectionLimits {
     /// The owner and the length of each buffer, oldest first.
     buffers: RefCell<BTreeMap<u64, (Rc<ConnectionLease>, usize)>>,
     buffer_bytes: Cell<usize>,
+    intake: RequestIntake,
 }
 
 struct ConnectionLease {
@@ -63,6 +69,10 @@ impl ConnectionLease {
 }
 
 impl ConnectionLimits {
+    pub(super) fn new(intake: RequestIntake) -> ConnectionLimits {
+        ConnectionLimits { intake, ..ConnectionLimits::default() }
+    }
+
     pub(super) fn admit(self: &Rc<Self>) -> ConnectionPermit {
         if self.connections.borrow().len() >= CONNECTIONS_MAX {
             self.evict_connection();
@@ -76,12 +86,15 @@ impl ConnectionLimits {
         ConnectionPermit { limits: Rc::clone(self), id, lease }
     }
 
-    /// Closes the connection with the earliest deadline. Those that have sent no request come first.
+    /// Closes the connection with the earliest deadline. Those that have sent no request come first, unless they
+    /// are few: clients that connect together must not replace each other.
     pub(super) fn evict_connection(&self) {
         let mut connections = self.connections.borrow_mut();
+        let newcomers = connections.values().filter(|lease| !lease.is_active.get()).count();
+        let are_few = newcomers * NEWCOMER_SHARE < connections.len();
         let idlest = connections
             .iter()
-            .min_by_key(|(_, lease)| (lease.is_active.get(), lease.deadline.get()))
+            .min_by_key(|(_, lease)| (lease.is_active.get() != are_few, lease.deadline.get()))
             .map(|(id, _)| *id);
         if let Some(lease) = idlest.and_then(|id| connections.remove(&id)) {
             lease.revoke("a new client needs its place");
@@ -95,6 +108,10 @@ impl ConnectionLimits {
 }
 
 impl ConnectionPermit {
+    pub(super) fn intake(&self) -> &RequestIntake {
+        &self.limits.intake
+    }
+
     /// Waits until the connection must close, and returns the reason.
     pub(super) async fn revoked(&self) -> &'static str {
         let ConnectionLease { deadline, reason, revoked, .. } = &*self.lease;
@@ -163,5 +180,13 @@ mod tests {
         assert!(silent.lease.deadline.get() > Instant::now() + 10 * GREETING_TIMEOUT);
         limits.evict_connection();
         assert!(limits.connections.borrow().keys().eq([&active.id]));
+    }
+
+    #[test]
+    fn clients_that_connect_together_replace_idle_clients() {
+        let limits = Rc::new(ConnectionLimits::default());
+        let _idle: Vec<_> = (0..CONNECTIONS_MAX).map(|_| limits.admit()).inspect(ConnectionPermit::renew).collect();
+        let new: Vec<_> = (0..20).map(|_| limits.admit()).collect();
+        assert!(new.iter().all(|permit| limits.connections.borrow().contains_key(&permit.id)));
     }
 }

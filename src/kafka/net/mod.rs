@@ -1,6 +1,7 @@
 //! Accepts the connections of Kafka clients, and secures them.
 
 mod connection;
+mod intake;
 mod limits;
 
 use std::io;
@@ -15,6 +16,7 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
+use self::intake::RequestIntake;
 use self::limits::{ConnectionLimits, ConnectionPermit};
 use super::api::KafkaSession;
 use super::broker::Broker;
@@ -26,7 +28,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Starts a task for each connection.
 pub(super) async fn accept(broker: Rc<Broker>, listener: TcpListener) {
-    let limits = Rc::new(ConnectionLimits::default());
+    let limits = Rc::new(ConnectionLimits::new(RequestIntake::new(broker.budget.clone())));
     loop {
         match fork::poll_accepted(&listener).await {
             Ok((socket, address)) if socket.as_raw_fd() >= broker.options.descriptor_limit => {

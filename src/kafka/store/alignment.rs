@@ -1,4 +1,4 @@
-//! Makes the catalog of a backup fit its partitions. It does no I/O.
+//! Makes the catalog of a backup fit its partitions.
 //!
 //! A backup has each shard as of another moment, and so has the last disk of a cluster. Further snapshots
 //! settle the differences:
@@ -19,6 +19,7 @@ use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState 
 use super::producers::PartitionState;
 use super::ring::{LogEntry, SESSION};
 use crate::log::record::{self, RecordHeader, RecordKind};
+use crate::logging::log_info;
 use crate::types::{EntryId, Index, ShardId};
 use crate::wire::client::SNAPSHOT_SERIAL;
 
@@ -147,6 +148,13 @@ impl CatalogAlignment {
     fn change(&mut self, changes: Vec<CatalogChange>) {
         for change in changes {
             self.is_changed = true;
+            match &change {
+                (CatalogKey::Topic(name), None) => log_info(format_args!("topic {name:?} is left out: it was deleted")),
+                (CatalogKey::Topic(name), _) => {
+                    log_info(format_args!("records without a topic get the topic {name:?}"))
+                }
+                _ => {}
+            }
             self.catalog.change(change);
         }
     }

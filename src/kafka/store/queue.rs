@@ -24,6 +24,12 @@ impl Default for QueueBudget {
     }
 }
 
+impl QueueBudget {
+    pub(in crate::kafka) fn used_bytes(&self) -> usize {
+        BUDGET_BYTES - self.0.available_permits()
+    }
+}
+
 /// A write of `T` whose result is `R`. Dropping it answers that this node no longer leads.
 pub(super) struct QueuedWrite<T, R> {
     pub(super) content: T,
