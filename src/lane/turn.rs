@@ -405,7 +405,10 @@ impl<P: Platform> Lane<P> {
                     catch_up::on_fetched(cx);
                 }
                 LogEvent::Damaged(error) => cx.observer.log_damaged(&error),
-                LogEvent::Repair(note) => cx.observer.log_repair(&note),
+                LogEvent::Repair(note) => {
+                    cx.observer.log_repair(&note);
+                    super::shard::adopt_repaired_members(shards, cx);
+                }
                 LogEvent::NoSpace(error) => cx.observer.disk_space_changed(Some(&error)),
                 LogEvent::SpaceFreed => cx.observer.disk_space_changed(None),
                 LogEvent::Failed(error) => return Err(StopReason::Disk(error)),

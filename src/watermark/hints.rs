@@ -18,7 +18,8 @@ pub(crate) struct EngineHints {
 /// The values that the lane of shard 0 publishes together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PublishedHints {
-    /// Another node that is to lead all streams, because it leads shard 0 and its engine is eligible.
+    /// Another node that is to lead all streams, because it leads shard 0 and its engine is eligible. Any other
+    /// voter while this node is cut off from shard 0.
     pub(crate) home: Option<NodeId>,
     /// Voters whose engine has caught up and may lead.
     pub(crate) eligible: NodeSet,

@@ -143,3 +143,12 @@ fn run(cluster: &Cluster, code: i32, arguments: &str) -> (String, String) {
     assert_eq!(output.status.code(), Some(code), "{arguments}: {printed}{errors}");
     (printed, errors)
 }
+
+#[test]
+fn command_that_exceeds_the_log_leaves_no_part_in_it() {
+    let cluster = start("exceeds", &short_log(1));
+    let mut counter = Replicated::open(options(&cluster), ShardId(0), Counter::default(), None).unwrap();
+    let first = counter.submit(&1_i64.to_le_bytes()).unwrap();
+    assert!(matches!(counter.submit(&vec![1; 30 << 20]), Err(MachineError::Rejected(SubmitOutcome::LogFull))));
+    assert!(counter.submit(&1_i64.to_le_bytes()).unwrap().0 < first.0 + 10);
+}

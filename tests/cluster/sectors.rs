@@ -219,3 +219,37 @@ fn read_errors_of_a_device_are_repaired() {
     restart_whole(&mut cluster, &mut ledger);
     cluster.log(ONE).lines().filter(|line| line.contains("repair")).for_each(|line| println!("{line}"));
 }
+
+#[test]
+fn founder_that_has_lost_the_change_of_members_does_not_lead_alone() {
+    let mut cluster = cluster("lost-growth", &ClusterOptions { segment_mib: 8, capacity_mib: 32, ..stable() });
+    let (whole, others) = (cluster.config(ONE).clone(), [NodeId(2), NodeId(3)]);
+    cluster.reconfigure(ONE, |config| config.members.truncate(1)).unwrap();
+    cluster.start(ONE).unwrap();
+    crate::wait_for("node 1 serves", || plimsoll::Client::connect(cluster.client_options()).is_ok());
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
+    ledger.load(4, |ledger| ledger.acknowledged.len() >= 200);
+    ledger.await_outcomes();
+    stop_cleanly(&mut cluster, ONE);
+    cluster.reconfigure(ONE, |config| config.clone_from(&whole)).unwrap();
+    for node in others {
+        cluster.reconfigure(node, |config| config.join = true).unwrap();
+    }
+    cluster.start_all().unwrap();
+    crate::wait_for("node 1 serves", || plimsoll::Client::connect(cluster.client_options()).is_ok());
+    let add =
+        Command::new(binary()).args(["members", "add", "2", "3", "--config"]).arg(cluster.config_path(ONE)).output();
+    assert_done(&add.unwrap());
+    for node in cluster.ids() {
+        stop_cleanly(&mut cluster, node);
+    }
+    let place = place_of(&cluster, ONE);
+    File::options().write(true).open(&place).unwrap().write_all_at(&vec![0; 1 << 20], block_of(&place, 150)).unwrap();
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "it waits for its peers", || cluster.log(ONE).contains("until node 2, 3"));
+    for node in others {
+        cluster.start(node).unwrap();
+    }
+    cluster.await_leaders().unwrap();
+    check(&cluster, &mut ledger);
+}

@@ -11,6 +11,9 @@ use crate::types::{Access, EntryId, Index, Time, Timestamp};
 use crate::wire::client::{Outcome, Reply, Request};
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
+/// Received bytes from which the longest unfinished record keeps its memory.
+const HEAD_START_BYTES: usize = 2 * crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
+
 /// Refers to a client in [`Clients`]. It stays valid after the client has disconnected: replies are then dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClientRef {
@@ -206,14 +209,19 @@ impl Clients {
         self.id(client).is_some() && self.slots[client.slot as usize].assembly.is_some()
     }
 
-    /// Rejects the longest large record if more than `than_bytes` of it have arrived. Returns its client and parts.
-    pub(crate) fn reject_longest(&mut self, than_bytes: usize) -> Option<(ClientRef, Box<RecordParts>)> {
+    /// Rejects a large record in favour of the caller's, which has `than_bytes`. Returns its client and parts. That is
+    /// the longest one, unless it has a head start: records that always yield to shorter ones would never end.
+    pub(crate) fn reject_long(&mut self, than_bytes: usize) -> Option<(ClientRef, Box<RecordParts>)> {
         let len_bytes = |slot: &ClientSlot| match &slot.assembly {
             Some(RecordAssembly::Receiving(parts)) => parts.len_bytes(),
             _ => 0,
         };
-        let (slot, entry) = (0..).zip(&mut self.slots).max_by_key(|(_, slot)| len_bytes(slot))?;
-        if len_bytes(entry) <= than_bytes {
+        let (longest, longest_bytes) = (0..).zip(self.slots.iter().map(len_bytes)).max_by_key(|(_, bytes)| *bytes)?;
+        let is_ahead = than_bytes > longest_bytes && than_bytes >= HEAD_START_BYTES;
+        let spared = Some(longest).filter(|_| !is_ahead && longest_bytes >= HEAD_START_BYTES);
+        let others = (0..).zip(&mut self.slots).filter(|(slot, _)| Some(*slot) != spared);
+        let (slot, entry) = others.max_by_key(|(_, slot)| len_bytes(slot))?;
+        if len_bytes(entry) <= if is_ahead { 0 } else { than_bytes } {
             return None;
         }
         let Some(RecordAssembly::Receiving(parts)) = entry.assembly.take() else { return None };

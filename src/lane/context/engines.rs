@@ -36,6 +36,8 @@ pub(crate) struct EngineWatch {
     pub(crate) outgoing: Vec<(NodeId, EngineMessage)>,
     /// The node that is to lead this lane's streams, as of the last run.
     pub(crate) home: Option<NodeId>,
+    /// Since when this node has known no leader of shard 0.
+    pub(crate) leaderless_since: Option<Time>,
     pub(crate) next_at: Time,
 }
 
@@ -70,6 +72,7 @@ impl Default for EngineWatch {
             forwarded: VecDeque::new(),
             outgoing: Vec::new(),
             home: None,
+            leaderless_since: None,
             next_at: Time::NEVER,
         }
     }

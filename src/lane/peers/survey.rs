@@ -25,7 +25,7 @@ use crate::lane::{Observer, Platform};
 use crate::log::{ChainMeans, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, ShardDamage};
 use crate::raft::{InitialState, Input, Role};
 use crate::types::random::mix;
-use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId, Term};
+use crate::types::{EntryId, Index, Members, NodeId, NodeSet, ShardId, Term};
 use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
@@ -43,6 +43,9 @@ const WARNING_TICKS: u32 = 10;
 
 /// Ticks between two such warnings.
 const REMINDER_TICKS: u32 = 600;
+
+/// Ticks after which peers answer again, because a change of members may have removed the voter that is missing.
+const REFRESH_TICKS: u32 = 8;
 
 /// Ticks without a copy after which an uncommitted entry no longer counts for the floor of a peer.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
@@ -162,6 +165,8 @@ impl Surveys {
         };
         if sketch.is_linked {
             survey.answered.insert(from);
+        } else {
+            survey.answered = survey.answered.without(from);
         }
         survey.answers.insert(from, sketch);
         self.advance(&mut shards[position], cx);
@@ -198,7 +203,8 @@ impl Surveys {
         let (shard, round) = (shards[position].id, survey.round);
         // These sketches must be recent: a peer may have got further entries, or dropped some.
         let from = cx.log.unlinked_from(shard).or(survey.overdue);
-        if from.is_none() && survey.answered.contains(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
+        let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
+        if is_recent && survey.answered.contains(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
         }
         let is_sent = send(link, peer, RepairMessage::Survey { shard, round, from: from.unwrap_or(Index(u64::MAX)) });
@@ -291,24 +297,34 @@ fn is_unsure<P: Platform>(cx: &Context<P>, shard: &Shard) -> bool {
 }
 
 impl ShardSurvey {
-    /// Returns the other nodes that must answer: the voters that the newest known log names.
-    fn voters<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
+    /// Returns the members that the newest known log names. `None` if this node joins, and knows no members yet.
+    fn members<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> Option<Members> {
         let own = shard.sketch(cx);
         let sketches = self.answers.values().chain([&own]).filter(|sketch| !sketch.in_force.members.all().is_empty());
-        let Some(newest) = sketches.max_by_key(|sketch| sketch.last) else {
-            // This node joins the cluster, and knows no members yet.
-            return cx.options.peers.iter().copied().collect();
-        };
-        let members = &newest.in_force.members;
+        sketches.max_by_key(|sketch| sketch.last).map(|newest| newest.in_force.members)
+    }
+
+    /// Returns the other nodes that must answer: the voters. A node that seems to be the only voter asks all its peers,
+    /// because its hole may have held the change that added the others.
+    fn voters<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
+        let peers = cx.options.peers.iter().copied().collect();
+        let Some(members) = self.members(shard, cx) else { return peers };
         let voters = members.electors().without(cx.options.node);
-        if voters.is_empty() { members.all().without(cx.options.node) } else { voters }
+        let learners = members.all().without(cx.options.node);
+        match voters.is_empty() {
+            true if is_unsure(cx, shard) => learners.union(peers),
+            true => learners,
+            false => voters,
+        }
     }
 
     /// Returns whether these peers include every voter, on the data directory that the members name.
     fn has_all<P: Platform>(&self, peers: NodeSet, shard: &Shard, cx: &Context<P>) -> bool {
+        let members = self.members(shard, cx);
+        let is_stranger = |node| members.is_some_and(|members| !members.all().contains(node));
         let stores = |node| self.answers.values().map(move |sketch| sketch.in_force.members.stores.of(node));
         let is_member = |node| stores(node).any(|tag| tag == cx.connected_peers.last_tag(node));
-        self.voters(shard, cx).iter().all(|node| peers.contains(node) && is_member(node))
+        self.voters(shard, cx).iter().all(|node| peers.contains(node) && (is_member(node) || is_stranger(node)))
     }
 
     /// Builds the log of an unlinked shard, if the answers suffice.
@@ -380,6 +396,13 @@ impl ShardSurvey {
         };
         shard.raft.set_floor(previous.max(highest));
         if shard.is_suspended {
+            if self.members(shard, cx).is_some_and(|members| members.all().without(cx.options.node).is_empty()) {
+                cx.observer.log_repair(&RepairNote::Failed(format!(
+                    "shard {} may have lost entries after entry {}, and has no other member",
+                    shard.id,
+                    shard.raft.last().index
+                )));
+            }
             let term = self.term_max(shard, cx);
             shard.is_suspended = false;
             shard.raft.forgo_term(term, &mut cx.effects);

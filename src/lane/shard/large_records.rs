@@ -11,7 +11,7 @@ use crate::lane::context::assembly::{RecordAssembly, RecordParts};
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
 use crate::limits::{ASSEMBLY_BYTES_MAX, BATCH_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
-use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, WRITER_SESSION};
+use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, NoRoom, record};
 use crate::types::{EntryId, NodeId, Stamp};
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
@@ -140,10 +140,10 @@ fn start_assembly<P: Platform>(
 }
 
 /// Makes room for the next part of a record of which `len_bytes` have arrived. Memory is reserved for received bytes,
-/// not for announced ones. If all memory is used, the longest record is rejected in favour of a shorter one.
+/// not for announced ones. If all memory is used, a long record is rejected in favour of a shorter one.
 fn make_room<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, len_bytes: usize, part_bytes: usize) -> bool {
     while cx.admission.assembling_bytes + part_bytes > ASSEMBLY_BYTES_MAX {
-        let Some((client, parts)) = cx.clients.reject_longest(len_bytes + part_bytes) else {
+        let Some((client, parts)) = cx.clients.reject_long(len_bytes + part_bytes) else {
             return false;
         };
         cx.admission.assembling_bytes -= parts.len_bytes();
@@ -161,7 +161,7 @@ pub(crate) fn append_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>)
     while let Some(at) = cx.large_records.next(from) {
         let is_begun = |at: usize| shards[at].large_record.as_ref().is_some_and(|record| record.appended_parts > 0);
         // Records that begin together could fill the log with their first parts.
-        if !cx.is_stream(shards[at].id) || is_begun(at) || !cx.large_records.iter().any(is_begun) {
+        if is_begun(at) || !cx.large_records.iter().any(is_begun) {
             appended += shards[at].append_parts(cx);
         }
         from = at + 1;
@@ -182,9 +182,8 @@ impl Shard {
         }
         let (mut appended, mut appended_bytes) = (0, 0);
         while let Some((entry, payload)) = record.next_part() {
-            // No checkpoint and no release of a writer covers an unfinished record, so its parts would keep the log
-            // full.
-            let needs_all = record.appended_parts == 0 && (cx.is_stream(self.id) || entry.session == WRITER_SESSION);
+            // The parts of an unfinished record would keep the log full, or would overwrite each other.
+            let needs_all = record.appended_parts == 0;
             let room = if needs_all { cx.log.room_for_all(record.parts.len_bytes()) } else { Ok(()) };
             match room.and_then(|()| cx.log.room_for(payload.len())) {
                 Ok(()) if appended_bytes < BATCH_BYTES_MAX => {}

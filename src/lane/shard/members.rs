@@ -123,3 +123,13 @@ impl Shard {
         }
     }
 }
+
+/// Puts the members in force that a repair has brought back.
+#[cold]
+pub(in crate::lane) fn adopt_repaired_members<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    for shard in shards {
+        if !cx.log.is_unlinked(shard.id) && cx.log.members_index(shard.id) > shard.raft.members_index() {
+            shard.update_members(cx);
+        }
+    }
+}

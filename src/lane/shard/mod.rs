@@ -30,6 +30,7 @@ use alloc::collections::VecDeque;
 
 use self::balance::LeaderBalance;
 use self::large_records::LargeRecord;
+pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::reads::Reads;
 use self::report::CommitSamples;

@@ -146,6 +146,7 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 /// Sends the own engine's note to the peers, and publishes the hints for the other lanes.
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), first.survey_engines(cx).eligible);
+    let guess = first.guess_home(cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
     let message = EngineMessage::Note { note, checkpoint: streams.table.saved(REGISTRY_SHARD).0 };
     if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
@@ -157,7 +158,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let home =
         leader.filter(|it| *it != cx.options.node && eligible.contains(*it) && note.state != EngineState::Leading);
     let is_absent = note.state == EngineState::Absent;
-    let hints = PublishedHints { home, eligible, is_absent, wants_copy: is_absent || note.wants_copy };
+    let hints = PublishedHints { home: home.or(guess), eligible, is_absent, wants_copy: is_absent || note.wants_copy };
     if core::mem::replace(&mut watch.published, hints) != hints {
         streams.table.hints.publish(hints);
     }

@@ -25,6 +25,9 @@ const CLAIM_TIMEOUTS: u32 = 6;
 /// Election timeouts between two transfers of a stream to the leader of shard 0.
 const FOLLOW_TIMEOUTS: u32 = 2;
 
+/// Election timeouts without a leader of shard 0 after which a node gives its streams away, and tries the next voter.
+const GUESS_TIMEOUTS: u32 = 8;
+
 /// Orders engines by how soon they could lead, and whether they have asked for it.
 fn rank(note: &EngineNote) -> (bool, bool, bool) {
     let is_eligible = note.is_eligible();
@@ -95,6 +98,16 @@ impl Shard {
         }
         successors.sort_by_key(|node| Reverse(rank(&watch.note_of(*node))));
         successors
+    }
+
+    /// Returns each other voter in turn, once shard 0 has had no known leader for long. Only this lane's link may be
+    /// cut, and no engine can lead while the node's other lanes keep their streams.
+    pub(super) fn guess_home<P: Platform>(&self, cx: &mut Context<P>) -> Option<NodeId> {
+        let since = &mut cx.engines.leaderless_since;
+        *since = self.raft.leader().is_none().then(|| since.unwrap_or(cx.now));
+        let periods = cx.now.since((*since)?).as_nanos() / (GUESS_TIMEOUTS * cx.options.election_timeout).as_nanos();
+        let others = || self.raft.members().voters.iter().filter(|voter| *voter != cx.options.node);
+        others().nth((periods as usize).checked_sub(1)?.checked_rem(others().count())?)
     }
 
     /// As leader of a stream, transfers it to the node that leads shard 0.

@@ -76,3 +76,17 @@ fn engine_that_claims_after_its_patience_keeps_the_lead() {
     lane.turn().unwrap();
     assert_eq!(lane.shards[0].raft.transfer_target(), None);
 }
+
+#[test]
+fn node_that_is_cut_off_from_shard_0_offers_its_streams_to_each_voter() {
+    let mut trio = trio();
+    trio.request(&lease(false), &[]);
+    trio.isolate(0);
+    let mut homes = Vec::new();
+    for _ in 0..23 {
+        trio.run_for(TIMEOUT);
+        homes.push(trio.lanes[0].context.engines.home);
+    }
+    homes.dedup();
+    assert_eq!(homes, [None, Some(NodeId(2)), Some(NodeId(3))]);
+}
