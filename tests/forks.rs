@@ -139,7 +139,7 @@ fn child_may_write_a_checkpoint_but_not_save_it() {
         std::fs::write(writer.path().join("tables"), "of the child").unwrap();
         assert_inherited(writer.save());
     });
-    assert!(matches!(File::open(writer.path()).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
+    assert!(matches!(File::open(writer.path().join("..")).unwrap().try_lock(), Err(TryLockError::WouldBlock)));
     assert_eq!(std::fs::read(writer.save().unwrap().path().join("tables")).unwrap(), b"of the child");
 }
 

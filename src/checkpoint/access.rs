@@ -73,7 +73,8 @@ impl CheckpointStore {
 
     fn try_writing(&self) -> io::Result<()> {
         let writer = self.begin(ClusterId(0), Vec::new())?;
-        fs::remove_dir(writer.path()).at("delete", writer.path())
+        super::remove_wrapper(writer.path());
+        Ok(())
     }
 
     fn try_reading(&self) -> io::Result<()> {

@@ -98,6 +98,7 @@ impl CheckpointStore {
         self.share(&writer.path)?;
         let finished = self.path_of(writer.number);
         fs::rename(&writer.path, &finished).at("rename", &writer.path)?;
+        super::remove_wrapper(&writer.path);
         drop(writer.lock);
         Checkpoint::open(finished).map(Some)
     }

@@ -4,7 +4,7 @@
 //! ```text
 //! checkpoints/0000000041/              manifest, replica, and the engine's own files
 //!             0000000042/
-//!             0000000043.unfinished/   being written
+//!             0000000043.unfinished/   being written, in a subdirectory with a random name
 //!             fetched.unfinished/      being fetched from another node
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
 //! ```
@@ -14,6 +14,8 @@
 //! # Crashes and readers
 //! All files are durable before the directory gets its final name. A directory with a final name never changes. A
 //! process that writes or reads one holds a lock on it (`flock`), so that the node deletes only unused directories.
+//! A writer locks the directory around the engine's, because an engine may replace its own. The random name keeps the
+//! child of a killed engine from writing into a later checkpoint.
 //!
 //! The finished checkpoint with the highest number is the one that counts. No later one covers less, unless it
 //! replaces a damaged one.
@@ -41,6 +43,7 @@ pub(crate) use self::merge::Adoption;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 use crate::os::flock::LockedFile;
 use crate::os::fork;
+use crate::os::random::random_u64;
 use crate::types::{ClusterId, Index, ShardId, crc32c_append};
 use crate::watermark::replay::ReplayQueue;
 
@@ -123,6 +126,9 @@ impl CheckpointStore {
             // The node may have deleted it before it was locked.
             if path.exists() {
                 let lock = lock?;
+                sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
+                let path = path.join(format!("{:016x}", random_u64()));
+                DirBuilder::new().mode(mode).create(&path).at("create", &path)?;
                 sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
                 return Ok(CheckpointWriter {
                     store: self.clone(),
@@ -253,12 +259,9 @@ fn lock(directory: &Path, operation: FlockOperation) -> io::Result<LockedFile> {
 }
 
 /// Keeps an unfinished checkpoint from being deleted. A forked child keeps this lock, because it may go on writing
-/// after its parent was killed. Its files would otherwise end up in the next checkpoint, which would get the same name.
+/// after its parent was killed.
 fn lock_for_writing(directory: &Path) -> io::Result<LockedFile> {
-    let lock = lock_file(open_directory(directory).at("open", directory)?, FlockOperation::LockExclusive, directory)?;
-    // Still excludes other writers, and lets `save` add its own lock without a gap.
-    retry_on_intr(|| flock(&*lock, FlockOperation::LockShared)).at("lock", directory)?;
-    Ok(lock)
+    lock_file(open_directory(directory).at("open", directory)?, FlockOperation::LockExclusive, directory)
 }
 
 fn open_directory(directory: &Path) -> Result<File, Errno> {
@@ -282,6 +285,11 @@ fn remove_if_unused(checkpoint: &Path) -> io::Result<()> {
 
 fn remove(checkpoint: &Path) -> io::Result<()> {
     fs::remove_dir_all(checkpoint).at("delete", checkpoint)
+}
+
+/// Deletes the locked directory around a writer's directory. The node deletes whatever stays.
+fn remove_wrapper(written: &Path) {
+    let _ = written.parent().map(remove);
 }
 
 fn sync(path: &Path) -> io::Result<()> {
@@ -341,9 +349,7 @@ impl CheckpointWriter {
         let CheckpointWriter { store, number, path, cluster, covered, replica, lock: writing } = self;
         writing.check_process()?;
         // No child keeps the lock that makes readers wait.
-        let lock = lock(&path, FlockOperation::LockShared)?;
-        drop(writing);
-        retry_on_intr(|| flock(&*lock, FlockOperation::LockExclusive)).at("lock", &path)?;
+        let lock = lock(&path, FlockOperation::LockExclusive)?;
         replica.get().map_or(Ok(()), |state| keep_replica(&path, state))?;
         let mut files = Vec::new();
         // The engine may have given its files any mode.
@@ -366,7 +372,7 @@ impl CheckpointWriter {
         if let Ok(Some(newest)) = store.newest()
             && newest.manifest.covers_more_than(&manifest)
         {
-            remove(&path)?;
+            remove_wrapper(&path);
             return Ok(newest);
         }
         let mut finished = store.path_of(number);
@@ -376,6 +382,7 @@ impl CheckpointWriter {
         }
         fs::rename(&path, &finished).at("rename", &path)?;
         names.sync_all().at("flush", &store.directory)?;
+        remove_wrapper(&path);
         // Others may read it now.
         retry_on_intr(|| flock(&*lock, FlockOperation::LockShared)).at("lock", &finished)?;
         Ok(Checkpoint { path: finished, manifest, lock })
@@ -412,7 +419,12 @@ impl Checkpoint {
     pub(crate) fn open(path: PathBuf) -> io::Result<Checkpoint> {
         let lock = lock(&path, FlockOperation::LockShared)?;
         let file = path.join(MANIFEST);
-        let text = fs::read(&file).at("read", &file)?;
+        let text = match fs::read(&file) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                return Err(damaged(&path, &format!("{MANIFEST}: {error}")));
+            }
+            text => text.at("read", &file)?,
+        };
         let manifest = Manifest::decode(&String::from_utf8_lossy(&text)).map_err(|what| damaged(&path, &what))?;
         Ok(Checkpoint { path, manifest, lock })
     }

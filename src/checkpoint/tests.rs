@@ -219,7 +219,7 @@ fn only_reserved_names_are_refused() {
     };
     save("manifest.new").unwrap().verify().unwrap();
     let error = save(MANIFEST).unwrap_err().to_string();
-    assert!(error.contains(".unfinished/manifest: File exists"), "{error}");
+    assert!(error.contains("/manifest: File exists"), "{error}");
     store.0.newest().unwrap().unwrap().verify().unwrap();
 }
 
@@ -305,4 +305,19 @@ fn engine_can_neither_remove_nor_replace_the_file_of_the_replica() {
     assert!(emptied.save().unwrap().path().join(REPLICA).exists());
     fs::write(overwritten.path().join(REPLICA), "tables").unwrap();
     assert!(overwritten.save().is_err());
+}
+
+#[test]
+fn abandoned_path_is_not_used_again_and_a_replaced_directory_stays() {
+    let store = TestStore::new();
+    let abandoned = store.0.begin(ClusterId(7), Vec::new()).unwrap().path().to_owned();
+    store.0.remove_unused().unwrap();
+    let writer = store.0.begin(ClusterId(7), Vec::new()).unwrap();
+    fs::remove_dir(writer.path()).unwrap();
+    fs::create_dir(writer.path()).unwrap();
+    fs::write(writer.path().join("tables"), "new").unwrap();
+    fs::write(abandoned.join("tables"), "of an orphan").unwrap_err();
+    store.0.remove_unused().unwrap();
+    assert_eq!(fs::read(writer.save().unwrap().path().join("tables")).unwrap(), b"new");
+    assert!(store.0.unfinished().unwrap().is_empty());
 }

@@ -357,7 +357,7 @@ pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Re
             Err(format!("lane {expected} listens there, not lane {found}"))
         }
         Greeting::Reject(error @ HelloError::NO_ROLE) => Err(error.to_string()),
-        Greeting::Reject(HelloError::TooManyClients) => Err("it has reached its limit of clients".to_owned()),
+        Greeting::Reject(HelloError::TooManyClients) => Err("it has reached its limit of clients or of open files".to_owned()),
         Greeting::Reject(other) => Err(format!("it rejects this client: {other}")),
         Greeting::Hello(_) => Err("another client answers there".to_owned()),
     }

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::options::RETRY_PAUSE;
 use super::{Client, ClientError, ClientOptions};
 use crate::address::Address;
+use crate::client::after;
 use crate::types::{ClusterId, NodeId};
 
 /// The id of a member of which only the address is known.
@@ -38,7 +39,7 @@ impl ClientOptions {
     /// # Errors
     /// If no member answers within [`ClientOptions::deadline`].
     pub fn with_reported_members(self) -> Result<ClientOptions, ClientError> {
-        let until = Instant::now() + self.deadline;
+        let until = after(self.deadline);
         let mut client = Client::connect_to_members(self.clone(), None)?;
         client.await_addresses(until);
         // The caller's addresses come first, because they may lead through a proxy.

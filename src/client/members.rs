@@ -70,6 +70,22 @@ impl Client {
         self.addresses[self.slots[at].member].has_untried()
     }
 
+    fn add_member(&mut self, node: NodeId, address: Address, addresses: MemberAddresses) {
+        let lanes = self.slots_per_member();
+        self.options.members.push((node, address));
+        self.addresses.push(addresses);
+        self.add_slots(self.addresses.len() - 1, 0..lanes);
+    }
+
+    /// Adds the members that only `other` knows. A client that nobody polls misses changes of members.
+    pub(crate) fn adopt_members(&mut self, other: &Client) {
+        for (node, address) in other.known_members() {
+            if self.member_index(*node).is_err() {
+                self.add_member(*node, address.clone(), MemberAddresses::configured(address.clone()));
+            }
+        }
+    }
+
     /// Adds the members and addresses that the member `reporter` has reported.
     pub(super) fn learn_addresses(&mut self, reporter: usize, list: &str) -> Result<(), String> {
         self.has_learnt_addresses = true;
@@ -78,10 +94,7 @@ impl Client {
             let address: Address = address.parse().map_err(invalid)?;
             let member = self.member_index(node).unwrap_or(self.addresses.len());
             if member == self.addresses.len() {
-                let lanes = self.slots_per_member();
-                self.options.members.push((node, address.clone()));
-                self.addresses.push(MemberAddresses::default());
-                self.add_slots(member, 0..lanes);
+                self.add_member(node, address.clone(), MemberAddresses::default());
             }
             self.addresses[member].on_reported(reporter, address);
             self.options.members[member].1.clone_from(self.addresses[member].best());

@@ -75,7 +75,6 @@ pub(crate) mod tail;
 mod tests;
 mod writer;
 
-use core::hash::BuildHasher as _;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -89,6 +88,8 @@ pub use self::admin::{diagnosis, overview};
 pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};
 use self::connection_pool::ConnectionSlot;
 pub use self::fate::RecordFate;
+use self::options::WAIT_MAX;
+pub(crate) use self::options::after;
 pub use self::options::{ClientError, ClientOptions};
 pub use self::reader::Reader;
 pub use self::records::{CommittedItem, CommittedRecord};
@@ -103,6 +104,7 @@ use crate::address::Resolver;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::client::*;
 use crate::os::fork::{self, ForkGeneration};
+use crate::os::random::random_u64;
 pub use crate::raft::Role;
 use crate::types::{NodeId, ShardId, Time};
 pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
@@ -135,6 +137,8 @@ pub struct Client {
     requests: BTreeMap<u64, PendingRequest>,
     /// Reads waiting at a node, at most one per shard.
     parked_reads: BTreeMap<(NodeId, ShardId), ParkedRead>,
+    /// The member that has last answered as the leader of each shard.
+    last_leaders: BTreeMap<ShardId, usize>,
     next_request: u64,
     /// Random name of this client in its hellos. A node drops an earlier connection with the same name.
     session: u64,
@@ -165,8 +169,9 @@ impl Client {
         if options.members.is_empty() {
             return Err(ClientError::AllFailed("no members are given".to_owned()));
         }
+        let options = options.normalized();
         let identity = identity::ClientIdentity::load(&options)?;
-        let session = std::hash::RandomState::new().hash_one(std::process::id()) | 1;
+        let session = random_u64() | 1;
         let mut client = Client {
             identity,
             configured: options.members.len(),
@@ -185,6 +190,7 @@ impl Client {
             created: Instant::now(),
             requests: BTreeMap::new(),
             parked_reads: BTreeMap::new(),
+            last_leaders: BTreeMap::new(),
             next_request: FIRST_REQUEST,
             session,
             last_error: None,
@@ -247,7 +253,7 @@ impl Client {
             return self.poll_in_child(completions);
         }
         let started = Instant::now();
-        let (spin, until) = (started + self.options.spin.min(timeout), started + timeout);
+        let (spin, until) = (started + self.options.spin.min(timeout), started + timeout.min(WAIT_MAX));
         let mut now = started;
         loop {
             // The caller may react to outcomes that it has not seen yet, so nothing is sent before it gets them.
@@ -306,6 +312,11 @@ impl Client {
     #[cfg(feature = "async")]
     pub(crate) fn present_options(&self) -> ClientOptions {
         ClientOptions { founding: self.foundings.own, ..self.options.clone() }
+    }
+
+    /// Changes the deadline of submits, also of the outstanding ones.
+    pub(crate) fn set_submit_deadline(&mut self, deadline: Duration) {
+        self.submitter.set_deadline(deadline);
     }
 
     /// Converts a time to the submitter's clock.

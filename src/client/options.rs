@@ -1,6 +1,7 @@
 //! Options and errors of the client.
 
 use core::time::Duration;
+use std::time::Instant;
 
 use super::submit::{SubmitOutcome, no_such_shard};
 use super::submitter::SubmitterOptions;
@@ -14,6 +15,14 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// After this time without an answer, a submit first asks its leader for the end of the log. That costs one round trip.
 const REFRESH_AFTER: Duration = Duration::from_millis(100);
+
+/// The longest wait. Callers pass `Duration::MAX` for an endless wait, which no `Instant` can hold.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1 << 31);
+
+/// Returns the end of a caller's wait that begins now.
+pub(crate) fn after(wait: Duration) -> Instant {
+    Instant::now() + wait.min(WAIT_MAX)
+}
 
 /// Options of a [`Client`](super::Client). [`ClientOptions::new`] sets defaults.
 #[derive(Clone, Debug)]
@@ -120,6 +129,21 @@ impl ClientOptions {
             spin: Duration::from_micros(50),
             strict_order: false,
         }
+    }
+
+    /// Bounds the times, and makes the paths independent of the working directory, because they are read again.
+    pub(super) fn normalized(mut self) -> ClientOptions {
+        for time in [&mut self.deadline, &mut self.connect_timeout, &mut self.spin] {
+            *time = WAIT_MAX.min(*time);
+        }
+        if let Some(files) = &mut self.credentials {
+            for path in files.authorities.iter_mut().chain([&mut files.certificate, &mut files.key]) {
+                if let Ok(absolute) = std::path::absolute(&*path) {
+                    *path = absolute;
+                }
+            }
+        }
+        self
     }
 
     pub(super) fn for_submitter(&self) -> SubmitterOptions {

@@ -7,6 +7,7 @@ use super::connection_pool::CONNECTION_LOST;
 use super::lookout::Lookout;
 use super::records::{CommittedItem, CommittedRecord, Cursor};
 use super::{Client, ClientError, ClientOptions, Retention};
+use crate::client::after;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::client::{BusyReason, Outcome};
@@ -38,7 +39,7 @@ const BEHIND_PERIOD: Duration = Duration::from_millis(100);
 /// ```
 #[derive(Debug)]
 pub struct Reader {
-    client: Client,
+    pub(crate) client: Client,
     /// The nodes to read from, of which `current` is in use.
     pub(super) nodes: Vec<NodeId>,
     /// Whether `nodes` are all members, also those that the client learns of later.
@@ -125,7 +126,7 @@ impl Reader {
     /// skips no record: the next call requests the same record again.
     pub fn next_record(&mut self, wait: Duration) -> Result<Option<CommittedRecord<'_>>, ClientError> {
         super::inherited::check_process(self.client.generation)?;
-        let until = Instant::now() + wait;
+        let until = after(wait);
         loop {
             if self.cursor.is_empty() {
                 match self.fill(until) {

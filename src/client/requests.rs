@@ -9,6 +9,7 @@ use super::inherited::check_process;
 use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
 use super::{Client, ClientError, SubmitOutcome};
+use crate::client::after;
 use crate::timing::Histogram;
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Request, ShardMembers, ShardStatus};
@@ -72,7 +73,7 @@ impl Client {
         wait: Option<Duration>,
     ) -> Result<Option<Records>, ClientError> {
         check_process(self.generation)?;
-        let until = Instant::now() + wait.unwrap_or(self.options.deadline);
+        let until = after(wait.unwrap_or(self.options.deadline));
         let ask = |request| Request::Read { request, shard, from, bytes_max, wait: wait.is_some() };
         let answer = if wait.is_none() {
             self.request(node, shard, until, ask)?
@@ -123,7 +124,7 @@ impl Client {
     /// Returns the state of a shard on one node. Fails if the node cannot be reached or does not answer within
     /// `timeout`.
     pub fn status(&mut self, node: NodeId, shard: ShardId, timeout: Duration) -> Result<ShardStatus, ClientError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         match self.request(node, shard, until, |request| Request::Status { request, shard })? {
             Response::Status(status) => Ok(status),
             answer => Err(unexpected_response(node, answer)),
@@ -138,7 +139,7 @@ impl Client {
         shard: ShardId,
         timeout: Duration,
     ) -> Result<Vec<(RecordStage, Histogram)>, ClientError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         // An older node would close the connection. The greeting of lane 0 states the version.
         if self.versions(node).is_none() {
             self.status(node, ShardId(0), timeout)?;
@@ -166,7 +167,7 @@ impl Client {
         if slot.versions.is_none_or(|versions| versions.wire_max < wire::HEALTH_SINCE) {
             return Ok(None);
         }
-        match self.request(node, shard, Instant::now() + timeout, |request| Request::Health { request, shard })? {
+        match self.request(node, shard, after(timeout), |request| Request::Health { request, shard })? {
             Response::Records(body) => HealthReport::decode(&body.bytes)
                 .map(Some)
                 .map_err(|error| ClientError::Malformed { node, what: error.to_string() }),
@@ -220,7 +221,7 @@ impl Client {
         timeout: Duration,
         mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         loop {
             let answer = self.request_leader(shard, until.saturating_duration_since(Instant::now()), &mut ask);
             let Err(ClientError::Rejected { outcome, .. }) = &answer else { return answer };
@@ -252,15 +253,21 @@ impl Client {
         timeout: Duration,
         mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let until = Instant::now() + timeout;
-        let part = timeout / self.options.members.len() as u32;
+        let until = after(timeout);
+        let part = timeout.min(super::WAIT_MAX) / self.options.members.len() as u32;
         let mut search = self.submitter.start_leader_search(shard);
+        if let (None, Some(member)) = (self.submitter.presumed_leader(shard), self.last_leaders.remove(&shard)) {
+            search.member = member;
+        }
         let mut errors = BTreeMap::new();
         loop {
             let node = self.options.members[search.member].0;
             let asked_at = Instant::now();
             let error = match ask(self, node, until.min(asked_at + part)) {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    self.last_leaders.insert(shard, search.member);
+                    return Ok(answer);
+                }
                 Err(error) => error,
             };
             let hint = match &error {

@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::inherited::check_process;
 use super::submitter::writer::WriterQueue;
 use super::{Client, ClientOptions, Completion, SubmitError, WriterError};
+use crate::client::after;
 use crate::types::{Index, ShardId};
 
 /// Longest wait of one poll in the calls that have no timeout. The writer's deadline ends these calls.
@@ -74,7 +75,7 @@ impl Writer {
     /// the next call.
     pub fn poll(&mut self, timeout: Duration) -> Result<u64, WriterError> {
         check_process(self.client.generation)?;
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         let before = (self.queue.is_opening(), self.committed());
         loop {
             self.queue.check()?;

@@ -25,7 +25,6 @@ mod settings;
 mod store;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::TcpListener;
 use std::ops::Range;
@@ -48,6 +47,7 @@ pub(crate) use self::store::alignment::CatalogAlignment;
 pub(crate) use self::store::catalog::check_topic_name;
 use self::store::ring::LaneRing;
 use crate::address::Address;
+use crate::os::random::random_u64;
 use crate::ring::attach::AttachPoint;
 use crate::types::{Access, LaneId, NodeId};
 use crate::watermark::table::WatermarkTable;
@@ -166,5 +166,5 @@ fn wall_clock_ms() -> u64 {
 
 /// Returns an id that no gateway has returned before, unless 64 random bits are equal.
 fn random_id() -> u64 {
-    RandomState::new().hash_one(())
+    random_u64()
 }

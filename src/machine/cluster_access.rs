@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use super::MachineError;
 use super::access::{CopyError, CopyResult, KeptEntries, ShardAccess, ShardEntry};
-use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome};
+use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome, after};
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::types::{Index, ShardId};
 
 /// Number of times that a command is submitted within a deadline if no node answers.
@@ -56,9 +57,18 @@ impl ClusterAccess {
         Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), client, reader })
     }
 
+    /// Lets the reader and the client for writes know the same members. A copy may use only one of them for long.
+    fn share_members(&mut self) {
+        self.client.adopt_members(&self.reader.client);
+        self.reader.client.adopt_members(&self.client);
+    }
+
     /// Submits a command until it is committed. Returns its index.
     fn submit(&mut self, serial: u64, command: &[u8]) -> CopyResult<Index, ClusterAccess> {
-        let until = Instant::now() + self.deadline;
+        let until = after(self.deadline);
+        // Each attempt sends the whole command, and a narrow link may need all the time for a long one.
+        let attempts = if command.len() > ENTRY_PAYLOAD_BYTES_MAX { 1 } else { ATTEMPTS };
+        self.client.set_submit_deadline(self.deadline / attempts);
         let mut completions: Vec<Completion> = Vec::new();
         let mut is_unknown = false;
         loop {
@@ -137,10 +147,12 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn confirm(&mut self) -> CopyResult<Index, Self> {
+        self.share_members();
         Ok(self.reader.confirm(self.deadline)?)
     }
 
     async fn next_entry(&mut self, wait: Duration) -> CopyResult<Option<ShardEntry<'_>>, Self> {
+        self.share_members();
         match self.reader.next_record(wait) {
             Ok(record) => Ok(record.map(|record| ShardEntry {
                 index: record.id.index,
@@ -158,10 +170,12 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self> {
+        self.share_members();
         Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
     }
 
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {
+        self.share_members();
         if !shrinks {
             return self.submit(serial, command);
         }
@@ -189,6 +203,7 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn release(&mut self, through: Index) -> CopyResult<(), Self> {
+        self.share_members();
         self.client.release(self.shard, through, self.deadline)?;
         Ok(())
     }

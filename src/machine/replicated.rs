@@ -35,7 +35,9 @@ pub enum MachineError {
     #[error("{}", describe_rejection(*.0))]
     Rejected(SubmitOutcome),
     /// No answer before the deadline. The command is applied once or never.
-    #[error("no answer before the deadline; the command may be applied or not: read the state, then decide")]
+    #[error(
+        "no answer before the deadline; the command may be applied or not, also later: repeat it only if that does no harm"
+    )]
     Unknown,
     /// The log has dropped commands that this copy lacks.
     #[error("{}", describe_missing(*.applied, *.first))]
@@ -100,7 +102,7 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Applies the next command of any process. Returns its index and answer, or `None` if none is committed within
-    /// `wait`. A copy without any command begins with the shard's stored state.
+    /// `wait`. A new copy begins with the shard's stored state.
     ///
     /// # Errors
     /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored

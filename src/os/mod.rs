@@ -10,6 +10,7 @@ pub(crate) mod fork;
 pub(crate) mod heap;
 #[cfg(feature = "node")]
 pub(crate) mod pci;
+pub(crate) mod random;
 pub mod reactor;
 pub(crate) mod socket_holder;
 pub(crate) mod spin;

@@ -8,7 +8,12 @@
 use core::cell::Cell;
 use core::mem::MaybeUninit;
 use std::io;
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle};
+
+use rustix::process::{Resource, getrlimit};
+
+/// Bounds for the stack of a thread that calls the program's functions. Between them, `ulimit -s` decides.
+const CALLBACK_STACK_BYTES: core::ops::Range<usize> = 8 << 20..256 << 20;
 
 /// Signals that report a fault of the thread itself. If they were blocked, the program's crash handler would not run.
 const FAULTS: [libc::c_int; 7] =
@@ -24,10 +29,28 @@ pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
+    spawn_with(Builder::new().name(name.to_owned()), body)
+}
+
+/// Starts a thread like [`spawn`], with the stack that the program's own threads get from `pthread_create`.
+pub(crate) fn spawn_for_callbacks<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    let limit = getrlimit(Resource::Stack).current.unwrap_or(0) as usize;
+    let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
+    let stack_bytes = limit.clamp(CALLBACK_STACK_BYTES.start, CALLBACK_STACK_BYTES.end).max(requested);
+    spawn_with(Builder::new().name(name.to_owned()).stack_size(stack_bytes), body)
+}
+
+fn spawn_with<T: Send + 'static>(
+    builder: Builder,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
     // A new thread inherits the mask of its creator.
     let own_mask = change_mask(libc::SIG_BLOCK, &all_but_faults());
     let program_mask = PROGRAM_MASK.get().unwrap_or(own_mask);
-    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+    let spawned = builder.spawn(move || {
         PROGRAM_MASK.set(Some(program_mask));
         body()
     });
@@ -61,4 +84,13 @@ fn change_mask(how: libc::c_int, signals: &libc::sigset_t) -> libc::sigset_t {
     // SAFETY: both pointers refer to initialized sets. The call fails only for an invalid `how`.
     unsafe { libc::pthread_sigmask(how, signals, &raw mut previous) };
     previous
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn callback_can_use_megabytes_of_stack() {
+        let thread = super::spawn_for_callbacks("deep", || core::hint::black_box(&mut [1_u8; 3 << 20])[9]);
+        assert_eq!(thread.expect("it starts").join().ok(), Some(1));
+    }
 }

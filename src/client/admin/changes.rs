@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use crate::client::after;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError};
 use crate::types::{ChangeStatus, Index, MemberChange, NodeId, NodeSet, Refusal, ShardId};
@@ -61,7 +62,7 @@ impl Client {
         change: Option<MemberChange>,
         timeout: Duration,
     ) -> Result<(NodeId, ChangeStatus), ClientError> {
-        let until = Instant::now() + timeout;
+        let until = after(timeout);
         loop {
             let answer = self.request_leader(shard, timeout, |client, node, until| {
                 client.ask_for_change(node, shard, change, until).map(|status| (node, status))

@@ -2,7 +2,7 @@
 
 use super::slots::{SlotPhase, SlotState};
 use super::{PendingSubmit, RequestSink, SubmitOutcome, SubmitStage, Submitter, TOO_SLOW};
-use crate::types::Time;
+use crate::types::{ShardId, Time};
 
 /// A connection that the shell must close, because its node does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +12,11 @@ pub(crate) struct OverdueConnection {
 }
 
 impl Submitter {
+    #[cfg(feature = "client")]
+    pub(crate) fn set_deadline(&mut self, deadline: core::time::Duration) {
+        self.options.deadline = deadline;
+    }
+
     /// The time at which [`Submitter::expire`] or [`Submitter::send`] has work, unless a connection has an event first.
     pub(crate) fn next_wake(&self, now: Time) -> Time {
         let mut due = self.next_expiry(now);
@@ -53,6 +58,7 @@ impl Submitter {
             let Some(&PendingSubmit { shard, stage, rejection, .. }) = self.pending.get(&id) else { continue };
             match stage {
                 SubmitStage::Waiting => {
+                    self.leave_if_silent(shard, now);
                     let route = self.route(shard);
                     route.remove(id);
                     let is_queued_for_leader = route.leader_end.is_some() && route.has_in_flight();
@@ -113,6 +119,17 @@ impl Submitter {
             }
         }
         None
+    }
+
+    /// Leaves a member whose silence has cost a submit its deadline. With a short deadline, no question lasts until its
+    /// own timeout, so every later submit would ask that member again.
+    fn leave_if_silent(&mut self, shard: ShardId, now: Time) {
+        let route = self.routes.get_mut(&shard).expect("a waiting shard has a route");
+        let is_silent = route.question.is_some_and(|it| now >= it.asked_at.plus(self.options.deadline / 2));
+        if is_silent && !route.has_in_flight() {
+            let slot = self.slots.of_shard(route.leader.member, shard);
+            route.switch_member(self.slots.next_after(slot, now), now, self.options.retry_pause);
+        }
     }
 
     fn next_expiry(&self, now: Time) -> Time {

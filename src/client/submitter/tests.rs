@@ -473,3 +473,17 @@ fn two_members_that_name_a_dead_leader_do_not_hide_the_new_leader() {
     script.follow(2, 0, 3, 9);
     script.expect(3, Sent::Status);
 }
+
+#[test]
+fn silent_member_is_left_although_the_deadline_is_shorter_than_the_timeout_of_a_question() {
+    let (mut script, requests) = Script::with_submits(1);
+    script.answer(0, requests[0], accepted(3, 10));
+    script.submitter.options.deadline = Duration::from_secs(1);
+    script.now = script.now.plus(Duration::from_secs(1));
+    script.submit();
+    script.expect(0, Sent::Status);
+    script.now = script.now.plus(Duration::from_secs(1));
+    script.step();
+    script.submit();
+    script.expect(1, Sent::Status);
+}

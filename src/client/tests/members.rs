@@ -163,3 +163,24 @@ fn time_without_attempts_does_not_count_as_silence() {
     assert_eq!(second_guess(&client, Instant::now() + Duration::from_millis(500)), 1);
     finish(client, [node]);
 }
+
+#[test]
+fn client_that_was_not_polled_adopts_the_members_of_another() {
+    let (mut idle, one) = connect(options(&[]), |end, _| end.wait_until_closed());
+    let (mut polled, other) = connect(options(&[]), |end, _| end.wait_until_closed());
+    polled.learn_addresses(0, "4=127.0.0.1:4").unwrap();
+    let configured = idle.known_members()[0].clone();
+    idle.adopt_members(&polled);
+    assert_eq!(idle.known_members(), [configured, polled.known_members()[1].clone()]);
+    finish((idle, polled), [one, other]);
+}
+
+#[test]
+fn kept_options_have_absolute_paths_and_bounded_times() {
+    let files =
+        crate::security::Credentials { authorities: vec!["ca".into()], certificate: "c".into(), key: "k".into() };
+    let kept = ClientOptions { credentials: Some(files), deadline: Duration::MAX, ..options(&[]) }.normalized();
+    let files = kept.credentials.unwrap();
+    assert!([&files.authorities[0], &files.certificate, &files.key].iter().all(|path| path.is_absolute()));
+    assert!(Instant::now().checked_add(kept.deadline).is_some());
+}

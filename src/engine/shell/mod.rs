@@ -11,6 +11,7 @@ mod options;
 mod owned_stream;
 mod retries;
 mod rings;
+mod turnstile;
 mod waiters;
 
 use core::fmt;
@@ -30,6 +31,7 @@ pub(crate) use self::options::NodeTarget;
 pub use self::options::TakeoverOptions;
 pub use self::owned_stream::{OwnedStream, RecordRoom};
 use self::rings::RingPort;
+use self::turnstile::Turnstile;
 use self::waiters::{DueWakes, FateWaiters};
 use super::applier::TakeoverState;
 use super::ledger::{Ledger, lock};
@@ -58,6 +60,8 @@ pub struct TakeoverError(String);
 
 struct SharedTakeover {
     state: TakeoverState<RingPort>,
+    /// One for each port.
+    turnstiles: Box<[Turnstile]>,
     /// Signals that the engine leads, or that the takeover has ended.
     changed: Condvar,
     fates: FateWaiters,
@@ -140,7 +144,8 @@ impl Takeover {
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
     #[inline]
     pub fn submit(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        while_busy(|| self.try_submit(stream, epoch, &[record]))
+        let (all, at) = (&self.0.turnstiles, stream.0 as usize);
+        all.get(at).unwrap_or_else(|| &all[at % all.len()]).pass(|| self.try_submit(stream, epoch, &[record]))
     }
 
     /// Submits one record that consists of `parts`, as [`Takeover::submit`] does. Returns [`SubmitRefusal::Busy`]
@@ -265,6 +270,7 @@ impl SharedTakeover {
         unstarted: Option<(RingGroup, Replica)>,
     ) -> SharedTakeover {
         SharedTakeover {
+            turnstiles: (0..streams.port_count()).map(|_| Turnstile::default()).collect(),
             state: TakeoverState::new(streams),
             changed: Condvar::new(),
             fates: FateWaiters::new(Ledger::fate),
@@ -429,7 +435,7 @@ fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T
 }
 
 fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>, String> {
-    let spawned = crate::os::thread::spawn(name, || {
+    let spawned = crate::os::thread::spawn_for_callbacks(name, || {
         crate::os::affinity::avoid_lane_cores();
         run()
     });

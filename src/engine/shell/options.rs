@@ -1,7 +1,6 @@
 //! The options of a takeover, and its attachments to the node.
 
 use core::time::Duration;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -14,6 +13,7 @@ use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::leadership::LeadershipOptions;
 use crate::engine::streams::StreamOptions;
 use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
+use crate::os::random::random_u64;
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
 use crate::wire::attach::AttachRejection;
@@ -171,7 +171,7 @@ impl TakeoverOptions {
             first_leader_wait: self.first_leader_wait,
             patience: self.patience,
             timeout: self.timeout,
-            first_token: RandomState::new().hash_one(self.node.0) >> 8,
+            first_token: random_u64() >> 8,
             tick: TICK,
         }
     }

@@ -119,6 +119,11 @@ impl<P: StreamPort> StreamSet<P> {
         self.ports.get(stream).unwrap_or_else(|| &self.ports[stream % self.ports.len()])
     }
 
+    #[cfg(feature = "client")]
+    pub(crate) fn port_count(&self) -> usize {
+        self.ports.len()
+    }
+
     /// Publishes the state of a port for the threads that do not lock it.
     #[inline]
     fn note_state(&self, port: &SharedPort<P>, entries: &PortEntries<P>) {

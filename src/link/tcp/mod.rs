@@ -164,10 +164,3 @@ fn set_options(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
     sockopt::set_tcp_user_timeout(socket, timeout.as_millis() as u32)?;
     Ok(())
 }
-
-/// Returns a random seed that is never 0 and differs between nodes, lanes and processes.
-fn seed(identity: Identity) -> u64 {
-    use std::hash::BuildHasher;
-    let key = (identity.node.0, identity.lane.0);
-    std::hash::RandomState::new().hash_one(key) | 1
-}

@@ -14,7 +14,7 @@ use super::connection::{PEER_TIMEOUT, PeerConnection, Stage, dial, insert, remov
 use super::stream::{ReadStep, StreamError};
 use super::{
     Acceptor, ConnectionSource, HANDSHAKES_MAX, HandshakeResult, Identity, LISTENER_KEY, SecuredConnection,
-    rdma_handshakes, seed, set_options,
+    rdma_handshakes, set_options,
 };
 use crate::address::{Address, Resolution, Resolver};
 use crate::compat::wire::Dialect;
@@ -24,6 +24,7 @@ use crate::limits::VOTERS_MAX;
 use crate::link::TcpCounters;
 use crate::link::read_order::ReadOrder;
 use crate::logging::Reporter;
+use crate::os::random::random_u64;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::random::Random;
 use crate::types::{Incarnation, NodeId, StoreId, Time};
@@ -172,7 +173,7 @@ impl TcpLink {
             registry,
             rdma_handshakes: VecDeque::new(),
             resolver: Resolver::default(),
-            random: Random::new(seed(identity)),
+            random: Random::new(random_u64()),
             unfinished: true,
             polls_card: false,
             counters: TcpCounters::default(),

@@ -83,6 +83,8 @@ pub(crate) struct MachineCopy<M, A> {
     read_through: Index,
     /// Whether this copy has looked for a stored state.
     has_begun: bool,
+    /// Whether a read of this copy has returned. A watcher must miss no later command, even if it has applied none.
+    has_read: bool,
     /// The last time at which this copy had applied everything that it knew to be committed.
     current_at: Option<Duration>,
     /// The last part of any state, and the time at which this copy first waited for the next part.
@@ -108,6 +110,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             released: Index::ZERO,
             read_through: Index::ZERO,
             has_begun: false,
+            has_read: false,
             current_at: None,
             awaited_part: (Index::ZERO, Duration::ZERO),
             is_short_of_room: false,
@@ -164,9 +167,11 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Applies the next command of any process, if one is committed within `wait`.
     pub(crate) async fn apply_next(&mut self, wait: Duration) -> CopyResult<Option<(Index, M::Answer)>, A> {
-        let applied = if self.state.applied == Index::ZERO {
+        let applied = if self.state.applied == Index::ZERO && !self.has_read {
             self.begin().await?;
-            self.apply_or_skip(wait).await
+            let first = self.apply_or_skip(wait).await?;
+            self.has_read = true;
+            Ok(first)
         } else {
             self.check_file().await?;
             self.apply_record(wait).await
@@ -189,6 +194,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 break;
             }
         }
+        self.has_read = true;
         self.read_through = self.read_through.max(through);
         self.current_at = Some(self.access.now());
         Ok(())

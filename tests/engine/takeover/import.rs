@@ -225,8 +225,10 @@ fn long_import(cluster: &Cluster, database: &Path, large: &str) -> KillOnDrop {
     fs::File::create(database.join(large)).unwrap().set_len(4 << 30).unwrap();
     let child = command(cluster, 1, &["import"]).arg(database).stderr(Stdio::piped()).spawn().unwrap();
     let child = KillOnDrop(child);
-    let copy = cluster.config(NODE).checkpoints().join("0000000001.unfinished").join(large);
-    wait_for("the copy", || copy.exists());
+    let copy = cluster.config(NODE).checkpoints().join("0000000001.unfinished");
+    wait_for("the copy", || {
+        fs::read_dir(&copy).into_iter().flatten().flatten().any(|it| it.path().join(large).exists())
+    });
     child
 }
 

@@ -1,0 +1,50 @@
+//! Lets the submits of a port wait for room one after the other. Short records would otherwise take all room that
+//! becomes free, and a long record would never get enough.
+
+use core::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Mutex;
+
+use super::while_busy;
+use crate::engine::SubmitRefusal;
+use crate::engine::ledger::lock;
+
+#[derive(Debug, Default)]
+pub(super) struct Turnstile {
+    /// The number of submits that have found no room, and still wait.
+    refused: AtomicU32,
+    turn: Mutex<()>,
+}
+
+impl Turnstile {
+    /// Repeats a submit until it has room. Takes no lock while no submit waits.
+    #[inline]
+    pub(super) fn pass<T>(&self, mut submit: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T, SubmitRefusal> {
+        let turn = (self.refused.load(Ordering::Relaxed) > 0).then(|| lock(&self.turn));
+        let first = submit();
+        if !matches!(first, Err(SubmitRefusal::Busy)) {
+            return first;
+        }
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        let _turn = turn.unwrap_or_else(|| lock(&self.turn));
+        let result = while_busy(submit);
+        self.refused.fetch_sub(1, Ordering::Relaxed);
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::wait_for;
+
+    #[test]
+    fn later_submit_does_not_pass_a_waiting_submit() {
+        let (turnstile, attempts) = (Turnstile::default(), AtomicU32::new(0));
+        let long = || if attempts.fetch_add(1, Ordering::SeqCst) < 2000 { Err(SubmitRefusal::Busy) } else { Ok(()) };
+        std::thread::scope(|scope| {
+            scope.spawn(|| turnstile.pass(long));
+            wait_for("the long record waits", || attempts.load(Ordering::SeqCst) > 1);
+            assert_eq!(turnstile.pass(|| Ok(attempts.load(Ordering::SeqCst))), Ok(2001));
+        });
+    }
+}
