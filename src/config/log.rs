@@ -73,7 +73,8 @@ impl LogConfig {
         match self.segments_max() {
             Some(segments) if segments > room => {
                 let what = format!(
-                    "is {}, but {} has room for {} in each lane; lower it, or leave it out to use all",
+                    "is {}, but {} has room for {} in each lane; lower it, or leave it out to use all. Formatting has \
+                     fixed that room: replace the node's disk to get more",
                     segments * segment_mib,
                     device.display(),
                     room * segment_mib

@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
@@ -21,6 +22,17 @@ use crate::os::fork;
 
 /// Suffix of a segment that is being created.
 const UNFINISHED: &str = ".unfinished";
+
+/// The lowest descriptor number for segments. If open files are scarce, the node keeps the lower numbers for clients.
+pub(crate) static FIRST_SEGMENT_DESCRIPTOR: AtomicI32 = AtomicI32::new(0);
+
+/// Gives a segment a number from [`FIRST_SEGMENT_DESCRIPTOR`] on, if one is free.
+fn renumber(file: File) -> File {
+    match FIRST_SEGMENT_DESCRIPTOR.load(Ordering::Relaxed) {
+        0 => file,
+        first => rustix::io::fcntl_dupfd_cloexec(&file, first).map_or(file, File::from),
+    }
+}
 
 /// `FALLOC_FL_WRITE_ZEROES` of Linux 6.17. It allocates blocks as written ones, without a transfer of zeros. Only
 /// devices that zero blocks by unmapping them support it.
@@ -111,7 +123,7 @@ impl SegmentDirectory {
     pub(super) fn open_segment(&self, segment: SegmentId) -> Result<File, DiskError> {
         let path = self.path_of(segment);
         let failed = |error| disk_error("open segment", path.display(), error);
-        let file = fork::own(|| self.options(libc::O_DSYNC).open(&path)).map_err(failed)?;
+        let file = fork::own(|| self.options(libc::O_DSYNC).open(&path).map(renumber)).map_err(failed)?;
         let len_bytes = file.metadata().map_err(failed)?.len();
         if len_bytes != self.segment_bytes {
             let cause = format!("it has {len_bytes} bytes, but segments here have {}", self.segment_bytes);
@@ -145,9 +157,9 @@ impl SegmentDirectory {
         }
         let file = fork::own(|| self.options(0).create_new(true).open(unfinished))?;
         // Opened before the rename: after the rename, nothing that needs a retry may fail.
-        let segment = fork::own(|| self.options(libc::O_DSYNC).open(unfinished))?;
+        let segment = fork::own(|| self.options(libc::O_DSYNC).open(unfinished).map(renumber))?;
         #[cfg(test)]
-        if self.is_full.load(std::sync::atomic::Ordering::Relaxed) {
+        if self.is_full.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
         // The device zeroes the blocks itself if it can. Errors that matter occur again in the second attempt.

@@ -7,7 +7,7 @@ use rustix::process::{Resource, getrlimit};
 use super::attach_server;
 use super::tls::handshakes;
 use crate::config::Config;
-use crate::disk::OPEN_SEGMENTS_MAX;
+use crate::disk::{FIRST_SEGMENT_DESCRIPTOR, OPEN_SEGMENTS_MAX};
 use crate::limits::CLIENTS_MAX;
 use crate::link::tcp::HANDSHAKES_MAX;
 use crate::logging::{Level, log};
@@ -56,6 +56,9 @@ pub(super) fn grow_table(config: &Config) {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let wanted = u64::from(config.lanes) * CLIENTS_MAX as u64 + reserved(config) + DESCRIPTORS_OF_OTHERS;
     let highest = RawFd::try_from(wanted.min(limit).saturating_sub(1)).unwrap_or(RawFd::MAX);
+    if limit < wanted {
+        FIRST_SEGMENT_DESCRIPTOR.store(client_descriptor_limit(config), core::sync::atomic::Ordering::Relaxed);
+    }
     if let Ok(any) = std::fs::File::open("/") {
         // The table never shrinks. After an error it grows on demand.
         let _ = rustix::io::fcntl_dupfd_cloexec(any.as_fd(), highest);

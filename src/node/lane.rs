@@ -25,7 +25,6 @@ use super::observe::collect;
 use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
 use super::store::closing;
-use super::store::identity;
 use super::store::identity::SharedPeerRecords;
 use super::store::scrubber::Scrubber;
 use super::tls::credentials::SharedSecurity;
@@ -41,6 +40,7 @@ use crate::log::{Log, LogOptions, OpenError, RecoveredShard};
 use crate::logging::{Level, log, log_info};
 use crate::metrics::{LaneMetrics, LaneMetricsWriter};
 use crate::os::clock::LaneClock;
+use crate::os::random::random_u64;
 use crate::os::reactor::Reactor;
 use crate::raft::COMMIT_NOTICE;
 use crate::ring::transport::RingClientTransport;
@@ -446,7 +446,7 @@ impl LaneBuilder {
             heartbeat: self.config.raft.heartbeat(),
             // All engines wait for the watermark, which needs the commits of every stream.
             commit_notice: if self.config.engine.streams { Duration::ZERO } else { COMMIT_NOTICE },
-            seed: identity::random_u64(),
+            seed: random_u64(),
             spin: match cpu.spin_us {
                 Spin::Micros(spin_us) => Duration::from_micros(spin_us.into()),
                 Spin::Auto if own_core => SPIN_OWN_CORE,
@@ -479,7 +479,7 @@ pub(super) fn log_options(config: &Config, lane: LaneId, segments_max: u64) -> L
         preallocate: config.log.preallocate,
         reclaim: config.log.reclaim,
         base_state_bytes: base_state_bytes(config, lane),
-        log_id: identity::random_u64() as u32,
+        log_id: random_u64() as u32,
     }
 }
 

@@ -24,6 +24,7 @@ use crate::link::tcp::{self, ConnectionSource, DatagramPort, TcpLink};
 use crate::link::udp::{self, UdpCarrier};
 use crate::log::POOL_CHUNKS_MIN;
 use crate::logging::{Level, log, log_info};
+use crate::os::random::random_u64;
 use crate::os::reactor::Reactor;
 use crate::types::{LaneId, NodeId, Time};
 use crate::wire::datagram::MAGIC;
@@ -171,7 +172,7 @@ impl LinkBuilder<'_> {
             slot_bytes: config.slot_bytes as usize,
             may_seal: self.config.security.is_enabled(),
             spin: self.spin,
-            ..rdma::RdmaOptions::new(self.identity.node, self.lane, peers.clone(), super::store::identity::random_u64())
+            ..rdma::RdmaOptions::new(self.identity.node, self.lane, peers.clone(), random_u64())
         };
         let carrier = RdmaCarrier::new(options, self.pool, self.reactor.clone()).map_err(io::Error::other)?;
         let peers = peers.into_iter().map(|peer| (peer, peer)).collect();
@@ -248,7 +249,7 @@ impl LinkBuilder<'_> {
     }
 
     fn datagram_options<A>(&self, peers: Vec<(NodeId, A)>) -> datagram::DatagramOptions<A> {
-        let [low, high] = [(); 2].map(|()| u128::from(super::store::identity::random_u64()));
+        let [low, high] = [(); 2].map(|()| u128::from(random_u64()));
         let seed = high << 64 | low;
         datagram::DatagramOptions {
             // A silent link is left before followers miss their leader.

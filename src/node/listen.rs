@@ -120,7 +120,9 @@ fn bind<T>(
 ) -> Result<T, StartError> {
     let is_taken = running.is_some_and(|node| node.take_port(protocol, address.port()));
     let at = address.with_port(if is_taken { 0 } else { address.port() });
-    let resolve_and_bind = || bind(at.to_socket_addrs()?.as_slice());
+    // After a boot, DNS may come up later than the node.
+    let unresolved = |error| io::Error::new(io::ErrorKind::AddrNotAvailable, error);
+    let resolve_and_bind = || bind(at.to_socket_addrs().map_err(unresolved)?.as_slice());
     retry_while_in_use(resolve_and_bind).map_err(|error| StartError::Listen {
         address: address.clone(),
         purpose,

@@ -111,3 +111,11 @@ fn a_machine_moved() {
     ledger.await_outcomes();
     assert!(ledger.check(&cluster, &ids) >= 200, "the moved node has everything");
 }
+
+#[test]
+fn node_waits_until_its_own_name_resolves() {
+    let (mut cluster, one) = (cluster("own-name", &ClusterOptions { nodes: 1, ..small() }), NodeId(1));
+    cluster.reconfigure(one, |config| config.members[0].client = "node1.invalid:7200".parse().unwrap()).unwrap();
+    cluster.start(one).unwrap();
+    wait_for_nodes(&cluster, "node 1 waits", || cluster.log(one).contains("Waiting until this machine has"));
+}

@@ -4,6 +4,9 @@ use super::DeviceContents;
 use super::superblock::{DecodedSuperblock, EDGE_BYTES, META_BLOCK, Superblock};
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 
+/// Set bits in the unused edges of a formatted device that count as damage. Every signature has more.
+const FLIPPED_BITS_MAX: u32 = 7;
+
 /// Signature: name of the format, offset from the beginning of the device, and bytes.
 type Signature = (&'static str, usize, &'static [u8]);
 
@@ -52,9 +55,11 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
     let second = Superblock::decode(&tail[tail.len() - block..]);
     let rest_of_head = &head[block..];
     let rest_of_tail = &tail[..tail.len() - block];
-    let is_rest_blank = is_blank(rest_of_head) && is_blank(rest_of_tail);
+    let set_bits: u32 = rest_of_head.iter().chain(rest_of_tail).map(|byte| byte.count_ones()).sum();
+    let is_rest_blank = set_bits <= FLIPPED_BITS_MAX;
+    let is_unclaimed = is_rest_blank && signature(head, 0).is_none() && !has_partition_table(tail);
     match (first, second) {
-        (DecodedSuperblock::Blank, DecodedSuperblock::Blank) if is_rest_blank => DeviceContents::Empty,
+        (DecodedSuperblock::Blank, DecodedSuperblock::Blank) if set_bits == 0 => DeviceContents::Empty,
         (DecodedSuperblock::Version(version), _)
         | (DecodedSuperblock::Blank | DecodedSuperblock::Damaged, DecodedSuperblock::Version(version)) => {
             DeviceContents::Other(format!(
@@ -79,6 +84,12 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
                 None => DeviceContents::Log(superblock),
             }
         }
+        // Noise in one copy.
+        (DecodedSuperblock::Good(superblock), other) | (other, DecodedSuperblock::Good(superblock))
+            if is_unclaimed && !matches!(other, DecodedSuperblock::Version(_)) =>
+        {
+            DeviceContents::Log(superblock)
+        }
         (DecodedSuperblock::Good(superblock), _) => {
             let name = describe_head(head, block).or_else(|| describe_tail(tail)).unwrap_or_default();
             DeviceContents::Other(written_over(&superblock, &name))
@@ -91,8 +102,8 @@ fn written_over(superblock: &Superblock, name: &str) -> String {
     format!("{}, and {name} that was written over it", superblock.owner)
 }
 
-fn is_blank(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+fn has_partition_table(tail: &[u8]) -> bool {
+    tail.windows(8).step_by(512).any(|window| window == b"EFI PART")
 }
 
 /// Describes the first MiB, from this byte on.
@@ -113,7 +124,7 @@ fn signature(head: &[u8], from: usize) -> Option<&'static str> {
 
 fn describe_tail(tail: &[u8]) -> Option<String> {
     let at = tail.iter().position(|byte| *byte != 0)?;
-    if tail.windows(8).step_by(512).any(|window| window == b"EFI PART") {
+    if has_partition_table(tail) {
         return Some("the backup of a GUID partition table, at its end".to_owned());
     }
     Some(format!("something at its end ({} bytes before it)", tail.len() - at))
@@ -211,5 +222,15 @@ mod tests {
         let crc = crc32c(&head[12..512]);
         head[8..12].copy_from_slice(&crc.to_le_bytes());
         assert!(other(&head, &tail).contains("version 9"));
+    }
+
+    #[test]
+    fn flipped_bit_in_an_edge_hides_no_log() {
+        let (superblock, block) = ours();
+        for at in [0, 300_000, EDGE + 5, 2 * EDGE - 4096] {
+            let mut edges = [&block[..], &vec![0; 2 * EDGE - 8192], &block].concat();
+            edges[at] ^= 1;
+            assert_eq!(inspect(&edges[..EDGE], &edges[EDGE..]), DeviceContents::Log(superblock), "at {at}");
+        }
     }
 }

@@ -213,7 +213,8 @@ impl<C: Carrier> DatagramLink<C> {
         (dial.sent_at, dial.retry_at) = (now, now.plus(pause));
         let Some(to) = located else { return };
         peer.address = to;
-        let is_short = dial.tries >= 2 && dial.tries.is_multiple_of(2);
+        // The addresses of a name take turns, too. This sequence has no period, so each address gets both lengths.
+        let is_short = dial.tries >= 2 && (dial.tries - 2).count_ones().is_multiple_of(2);
         dial.tries = dial.tries.saturating_add(1);
         let (own, tries) = (dial.own, dial.tries);
         if tries == REPORT_AFTER {

@@ -37,6 +37,12 @@ const JOINED_BYTES_MAX: usize = 65_536;
 /// Pause before sending again when the kernel had no room.
 const RETRY_PAUSE: Duration = Duration::from_micros(500);
 
+/// Time without room after which the messages to an address are dropped. They hold up the messages to all other peers.
+const STALL_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The most addresses without room that are remembered.
+const STALLS_MAX: usize = 64;
+
 /// Attempts to send a message while the socket reports errors of earlier ones.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -57,6 +63,8 @@ pub(super) struct UdpBase {
     pub(super) now: Time,
     /// Nothing is sent before this time.
     pub(super) retry_at: Time,
+    /// The addresses for which the kernel has had no room, and since when.
+    refused_since: Vec<(SocketAddr, Time)>,
     /// An error queue may hold entries.
     pub(super) has_errors: bool,
     /// Hints for the next poll. The list never grows beyond its capacity.
@@ -133,6 +141,7 @@ impl UdpBase {
             notes,
             now: Time(0),
             retry_at: Time(0),
+            refused_since: Vec::with_capacity(STALLS_MAX),
             has_errors: false,
             hints: Vec::with_capacity(ERRORS_PER_POLL),
             is_v6,
@@ -176,6 +185,10 @@ impl UdpBase {
         if !has_family {
             self.counters.unsent += 1;
             self.queue_hint(CarrierEvent::PathBroken(to));
+            if self.reported_send_error.replace(libc::EAFNOSUPPORT).is_none() {
+                self.reporter
+                    .log(self.now, format_args!("udp: cannot send to {to}, because this node listens on IPv4"));
+            }
         }
         has_family
     }
@@ -214,7 +227,8 @@ impl UdpBase {
         }
     }
 
-    pub(super) fn on_sent(&mut self, datagrams: usize, len_bytes: usize) {
+    pub(super) fn on_sent(&mut self, to: SocketAddr, datagrams: usize, len_bytes: usize) {
+        self.refused_since.retain(|(address, _)| *address != to);
         self.counters.messages_out += 1;
         self.counters.datagrams_out += datagrams as u64;
         self.counters.bytes_out += len_bytes as u64;
@@ -228,8 +242,11 @@ impl UdpBase {
         match error {
             libc::EINTR => return true,
             libc::EAGAIN | libc::ENOBUFS | libc::ENOMEM => {
-                self.retry_at = self.now.plus(RETRY_PAUSE);
-                return false;
+                if !self.is_stalled(to) {
+                    self.retry_at = self.now.plus(RETRY_PAUSE);
+                    return false;
+                }
+                self.counters.unsent += datagrams as u64;
             }
             // The device or path does not support joined datagrams, which the kernel reports in several ways. Or the
             // path's MTU has shrunk, and the shorter datagrams of the message still pass.
@@ -251,6 +268,18 @@ impl UdpBase {
         }
         self.queue.pop();
         true
+    }
+
+    /// Notes that the kernel has no room for an address. Returns whether that has lasted too long.
+    fn is_stalled(&mut self, to: SocketAddr) -> bool {
+        if let Some((_, since)) = self.refused_since.iter().find(|(address, _)| *address == to) {
+            return self.now.since(*since) >= STALL_TIMEOUT;
+        }
+        if self.refused_since.len() == self.refused_since.capacity() {
+            self.refused_since.remove(0);
+        }
+        self.refused_since.push((to, self.now));
+        false
     }
 
     /// Counts datagrams that are too long for the path to this address, and reports the path.

@@ -183,7 +183,7 @@ impl UdpBase {
                     for _ in 0..count {
                         let Some((message, _)) = self.queue.waiting().next() else { break };
                         let (datagrams, len_bytes) = (message.datagrams(), message.len_bytes);
-                        self.on_sent(datagrams, len_bytes);
+                        self.on_sent(message.to, datagrams, len_bytes);
                         self.queue.pop();
                     }
                 }
@@ -217,7 +217,7 @@ impl UdpBase {
             self.too_long(message.to, too_long);
         }
         if sent > 0 {
-            self.on_sent(sent, sent_bytes);
+            self.on_sent(message.to, sent, sent_bytes);
         }
         if sent == message.datagrams() && std::mem::take(&mut self.queue.joins) {
             let line = format_args!("udp: the kernel rejects joined datagrams (UDP_SEGMENT); sending them one by one");

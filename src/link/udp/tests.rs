@@ -508,3 +508,16 @@ fn invalid_mtu_is_rejected() {
         assert!(refused.to_string().contains("an MTU of"), "{refused}");
     }
 }
+
+#[test]
+fn address_without_room_holds_up_the_others_only_briefly() {
+    let mut end = End::new(ReactorKind::Epoll, "127.0.0.1", 1500, Vec::new());
+    let (to, base) = (end.address(), &mut end.carrier.base);
+    base.queue.push(to, &[b"first"]);
+    assert!(!base.on_send_error(libc::ENOBUFS, 1));
+    base.now = base.now.plus(Duration::from_secs(1));
+    assert!(base.on_send_error(libc::ENOBUFS, 1) && base.queue.is_empty());
+    base.on_sent(to, 1, 5);
+    base.queue.push(to, &[b"later"]);
+    assert!(!base.on_send_error(libc::EAGAIN, 1), "the address has had room since");
+}

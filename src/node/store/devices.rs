@@ -21,6 +21,7 @@ use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
 use crate::io::DiskError;
 use crate::node::error::StartError;
 use crate::node::running::RunningNode;
+use crate::os::random::random_u64;
 use crate::types::{LaneId, StoreId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +95,7 @@ impl ClaimedDevices {
                 DeviceAction::Open => claim.open(),
                 DeviceAction::Format => {
                     let owner = owner(config, at, store);
-                    claim.format(owner, config.log.segment_bytes(), identity::random_u64())
+                    claim.format(owner, config.log.segment_bytes(), random_u64())
                 }
             };
             devices.push(Arc::new(device.map_err(|error| StartError::Device { error })?));

@@ -18,7 +18,6 @@
 //! reveals an older copy of the same directory.
 
 use std::fs::{self, OpenOptions};
-use std::hash::BuildHasher;
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -39,6 +38,7 @@ use crate::node::error::{READERS, StartError};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
+use crate::os::random::random_u64;
 use crate::os::spin;
 use crate::types::{Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::settings::ClusterSettings;
@@ -332,7 +332,7 @@ impl IdentityFile {
         }
         // Logs on devices were checked when the devices were claimed.
         if config.log.device.0.is_empty()
-            && let Some(lane) = lost_log(path, config.lanes)
+            && let Some(lane) = lost_log(path, config.lanes)?
         {
             return Err(StartError::LogLost { path: config.log_directory(lane), lane });
         }
@@ -342,13 +342,22 @@ impl IdentityFile {
 
 /// Returns the first lane whose log has existed and is missing. That log held votes and records that this node had
 /// promised to keep. With a new one, it could vote twice in a term and help to commit without the earlier records.
-pub(crate) fn lost_log(path: &Path, lanes: u16) -> Option<LaneId> {
+pub(crate) fn lost_log(path: &Path, lanes: u16) -> Result<Option<LaneId>, StartError> {
     let has_segment = |lane| {
-        let entries = fs::read_dir(lane_directory(path, lane)).into_iter().flatten().flatten();
-        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.any(|name| crate::disk::parse_segment_name(&name).is_some())
+        let is_segment =
+            |entry: fs::DirEntry| entry.file_name().to_str().and_then(crate::disk::parse_segment_name).is_some();
+        match fs::read_dir(lane_directory(path, lane)) {
+            Ok(mut entries) => entries.try_fold(false, |found, entry| Ok(found | is_segment(entry?))),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(error),
+        }
     };
-    (0..lanes).map(LaneId).find(|&lane| path.join(COMPLETE).exists() && !has_segment(lane))
+    for lane in (0..lanes).map(LaneId).filter(|_| path.join(COMPLETE).exists()) {
+        if !has_segment(lane).map_err(|error| StartError::data_dir(&lane_directory(path, lane), "read", error))? {
+            return Ok(Some(lane));
+        }
+    }
+    Ok(None)
 }
 
 fn read_identity(path: &Path) -> Result<Option<IdentityFile>, StartError> {
@@ -505,12 +514,6 @@ fn write_identity(path: &Path, identity: &IdentityFile) -> Result<(), StartError
 /// Draws the id of a new data directory.
 pub(crate) fn new_store(joins: bool) -> StoreId {
     if joins { StoreId::joining((random_u64() >> 32) as u32 | 1) } else { StoreId(random_u64() | 2) }
-}
-
-/// Returns a random number other than 0, from the source that seeds the standard library's hash maps.
-pub(crate) fn random_u64() -> u64 {
-    // Forked processes inherit the seed.
-    std::collections::hash_map::RandomState::new().hash_one(std::process::id()).max(1)
 }
 
 #[cfg(test)]

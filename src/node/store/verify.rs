@@ -142,8 +142,8 @@ impl StoppedDirectory {
 
     /// Returns the log of each lane. `device_advice` says what to do if the logs are on a block device.
     pub(crate) fn logs(&self, device_advice: &str) -> Result<Vec<ReadOnlyLog>, String> {
-        let IdentityHeader { cluster, node, lanes, segment_mib, .. } = &self.identity;
-        let lost = lost_log(&self.path, *lanes);
+        let lanes = &self.identity.lanes;
+        let lost = lost_log(&self.path, *lanes).map_err(|error| error.to_string())?;
         let mut logs = Vec::new();
         for lane in (0..*lanes).map(LaneId) {
             let directory = lane_directory(&self.path, lane);
@@ -154,12 +154,18 @@ impl StoppedDirectory {
             if lost == Some(lane) && !(self.is_salvaged && *lanes > 1) {
                 return Err(format!("{place}: the log of lane {lane} is gone: restore it, or mount its filesystem"));
             }
-            let disk =
-                ReadOnlyDisk::Files { directory, segment_bytes: segment_mib << 20, is_salvaged: self.is_salvaged };
-            let closed = self.closing_mark(lane);
-            logs.push(ReadOnlyLog { cluster: cluster_id(cluster), node: NodeId(*node), lane, disk, closed });
+            logs.extend(self.log_in_files(lane));
         }
         Ok(logs)
+    }
+
+    /// Returns the log in a lane's directory, if that exists.
+    pub(crate) fn log_in_files(&self, lane: LaneId) -> Option<ReadOnlyLog> {
+        let IdentityHeader { cluster, node, segment_mib, .. } = &self.identity;
+        let directory = Some(lane_directory(&self.path, lane)).filter(|directory| directory.exists())?;
+        let disk = ReadOnlyDisk::Files { directory, segment_bytes: segment_mib << 20, is_salvaged: self.is_salvaged };
+        let closed = self.closing_mark(lane);
+        Some(ReadOnlyLog { cluster: cluster_id(cluster), node: NodeId(*node), lane, disk, closed })
     }
 }
 

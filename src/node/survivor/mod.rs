@@ -156,6 +156,8 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
         if devices.is_empty() {
             logs = data_dir.logs("give that device, too")?;
         }
+        let lost: Vec<_> = (0..config.lanes).map(LaneId).filter(|it| logs.iter().all(|log| log.lane != *it)).collect();
+        logs.extend(lost.into_iter().filter_map(|lane| data_dir.log_in_files(lane)));
         for log in &mut logs {
             log.closed = data_dir.closing_mark(log.lane);
         }
@@ -168,7 +170,8 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
     if !lanes.eq((0..config.lanes).map(LaneId)) || logs.iter().any(|log| log.node != logs[0].node) {
         let (found, lanes) = (logs.len(), config.lanes);
         return Err(format!(
-            "found {found} logs, but need those of all {lanes} lanes of one node; give each of its devices once"
+            "found {found} logs, but need those of all {lanes} lanes of one node; give each of its devices once. \
+             If one is lost, give the data directory, with an empty directory such as lane-0001 for that lane"
         ));
     }
     Ok((data_dir, logs))
