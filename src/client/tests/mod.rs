@@ -540,7 +540,9 @@ fn status_and_transfer_find_their_node() {
         assert!(matches!(asked, ReceivedRequest::Transfer { .. }));
         end.outcome(&asked, wire::Outcome::Accepted);
         let asked = end.next();
-        assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }));
+        assert!(matches!(asked, ReceivedRequest::ReadIndex { .. }), "the last leader is asked first");
+        end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(1)) });
+        let asked = end.next();
         end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(8) }, &[]);
         end.wait_until_closed();
     });

@@ -148,14 +148,14 @@ fn only_idle_client_is_evicted() {
 #[test]
 fn record_with_a_head_start_ends_although_memory_is_short() {
     let mut bench = Bench::new();
-    let payload = vec![1; 1 << 20];
+    let payload = vec![1; 1_000_000];
     for left in [3, 2, 1] {
-        bench.send(ALICE, &[Request::Submit(part(1, &payload, left << 20))]);
+        bench.send(ALICE, &[Request::Submit(part(1, &payload, left * 1_000_000))]);
     }
     bench.send(BOB, &[Request::Submit(part(1, &payload, 1000))]);
     bench.take_turns(8);
     let clients = &mut bench.lane.context.clients;
     assert!(clients.reject_long(2 << 20).is_none());
-    assert_eq!(clients.reject_long(1000).map(|(_, parts)| parts.len_bytes()), Some(1 << 20));
+    assert_eq!(clients.reject_long(1000).map(|(_, parts)| parts.len_bytes()), Some(1_000_000));
     assert!(clients.reject_long(4 << 20).is_some(), "the caller's record is ahead");
 }
