@@ -18,6 +18,9 @@ use crate::types::{Durable, EntryId, Index, NodeId, Term, Time};
 pub(super) struct Follower {
     /// The last index up to which the two logs are known to agree. Every leader's log has all committed entries.
     verified: Index,
+    /// The last index that this leader's appends have matched. Only these entries are acknowledged: after a disk has
+    /// lost commits, a leader may have other entries in the place of committed ones.
+    compared: Index,
     acked: Index,
     round: u64,
     /// The answer that waits until the term is durable.
@@ -43,7 +46,14 @@ pub(super) struct AppendRequest {
 
 impl Follower {
     pub(super) fn new(commit: Index) -> Follower {
-        Follower { verified: commit, acked: Index::ZERO, round: 0, pending_reply: None, lost_commit: None }
+        Follower {
+            verified: commit,
+            compared: Index::ZERO,
+            acked: Index::ZERO,
+            round: 0,
+            pending_reply: None,
+            lost_commit: None,
+        }
     }
 }
 
@@ -114,6 +124,7 @@ impl Raft {
         self.log.restart_after(before, self.commit);
         self.commit = before.index;
         effects.restart_after = Some(before);
+        follower.compared = before.index;
         self.adopt_commit(commit);
     }
 
@@ -148,6 +159,7 @@ impl Raft {
             effects.append_plan = Some(AppendPlan { truncate_after: conflicts.then_some(agreed), skip, append });
         }
         follower.verified = follower.verified.max(last);
+        follower.compared = follower.compared.max(last);
         Some(append)
     }
 
@@ -253,6 +265,6 @@ impl Raft {
     }
 
     fn ack_index(&self, follower: &Follower) -> Index {
-        follower.verified.min(self.log.durable())
+        follower.compared.min(self.log.durable())
     }
 }

@@ -276,6 +276,11 @@ fn serve_read<P: Platform>(
     let (shard, commit) = (source.id, source.applied);
     let first = cx.log.first(shard);
     match content {
+        // The leader confirms only an index, and has other records there.
+        ReadContent::Records if source.raft.lost_commit().is_some() => {
+            cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
+            return true;
+        }
         ReadContent::Records => {}
         ReadContent::Base => {
             let reply = Reply::Records { request, next: first, commit, records: &[] };

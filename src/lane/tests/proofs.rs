@@ -106,3 +106,21 @@ fn follower_reports_and_keeps_committed_entries_that_a_leader_lacks() {
     assert_eq!(bench.sent(), []);
     assert_eq!(bench.lane.term_at(ShardId(0), Index(3)), Some(Term(1)));
 }
+
+#[test]
+fn follower_acknowledges_only_what_its_leader_has_compared() {
+    let mut bench = Bench::with_voters(3, 16);
+    for index in 1..=4 {
+        replicate(&mut bench, index);
+        bench.turn().unwrap();
+    }
+    bench.take_turns(3);
+    bench.sent();
+    bench.deliver(THREE, &append(Term(2), EntryId { term: Term(1), index: Index(1) }, 0, 0), &[]);
+    bench.take_turns(3);
+    let sent = bench.sent();
+    assert!(
+        matches!(&sent[..], [(THREE, crate::raft::Message::AppendAccepted(ack))] if ack.matched() == Index(1)),
+        "{sent:?}"
+    );
+}
