@@ -118,6 +118,20 @@ impl Broker {
             if let Some(what) = what {
                 self.warn(format_args!("kafka.topics.{name} is not created: {what}"));
             }
+            self.store_declared_retention(name).await;
+        }
+    }
+
+    /// Stores a declared retention that exceeds the catalog's. The shorter one would return with a later edit.
+    async fn store_declared_retention(&self, name: &str) {
+        while self.catalog.topic(name).is_some_and(|topic| self.catalog.retention_ms(name, &topic) > topic.retention_ms)
+        {
+            let action = TopicAction::Configure { settings: Vec::new(), replaces_all: false };
+            match self.cluster.execute(TopicRequest { name: name.to_owned(), action, validate_only: false }).await {
+                Err((error, _)) if error.is_retriable() => sleep(Duration::from_millis(100)).await,
+                Err((_, what)) => return self.warn(format_args!("the retention of {name} is not stored: {what}")),
+                Ok(_) => return,
+            }
         }
     }
 

@@ -218,3 +218,22 @@ fn topics_are_created_on_first_use_while_shards_are_free() {
     }
     assert_eq!(first_use(NodeId(1), "one-more"), Err(ResponseError::UnknownTopicOrPartition));
 }
+
+#[test]
+fn topic_that_leaves_the_file_keeps_its_raised_retention() {
+    let mut cluster = start(&shape(1));
+    leader(&cluster, "quiet");
+    let raise = |config: &mut Config| {
+        config.kafka.topics.get_mut("orders").unwrap().retention_ms = 5000;
+        config
+            .kafka
+            .topics
+            .insert("the-last".to_owned(), plimsoll::config::TopicConfig { partitions: 1, ..Default::default() });
+    };
+    cluster.reconfigure(NodeId(1), raise).unwrap();
+    restart(&mut cluster);
+    leader(&cluster, "the-last");
+    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.remove("orders"))).unwrap();
+    restart(&mut cluster);
+    assert_eq!(setting(&mut leader(&cluster, "the-last"), "orders", "retention.ms").unwrap(), "5000");
+}

@@ -98,7 +98,7 @@ async fn write_responses(
         let frame = response.await.map_err(io::Error::other)?;
         is_writing = match frame.filter(|_| is_writing) {
             Some(frame) => {
-                buffer.resize(frame.len());
+                buffer.respond(frame.len());
                 writer.write_all(&frame).await.is_ok() && writer.flush().await.is_ok()
             }
             None => false,

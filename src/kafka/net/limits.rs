@@ -33,10 +33,16 @@ pub(super) struct ConnectionLimits {
     /// The last id of a connection or a buffer.
     last_id: Cell<u64>,
     connections: RefCell<BTreeMap<u64, Rc<ConnectionLease>>>,
-    /// The owner and the length of each buffer, oldest first.
-    buffers: RefCell<BTreeMap<u64, (Rc<ConnectionLease>, usize)>>,
-    buffer_bytes: Cell<usize>,
+    requests: RefCell<HeldBuffers>,
+    responses: RefCell<HeldBuffers>,
     intake: RequestIntake,
+}
+
+#[derive(Default)]
+struct HeldBuffers {
+    /// The owner and the length of each buffer, oldest first.
+    each: BTreeMap<u64, (Rc<ConnectionLease>, usize)>,
+    bytes: usize,
 }
 
 struct ConnectionLease {
@@ -142,22 +148,35 @@ impl Drop for ConnectionPermit {
 }
 
 impl BufferPermit<'_> {
-    /// Sets the buffer's length. Closes the connections with the oldest buffers if memory is short.
+    /// Sets the length of a request's buffer.
     pub(super) fn resize(&self, len_bytes: usize) {
+        self.hold(&self.connection.limits.requests, len_bytes);
+    }
+
+    /// Replaces the request by a response of this length.
+    pub(super) fn respond(&self, len_bytes: usize) {
+        self.hold(&self.connection.limits.responses, len_bytes);
+    }
+
+    /// If memory is short, closes the connections with the oldest buffers of the kind that has most. Slow consumers
+    /// must not cost a producer its connection, because it would repeat its batches.
+    fn hold(&self, kind: &RefCell<HeldBuffers>, len_bytes: usize) {
         let ConnectionPermit { limits, lease, .. } = self.connection;
-        let mut buffers = limits.buffers.borrow_mut();
-        let mut total = limits.buffer_bytes.get() - buffers.remove(&self.id).map_or(0, |(_, before)| before);
+        for mut held in [&limits.requests, &limits.responses].map(RefCell::borrow_mut) {
+            held.bytes -= held.each.remove(&self.id).map_or(0, |(_, before)| before);
+        }
         if len_bytes > SHORT_BUFFER_BYTES {
-            buffers.insert(self.id, (Rc::clone(lease), len_bytes));
-            total += len_bytes;
+            let mut held = kind.borrow_mut();
+            held.each.insert(self.id, (Rc::clone(lease), len_bytes));
+            held.bytes += len_bytes;
         }
-        while total > BUFFER_BYTES_MAX
-            && let Some((_, (owner, freed))) = buffers.pop_first()
-        {
+        let [mut requests, mut responses] = [&limits.requests, &limits.responses].map(RefCell::borrow_mut);
+        while requests.bytes + responses.bytes > BUFFER_BYTES_MAX {
+            let most = if requests.bytes > responses.bytes { &mut requests } else { &mut responses };
+            let Some((_, (owner, freed))) = most.each.pop_first() else { break };
             owner.revoke("it sends or reads too slowly, and other clients need the memory");
-            total -= freed;
+            most.bytes -= freed;
         }
-        limits.buffer_bytes.set(total);
     }
 }
 
@@ -188,5 +207,17 @@ mod tests {
         let _idle: Vec<_> = (0..CONNECTIONS_MAX).map(|_| limits.admit()).inspect(ConnectionPermit::renew).collect();
         let new: Vec<_> = (0..20).map(|_| limits.admit()).collect();
         assert!(new.iter().all(|permit| limits.connections.borrow().contains_key(&permit.id)));
+    }
+
+    #[test]
+    fn slow_consumers_do_not_close_a_producer() {
+        let limits = Rc::new(ConnectionLimits::default());
+        let producer = limits.admit();
+        let consumer = limits.admit();
+        let request = producer.buffer();
+        let response = consumer.buffer();
+        request.resize(1 << 20);
+        response.respond(BUFFER_BYTES_MAX);
+        assert_eq!([&producer, &consumer].map(|it| it.lease.reason.get().contains("too slowly")), [false, true]);
     }
 }

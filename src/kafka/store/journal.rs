@@ -482,7 +482,11 @@ impl JournalWriter {
         let aged = self.aged_through(Duration::from_millis(retention_ms)).await?;
         let first_retained = async || match retention_ms {
             0 => Ok(None),
-            _ => self.search(|it| it.appended_ms > expired_ms).await.map(|found| found.map(|it| it.index.max(aged))),
+            _ => match self.search(|it| it.appended_ms > expired_ms).await {
+                // A damaged entry stops every search until it has expired.
+                Err(ResponseError::KafkaStorageError) => Ok(Some(aged)),
+                searched => searched.map(|found| found.map(|it| it.index.max(aged))),
+            },
         };
         let mut committed = self.committed_snapshot.subscribe();
         let mut retained = first_retained().await?;
