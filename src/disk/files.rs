@@ -5,12 +5,14 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
+use rustix::process::{Resource, getrlimit};
 
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
 use super::segment_worker::{Pace, PauseFn};
@@ -26,12 +28,17 @@ const UNFINISHED: &str = ".unfinished";
 /// The lowest descriptor number for segments. If open files are scarce, the node keeps the lower numbers for clients.
 pub(crate) static FIRST_SEGMENT_DESCRIPTOR: AtomicI32 = AtomicI32::new(0);
 
-/// Gives a segment a number from [`FIRST_SEGMENT_DESCRIPTOR`] on, if one is free.
+/// Gives a segment a number from [`FIRST_SEGMENT_DESCRIPTOR`] on, if one is free. The highest numbers stay free for
+/// peers and operators.
 fn renumber(file: File) -> File {
-    match FIRST_SEGMENT_DESCRIPTOR.load(Ordering::Relaxed) {
-        0 => file,
-        first => rustix::io::fcntl_dupfd_cloexec(&file, first).map_or(file, File::from),
+    let first = FIRST_SEGMENT_DESCRIPTOR.load(Ordering::Relaxed);
+    if first == 0 {
+        return file;
     }
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let end = limit - limit.saturating_sub(first as u64) / 4;
+    let moved = rustix::io::fcntl_dupfd_cloexec(&file, first).ok().filter(|moved| (moved.as_raw_fd() as u64) < end);
+    moved.map_or(file, File::from)
 }
 
 /// `FALLOC_FL_WRITE_ZEROES` of Linux 6.17. It allocates blocks as written ones, without a transfer of zeros. Only

@@ -126,9 +126,11 @@ impl Simulator {
         let (log, _) = opened.map_err(|error| error.to_string())?;
         let parker = RestoreParker { env: self.env.clone(), node };
         let members = Members::of_voters(self.plan.members_of(node).map(node_id));
-        RestoredLog { log, parker, members }.fill(&shards, |shard| {
-            let ShardCopy { before, state, pieces } = &backup[&shard];
-            Ok(ShardCopy { before: *before, state: state.clone(), pieces: pieces.iter().cloned().map(Ok) })
-        })
+        RestoredLog { log, parker, members }
+            .fill(&shards, |shard| {
+                let ShardCopy { before, state, pieces } = &backup[&shard];
+                Ok(ShardCopy { before: *before, state: state.clone(), pieces: pieces.iter().cloned().map(Ok) })
+            })
+            .map(drop)
     }
 }

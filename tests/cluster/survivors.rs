@@ -259,6 +259,7 @@ fn node_with_the_last_copy_reports_the_loss_and_keeps_the_record() {
     wait_for("the others commit", || run(&cluster, absent, &["append"], "another history\n").status.success());
     cluster.start(ONE).unwrap();
     wait_for("the loss is reported", || cluster.log(ONE).contains("committed entries are lost"));
+    wait_for("it refuses reads", || !run(&cluster, ONE, &["read", "--stale", "--node", "1"], "").status.success());
     stop_cleanly(&mut cluster, ONE);
 
     let backup = cluster.directory().join("backup");
@@ -357,4 +358,28 @@ fn one_release_frees_the_parts_of_an_abandoned_record() {
     wait_for("the parts commit", || client.read_index(shard, patience).unwrap().1 >= last);
     client.release(shard, last, patience).unwrap();
     wait_for("room", || run(&cluster, ONE, &["append"], &"x".repeat(2 << 20)).status.success());
+}
+
+#[test]
+fn restored_log_is_closed_and_a_backup_saves_the_rest_of_a_last_batch() {
+    let mut source = started("lost-end-source", &shape(1));
+    append(&source, ONE, "first\nsecond\nthird\n");
+    let [whole, rest] = ["whole", "rest"].map(|name| source.directory().join(name));
+    assert_done(&run(&source, ONE, &["backup", text(&whole)], ""));
+    let restored = cluster("lost-end", &shape(1));
+    assert_done(&run(&restored, ONE, &["restore", text(&whole)], ""));
+    assert!(restored.config(ONE).data_dir.join("closed-0000").exists());
+
+    let mut client = plimsoll::Client::connect(source.client_options()).unwrap();
+    for payload in ["fourth", "fifth"] {
+        client.submit(plimsoll::client::Submit::new(ShardId(0), payload.as_bytes())).unwrap();
+    }
+    while client.outstanding() > 0 {
+        client.poll(crate::PATIENCE, &mut Vec::new());
+    }
+    stop_cleanly(&mut source, ONE);
+    erase(&source, ONE, "fifth", 0, 1 << 20);
+    assert!(printed(&run(&source, ONE, &["backup", text(&rest)], ""), 1).contains("DAMAGED"));
+    let saved = run(&restored_from(&rest, "lost-end-rest"), ONE, &["read", "--timeout", "60"], "");
+    assert_eq!(String::from_utf8_lossy(&saved.stdout), "first\nsecond\nthird\nfourth\n");
 }

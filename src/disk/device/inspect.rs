@@ -57,7 +57,7 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
     let rest_of_tail = &tail[..tail.len() - block];
     let set_bits: u32 = rest_of_head.iter().chain(rest_of_tail).map(|byte| byte.count_ones()).sum();
     let is_rest_blank = set_bits <= FLIPPED_BITS_MAX;
-    let is_unclaimed = is_rest_blank && signature(head, 0).is_none() && !has_partition_table(tail);
+    let is_unclaimed = signature(head, 0).is_none() && !has_partition_table(tail);
     match (first, second) {
         (DecodedSuperblock::Blank, DecodedSuperblock::Blank) if set_bits == 0 => DeviceContents::Empty,
         (DecodedSuperblock::Version(version), _)
@@ -84,9 +84,15 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
                 None => DeviceContents::Log(superblock),
             }
         }
+        // Noise between both copies.
+        (DecodedSuperblock::Good(superblock), DecodedSuperblock::Good(other))
+            if is_unclaimed && superblock == other =>
+        {
+            DeviceContents::Log(superblock)
+        }
         // Noise in one copy.
         (DecodedSuperblock::Good(superblock), other) | (other, DecodedSuperblock::Good(superblock))
-            if is_unclaimed && !matches!(other, DecodedSuperblock::Version(_)) =>
+            if is_rest_blank && is_unclaimed && !matches!(other, DecodedSuperblock::Version(_)) =>
         {
             DeviceContents::Log(superblock)
         }
@@ -225,11 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn flipped_bit_in_an_edge_hides_no_log() {
+    fn damaged_byte_in_an_edge_hides_no_log() {
         let (superblock, block) = ours();
         for at in [0, 300_000, EDGE + 5, 2 * EDGE - 4096] {
             let mut edges = [&block[..], &vec![0; 2 * EDGE - 8192], &block].concat();
-            edges[at] ^= 1;
+            edges[at] ^= 0xff;
             assert_eq!(inspect(&edges[..EDGE], &edges[EDGE..]), DeviceContents::Log(superblock), "at {at}");
         }
     }

@@ -253,7 +253,7 @@ impl Surveys {
         } else if count > 0 {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
             "{count} shards stay out of their groups: the answers of the other nodes do not tell which entries the log \
-             has lost, or the log is full. If this lasts, replace this node"
+             has lost, or the log is full. If this lasts, replace this node; back up and restore an only member"
         )));
         }
     }
@@ -302,6 +302,12 @@ impl ShardSurvey {
         let own = shard.sketch(cx);
         let sketches = self.answers.values().chain([&own]).filter(|sketch| !sketch.in_force.members.all().is_empty());
         sketches.max_by_key(|sketch| sketch.last).map(|newest| newest.in_force.members)
+    }
+
+    /// Returns whether no peer is a member. No answer can then bring back what the log has lost.
+    fn is_alone<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
+        let has_no_other = |members: Members| members.all().without(cx.options.node).is_empty();
+        !cx.options.peers.is_empty() && self.members(shard, cx).is_some_and(has_no_other)
     }
 
     /// Returns the other nodes that must answer: the voters. A node that seems to be the only voter asks all its peers,
@@ -386,7 +392,7 @@ impl ShardSurvey {
 
     /// Sets the floor of a shard in doubt and begins the next round, if every voter has answered in this one.
     fn finish_round<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, surveys: &mut Surveys) {
-        if !self.has_all(self.answered, shard, cx) {
+        if !self.has_all(self.answered, shard, cx) || shard.is_suspended && self.is_alone(shard, cx) {
             return;
         }
         let highest = self.answers.values().map(|sketch| sketch.last).max().unwrap_or_default();
@@ -396,13 +402,6 @@ impl ShardSurvey {
         };
         shard.raft.set_floor(previous.max(highest));
         if shard.is_suspended {
-            if self.members(shard, cx).is_some_and(|members| members.all().without(cx.options.node).is_empty()) {
-                cx.observer.log_repair(&RepairNote::Failed(format!(
-                    "shard {} may have lost entries after entry {}, and has no other member",
-                    shard.id,
-                    shard.raft.last().index
-                )));
-            }
             let term = self.term_max(shard, cx);
             shard.is_suspended = false;
             shard.raft.forgo_term(term, &mut cx.effects);

@@ -184,7 +184,7 @@ impl Shard {
         while let Some((entry, payload)) = record.next_part() {
             // The parts of an unfinished record would keep the log full, or would overwrite each other.
             let needs_all = record.appended_parts == 0;
-            let room = if needs_all { cx.log.room_for_all(record.parts.len_bytes()) } else { Ok(()) };
+            let room = if needs_all { cx.log.make_room_for_all(record.parts.len_bytes()) } else { Ok(()) };
             match room.and_then(|()| cx.log.room_for(payload.len())) {
                 Ok(()) if appended_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => {

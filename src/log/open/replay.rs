@@ -146,8 +146,23 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
         let (begin, incarnation) = (self.scanner.next.into(), self.last().incarnation);
         let Some(end) = self.scanner.bridge_hole().map_err(OpenError::Disk)? else { return Ok(false) };
         self.indexes.note_restarted(self.scanner.previous.map_or(0, |lost| lost.sequence));
+        self.add_hole(begin..end, incarnation).map(|()| true)
+    }
+
+    /// Turns the damaged batch at a doubtful end into a hole, which keeps its whole entries. For a salvage.
+    #[cfg(any(test, feature = "node", feature = "sim"))]
+    pub(in crate::log) fn keep_last_entries(&mut self, end: &ReplayEnd) -> Result<(), OpenError> {
+        let (EndKind::Doubtful, BatchStatus::Torn { span_bytes, .. }) = (end.kind, end.evidence.status) else {
+            return Ok(());
+        };
+        let begin = LogPosition::from(end.at);
+        self.add_hole(begin..begin.plus(span_bytes), self.last().incarnation)
+    }
+
+    /// Notes a hole and its loose entries. `incarnation` is that of the batch before it.
+    fn add_hole(&mut self, places: core::ops::Range<LogPosition>, incarnation: u32) -> Result<(), OpenError> {
         let shards = &mut self.shards;
-        for part in split_by_segment(begin..end, self.scanner.disk.segment_bytes()) {
+        for part in split_by_segment(places, self.scanner.disk.segment_bytes()) {
             shards.add_hole(part.clone());
             let searched = self.scanner.each_loose_entry((&part, incarnation), |place, entry| {
                 if let Some(position) = shards.find_or_add(ShardId(entry.header.shard)) {
@@ -156,7 +171,7 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
             });
             searched.map_err(OpenError::Disk)?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Turns a doubtful end into a hole. The rest of the log may rely on the lost batches: an index omits a vote that

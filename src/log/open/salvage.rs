@@ -121,6 +121,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             }
             return SalvagedLog::read_into(shards, disk, pool, options, closed);
         }
+        replay.keep_last_entries(&end).map_err(|error| error.to_string())?;
         let passed = replay.damage.iter().map(|(at, what)| format!("{}: {what}", describe_position(*at)));
         let missing = gap.as_ref().map(|gap| format!("segment {} is missing ({})", gap.segment.0, gap.location));
         let at_end = if is_gone { Some("all segments are missing".into()) } else { is_damaged.then(|| end.describe()) };

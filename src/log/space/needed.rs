@@ -33,6 +33,8 @@ pub(in crate::log) struct NeededBytes {
     pub(in crate::log) states_bytes: u64,
     /// The part of that room which belongs to [oversized](super::room::is_oversized) machines.
     pub(in crate::log) oversized_bytes: u64,
+    /// Room that a long record waits for.
+    pub(in crate::log) wanted_bytes: u64,
     /// Position of the shard that operators should release: the shard with the oldest needed entry, unless that needs
     /// little. Then it is the shard that needs most.
     pub(in crate::log) blamed: usize,
@@ -56,6 +58,7 @@ impl NeededBytes {
             bytes: log.used_bytes,
             states_bytes: 0,
             oversized_bytes: 0,
+            wanted_bytes: 0,
             blamed: 0,
             is_stale: true,
             counted_at: 0,
@@ -111,7 +114,8 @@ impl NeededBytes {
         let limit_bytes = log.limit_bytes;
         let least_bytes = (log.segment_bytes / 2).max(log.segment_bytes.min(2 * BATCH_BYTES_MAX as u64));
         let lead_bytes = (self.bytes / 4).min(limit_bytes.saturating_sub(self.bytes + self.states_bytes) / 2);
-        log.needs_old_segment && log.used_bytes + self.states_bytes + lead_bytes.max(least_bytes) >= limit_bytes
+        let lead_bytes = lead_bytes.max(least_bytes) + self.wanted_bytes;
+        log.needs_old_segment && log.used_bytes + self.states_bytes + lead_bytes >= limit_bytes
     }
 
     /// Returns whether rewriting frees enough.

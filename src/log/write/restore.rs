@@ -60,11 +60,12 @@ pub(crate) struct RestoredLog<D: Disk, P> {
 
 impl<D: Disk, P: Parker> RestoredLog<D, P> {
     /// Writes all shards of the log, and waits until a proof says that they are durable. Reads each shard three times.
+    /// Returns the log.
     pub(crate) fn fill<I: Iterator<Item = Result<Vec<u8>, String>>>(
         mut self,
         shards: &[ShardId],
         open: impl Fn(ShardId) -> Result<ShardCopy<I>, String>,
-    ) -> Result<(), RestoreFailure> {
+    ) -> Result<Log<D>, RestoreFailure> {
         // Released entries come first, so that the log can overwrite them without rewriting needed entries.
         for &shard in shards {
             let released = last_released(open(shard)?.pieces)?;
@@ -85,7 +86,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
         while !self.log.is_flushed() {
             self.turn()?;
         }
-        Ok(())
+        Ok(self.log)
     }
 
     /// Appends the pieces that the log lacks, until it has the entry `through`.

@@ -179,6 +179,22 @@ impl<D: Disk> Log<D> {
         matches!(step, Step::Continue | Step::Done)
     }
 
+    /// Begins to rewrite until the log has room for this many bytes, if garbage is in their way.
+    #[cold]
+    pub(super) fn rewrite_for(&mut self, bytes: u64) {
+        let is_free = self.rewrites.job.is_none() && self.rewrites.written.is_empty() && !self.doubts.has_unlinked();
+        if !self.rewrites.is_allowed || !is_free || !self.is_usage_known() {
+            return;
+        }
+        self.count_needed();
+        let lengths = self.head.lengths();
+        if self.needed.at_most(&lengths) + bytes <= lengths.limit_bytes {
+            self.needed.wanted_bytes = bytes;
+            self.rewrites.job = self.plan_rewrite(self.head.needed);
+        }
+        self.needed.count_soon();
+    }
+
     /// Decides whether to rewrite the oldest needed segment now.
     fn plan_rewrite(&mut self, segment: u32) -> Option<SegmentRewrite> {
         let is_due = self.needed.is_pressing(&self.head.lengths());
@@ -189,6 +205,9 @@ impl<D: Disk> Log<D> {
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
         rewrites.is_blocked = is_due && required.is_none();
         rewrites.is_active = has_garbage && required.is_some();
+        if !rewrites.is_active {
+            self.needed.wanted_bytes = 0;
+        }
         let is_patient = is_due && !rewrites.has_waited();
         rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).unwrap_or(0);
         let spare_bytes = ((room_bytes - required?) / 4).min(self.head.segment_bytes / 8);

@@ -78,9 +78,22 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a leader has room for all parts of a record. Each part still needs [`Log::room_for`].
     pub(crate) fn room_for_all(&self, len_bytes: usize) -> Result<(), NoRoom> {
+        self.admit(RecordClass::Record, self.bytes_of_all(len_bytes))
+    }
+
+    /// Like [`Log::room_for_all`], but begins a rewrite if that may make the room. The log would not begin it by
+    /// itself, because it has room for shorter records.
+    pub(crate) fn make_room_for_all(&mut self, len_bytes: usize) -> Result<(), NoRoom> {
+        if self.room_for_all(len_bytes) == Err(NoRoom::Full) {
+            self.rewrite_for(self.bytes_of_all(len_bytes));
+        }
+        self.room_for_all(len_bytes)
+    }
+
+    fn bytes_of_all(&self, len_bytes: usize) -> u64 {
         let segment_bytes = self.head.segment_bytes;
         let usable_bytes = segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES).max(segment_bytes / 2);
-        self.admit(RecordClass::Record, record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes)
+        record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes
     }
 
     /// Returns whether this many more bytes would leave too little room to rewrite the oldest needed segment.

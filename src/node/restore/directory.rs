@@ -11,6 +11,7 @@ use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::{Config, lane_directory};
 use crate::limits::LANES_MAX;
 use crate::node::error::StartError;
+use crate::node::store::closing;
 use crate::node::store::founding;
 use crate::node::store::identity::{self, COMPLETE, RESTORING};
 use crate::os::durable_file;
@@ -71,11 +72,9 @@ impl RestoredDirectory {
                 remains.push(path);
             }
         }
-        for path in [COMPLETE, founding::FILE, founding::RESTORED_FILE]
-            .map(|name| self.path.join(name))
-            .iter()
-            .filter(|path| path.exists())
-        {
+        let files = [COMPLETE, founding::FILE, founding::RESTORED_FILE].map(|name| self.path.join(name));
+        let marks = (0..LANES_MAX).map(|lane| closing::file(&self.path, LaneId(lane)));
+        for path in marks.chain(files).filter(|path| path.exists()) {
             fs::remove_file(path)?;
         }
         remains.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)

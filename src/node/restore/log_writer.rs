@@ -6,6 +6,7 @@ use crate::io::pool::BufferPool;
 use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
 use crate::log::{Log, OpenError};
 use crate::node::lane::log_options;
+use crate::node::store::closing;
 use crate::node::store::devices::LogDevices;
 use crate::os::reactor::{Reactor, ReactorKind};
 use crate::types::{LaneId, Members, ShardId};
@@ -28,5 +29,7 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     let learners = config.members_as(MemberRole::Learner).collect();
     let members = Members { learners, ..Members::of_voters(config.members_as(MemberRole::Voter)) };
     let shards: Vec<ShardId> = config.shards_of(lane).collect();
-    RestoredLog { log, parker: reactor, members }.fill(&shards, open)
+    let log = RestoredLog { log, parker: reactor, members }.fill(&shards, open)?;
+    closing::write_mark(&config.data_dir, lane, log.closing_mark());
+    Ok(())
 }

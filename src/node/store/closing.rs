@@ -14,7 +14,7 @@ use crate::types::{LaneId, crc32c};
 
 const VERSION: u32 = 1;
 
-fn file(data_dir: &Path, lane: LaneId) -> PathBuf {
+pub(crate) fn file(data_dir: &Path, lane: LaneId) -> PathBuf {
     data_dir.join(format!("closed-{:04}", lane.0))
 }
 

@@ -34,8 +34,11 @@ pub(crate) fn connect(address: &Address, security: Option<&SharedSecurity>) -> i
 }
 
 pub(super) fn connect_plain(address: &Address) -> io::Result<TcpStream> {
-    let resolved = address.to_socket_addrs()?.next().ok_or_else(|| io::Error::other("its name has no address"))?;
-    let socket = connect_in_time(resolved)?;
+    let mut connected = Err(io::Error::other("its name has no address"));
+    for resolved in address.to_socket_addrs()? {
+        connected = connected.or_else(|_| connect_in_time(resolved));
+    }
+    let socket = connected?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(PEER_TIMEOUT))?;
     Ok(socket)
