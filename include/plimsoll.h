@@ -484,7 +484,8 @@ typedef struct plimsoll_engine_extras {
     // `save` is used from now on.
     const char *(*prepare_save)(void *context, void **view);
     // Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
-    // thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view.
+    // thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view. An empty
+    // text, or one with the text of ENOSPC, means "try again later".
     const char *(*write_view)(void *context, void *view, const char *directory);
     // For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
     // the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after

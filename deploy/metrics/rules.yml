@@ -118,6 +118,10 @@ groups:
         expr: increase(plimsoll_raft_contradictions_total[5m]) > 0
         labels: { severity: critical }
         annotations: { summary: "A member contradicts what it acknowledged. Was an old copy of its data restored?" }
+      - alert: PlimsollTwoClusters
+        expr: max by (job) (plimsoll_health_problem{problem="two_clusters"})
+        labels: { severity: critical }
+        annotations: { summary: "Two clusters have the name of {{ $labels.job }}. Stop the Kafka clients, and run `plimsoll status`." }
       - alert: PlimsollLinesDropped
         expr: increase(plimsoll_log_lines_dropped_total[5m]) > 0
         labels: { severity: warning }

@@ -4,6 +4,7 @@
 
 #include <plimsoll.h>
 
+#include <algorithm>
 #include <chrono>
 #include <memory>
 #include <optional>
@@ -124,7 +125,7 @@ class Stream {
     const std::vector<plimsoll_event> &poll(std::chrono::microseconds timeout) {
         events_.resize(64);
         size_t count = 0;
-        const plimsoll_status status = plimsoll_poll(get(), events_.data(), events_.size(), static_cast<uint64_t>(timeout.count()), &count);
+        const plimsoll_status status = plimsoll_poll(get(), events_.data(), events_.size(), std::max<int64_t>(timeout.count(), 0), &count);
         events_.resize(count);
         check(status);
         return events_;
@@ -168,7 +169,7 @@ class Replica {
         records_.resize(256);
         size_t count = 0;
         const plimsoll_status status =
-            plimsoll_replica_poll(get(), records_.data(), records_.size(), static_cast<uint64_t>(timeout.count()), &count);
+            plimsoll_replica_poll(get(), records_.data(), records_.size(), std::max<int64_t>(timeout.count(), 0), &count);
         records_.resize(count);
         check(status);
         return records_;

@@ -129,7 +129,7 @@ class Engine {
 
     /// Runs `call` like `guarded`. Returns an empty text if it throws `NotNow`.
     template <typename Call>
-    static const char *postponable(void *context, Call call) {
+    static const char *postponable(void *context, Call call, std::string Engine::*text = &Engine::error_) {
         bool is_postponed = false;
         const char *error = guarded(context, [&](Engine &engine) {
             try {
@@ -137,7 +137,7 @@ class Engine {
             } catch (const NotNow &) {
                 is_postponed = true;
             }
-        });
+        }, text);
         return is_postponed ? "" : error;
     }
 
@@ -155,7 +155,7 @@ class Engine {
     static const char *on_write_view(void *context, void *view, const char *directory) {
         const std::unique_ptr<PinnedView> pinned(static_cast<PinnedView *>(view));
         if (directory == nullptr) return nullptr;
-        return guarded(context, [&](Engine & /*engine*/) { (*pinned)(directory); }, &Engine::view_error_);
+        return postponable(context, [&](Engine & /*engine*/) { (*pinned)(directory); }, &Engine::view_error_);
     }
 
     static const char *on_last_bookmark(void *context, plimsoll_bookmark *bookmark) {

@@ -31,6 +31,13 @@ impl MemberAddresses {
         self.failed = self.failed.iter().filter(|failed| self.all().any(|known| known == *failed)).cloned().collect();
     }
 
+    /// Adds an address at which another client has reached the member.
+    pub(super) fn adopt(&mut self, address: &Address) {
+        if !self.all().any(|known| known == address) {
+            self.reported.insert(usize::MAX, address.clone());
+        }
+    }
+
     /// Notes whether the member has greeted at this address.
     pub(super) fn on_attempt(&mut self, address: &Address, has_greeted: bool) {
         self.failed.retain(|failed| failed != address);

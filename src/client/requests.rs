@@ -240,9 +240,17 @@ impl Client {
     /// Fails if no leader answers within `timeout`, or too many such requests are pending.
     pub fn read_index(&mut self, shard: ShardId, timeout: Duration) -> Result<(NodeId, Index), ClientError> {
         let ask = |request| Request::ReadIndex { request, shard };
-        self.request_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
-            Response::ReadIndex(index) => Ok((node, index)),
-            answer => Err(unexpected_response(node, answer)),
+        // The question is cheap to repeat, so a frozen leader gets little time, however long the timeout is.
+        let mut patience = self.options.connect_timeout;
+        self.request_leader(shard, timeout, |client, node, until| {
+            let answer = client.request(node, shard, until.min(after(patience)), ask);
+            if matches!(answer, Err(ClientError::Timeout { .. })) {
+                patience = patience.saturating_mul(2);
+            }
+            match answer? {
+                Response::ReadIndex(index) => Ok((node, index)),
+                answer => Err(unexpected_response(node, answer)),
+            }
         })
     }
 

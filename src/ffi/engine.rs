@@ -98,7 +98,8 @@ pub struct EngineExtras {
     /// `save` is used from now on.
     pub prepare_save: Option<unsafe extern "C" fn(context: *mut c_void, view: *mut *mut c_void) -> *const c_char>,
     /// Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
-    /// thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view.
+    /// thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view. An empty
+    /// text, or one with the text of ENOSPC, means "try again later".
     pub write_view: Option<
         unsafe extern "C" fn(context: *mut c_void, view: *mut c_void, directory: *const c_char) -> *const c_char,
     >,
@@ -156,9 +157,13 @@ unsafe fn result_of(error: *const c_char) -> io::Result<()> {
     Err(io::Error::other(unsafe { CStr::from_ptr(error) }.to_string_lossy().into_owned()))
 }
 
-/// Takes an error without a text for "not now".
+/// Takes an error without a text for "not now", and recognizes a full disk.
 fn postponed_if_empty(error: io::Error) -> io::Error {
-    if error.to_string().is_empty() { io::ErrorKind::WouldBlock.into() } else { error }
+    match error.to_string() {
+        text if text.is_empty() => io::ErrorKind::WouldBlock.into(),
+        text if text.contains("No space left on device") => io::Error::new(io::ErrorKind::StorageFull, text),
+        _ => error,
+    }
 }
 
 impl ForeignView {
@@ -168,7 +173,7 @@ impl ForeignView {
         let Some(write_view) = self.engine.extras.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
         SERVED.set(self.engine.takeover);
         // SAFETY: the engine registered this callback with this context, and has pinned the view for one call.
-        unsafe { result_of(write_view(self.engine.callbacks.context, view, directory)) }
+        unsafe { result_of(write_view(self.engine.callbacks.context, view, directory)) }.map_err(postponed_if_empty)
     }
 }
 

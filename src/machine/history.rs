@@ -8,10 +8,10 @@ use super::{StateMachine, saved};
 use crate::types::{Index, crc32c_append};
 
 /// Bytes that an entry takes in a log, besides its payload.
-const HEADER_BYTES: u64 = 64;
+pub(super) const HEADER_BYTES: u64 = 64;
 
 /// Bytes of commands that never make a state due.
-const TAIL_BYTES_MIN: u64 = 32 << 10;
+pub(super) const TAIL_BYTES_MIN: u64 = 32 << 10;
 
 /// A state is due when the commands after it have this fraction of its length. A new copy then reads little more than
 /// the state, and each byte of a command causes at most this many bytes of states.

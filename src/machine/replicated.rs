@@ -223,7 +223,9 @@ fn describe_rejection(outcome: SubmitOutcome) -> String {
 fn describe_missing(applied: Index, first: Index) -> String {
     let advice = "begin with a state that was saved or stored later";
     if applied == Index::ZERO {
-        let cause = format!("the shard has no stored state, and its log begins with entry {first}");
+        let cause = format!(
+            "a watcher has missed commands, or the shard has no stored state, and its log begins with entry {first}"
+        );
         return format!("{cause}; check that it is the machine's shard, or {advice}");
     }
     format!("the log begins with entry {first}, but this state ends with {applied}; {advice}")

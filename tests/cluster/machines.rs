@@ -152,3 +152,25 @@ fn command_that_exceeds_the_log_leaves_no_part_in_it() {
     assert!(matches!(counter.submit(&vec![1; 30 << 20]), Err(MachineError::Rejected(SubmitOutcome::LogFull))));
     assert!(counter.submit(&1_i64.to_le_bytes()).unwrap().0 < first.0 + 10);
 }
+
+#[test]
+fn long_records_start_the_rewrite_of_a_quiet_shard() {
+    let cluster = start("long-rewrites", &ClusterOptions { capacity_mib: 64, ..short_log(1) });
+    let mut client = Client::connect(options(&cluster)).unwrap();
+    commit(&mut client, Submit::new(ShardId(0), b"stays"));
+    for _ in 0..6 {
+        let index = commit(&mut client, Submit::new(ShardId(1), &vec![1; 20 << 20]));
+        client.release(ShardId(1), index, PATIENCE).unwrap();
+    }
+    assert!(first_entry(&cluster, NodeId(1)) <= Index(2));
+}
+
+#[test]
+fn copy_that_only_submits_stores_its_state() {
+    let cluster = start("submits", &short_log(1));
+    let mut counter = Replicated::open(options(&cluster), ShardId(0), Counter::default(), None).unwrap();
+    for _ in 0..2 {
+        counter.submit(&1_i64.to_le_bytes()).unwrap();
+    }
+    assert!(counter.store_if_due().unwrap());
+}

@@ -130,6 +130,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: plimsoll, instance: a, lane: "0" }
             exp_annotations: { summary: "The disk of lane 0 of a confirms no write." }
+  - interval: 5s
+    input_series:
+      - { series: 'plimsoll_health_problem{job="plimsoll", instance="a", effect="unknown", problem="two_clusters"}', values: "1x12" }
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PlimsollTwoClusters
+        exp_alerts:
+          - exp_labels: { severity: critical, job: plimsoll }
+            exp_annotations: { summary: "Two clusters have the name of plimsoll. Stop the Kafka clients, and run `plimsoll status`." }
   # One log fills up within the hour, another one within days.
   - interval: 5s
     input_series:

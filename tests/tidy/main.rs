@@ -452,8 +452,8 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
     if top == "compat" {
         return true; // a hook for the first release
     }
-    if under(path, "os::fork") || under(path, "os::thread") {
-        return true; // required of every module that opens a descriptor or starts a thread
+    if under(path, "os::fork") || under(path, "os::random") || under(path, "os::thread") {
+        return true; // required of every module that opens a descriptor, draws an id or starts a thread
     }
     let own_top = row.split("::").next().unwrap_or("");
     [own_top, "types", "limits", "timing"].contains(&top) || allowed.iter().any(|prefix| under(path, prefix))

@@ -17,6 +17,9 @@ use crate::types::EntryId;
 /// Longest wait while submits are outstanding. The client's descriptor does not signal the end of a DNS lookup.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(5);
 
+/// The pause after which an idle client without a connection dials again. It would miss changes of members otherwise.
+const REDIAL_PAUSE: Duration = Duration::from_secs(1);
+
 type ReplySender = oneshot::Sender<Result<EntryId, AppendError>>;
 
 #[derive(Debug)]
@@ -125,6 +128,7 @@ impl ClientDriver {
         }
         let now = Instant::now();
         let due = now + self.client.next_wait(now, now + WAIT_MAX);
+        let is_connected = self.client.slots.iter().any(|slot| slot.is_ready());
         tokio::select! {
             biased;
             queued = self.queue.recv(), if self.is_open && self.held.is_none() => {
@@ -134,6 +138,11 @@ impl ClientDriver {
             // The poll that follows reads everything that has caused this event.
             Ok(mut ready) = self.events.readable() => ready.clear_ready(),
             () = tokio::time::sleep_until(due.into()), if !self.replies.is_empty() => {}
+            () = tokio::time::sleep(REDIAL_PAUSE), if !is_connected => {
+                for member in 0..self.client.known_members().len() {
+                    self.client.ensure_open(member, crate::types::LaneId(0), Instant::now());
+                }
+            }
             else => {}
         }
     }

@@ -5,8 +5,10 @@ mod follow;
 mod writer;
 
 use core::fmt;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
@@ -35,6 +37,8 @@ const QUEUED_MAX: usize = 256;
 pub struct AsyncClient {
     queue: mpsc::Sender<QueuedSubmit>,
     options: watch::Receiver<ClientOptions>,
+    /// Held while the writer of a shard is opened.
+    openings: Arc<Mutex<BTreeMap<ShardId, Arc<Mutex<()>>>>>,
     generation: ForkGeneration,
 }
 
@@ -59,7 +63,7 @@ impl AsyncClient {
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
         let options = driver.options.subscribe();
         tokio::spawn(driver.run());
-        Ok(AsyncClient { queue, options, generation: ForkGeneration::current() })
+        Ok(AsyncClient { queue, options, openings: Arc::default(), generation: ForkGeneration::current() })
     }
 
     /// Appends a record, and returns its entry once a quorum has it. The client follows changes of the leader, and
@@ -97,8 +101,12 @@ impl AsyncClient {
     /// Opens the shard's writer, as [`Writer::open`] does.
     pub async fn writer(&self, shard: ShardId) -> Result<AsyncWriter, WriterError> {
         check_process(self.generation)?;
+        // An opening goes on after its future is dropped, and must not replace the writer of a later call.
+        let opening = Arc::clone(self.openings.lock().await.entry(shard).or_default());
+        let turn = opening.lock_owned().await;
         let options = self.options.borrow().clone();
-        Ok(AsyncWriter::new(unblock(move || Ok(Writer::open(options, shard))).await??)?)
+        let (writer, _turn) = unblock(move || Ok((Writer::open(options, shard), turn))).await?;
+        Ok(AsyncWriter::new(writer?)?)
     }
 
     /// Lets all nodes drop the shard's entries up to `through`, as [`Client::release`] does. Each call has connections

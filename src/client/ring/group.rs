@@ -72,14 +72,18 @@ impl Attachment {
         self.connection.as_ref().map(|connection| connection.greeting()).unwrap_or_default()
     }
 
+    /// Whether another node can take the place of this node, and would state its history.
+    pub(super) fn may_change_history(&self) -> bool {
+        matches!(self.target, AttachTarget::Socket(_)) && self.has_leases()
+    }
+
     /// Ends the attachment unless its node has this history. 0 accepts every node.
     ///
     /// # Errors
     /// Of the kind `InvalidData` if the node has another history.
     pub(super) fn require_history(&mut self, history: u64) -> Result<(), AttachError> {
         let found = self.greeting().history;
-        let is_replaceable = matches!(self.target, AttachTarget::Socket(_));
-        if history == 0 || found == history || !is_replaceable || !self.has_leases() {
+        if history == 0 || found == history || !self.may_change_history() {
             return Ok(());
         }
         let error = if found == 0 {

@@ -11,7 +11,9 @@ use crate::limits::APPEND_BYTES_MAX;
 use crate::raft::Role;
 use crate::ring::attach::AttachError;
 use crate::types::{Epoch, Index, NodeId, Stamp, Term};
+use crate::wire::attach::history_of;
 use crate::wire::client::{Outcome, Reply, StreamStatus};
+use crate::wire::client::{Request, decode_founding};
 use crate::wire::frame::ROW_BYTES;
 
 /// The node's role in the stream's shard, and the state of the epoch.
@@ -96,6 +98,9 @@ pub struct EngineStream {
     epoch_closed: Option<Stamp>,
     status: Option<StreamStatus>,
     detached: bool,
+    /// The history of the cluster that the stream follows. 0 until the node knows it.
+    history: u64,
+    history_request: Option<RequestId>,
 }
 
 impl Attachment {
@@ -115,6 +120,8 @@ impl EngineStream {
     pub fn new(ring: Attachment) -> EngineStream {
         EngineStream {
             signal: WakeSignal::new(Some(&ring)),
+            history: ring.greeting().history,
+            history_request: None,
             ring,
             tail: None,
             subscription: None,
@@ -145,12 +152,30 @@ impl EngineStream {
             count += 1;
             each(event);
         };
-        let EngineStream { ring, tail, subscription, role, watermark, epoch_closed, status, .. } = self;
+        let EngineStream {
+            ring,
+            tail,
+            subscription,
+            role,
+            watermark,
+            epoch_closed,
+            status,
+            history,
+            history_request,
+            ..
+        } = self;
         ring.poll(|reply| {
             if tail.as_mut().is_some_and(|tail| tail.handle_reply(&reply)) {
                 return;
             }
             match reply {
+                Reply::Records { request, records, .. } if Some(RequestId(request)) == *history_request => {
+                    *history = decode_founding(records).map_or(0, history_of);
+                    *history_request = None;
+                }
+                Reply::Outcome { request, .. } if Some(RequestId(request)) == *history_request => {
+                    *history_request = None
+                }
                 Reply::Stream { request, status: reported } if Some(RequestId(request)) == *subscription => {
                     *status = Some(reported);
                     report_changes(&reported, role, watermark, &mut each);
@@ -193,10 +218,19 @@ impl EngineStream {
             self.subscription = Some(self.ring.subscribe()?);
             self.needs_subscription = false;
         }
+        if self.history == 0 && self.history_request.is_none() && self.has_followed() && self.ring.may_change_history()
+        {
+            self.history_request = Some(self.ring.send_request(|request, shard| Request::Founding { request, shard })?);
+        }
         match &mut self.tail {
             Some(tail) => self.ring.read_tail(tail),
             None => Ok(()),
         }
+    }
+
+    /// Whether the stream has a position, which means nothing in another history.
+    fn has_followed(&self) -> bool {
+        self.watermark > Stamp::ZERO || self.tail.as_ref().is_some_and(|tail| tail.commit > Index::ZERO)
     }
 
     /// Returns the next committed record or control record, if one has arrived. No more are requested before all
@@ -230,10 +264,14 @@ impl EngineStream {
     }
 
     /// Attaches again and continues at the same position, after [`StreamEvent::Detached`] or a failed submit. Returns
-    /// whether the attachment had ended.
+    /// whether the attachment had ended. Fails if the cluster that it has followed was founded anew.
     pub fn reattach(&mut self) -> Result<bool, AttachError> {
         let had_ended = self.ring.reattach_if_ended()? || self.detached;
         if had_ended {
+            if self.has_followed() {
+                self.ring.require_history(self.history)?;
+            }
+            self.history = self.ring.greeting().history;
             if let Some(RequestId(request)) = self.subscription.take() {
                 self.ring.outstanding.forget(request);
             }
@@ -277,7 +315,10 @@ impl EngineStream {
     pub fn outstanding(&self) -> usize {
         let asking = self.tail.as_ref().is_some_and(TailReader::is_reading);
         let subscribing = self.subscription.is_some_and(|RequestId(request)| self.ring.outstanding.is_open(request));
-        self.ring.outstanding() - usize::from(asking) - usize::from(subscribing)
+        self.ring.outstanding()
+            - usize::from(asking)
+            - usize::from(subscribing)
+            - usize::from(self.history_request.is_some())
     }
 }
 

@@ -172,6 +172,8 @@ fn client_that_was_not_polled_adopts_the_members_of_another() {
     let configured = idle.known_members()[0].clone();
     idle.adopt_members(&polled);
     assert_eq!(idle.known_members(), [configured, polled.known_members()[1].clone()]);
+    idle.addresses[0].on_attempt(&idle.slots[0].address, false);
+    assert_eq!(idle.addresses[0].best(), &polled.known_members()[0].1);
     finish((idle, polled), [one, other]);
 }
 

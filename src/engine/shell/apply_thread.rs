@@ -286,12 +286,15 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(())
     }
 
-    /// Fails unless a checkpoint has lacked room. The disks of all nodes may fill at once, so that must end no engine.
+    /// Fails unless a checkpoint was postponed or has lacked room. The disks of all nodes may fill at once.
     fn survive_full_disk(&mut self, error: &io::Error) -> Result<(), String> {
-        if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
-            return Err(error.to_string());
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                self.retries.report(format_args!("{error}; free space there before the log is full"));
+            }
+            io::ErrorKind::WouldBlock => {}
+            _ => return Err(error.to_string()),
         }
-        self.retries.report(format_args!("{error}; free space there before the log is full"));
         self.applier.forget_save();
         self.applier.pause_checkpoints(self.shared.now().plus(FULL_DISK_PAUSE));
         Ok(())

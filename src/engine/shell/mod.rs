@@ -144,7 +144,8 @@ impl Takeover {
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
     #[inline]
     pub fn submit(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        let (all, at) = (&self.0.turnstiles, stream.0 as usize);
+        let all = &self.0.turnstiles;
+        let at = stream.0 as usize;
         all.get(at).unwrap_or_else(|| &all[at % all.len()]).pass(|| self.try_submit(stream, epoch, &[record]))
     }
 

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn later_submit_does_not_pass_a_waiting_submit() {
-        let (turnstile, attempts) = (Turnstile::default(), AtomicU32::new(0));
+        let turnstile = Turnstile::default();
+        let attempts = AtomicU32::new(0);
         let long = || if attempts.fetch_add(1, Ordering::SeqCst) < 2000 { Err(SubmitRefusal::Busy) } else { Ok(()) };
         std::thread::scope(|scope| {
             scope.spawn(|| turnstile.pass(long));

@@ -13,7 +13,7 @@ use core::time::Duration;
 use self::origin::StateOrigin;
 use super::StateMachine;
 use super::access::{CopyError, CopyResult, ShardAccess, ShardEntry};
-use super::history::History;
+use super::history::{HEADER_BYTES, History};
 use super::saved::{self, SavedState};
 use super::sessions::Sessions;
 use crate::client::submit::SubmitOutcome;
@@ -93,6 +93,10 @@ pub(crate) struct MachineCopy<M, A> {
     is_short_of_room: bool,
     /// Number of this copy's last command.
     serial: u64,
+    /// The index of this copy's last command, and the length of the commands that it has submitted on top of unapplied
+    /// ones.
+    submitted: Index,
+    backlog_bytes: u64,
 }
 
 impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
@@ -115,6 +119,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             awaited_part: (Index::ZERO, Duration::ZERO),
             is_short_of_room: false,
             serial: 0,
+            submitted: Index::ZERO,
+            backlog_bytes: 0,
             state,
         }
     }
@@ -149,6 +155,10 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             result = self.access.commit(self.serial, command, true).await;
         }
         self.is_short_of_room = is_log_full(&result);
+        if let Ok(index) = result {
+            let is_behind = self.state.applied < core::mem::replace(&mut self.submitted, index);
+            self.backlog_bytes = if is_behind { self.backlog_bytes + HEADER_BYTES + command.len() as u64 } else { 0 };
+        }
         result
     }
 

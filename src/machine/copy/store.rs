@@ -20,7 +20,7 @@ use super::search::Rebuilt;
 use super::{ANY_CLUSTER, MachineCopy, is_log_full};
 use crate::client::submit::SubmitOutcome;
 use crate::machine::access::{CopyError, CopyResult, ShardAccess};
-use crate::machine::history::StateProgress;
+use crate::machine::history::{StateProgress, TAIL_BYTES_MIN};
 use crate::machine::{StateMachine, parts, saved};
 use crate::types::Index;
 
@@ -71,6 +71,11 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Stores a state if that is due, and no other copy does it. Returns whether the state was renewed.
     pub(crate) async fn store_if_due(&mut self) -> CopyResult<bool, A> {
+        // A copy that only submits would never see a state become due.
+        let tolerated_bytes = if self.has_read { TAIL_BYTES_MIN } else { 0 };
+        if self.backlog_bytes > tolerated_bytes && self.state.applied < self.submitted {
+            self.catch_up().await?;
+        }
         if self.due_goal().is_none() {
             return Ok(false);
         }

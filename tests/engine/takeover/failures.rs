@@ -194,9 +194,13 @@ fn engine_fails_when_its_node_returns_with_another_history() {
     let mut cluster = running("takeover-history", 1);
     let members = [Member::attach(&cluster, 1, |_| {})];
     commit(&members, 0, 5, 10);
+    let socket = cluster.config(NODE).engine.socket.clone().unwrap();
+    let mut raw = plimsoll::EngineStream::new(Attachment::connect(&socket, options(&cluster, 8)).unwrap());
+    wait_for("a watermark", || raw.poll(drop) > 0 && raw.watermark().timestamp.0 > 0);
     cluster.kill(NODE).unwrap();
     std::fs::remove_dir_all(&cluster.config(NODE).data_dir).unwrap();
     cluster.start(NODE).unwrap();
+    wait_for("the raw stream's refusal", || raw.reattach().is_err_and(|it| it.to_string().contains("founded anew")));
     let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
     assert!(failure.contains("the cluster was founded anew or restored"), "{failure}");
     assert_eq!(members[0].digest().records, 5);
