@@ -18,6 +18,9 @@ use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Reques
 pub(super) const FIRST_REQUEST: u64 = 1 << 54;
 const _: () = assert!(!is_watch(FIRST_REQUEST << 8), "the answer to a watch would pass for the answer to a request");
 
+/// The shortest time that a leader gets to confirm a read, unless the timeout is shorter.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+
 /// Committed records, as they are in a node's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records {
@@ -241,7 +244,7 @@ impl Client {
     pub fn read_index(&mut self, shard: ShardId, timeout: Duration) -> Result<(NodeId, Index), ClientError> {
         let ask = |request| Request::ReadIndex { request, shard };
         // The question is cheap to repeat, so a frozen leader gets little time, however long the timeout is.
-        let mut patience = self.options.connect_timeout;
+        let mut patience = self.options.connect_timeout.max(PATIENCE_MIN);
         self.request_leader(shard, timeout, |client, node, until| {
             let answer = client.request(node, shard, until.min(after(patience)), ask);
             if matches!(answer, Err(ClientError::Timeout { .. })) {

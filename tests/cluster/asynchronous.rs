@@ -104,3 +104,15 @@ fn dropped_runtime_does_not_wait_for_a_cancelled_connect() {
     });
     crate::wait_for("the runtime is dropped", || program.is_finished());
 }
+
+#[tokio::test]
+async fn cancelled_openings_replace_no_later_writer() {
+    let cluster = crate::health::started("async-cancelled", ClusterOptions { nodes: 1, ..stable() });
+    let client = AsyncClient::connect(ClientOptions { deadline: PATIENCE, ..cluster.client_options() }).await.unwrap();
+    for number in 1..=10 {
+        for _ in 0..8 {
+            tokio::select! { biased; _ = client.writer(SHARD) => {}, () = std::future::ready(()) => {} }
+        }
+        assert!(client.writer(SHARD).await.unwrap().append(number, b"record").await.unwrap());
+    }
+}

@@ -174,3 +174,16 @@ fn copy_that_only_submits_stores_its_state() {
     }
     assert!(counter.store_if_due().unwrap());
 }
+
+#[test]
+fn read_with_an_endless_deadline_leaves_a_frozen_leader() {
+    let mut cluster = start("endless", &short_log(3));
+    let endless = ClientOptions { deadline: std::time::Duration::MAX, ..options(&cluster) };
+    let mut counter = Replicated::open(endless, ShardId(0), Counter::default(), None).unwrap();
+    counter.execute(&7_i64.to_le_bytes()).unwrap();
+    let leader = cluster.await_leaders().unwrap()[0];
+    cluster.signal(leader, rustix::process::Signal::STOP).unwrap();
+    let reading = std::thread::spawn(move || counter.read().unwrap().0);
+    wait_for("the read", || reading.is_finished());
+    assert_eq!(reading.join().unwrap(), 7);
+}

@@ -290,7 +290,7 @@ impl<E: Engine> ApplyThread<'_, E> {
     fn survive_full_disk(&mut self, error: &io::Error) -> Result<(), String> {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                self.retries.report(format_args!("{error}; free space there before the log is full"));
+                self.retries.report(format_args!("has no new checkpoint: {error}; free space before the log is full"));
             }
             io::ErrorKind::WouldBlock => {}
             _ => return Err(error.to_string()),
