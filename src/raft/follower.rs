@@ -18,14 +18,13 @@ use crate::types::{Durable, EntryId, Index, NodeId, Term, Time};
 pub(super) struct Follower {
     /// The last index up to which the two logs are known to agree. Every leader's log has all committed entries.
     verified: Index,
-    /// The last index that this leader's appends have matched. Only these entries are acknowledged: after a disk has
-    /// lost commits, a leader may have other entries in the place of committed ones.
+    /// The last index that may be acknowledged: this leader's appends have matched it, or it commits nothing there.
+    /// After a disk has lost commits, a leader may have other entries in the place of committed ones.
     compared: Index,
     acked: Index,
     round: u64,
     /// The answer that waits until the term is durable.
     pending_reply: Option<AppendReply>,
-    lost_commit: Option<LostCommit>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,14 +45,7 @@ pub(super) struct AppendRequest {
 
 impl Follower {
     pub(super) fn new(commit: Index) -> Follower {
-        Follower {
-            verified: commit,
-            compared: Index::ZERO,
-            acked: Index::ZERO,
-            round: 0,
-            pending_reply: None,
-            lost_commit: None,
-        }
+        Follower { verified: commit, compared: Index::ZERO, acked: Index::ZERO, round: 0, pending_reply: None }
     }
 }
 
@@ -109,7 +101,8 @@ impl Raft {
     /// dropped, and the leader has the same.
     fn holds(&self, entry: EntryId) -> bool {
         let terms = self.log.terms();
-        entry.index < terms.before().index || terms.term_at(entry.index) == Some(entry.term)
+        entry.index < terms.before().index && entry.term <= terms.before().term
+            || terms.term_at(entry.index) == Some(entry.term)
     }
 
     /// Replaces the log by one that begins where the leader's does. Its first acknowledgement follows once that is
@@ -117,6 +110,9 @@ impl Raft {
     fn restart_log(&mut self, request: AppendRequest, effects: &mut Effects) {
         let AppendRequest { previous: before, commit, .. } = request;
         let RoleState::Follower(follower) = &mut self.state else { return };
+        if self.lost_commit.is_some() {
+            return self.refuse_append(request, effects);
+        }
         if before.index <= self.commit || before.index.0 > self.log.last().index.0 + JUMP_MAX {
             return self.refuse_append(request, effects);
         }
@@ -134,7 +130,10 @@ impl Raft {
         let RoleState::Follower(follower) = &mut self.state else { return None };
         let AppendRequest { previous, entries_term, count, .. } = request;
         let terms = self.log.terms();
-        // Entries that this log has dropped are committed, so they agree.
+        // Entries that this log has dropped are committed, so they agree, unless they have a later term.
+        if count > 0 && previous.index < terms.before().index && entries_term > terms.before().term {
+            return None;
+        }
         let first = previous.index.max(terms.before().index).next();
         let last = Index(previous.index.0 + u64::from(count));
         let present = if first <= last && terms.term_at(first) == Some(entries_term) {
@@ -159,7 +158,10 @@ impl Raft {
             effects.append_plan = Some(AppendPlan { truncate_after: conflicts.then_some(agreed), skip, append });
         }
         follower.verified = follower.verified.max(last);
-        follower.compared = follower.compared.max(last);
+        // A leader that probes far back would otherwise send its whole log again.
+        let settled = follower.verified.min(Index(request.commit.0.saturating_sub(1)));
+        follower.compared = follower.compared.max(last).max(settled);
+        self.lost_commit.take_if(|loss| last >= loss.last);
         Some(append)
     }
 
@@ -173,21 +175,18 @@ impl Raft {
             (1..=u64::from(count)).map(|n| EntryId { term: entries_term, index: Index(previous.index.0 + n) });
         let of_leader = core::iter::once(previous).chain(carried);
         let conflict = of_leader.take_while(|entry| entry.index <= self.commit).find(|entry| !self.holds(*entry));
-        if let (Some(conflict), Some(leader), RoleState::Follower(follower)) = (conflict, self.leader, &mut self.state)
-            && follower.lost_commit.is_none()
+        if let (Some(conflict), Some(leader)) = (conflict, self.leader)
+            && self.lost_commit.is_none_or(|known| known.term != self.vote.term)
         {
             let loss = LostCommit { leader, term: self.vote.term, first: conflict.index, last: self.commit };
-            follower.lost_commit = Some(loss);
+            self.lost_commit = Some(loss);
             effects.lost_commit = Some(loss);
         }
     }
 
-    /// Returns the committed entries that the present leader lacks. This node then accepts no entries of that leader.
+    /// Returns the committed entries that the last leader lacks. This node then accepts no entries of that leader.
     pub fn lost_commit(&self) -> Option<LostCommit> {
-        match &self.state {
-            RoleState::Follower(follower) => follower.lost_commit,
-            _ => None,
-        }
+        self.lost_commit.filter(|_| !matches!(self.state, RoleState::Leader(_)))
     }
 
     /// Drops the entries that conflict with an append for which the log has no room: they may be what fills it. Returns

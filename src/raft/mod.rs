@@ -156,6 +156,8 @@ pub struct Raft {
     is_stopping: bool,
     reported: RoleChange,
     contradictions: u64,
+    /// Committed entries that a leader has lacked. It lasts until a leader has them.
+    lost_commit: Option<effects::LostCommit>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -217,6 +219,7 @@ impl Raft {
             is_stopping: false,
             reported: RoleChange { role: Role::Follower, term: vote.term, leader: None },
             contradictions: 0,
+            lost_commit: None,
         };
         if !members.is_only_elector(id) {
             raft.reset_election_timer(now);

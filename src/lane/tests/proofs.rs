@@ -104,6 +104,9 @@ fn follower_reports_and_keeps_committed_entries_that_a_leader_lacks() {
     bench.take_turns(3);
     assert_eq!(bench.lane.observer().0[1..], [LostCommit { leader: THREE, term: Term(4), first: Index(3), ..loss }]);
     assert_eq!(bench.sent(), []);
+    bench.run_turns(1000, &[]);
+    assert_ne!(bench.lane.shards[0].raft.leader(), Some(THREE));
+    assert!(bench.lane.shards[0].raft.lost_commit().is_some(), "it outlasts the leader's silence");
     assert_eq!(bench.lane.term_at(ShardId(0), Index(3)), Some(Term(1)));
 }
 
@@ -121,6 +124,23 @@ fn follower_acknowledges_only_what_its_leader_has_compared() {
     let sent = bench.sent();
     assert!(
         matches!(&sent[..], [(THREE, crate::raft::Message::AppendAccepted(ack))] if ack.matched() == Index(1)),
+        "{sent:?}"
+    );
+}
+
+#[test]
+fn follower_spares_its_leader_the_entries_that_both_have_committed() {
+    let mut bench = Bench::with_voters(3, 16);
+    for index in 1..=9 {
+        replicate(&mut bench, index);
+        bench.take_turns(3);
+    }
+    bench.sent();
+    bench.deliver(THREE, &append(Term(2), EntryId::default(), 0, 7), &[]);
+    bench.take_turns(3);
+    let sent = bench.sent();
+    assert!(
+        matches!(&sent[..], [(THREE, crate::raft::Message::AppendAccepted(ack))] if ack.matched() == Index(6)),
         "{sent:?}"
     );
 }
