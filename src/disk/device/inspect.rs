@@ -104,6 +104,19 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
     }
 }
 
+/// Returns the only good superblock among any noise, unless another format has claimed the device. That is enough for
+/// reading.
+pub(super) fn surviving_superblock(head: &[u8], tail: &[u8]) -> Option<Superblock> {
+    use DecodedSuperblock::{Good, Version};
+    let block = META_BLOCK as usize;
+    match [&head[..block], &tail[tail.len() - block..]].map(Superblock::decode) {
+        _ if signature(head, 0).is_some() || has_partition_table(tail) => None,
+        [Good(_) | Version(_), Good(_) | Version(_)] => None,
+        [Good(superblock), _] | [_, Good(superblock)] => Some(superblock),
+        _ => None,
+    }
+}
+
 fn written_over(superblock: &Superblock, name: &str) -> String {
     format!("{}, and {name} that was written over it", superblock.owner)
 }
@@ -237,6 +250,8 @@ mod tests {
             let mut edges = [&block[..], &vec![0; 2 * EDGE - 8192], &block].concat();
             edges[at] ^= 0xff;
             assert_eq!(inspect(&edges[..EDGE], &edges[EDGE..]), DeviceContents::Log(superblock), "at {at}");
+            edges[if at == 0 { 0..8192 } else { 2 * EDGE - 8192..2 * EDGE }].fill(7);
+            assert_eq!(surviving_superblock(&edges[..EDGE], &edges[EDGE..]), Some(superblock), "at {at}");
         }
     }
 }

@@ -188,6 +188,11 @@ impl ClaimedDevice {
             let end = Superblock::second_at(formatted_bytes) + META_BLOCK;
             read_what_is_left(&self.file, tail.bytes(), end - EDGE_BYTES, self.block_bytes)?;
         }
+        if let Some(superblock) =
+            inspect::surviving_superblock(head.bytes(), tail.bytes()).filter(|_| self.zeroing.is_none())
+        {
+            return Ok(DeviceContents::Log(superblock));
+        }
         inspect::inspect_readable(head.bytes(), tail.bytes()).ok_or_else(|| io::Error::from_raw_os_error(libc::EIO))
     }
 

@@ -253,7 +253,8 @@ impl Surveys {
         } else if count > 0 {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
             "{count} shards stay out of their groups: the answers of the other nodes do not tell which entries the log \
-             has lost, or the log is full. If this lasts, replace this node; back up and restore an only member"
+             has lost, or the log is full. If this lasts, back up this node. Replace it if the shards have leaders, and \
+             otherwise restore the best disk"
         )));
         }
     }
@@ -304,9 +305,9 @@ impl ShardSurvey {
         sketches.max_by_key(|sketch| sketch.last).map(|newest| newest.in_force.members)
     }
 
-    /// Returns whether no peer is a member. No answer can then bring back what the log has lost.
+    /// Returns whether no peer votes. No answer can then tell what the log has lost: commits await no learner.
     fn is_alone<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
-        let has_no_other = |members: Members| members.all().without(cx.options.node).is_empty();
+        let has_no_other = |members: Members| members.electors().without(cx.options.node).is_empty();
         !cx.options.peers.is_empty() && self.members(shard, cx).is_some_and(has_no_other)
     }
 

@@ -266,6 +266,7 @@ impl Shard {
 }
 
 /// Answers one read if its records are in memory and the client has room. Returns whether it did.
+/// A node with entries that its leader has lost serves no records, because a leader confirms only an index.
 fn serve_read<P: Platform>(
     cx: &mut Context<P>,
     source: &Shard,
@@ -276,7 +277,6 @@ fn serve_read<P: Platform>(
     let (shard, commit) = (source.id, source.applied);
     let first = cx.log.first(shard);
     match content {
-        // The leader confirms only an index, and has other records there.
         ReadContent::Records if source.raft.lost_commit().is_some() => {
             cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
             return true;

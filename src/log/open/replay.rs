@@ -183,7 +183,12 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
             return Ok(());
         }
         let block = self.scanner.disk.block_bytes() as u64;
-        let hole_end = ScanPosition { offset: end.at.offset.next_multiple_of(block) + block, ..end.at };
+        // The whole entries of a damaged batch may be their last copies, so the log continues after that batch.
+        let span_bytes =
+            if let BatchStatus::Torn { span_bytes, .. } = end.evidence.status { span_bytes as u64 } else { 0 };
+        let after_batch = (end.at.offset + span_bytes).next_multiple_of(block);
+        let hole_end =
+            ScanPosition { offset: after_batch.max(end.at.offset.next_multiple_of(block) + block), ..end.at };
         let next = match self.scanner.next_segment_in_reach() {
             // If the device gave that batch back, a start would follow it past the new batches.
             Some(there) if self.scanner.may_hide_batch(there).map_err(OpenError::Disk)? => there,

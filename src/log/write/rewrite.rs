@@ -201,6 +201,7 @@ impl<D: Disk> Log<D> {
         let room_bytes = self.head.rewrite_room_bytes();
         let required = is_due.then(|| self.required_bytes(segment)).flatten().filter(|bytes| *bytes <= room_bytes);
         let has_garbage = self.needed.has_garbage(&self.head.lengths());
+        let margin_bytes = self.margin_bytes();
         let rewrites = &mut self.rewrites;
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
         rewrites.is_blocked = is_due && required.is_none();
@@ -209,9 +210,20 @@ impl<D: Disk> Log<D> {
             self.needed.wanted_bytes = 0;
         }
         let is_patient = is_due && !rewrites.has_waited();
-        rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).unwrap_or(0);
+        rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).map_or(0, |bytes| bytes + margin_bytes);
         let spare_bytes = ((room_bytes - required?) / 4).min(self.head.segment_bytes / 8);
         has_garbage.then(|| SegmentRewrite { segment, spare_bytes, ..SegmentRewrite::default() })
+    }
+
+    /// Returns the room that later rewrites need besides the segments that earlier rewrites free. The copies of a full
+    /// segment take a little more than that segment.
+    fn margin_bytes(&self) -> u64 {
+        let needed_bytes = self.needed.at_most(&self.head.lengths());
+        let segment_bytes = self.head.segment_bytes;
+        if needed_bytes < segment_bytes / 2 {
+            return 0;
+        }
+        self.copies_room_bytes(needed_bytes) - needed_bytes + (ENTRY_BYTES_MAX as u64).min(segment_bytes / 8)
     }
 
     /// Returns the room that the rewrite of a segment takes. `None` if a needed entry is uncommitted or unreadable.
@@ -418,7 +430,7 @@ impl SegmentRewrite {
 
 impl ShardLog {
     /// Returns the last entry in this segment or an earlier one, if it is needed.
-    fn last_needed_in(&self, segment: u32) -> Option<Index> {
+    pub(super) fn last_needed_in(&self, segment: u32) -> Option<Index> {
         self.last_through_segment(segment).map(|last| last.index).filter(|last| *last > self.retention.droppable())
     }
 }

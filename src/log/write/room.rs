@@ -87,7 +87,7 @@ impl<D: Disk> Log<D> {
         if self.room_for_all(len_bytes) == Err(NoRoom::Full) {
             self.rewrite_for(self.bytes_of_all(len_bytes));
         }
-        self.room_for_all(len_bytes)
+        self.room_for_all(len_bytes).inspect(|()| self.needed.wanted_bytes = 0)
     }
 
     fn bytes_of_all(&self, len_bytes: usize) -> u64 {
@@ -121,7 +121,16 @@ impl<D: Disk> Log<D> {
             return false;
         }
         let is_undecided = !rewrites.is_reviewed || !rewrites.has_waited() && self.needed.is_pressing(&head.lengths());
-        may_lag && is_undecided || self.is_pinned_by_state(shard)
+        may_lag && is_undecided || self.is_pinned_by_state(shard) || self.awaits_other_commit(shard)
+    }
+
+    /// Returns whether only uncommitted entries of other shards keep the log from a rewrite that would free room.
+    fn awaits_other_commit(&self, shard: ShardId) -> bool {
+        let pins = |log: &ShardLog| log.last_needed_in(self.head.needed).is_some_and(|last| last > log.committed);
+        self.rewrites.is_allowed
+            && self.needed.has_garbage(&self.head.lengths())
+            && !pins(&self.shards.logs[self.shards.position_of(shard)])
+            && self.shards.logs.iter().any(pins)
     }
 
     /// Returns whether another shard's state holds the oldest needed segment, and new entries of this shard do not help
