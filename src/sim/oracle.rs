@@ -239,8 +239,12 @@ impl Oracle {
         let shard = status.shard;
         let seen = &mut self.observed[node][shard.0 as usize];
         let (durable, sent_term, known_members) = (seen.durable, seen.announced_term, seen.members);
-        // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms.
-        let is_superseded = seen.is_suspended && term_at(before).is_some_and(|term| term > durable.term);
+        // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms. In the
+        // turn in which it resumes, a later leader may also replace an entry that no node has committed.
+        let is_replaced =
+            status.last.term > durable.term && durable.index.0 > self.shards[shard.0 as usize].len() as u64;
+        let is_superseded =
+            seen.is_suspended && (is_replaced || term_at(before).is_some_and(|term| term > durable.term));
         (seen.commit, seen.before_first, seen.is_suspended) = (before, before, false);
         (seen.role, seen.term) = (status.role, status.term);
         if durable.index > before && !is_superseded && term_at(durable.index) != Some(durable.term) {
