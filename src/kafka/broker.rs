@@ -92,10 +92,11 @@ impl Broker {
         let writer = Rc::new(CatalogWriter::recover(&self.catalog, term).await?);
         let coordinator = Rc::new(Coordinator::new(Rc::clone(&writer)));
         self.coordinator.replace(Some(Rc::clone(&coordinator)));
+        let declare = async { tokio::join!(self.create_declared_topics(), self.store_declared_retentions()) };
         tokio::select! {
             () = writer.run() => {}
             () = self.cluster.control(Controller::new(self, &writer)) => {}
-            _ = async { tokio::join!(self.create_declared_topics(), coordinator.run_timers()) } => {}
+            _ = async { tokio::join!(declare, coordinator.run_timers()) } => {}
         }
         self.coordinator.take();
         coordinator.resign();
@@ -118,21 +119,32 @@ impl Broker {
             if let Some(what) = what {
                 self.warn(format_args!("kafka.topics.{name} is not created: {what}"));
             }
-            self.store_declared_retention(name).await;
         }
     }
 
-    /// Stores a declared retention that exceeds the catalog's. The shorter one would return with a later edit.
-    async fn store_declared_retention(&self, name: &str) {
-        while self.catalog.topic(name).is_some_and(|topic| self.catalog.retention_ms(name, &topic) > topic.retention_ms)
+    /// Stores the declared retentions in the catalog, whose earlier values would return with a later edit of the file.
+    /// Waits until all members have the same file: another file would otherwise override a client's setting.
+    async fn store_declared_retentions(&self) {
+        while let Some((name, _)) =
+            self.options.topics.iter().find(|(name, it)| self.has_outdated_retention(name, it.retention_ms))
         {
-            let action = TopicAction::Configure { settings: Vec::new(), replaces_all: false };
-            match self.cluster.execute(TopicRequest { name: name.to_owned(), action, validate_only: false }).await {
-                Err((error, _)) if error.is_retriable() => sleep(Duration::from_millis(100)).await,
-                Err((_, what)) => return self.warn(format_args!("the retention of {name} is not stored: {what}")),
-                Ok(_) => return,
+            if self.cluster.view.borrow().has_equal_settings(&self.options, Instant::now()) {
+                let action = TopicAction::Configure { settings: Vec::new(), replaces_all: false };
+                let stored =
+                    self.cluster.execute(TopicRequest { name: name.clone(), action, validate_only: false }).await;
+                match stored {
+                    Err((error, _)) if error.is_retriable() => {}
+                    Err((_, what)) => return self.warn(format_args!("the retention of {name} is not stored: {what}")),
+                    Ok(_) => {}
+                }
             }
+            sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    fn has_outdated_retention(&self, name: &str, declared_ms: u64) -> bool {
+        self.catalog.topic(name).is_some_and(|topic| self.catalog.retention_ms(name, &topic) > topic.retention_ms)
+            || self.catalog.settings(name).replaced_retention_ms.is_some_and(|replaced_ms| replaced_ms != declared_ms)
     }
 
     /// Logs a warning, at a limited rate.

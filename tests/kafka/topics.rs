@@ -223,17 +223,22 @@ fn topics_are_created_on_first_use_while_shards_are_free() {
 fn topic_that_leaves_the_file_keeps_its_raised_retention() {
     let mut cluster = start(&shape(1));
     leader(&cluster, "quiet");
-    let raise = |config: &mut Config| {
-        config.kafka.topics.get_mut("orders").unwrap().retention_ms = 5000;
-        config
-            .kafka
-            .topics
-            .insert("the-last".to_owned(), plimsoll::config::TopicConfig { partitions: 1, ..Default::default() });
-    };
-    cluster.reconfigure(NodeId(1), raise).unwrap();
+    let mut declared = cluster.config(NodeId(1)).kafka.topics["orders"].clone();
+    declared.retention_ms = 0x0123_4567_89ab;
+    let stored = declared.retention_ms.to_be_bytes();
+    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("orders".to_owned(), declared))).unwrap();
     restart(&mut cluster);
-    leader(&cluster, "the-last");
+    let catalog = plimsoll::ShardId(cluster.config(NodeId(1)).shards - 1);
+    let mut reader = plimsoll::Reader::open_any(cluster.client_options(), catalog, plimsoll::Index(1)).unwrap();
+    while !reader
+        .next_record(crate::support::PATIENCE)
+        .unwrap()
+        .unwrap()
+        .payload
+        .windows(8)
+        .any(|bytes| bytes == stored)
+    {}
     cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.remove("orders"))).unwrap();
     restart(&mut cluster);
-    assert_eq!(setting(&mut leader(&cluster, "the-last"), "orders", "retention.ms").unwrap(), "5000");
+    assert_eq!(setting(&mut leader(&cluster, "orders"), "orders", "retention.ms").unwrap(), "1250999896491");
 }

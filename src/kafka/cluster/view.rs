@@ -134,6 +134,13 @@ impl ClusterView {
         self.peers.get(&node).filter(|news| news.beat.is_some()).map(|news| news.heard_at)
     }
 
+    /// Returns whether all other members run with these settings.
+    pub(in crate::kafka) fn has_equal_settings(&self, options: &GatewayOptions, now: Instant) -> bool {
+        let own = SharedSettings::of(options);
+        let agrees = |peer| self.settings.get(&peer).is_some_and(|(it, at)| *it == own && now < *at + self.silence);
+        !self.members().is_empty() && self.members().without(self.node).iter().all(agrees)
+    }
+
     /// Returns a report with the running members whose settings differ from `own`.
     pub(super) fn compare_settings(&self, own: SharedSettings, now: Instant) -> GatewayReport {
         let mut report = GatewayReport::default();
