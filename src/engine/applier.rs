@@ -74,6 +74,10 @@ pub(crate) struct Applier<E> {
     batch: Vec<(Stamp, ShardId, Box<[u8]>)>,
     /// The entries that the last checkpoint covers.
     saved: Vec<Index>,
+    /// Whether the program has requested that checkpoint.
+    was_wanted: bool,
+    /// The error of a `save` that has found its disk full.
+    pub(crate) lack_of_space: Option<io::Error>,
     next_checkpoint: Time,
     checkpoint_pause: Duration,
     turns: SaveTurns,
@@ -108,6 +112,8 @@ impl<E: Engine> Applier<E> {
             announced: None,
             batch: Vec::new(),
             saved: Vec::new(),
+            was_wanted: false,
+            lack_of_space: None,
             next_checkpoint: Time(0),
             checkpoint_pause: CHECKPOINT_PAUSES * options.long_pause(),
             turns: SaveTurns::new(options),
@@ -391,6 +397,7 @@ impl<E: Engine> Applier<E> {
     ) -> Result<Option<T>, String> {
         let mut ledger = lock(&state.ledger);
         ledger.saves = result.is_ok();
+        self.was_wanted = was_wanted;
         match result {
             Ok(saved) => {
                 self.saved.clone_from(&ledger.read);
@@ -400,13 +407,18 @@ impl<E: Engine> Applier<E> {
                 ledger.wants_checkpoint |= was_wanted;
                 Ok(None)
             }
+            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                self.lack_of_space = Some(error);
+                Ok(None)
+            }
             Err(error) => Err(failed(function, &error)),
         }
     }
 
     /// Forgets the last checkpoint, for which the disk had no room.
     #[cfg(feature = "client")]
-    pub(crate) fn forget_save(&mut self) {
+    pub(crate) fn forget_save(&mut self, state: &TakeoverState<impl StreamPort>) {
+        lock(&state.ledger).wants_checkpoint |= core::mem::take(&mut self.was_wanted);
         self.saved.clear();
     }
 

@@ -388,6 +388,9 @@ impl Leadership {
             ledger.wants_probe = false;
             ledger.caught_up_until = now.plus(patience);
         }
+        // The node's own watermark does not tell that one of its lanes lags.
+        ledger.wants_probe |=
+            ledger.wants_lead && ledger.has_leases && ledger.granted.is_none() && now >= ledger.caught_up_until;
         if ledger.wants_probe && self.probe.is_none() {
             self.probe = Some((ledger.reads.request(), now));
         }
@@ -406,7 +409,7 @@ impl Leadership {
         EngineNote {
             state,
             may_lead: may_lead && !ledger.is_stopping && self.first_leader(now).is_none_or(|first| first == node),
-            wants_lead: ledger.wants_lead && ledger.granted.is_none(),
+            wants_lead: ledger.wants_lead && ledger.granted.is_none() && now < ledger.caught_up_until,
             saves: ledger.saves && is_working,
             awaits_turn: ledger.awaits_turn && is_working,
             is_saving: ledger.task == ApplierTask::Saving,

@@ -71,8 +71,8 @@ pub trait Engine: Send + 'static {
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;
 
     /// Writes the tables into `directory`, with exactly the records applied so far. The files may have any names but
-    /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock` postpones the
-    /// checkpoint.
+    /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock`, or a full disk,
+    /// postpones the checkpoint.
     fn save(&mut self, directory: &Path) -> io::Result<()> {
         let _ = directory;
         Err(io::Error::new(io::ErrorKind::Unsupported, "the engine has no `save`; add it, or turn off `checkpoints`"))
@@ -165,7 +165,7 @@ type WriteView = dyn FnOnce(&Path) -> io::Result<()> + Send;
 pub struct PinnedView(Box<WriteView>);
 
 impl PinnedView {
-    /// Creates a view that `write` writes into a directory, as [`Engine::save`] would. An error ends the takeover.
+    /// Creates a view that `write` writes into a directory, as [`Engine::save`] would, with the same errors.
     pub fn new(write: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) -> PinnedView {
         PinnedView(Box::new(write))
     }

@@ -162,6 +162,7 @@ fn postponed_if_empty(error: io::Error) -> io::Error {
     match error.to_string() {
         text if text.is_empty() => io::ErrorKind::WouldBlock.into(),
         text if text.contains("No space left on device") => io::Error::new(io::ErrorKind::StorageFull, text),
+        text if text.contains("Disk quota exceeded") => io::Error::new(io::ErrorKind::QuotaExceeded, text),
         _ => error,
     }
 }

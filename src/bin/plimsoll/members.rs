@@ -204,13 +204,14 @@ fn confirm(
     let silent: NodeSet =
         overview.nodes.iter().filter(|it| it.status(ShardId(0)).is_none()).map(|it| it.node).collect();
     let silent = silent.intersection(before.0);
-    let engines = overview.engines().into_iter().filter(|(_, state)| state.name() != "absent");
-    let engines: NodeSet = engines.map(|(node, _)| node).collect();
-    let loses_engines = !engines.is_empty() && engines.intersection(after.0).is_empty();
+    let engines = overview.engines();
+    let loses_engines =
+        engines.iter().any(|(node, state)| state.name() != "absent" && before.0.difference(after.0).contains(*node))
+            && !engines.iter().any(|(node, state)| {
+                before.0.intersection(after.0).contains(*node) && matches!(state.name(), "ready" | "leading")
+            });
     if loses_engines {
-        print_error(
-            "no remaining voter has an engine; add the new nodes and start their engines before you remove the others",
-        );
+        print_error("no remaining voter has an engine that is ready; add the new nodes first, and await their engines");
     }
     let kept_silent = silent.intersection(after.0);
     if will_survive < survived {

@@ -295,7 +295,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             io::ErrorKind::WouldBlock => {}
             _ => return Err(error.to_string()),
         }
-        self.applier.forget_save();
+        self.applier.forget_save(&self.shared.state);
         self.applier.pause_checkpoints(self.shared.now().plus(FULL_DISK_PAUSE));
         Ok(())
     }
@@ -305,6 +305,9 @@ impl<E: Engine> ApplyThread<'_, E> {
         if self.saving.0.as_ref().is_some_and(JoinHandle::is_finished) {
             self.applier.pause_checkpoints(shared.now());
             self.saving.finish().or_else(|error| self.survive_full_disk(&error))?;
+        }
+        if let Some(error) = self.applier.lack_of_space.take() {
+            self.survive_full_disk(&error)?;
         }
         if !shared.options.checkpoints || self.saving.0.is_some() || self.replica.has_ended() {
             return Ok(());

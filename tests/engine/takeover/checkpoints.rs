@@ -239,7 +239,6 @@ fn checkpoint_follows_a_full_disk_and_is_backed_up_from_a_log_that_drops_its_old
     commit(&members, 1, 5, 10);
     members[0].takeover.request_checkpoint();
     wait_for("the first attempt", || !members[0].observed().lacks_space);
-    members[0].takeover.request_checkpoint();
     wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
 
     let backup = cluster.directory().join("backup");
@@ -286,4 +285,15 @@ fn long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream() {
     assert!(accepted * 300_000 < 16 << 20, "{accepted}");
     members[0].observed().postpones_saves = false;
     wait_for("the long record", || members[0].observed().applied.contains(&long));
+}
+
+#[test]
+fn save_that_finds_its_disk_full_is_repeated() {
+    let cluster = with_streams("takeover-full-save", small(1, 2));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let members = [Member::with_tables(node.takeover_options(), Observed { lacks_space: true, ..Observed::default() })];
+    commit(&members, 1, 5, 10);
+    members[0].takeover.request_checkpoint();
+    wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
+    assert_eq!(members[0].observed().saves, 2);
 }

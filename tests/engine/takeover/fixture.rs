@@ -80,6 +80,9 @@ impl Engine for Counter {
         pass(&self.0, "save");
         let mut observed = self.0.lock().unwrap();
         observed.saves += 1;
+        if std::mem::take(&mut observed.lacks_space) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         if observed.postpones_saves {
             return Err(io::ErrorKind::WouldBlock.into());
         }
