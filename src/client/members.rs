@@ -77,13 +77,17 @@ impl Client {
         self.add_slots(self.addresses.len() - 1, 0..lanes);
     }
 
-    /// Adds the members and addresses that only `other` knows. A client that nobody polls misses their changes.
-    pub(crate) fn adopt_members(&mut self, other: &Client) {
-        for (node, address) in other.known_members() {
+    pub(super) fn add_unknown_members(&mut self, members: &[(NodeId, Address)]) {
+        for (node, address) in members {
             if self.member_index(*node).is_err() {
                 self.add_member(*node, address.clone(), MemberAddresses::configured(address.clone()));
             }
         }
+    }
+
+    /// Adds the members and addresses that only `other` knows. A client that nobody polls misses their changes.
+    pub(crate) fn adopt_members(&mut self, other: &Client) {
+        self.add_unknown_members(other.known_members());
         // One node that it reaches tells it the other addresses.
         for slot in other.slots.iter().filter(|slot| slot.is_ready()) {
             if let Ok(member) = self.member_index(other.options.members[slot.member].0) {

@@ -137,8 +137,8 @@ pub struct Client {
     requests: BTreeMap<u64, PendingRequest>,
     /// Reads waiting at a node, at most one per shard.
     parked_reads: BTreeMap<(NodeId, ShardId), ParkedRead>,
-    /// The member that has last answered as the leader of each shard.
-    last_leaders: BTreeMap<ShardId, usize>,
+    /// For each shard, the leader that the submits had presumed, and the member that has then answered as the leader.
+    last_leaders: BTreeMap<ShardId, (Option<usize>, usize)>,
     next_request: u64,
     /// Random name of this client in its hellos. A node drops an earlier connection with the same name.
     session: u64,

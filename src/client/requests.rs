@@ -18,7 +18,7 @@ use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Reques
 pub(super) const FIRST_REQUEST: u64 = 1 << 54;
 const _: () = assert!(!is_watch(FIRST_REQUEST << 8), "the answer to a watch would pass for the answer to a request");
 
-/// The shortest time that a leader gets to confirm a read, unless the timeout is shorter.
+/// The shortest time that a leader gets for a question, unless the timeout is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Committed records, as they are in a node's log.
@@ -243,17 +243,27 @@ impl Client {
     /// Fails if no leader answers within `timeout`, or too many such requests are pending.
     pub fn read_index(&mut self, shard: ShardId, timeout: Duration) -> Result<(NodeId, Index), ClientError> {
         let ask = |request| Request::ReadIndex { request, shard };
-        // The question is cheap to repeat, so a frozen leader gets little time, however long the timeout is.
+        self.question_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
+            Response::ReadIndex(index) => Ok((node, index)),
+            answer => Err(unexpected_response(node, answer)),
+        })
+    }
+
+    /// Like [`Client::request_leader`], for a question that is cheap to repeat. A frozen leader gets little time,
+    /// however long the timeout is.
+    pub(super) fn question_leader<T>(
+        &mut self,
+        shard: ShardId,
+        timeout: Duration,
+        mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let mut patience = self.options.connect_timeout.max(PATIENCE_MIN);
         self.request_leader(shard, timeout, |client, node, until| {
-            let answer = client.request(node, shard, until.min(after(patience)), ask);
+            let answer = ask(client, node, until.min(after(patience)));
             if matches!(answer, Err(ClientError::Timeout { .. })) {
                 patience = patience.saturating_mul(2);
             }
-            match answer? {
-                Response::ReadIndex(index) => Ok((node, index)),
-                answer => Err(unexpected_response(node, answer)),
-            }
+            answer
         })
     }
 
@@ -267,7 +277,9 @@ impl Client {
         let until = after(timeout);
         let part = timeout.min(super::WAIT_MAX) / self.options.members.len() as u32;
         let mut search = self.submitter.start_leader_search(shard);
-        if let (None, Some(member)) = (self.submitter.presumed_leader(shard), self.last_leaders.remove(&shard)) {
+        let presumed = self.submitter.presumed_leader(shard);
+        // The submits may have found a later leader since.
+        if let Some((_, member)) = self.last_leaders.remove(&shard).filter(|(then, _)| *then == presumed) {
             search.member = member;
         }
         let mut errors = BTreeMap::new();
@@ -276,7 +288,7 @@ impl Client {
             let asked_at = Instant::now();
             let error = match ask(self, node, until.min(asked_at + part)) {
                 Ok(answer) => {
-                    self.last_leaders.insert(shard, search.member);
+                    self.last_leaders.insert(shard, (presumed, search.member));
                     return Ok(answer);
                 }
                 Err(error) => error,

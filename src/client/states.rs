@@ -43,7 +43,7 @@ impl Client {
 
     /// Returns the entries that the shard's leader keeps.
     pub(crate) fn leader_retention(&mut self, shard: ShardId, timeout: Duration) -> Result<Retention, ClientError> {
-        self.request_leader(shard, timeout, |client, node, until| {
+        self.question_leader(shard, timeout, |client, node, until| {
             client.leader_status(node, shard, until)?;
             client.retention(node, shard, until)
         })

@@ -47,11 +47,20 @@ impl Writer {
     /// If no leader commits the opening within about two deadlines, a member runs an earlier release, or an engine or a
     /// state machine uses the shard.
     pub fn open(options: ClientOptions, shard: ShardId) -> Result<Writer, WriterError> {
+        Writer::open_while(options, shard, || true)
+    }
+
+    /// Like [`Writer::open`]. Stops its attempts once the writer is not wanted, and returns an unopened writer.
+    pub(super) fn open_while(
+        options: ClientOptions,
+        shard: ShardId,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Writer, WriterError> {
         let client = Client::connect(ClientOptions { strict_order: true, ..options })?;
         let queue = WriterQueue::new(&client.submitter, shard)?;
         let mut writer = Writer { client, queue, shard, completions: Vec::new() };
-        while writer.queue.is_opening() {
-            writer.poll(WAIT_MAX)?;
+        while writer.queue.is_opening() && is_wanted() {
+            writer.poll(super::options::RETRY_PAUSE)?;
         }
         Ok(writer)
     }

@@ -102,7 +102,8 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Applies the next command of any process. Returns its index and answer, or `None` if none is committed within
-    /// `wait`. A new copy begins with the shard's stored state.
+    /// `wait`. A new copy begins with the shard's stored state. Reading, executing and storing also apply commands, and
+    /// drop their answers: use another copy for those calls.
     ///
     /// # Errors
     /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored

@@ -169,21 +169,19 @@ fn long_records_start_the_rewrite_of_a_quiet_shard() {
 fn copy_that_only_submits_stores_its_state() {
     let cluster = start("submits", &short_log(1));
     let mut counter = Replicated::open(options(&cluster), ShardId(0), Counter::default(), None).unwrap();
-    for _ in 0..2 {
-        counter.submit(&1_i64.to_le_bytes()).unwrap();
-    }
+    counter.submit(&1_i64.to_le_bytes()).unwrap();
     assert!(counter.store_if_due().unwrap());
 }
 
 #[test]
-fn read_with_an_endless_deadline_leaves_a_frozen_leader() {
+fn store_with_an_endless_deadline_leaves_a_frozen_leader() {
     let mut cluster = start("endless", &short_log(3));
     let endless = ClientOptions { deadline: std::time::Duration::MAX, ..options(&cluster) };
     let mut counter = Replicated::open(endless, ShardId(0), Counter::default(), None).unwrap();
     counter.execute(&7_i64.to_le_bytes()).unwrap();
     let leader = cluster.await_leaders().unwrap()[0];
     cluster.signal(leader, rustix::process::Signal::STOP).unwrap();
-    let reading = std::thread::spawn(move || counter.read().unwrap().0);
+    let reading = std::thread::spawn(move || counter.store().map(|()| counter.machine().0).unwrap());
     wait_for("the read", || reading.is_finished());
     assert_eq!(reading.join().unwrap(), 7);
 }

@@ -70,7 +70,11 @@ fn diagnose(lane: usize, voters: &[(NodeId, LaneLatencies)], majority: usize, el
         voters.iter().find(|(id, _)| *id == node).and_then(|(_, all)| all.get(&stage))
     };
     let p99 = |node: NodeId, stage: RecordStage| of(node, stage).and_then(|found| found.quantile(0.99));
-    let has_led = |node: &NodeId| of(*node, RecordStage::Commit).is_some_and(|commits| commits.count() >= COMMITS_MIN);
+    // One commit is timed at a time, so slow commits give few samples.
+    let fills_time = |node| p99(node, RecordStage::Commit).is_some_and(|time| time * COMMITS_MIN as u32 >= elapsed);
+    let has_led = |node: &NodeId| {
+        fills_time(*node) || of(*node, RecordStage::Commit).is_some_and(|commits| commits.count() >= COMMITS_MIN)
+    };
     let leaders = voters.iter().map(|(node, _)| *node).filter(has_led);
     let leader = leaders.max_by_key(|node| p99(*node, RecordStage::Commit))?;
     let mut confirmed: Vec<(Duration, NodeId)> = Vec::new();

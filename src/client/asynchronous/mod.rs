@@ -101,12 +101,14 @@ impl AsyncClient {
     /// Opens the shard's writer, as [`Writer::open`] does.
     pub async fn writer(&self, shard: ShardId) -> Result<AsyncWriter, WriterError> {
         check_process(self.generation)?;
-        // An opening goes on after its future is dropped, and must not replace the writer of a later call.
+        // An opening may be in flight when its future is dropped, and must not replace the writer of a later call.
         let opening = Arc::clone(self.openings.lock().await.entry(shard).or_default());
         let turn = opening.lock_owned().await;
         let options = self.options.borrow().clone();
-        let (writer, _turn) = unblock(move || Ok((Writer::open(options, shard), turn))).await?;
-        Ok(AsyncWriter::new(writer?)?)
+        let (wish, _wanted) = oneshot::channel::<()>();
+        let (writer, _turn) =
+            unblock(move || Ok((Writer::open_while(options, shard, || !wish.is_closed()), turn))).await?;
+        Ok(AsyncWriter::new(writer?, self.options.clone())?)
     }
 
     /// Lets all nodes drop the shard's entries up to `through`, as [`Client::release`] does. Each call has connections

@@ -101,6 +101,8 @@ pub struct EngineStream {
     /// The history of the cluster that the stream follows. 0 until the node knows it.
     history: u64,
     history_request: Option<RequestId>,
+    /// Whether an earlier [`EngineStream::follow`] has read entries.
+    has_read: bool,
 }
 
 impl Attachment {
@@ -122,6 +124,7 @@ impl EngineStream {
             signal: WakeSignal::new(Some(&ring)),
             history: ring.greeting().history,
             history_request: None,
+            has_read: false,
             ring,
             tail: None,
             subscription: None,
@@ -137,6 +140,7 @@ impl EngineStream {
     /// Starts to read committed records at `from`, for [`EngineStream::next_item`]. Index 0 means the first entry that
     /// the node's log holds. Replaces an earlier call.
     pub fn follow(&mut self, from: Index) {
+        self.has_read = self.has_followed();
         self.tail = Some(TailReader::new(self.ring.options.shard, from, self.ring.read_bytes_max()));
     }
 
@@ -230,7 +234,9 @@ impl EngineStream {
 
     /// Whether the stream has a position, which means nothing in another history.
     fn has_followed(&self) -> bool {
-        self.watermark > Stamp::ZERO || self.tail.as_ref().is_some_and(|tail| tail.commit > Index::ZERO)
+        self.has_read
+            || self.watermark > Stamp::ZERO
+            || self.tail.as_ref().is_some_and(|tail| tail.commit > Index::ZERO)
     }
 
     /// Returns the next committed record or control record, if one has arrived. No more are requested before all

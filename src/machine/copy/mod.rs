@@ -85,6 +85,8 @@ pub(crate) struct MachineCopy<M, A> {
     has_begun: bool,
     /// Whether a read of this copy has returned. A watcher must miss no later command, even if it has applied none.
     has_read: bool,
+    /// Whether the caller applies commands itself, to get their answers.
+    is_watched: bool,
     /// The last time at which this copy had applied everything that it knew to be committed.
     current_at: Option<Duration>,
     /// The last part of any state, and the time at which this copy first waited for the next part.
@@ -115,6 +117,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             read_through: Index::ZERO,
             has_begun: false,
             has_read: false,
+            is_watched: false,
             current_at: None,
             awaited_part: (Index::ZERO, Duration::ZERO),
             is_short_of_room: false,
@@ -177,6 +180,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Applies the next command of any process, if one is committed within `wait`.
     pub(crate) async fn apply_next(&mut self, wait: Duration) -> CopyResult<Option<(Index, M::Answer)>, A> {
+        self.is_watched = true;
         let applied = if self.state.applied == Index::ZERO && !self.has_read {
             self.begin().await?;
             let first = self.apply_or_skip(wait).await?;

@@ -72,8 +72,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Stores a state if that is due, and no other copy does it. Returns whether the state was renewed.
     pub(crate) async fn store_if_due(&mut self) -> CopyResult<bool, A> {
         // A copy that only submits would never see a state become due.
-        let tolerated_bytes = if self.has_read { TAIL_BYTES_MIN } else { 0 };
-        if self.backlog_bytes > tolerated_bytes && self.state.applied < self.submitted {
+        let has_backlog = !self.has_read || self.backlog_bytes > TAIL_BYTES_MIN;
+        if has_backlog && !self.is_watched && self.state.applied < self.submitted {
             self.catch_up().await?;
         }
         if self.due_goal().is_none() {
