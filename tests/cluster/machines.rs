@@ -171,6 +171,12 @@ fn copy_that_only_submits_stores_its_state() {
     let mut counter = Replicated::open(options(&cluster), ShardId(0), Counter::default(), None).unwrap();
     counter.submit(&1_i64.to_le_bytes()).unwrap();
     assert!(counter.store_if_due().unwrap());
+
+    let mut store = Replicated::open(options(&cluster), ShardId(1), KeyValueStore::default(), None).unwrap();
+    store.apply_next(std::time::Duration::ZERO).unwrap();
+    let write = KeyWrite { key: b"k", value: Some(&[1; 600_000]), expected: None }.encode();
+    let stored = [(); 3].map(|()| store.submit(&write).and_then(|_| store.store_if_due()).unwrap());
+    assert_eq!(stored, [false, false, true], "a watcher keeps its answers, unless it has stopped watching");
 }
 
 #[test]

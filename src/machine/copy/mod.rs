@@ -181,6 +181,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Applies the next command of any process, if one is committed within `wait`.
     pub(crate) async fn apply_next(&mut self, wait: Duration) -> CopyResult<Option<(Index, M::Answer)>, A> {
         self.is_watched = true;
+        self.backlog_bytes = 0;
         let applied = if self.state.applied == Index::ZERO && !self.has_read {
             self.begin().await?;
             let first = self.apply_or_skip(wait).await?;

@@ -34,6 +34,9 @@ const REPLACED_DIVISOR: u32 = 4;
 /// Number of looks at a begun state before it counts as abandoned.
 const LOOKS: u32 = 16;
 
+/// Length of the commands after which a caller that has applied none of them counts as no watcher any more.
+const UNWATCHED_BYTES: u64 = 1 << 20;
+
 /// The purpose of one call.
 #[derive(Clone, Copy, Debug)]
 struct StoreGoal {
@@ -72,8 +75,11 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Stores a state if that is due, and no other copy does it. Returns whether the state was renewed.
     pub(crate) async fn store_if_due(&mut self) -> CopyResult<bool, A> {
         // A copy that only submits would never see a state become due.
-        let has_backlog = !self.has_read || self.backlog_bytes > TAIL_BYTES_MIN;
-        if has_backlog && !self.is_watched && self.state.applied < self.submitted {
+        let has_backlog = match self.is_watched {
+            true => self.backlog_bytes > UNWATCHED_BYTES,
+            false => !self.has_read || self.backlog_bytes > TAIL_BYTES_MIN,
+        };
+        if has_backlog && self.state.applied < self.submitted {
             self.catch_up().await?;
         }
         if self.due_goal().is_none() {
