@@ -123,19 +123,21 @@ impl Broker {
     }
 
     /// Stores the declared retentions in the catalog, whose earlier values would return with a later edit of the file.
-    /// Waits until all members have the same file: another file would otherwise override a client's setting.
+    /// A client's setting ends only once all members have the same file, because another file would take its place.
     async fn store_declared_retentions(&self) {
-        while let Some((name, _)) =
-            self.options.topics.iter().find(|(name, it)| self.has_outdated_retention(name, it.retention_ms))
-        {
-            if self.cluster.view.borrow().has_equal_settings(&self.options, Instant::now()) {
+        let outdated =
+            || self.options.topics.iter().filter(|(name, it)| self.has_outdated_retention(name, it.retention_ms));
+        while outdated().next().is_some() {
+            let are_equal = self.cluster.view.borrow().has_equal_settings(&self.options, Instant::now());
+            for (name, _) in
+                outdated().filter(|(name, _)| are_equal || self.catalog.settings(name).replaced_retention_ms.is_none())
+            {
                 let action = TopicAction::Configure { settings: Vec::new(), replaces_all: false };
-                let stored =
-                    self.cluster.execute(TopicRequest { name: name.clone(), action, validate_only: false }).await;
-                match stored {
-                    Err((error, _)) if error.is_retriable() => {}
-                    Err((_, what)) => return self.warn(format_args!("the retention of {name} is not stored: {what}")),
-                    Ok(_) => {}
+                let request = TopicRequest { name: name.clone(), action, validate_only: false };
+                if let Err((error, what)) = self.cluster.execute(request).await
+                    && !error.is_retriable()
+                {
+                    return self.warn(format_args!("the retention of {name} is not stored: {what}"));
                 }
             }
             sleep(Duration::from_millis(100)).await;
