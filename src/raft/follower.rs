@@ -186,7 +186,7 @@ impl Raft {
 
     /// Returns the committed entries that the last leader lacks. This node then accepts no entries of that leader.
     pub fn lost_commit(&self) -> Option<LostCommit> {
-        self.lost_commit.filter(|_| !matches!(self.state, RoleState::Leader(_)))
+        self.lost_commit
     }
 
     /// Drops the entries that conflict with an append for which the log has no room: they may be what fills it. Returns

@@ -93,6 +93,7 @@ fn commit_notice_at(follower: &Progress, commit_notice: Duration) -> Option<Time
 
 impl Raft {
     pub(super) fn become_leader(&mut self, now: Time, effects: &mut Effects) {
+        self.lost_commit = None;
         assert_eq!(self.vote_durable.get().term, self.vote.term, "a leader's term is durable");
         let last = self.log.last().index;
         // Otherwise a series of leaders that commit nothing could fill the logs, until followers have no room for what
