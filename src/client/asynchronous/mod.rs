@@ -5,6 +5,7 @@ mod follow;
 mod writer;
 
 use core::fmt;
+use core::panic::{RefUnwindSafe, UnwindSafe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -41,6 +42,10 @@ pub struct AsyncClient {
     openings: Arc<Mutex<BTreeMap<ShardId, Arc<Mutex<()>>>>>,
     generation: ForkGeneration,
 }
+
+// The locks guard no state that a panic can leave half changed.
+impl UnwindSafe for AsyncClient {}
+impl RefUnwindSafe for AsyncClient {}
 
 /// The reason why a record has no acknowledgement.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
