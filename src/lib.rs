@@ -76,7 +76,7 @@ pub use self::{
     node::{ImportError, ImportedDatabase, Node, NodeError, StartError, Stopper},
 };
 
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub use self::compat::paths::root::*;
 
 // Modules for users.

@@ -9,7 +9,7 @@
 
 use super::DecodeError;
 use super::frame::{self, FrameKind};
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::paths::founding::*;
 use crate::types::{FoundingId, Term};
 

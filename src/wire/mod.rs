@@ -37,7 +37,7 @@ pub(crate) mod repair;
 pub mod seal;
 pub mod settings;
 
-#[doc(hidden)]
+#[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::paths::wire::*;
 
 /// Reason why a reader rejected received bytes. Appears in the log.
