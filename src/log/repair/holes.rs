@@ -242,6 +242,10 @@ impl<D: Disk> Log<D> {
     ) -> HoleStage {
         self.copy_left_over();
         while let Some(log) = self.shards.logs.get(shard) {
+            // An unlinked shard has no extents yet.
+            if log.is_unlinked() && !is_known {
+                return HoleStage::Checking { shard, after, token };
+            }
             let unread = extents_in(log, places).filter(|extent| Some((extent.place, extent.first)) > after);
             let Some(extent) = unread.min_by_key(|extent| (extent.place, extent.first)) else {
                 (shard, after) = (shard + 1, None);

@@ -20,7 +20,7 @@ use super::{ShardLog, Shards};
 use crate::limits::{INDEX_MAX, TERM_MAX};
 use crate::log::NamedMembers;
 use crate::log::record::{self, LogTail, RecordHeader, RecordKind, RecordRef};
-use crate::types::{EntryId, Index, Term};
+use crate::types::{EntryId, Index, Term, Vote};
 
 /// Consecutive entries that a shard's log once had.
 #[derive(Debug)]
@@ -193,6 +193,13 @@ impl ShardLog {
         }
     }
 
+    /// Enters the term of an entry whose vote is lost. The candidate of an earlier term must not count for it.
+    pub(super) fn raise_term(&mut self, term: Term) {
+        if term > self.vote.term {
+            self.vote = Vote { term, candidate: None };
+        }
+    }
+
     /// Ends the scan: moves all knowledge of the shard into its fragments, and leaves its log empty.
     pub(super) fn unlink(&mut self) {
         let mut last = if self.disk_extents.is_empty() { self.newest_base } else { self.last };
@@ -209,7 +216,7 @@ impl ShardLog {
         self.begin_fragment(self.newest_base.index);
         let fragments = self.fragments.take().unwrap_or_default();
         let (base, released) = (core::mem::take(&mut self.base), self.retention.released);
-        self.vote.term = self.vote.term.max(last.term);
+        self.raise_term(last.term);
         let unlinked = ShardFragments { is_unlinked: true, last, committed, released, base, copies, ..*fragments };
         self.fragments = Some(Box::new(unlinked));
         self.restart_after(EntryId::default());

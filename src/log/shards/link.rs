@@ -124,7 +124,7 @@ impl Shards {
         // An index of the present segments would omit entries that are on the disk.
         self.is_restarted |= found(&fragments.ordered) < count || chain.base_of.is_some();
         log.last = chain.last();
-        log.vote.term = log.vote.term.max(log.last.term);
+        log.raise_term(log.last.term);
         log.committed = fragments.committed.clamp(chain.before.index, log.last.index);
         log.retention.released = fragments.released;
         log.add_patches(&fragments.copies.extents);

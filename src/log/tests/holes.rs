@@ -246,6 +246,49 @@ fn shard_that_may_have_lost_a_vote_stays_in_doubt_over_restarts() {
     assert!(!log.is_in_doubt(SHARDS[1]) && log.is_in_doubt(SHARDS[2]));
 }
 
+/// Regression: the candidate of the earlier term got a second vote in the term of the lost vote.
+#[test]
+fn lost_vote_does_not_go_to_the_candidate_of_an_earlier_term() {
+    let pool = BufferPool::new(4);
+    let mut log = open(voted_image(2, &pool), &pool).unwrap().0;
+    let at = log.head.next.offset as usize;
+    log.append_vote(SHARDS[0], vote(2, 3));
+    submit_and_poll(&mut log);
+    for _ in 0..3 {
+        append_durably(&mut log, 1, 2, b"short");
+    }
+    let mut image = close(log);
+    image.0.get_mut(&0).unwrap()[at..at + 512].fill(0);
+    let shards = open_with_peers(image, &pool).unwrap().1;
+    assert_eq!(*shards[0].vote.get(), Vote { term: Term(2), candidate: None });
+}
+
+#[test]
+fn hole_that_appears_while_a_shard_is_unlinked_is_repaired_after_the_link() {
+    let pool = BufferPool::new(12);
+    let whole = sample(&pool);
+    let peer = open(whole.clone(), &pool).unwrap().0;
+    let blocks = used_blocks(&whole);
+    let mut logs = blocks[4..].iter().map(|block| {
+        let mut image = whole.clone();
+        lose(&mut image, *block, Loss::Zeros);
+        open_with_peers(image, &pool).unwrap().0
+    });
+    let mut log = logs.find(|log| log.is_unlinked(SHARDS[0])).unwrap();
+    lose(&mut log.disk_mut().image, blocks[1], Loss::Zeros);
+    scrub_and_repair(&mut log, &whole);
+    while let Some(shard) = SHARDS.into_iter().find(|shard| log.is_unlinked(*shard)) {
+        let sketch = peer.sketch(shard, u32::MAX);
+        let chain = log.find_chain(shard, &[&sketch], ChainMeans::Entries).unwrap();
+        log.link(shard, &chain, &[&sketch]);
+    }
+    for _ in 0..8 {
+        repair(&mut log, &whole);
+        log.tick_repairs(&mut |_| {});
+    }
+    assert_eq!(end_of(&close(log)), LogEnd::Clean);
+}
+
 #[test]
 fn log_without_peers_does_not_open_with_a_hole() {
     let pool = BufferPool::new(4);
