@@ -70,7 +70,8 @@ impl PatchProgress {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PatchRoom {
     All,
-    /// Uncommitted entries, and the needed entries in the segment that waits for its rewrite.
+    /// Uncommitted entries, entries that the lane must read before the log drops anything of their shard, and the
+    /// needed entries in the segment that waits for its rewrite.
     Urgent {
         rewritten: Option<u32>,
     },
@@ -78,11 +79,12 @@ enum PatchRoom {
 
 impl PatchRoom {
     /// Returns the part of these entries of one extent that may be patched.
-    fn allowed(self, log: &ShardLog, indexes: Range<u64>) -> Range<u64> {
+    fn allowed(self, log: &ShardLog, indexes: Range<u64>, is_awaited: bool) -> Range<u64> {
         let PatchRoom::Urgent { rewritten } = self else { return indexes };
         let is_rewritten =
             rewritten.is_some() && !indexes.is_empty() && log.segment_of(Index(indexes.start)) <= rewritten;
-        let after = if is_rewritten { log.retention.droppable() } else { log.committed };
+        let finished = if is_awaited { log.retention.applied().max(log.retention.droppable()) } else { log.committed };
+        let after = if is_rewritten { log.retention.droppable() } else { finished.min(log.committed) };
         indexes.start.max(after.next().0)..indexes.end
     }
 }
@@ -106,7 +108,7 @@ impl<D: Disk> Log<D> {
         }
         for read in &mut self.read_cache.damaged.0 {
             let log = &self.shards.logs[read.shard];
-            let held = room.allowed(log, read.held(log));
+            let held = room.allowed(log, read.held(log), read.is_awaited());
             let is_own = |(shard, id): &&(usize, EntryId)| *shard == read.shard && held.contains(&id.index.0);
             if repairs.patching.requested.iter().filter(is_own).count() >= RANGE_REQUESTS_MAX
                 || read.header.is_some_and(|header| repairs.wants_payload(&header))
@@ -186,7 +188,8 @@ impl<D: Disk> Log<D> {
         let room = self.patch_room();
         received.retain(|ReceivedCopy { shard, header, .. }| {
             let log = &self.shards.logs[*shard];
-            log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1).is_empty()
+            let is_awaited = self.damaged_read(log.shard, Index(header.index)).is_some_and(DamagedRead::is_awaited);
+            log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1, is_awaited).is_empty()
         });
         received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
         let mut staged = Vec::new();

@@ -53,6 +53,11 @@ pub(crate) struct ShardDamage {
 }
 
 impl DamagedRead {
+    /// Returns whether a caller has ever waited for one of the entries.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.unneeded_ticks < u32::MAX
+    }
+
     /// Returns the entries that the shard still has in the same disk extent.
     pub(super) fn held(&self, log: &ShardLog) -> Range<u64> {
         let first = self.indexes.start.max(log.before.index.next().0);

@@ -86,6 +86,11 @@ impl ShardRetention {
         self.droppable
     }
 
+    /// Returns the last committed entry that the lane has finished with.
+    pub(in crate::log) fn applied(&self) -> Index {
+        self.applied
+    }
+
     /// Returns the last entry that a checkpoint of this node covers.
     #[cfg(any(feature = "sim", all(test, feature = "node")))]
     pub(in crate::log) fn saved(&self) -> Index {

@@ -207,6 +207,28 @@ fn patches_leave_a_full_log_the_room_to_free_itself() {
     assert_eq!(read_all(&mut log, QUIET.0, 1 << 20), quiet);
 }
 
+/// Regression: the lane waited for the entry before it let the log drop anything, and the patch waited for room.
+#[test]
+fn full_log_patches_the_committed_entry_that_its_lane_waits_for() {
+    let mut log = start(Image::default());
+    log.expect_peers();
+    append_durably(&mut log, QUIET.0, 1, b"awaited");
+    // A start finds the commit index in a vote, before the lane has read anything.
+    log.shards.logs[1].committed = Index(1);
+    while log.head.allowed_room(0).leaves(0, crate::log::space::room::PATCH_EIGHTHS) {
+        append_durably(&mut log, BUSY.0, 1, &[7; 1900]);
+        turn(&mut log);
+    }
+    log.evict_durable();
+    let whole = log.disk().image.clone();
+    log.disk_mut().image.0.get_mut(&0).unwrap()[..512].fill(0);
+    super::holes::scrub_and_repair(&mut log, &whole);
+    assert!(log.is_unreadable(QUIET, Index(1)));
+    log.span(QUIET, Index(1), 1 << 20);
+    super::holes::scrub_and_repair(&mut log, &whole);
+    assert!(!log.is_unreadable(QUIET, Index(1)));
+}
+
 #[test]
 fn crash_at_any_point_of_a_rewrite_loses_nothing() {
     let mut log = start(Image::default());
