@@ -29,6 +29,8 @@ pub(in crate::log) struct LogLengths {
 #[derive(Debug)]
 pub(in crate::log) struct NeededBytes {
     bytes: u64,
+    /// Number of shards with a state machine.
+    pub(in crate::log) machines: usize,
     /// Room for the next states of all state machines. It is always up to date.
     pub(in crate::log) states_bytes: u64,
     /// The part of that room which belongs to [oversized](super::room::is_oversized) machines.
@@ -56,6 +58,7 @@ impl NeededBytes {
     pub(in crate::log) fn new(log: &LogLengths) -> NeededBytes {
         NeededBytes {
             bytes: log.used_bytes,
+            machines: 0,
             states_bytes: 0,
             oversized_bytes: 0,
             wanted_bytes: 0,

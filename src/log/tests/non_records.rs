@@ -153,3 +153,17 @@ fn state_is_found_under_the_indexes_of_an_earlier_release() {
     write_until(&mut log, |_| false);
     assert_eq!(log.first(QUIET), Index(1));
 }
+
+/// Regression: two machines grew until neither had room for its next state.
+#[test]
+fn machine_keeps_to_its_share_while_the_next_state_of_another_machine_is_missing() {
+    let mut log = start(Image::default());
+    append_state_part(&mut log);
+    log.append(NewEntry { session: STATE_SESSION, flags: FLAG_MORE, ..new_entry(1, id(1, 1), b"part") }, b"part");
+    write_until(&mut log, |log| log.has_long_machine(ShardId(1)));
+    assert!(4 * log.shards.logs[0].need.bytes < log.head.limit_bytes());
+    log.set_released(QUIET, Index(1));
+    assert!(log.has_long_machine(ShardId(1)));
+    append(&mut log, QUIET.0, 1, b"no command");
+    assert!(!log.has_long_machine(ShardId(1)));
+}

@@ -15,6 +15,8 @@ pub(in crate::log) struct ShardNeed {
     /// Length of the entries after `after`. Appends add to it.
     pub(in crate::log) bytes: u64,
     after: Option<Index>,
+    /// Whether the shard holds a state, or has had no record since its last state was released.
+    pub(in crate::log) is_machine: bool,
     /// Room that the log keeps for the next state of the shard's machine.
     pub(in crate::log) state_room_bytes: u64,
     /// That room if the machine is oversized, or else 0.
@@ -117,9 +119,13 @@ impl<D: Disk> Log<D> {
     pub(in crate::log) fn update_state_room(&mut self, position: usize) {
         let log = &mut self.shards.logs[position];
         let holds_state = log.holds_state();
-        if !holds_state && log.need.state_room_bytes == 0 {
+        if !holds_state && !log.need.is_machine {
             return;
         }
+        // A follower that lags learns of a release before it gets the state that has allowed it.
+        let is_machine = holds_state || log.retention.last_data <= log.retention.released.max(log.before.index);
+        self.needed.machines = self.needed.machines - usize::from(log.need.is_machine) + usize::from(is_machine);
+        log.need.is_machine = is_machine;
         let needed_bytes = if holds_state { log.count_needed() } else { 0 };
         let room_bytes = log.retention.state_room_bytes(needed_bytes, self.head.total_bytes());
         self.needed.states_bytes = self.needed.states_bytes - log.need.state_room_bytes + room_bytes;

@@ -71,9 +71,10 @@ impl<D: Disk> Log<D> {
             return false;
         }
         let ShardLog { need, retention, .. } = &self.shards.logs[self.shards.position_of(shard)];
-        let is_shared = (1..self.needed.states_bytes).contains(&need.state_room_bytes);
+        let is_shared = need.is_machine && self.needed.machines > 1;
         let content_bytes = need.bytes.saturating_sub(retention.begun.written_bytes);
-        need.oversized_bytes > 0 || is_shared && fills_share(content_bytes, self.head.limit_bytes())
+        need.oversized_bytes > 0
+            || is_shared && fills_share(content_bytes, self.head.limit_bytes(), self.head.segment_bytes)
     }
 
     /// Returns whether a leader has room for all parts of a record. Each part still needs [`Log::room_for`].
