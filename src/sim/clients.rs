@@ -444,6 +444,8 @@ impl SimClients {
         let node = self.clients[client].connections.iter().position(|held| *held == Some(connection));
         if let Some(node) = node {
             self.disconnect(env, client, node);
+            let hints = self.clients[client].hints.iter_mut();
+            hints.filter(|hint| env.calm && **hint == node).for_each(|hint| *hint = (node + 1) % env.nodes.len());
         }
     }
 

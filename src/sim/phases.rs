@@ -51,6 +51,11 @@ impl Simulator {
         self.audit();
         self.check_restore();
         self.check_idle_log();
+        // A leader may have handed over meanwhile, for a disk that was slow.
+        if self.plan.engine && self.is_settled().is_err() {
+            self.await_settled();
+            self.audit();
+        }
         let env = &mut *self.env.borrow_mut();
         if env.oracle.violation.is_none()
             && let Err(why) = history::check(&env.oracle)

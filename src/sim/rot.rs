@@ -268,6 +268,10 @@ impl Simulator {
             let until_ns = self.env.borrow().now_ns + self.plan.election_ns;
             self.run_until(until_ns, |_| false);
             if nodes.clone().all(|node| self.remaining_damage(node).is_none()) {
+                // The base with which a log has dropped its lost entries may be in flight.
+                let is_flushed =
+                    |simulator: &mut Simulator| simulator.lanes.iter().flatten().all(|it| it.log().is_flushed());
+                self.run_until(until_ns + self.plan.election_ns, is_flushed);
                 break;
             }
         }
