@@ -138,6 +138,7 @@ impl FaultRun<'_> {
         let (at, state) = self.await_serving()?;
         // A random delay, because the process has just reported its state.
         std::thread::park_timeout(Duration::from_micros(self.random.below(FAULT_DELAY_US_MAX)));
+        self.last_fault = Some((fault, Instant::now()));
         match fault {
             Fault::Kill => {
                 self.kill(at)?;
@@ -155,7 +156,7 @@ impl FaultRun<'_> {
                 self.members.send_command(successor, "lead")?;
             }
         }
-        (self.tenure, self.last_fault) = (state.tenure, Some((fault, Instant::now())));
+        self.tenure = state.tenure;
         let (process, epoch) = (at + 1, state.tenure - 1);
         let what = format!("{fault:?} of process {process} after {} replies in epoch {epoch}", state.served);
         log(self.began, &what);
