@@ -91,3 +91,20 @@ fn reads_pass_over_a_torn_batch_whose_replacement_begins_later() {
     assert_eq!((entries.len(), &entries[2].1[..]), (3, &b"after the stop"[..]));
     assert!(!log.is_damaged());
 }
+
+/// Regression: the start took the torn batch for whole, found no room for the lost batches after it, and failed.
+#[test]
+fn torn_batch_that_returns_before_a_hole_does_not_keep_the_log_from_opening() {
+    let pool = BufferPool::new(4);
+    let torn = image_with_torn_write(&[], &pool);
+    let mut log = open(torn.clone(), &pool).unwrap().0;
+    let at = log.head.next.offset as usize;
+    for _ in 0..6 {
+        append_durably(&mut log, 1, 1, b"short");
+    }
+    let mut image = close(log);
+    let bytes = image.0.get_mut(&0).unwrap();
+    bytes[at..at + 1536].copy_from_slice(&torn.0[&0][at..at + 1536]);
+    let log = super::repair::open_with_peers(image, &pool).unwrap().0;
+    assert_eq!(log.sketch(ShardId(1), u32::MAX).last, id(1, 7));
+}
