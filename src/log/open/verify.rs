@@ -12,6 +12,7 @@ use crate::log::open::gap::Gap;
 use crate::log::open::recovery;
 use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
 use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
+use crate::log::repair::mend::MendedBatch;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
@@ -145,7 +146,7 @@ fn judge<D: SegmentSource>(
         let begin = BatchRange::new(&batch.header).begin;
         let is_needed = |&(at, header): &(usize, record::RecordHeader)| {
             let log = &replay.shards.logs[replay.shards.position_of(ShardId(header.shard))];
-            relies_on(log, header.id(), begin.plus(at))
+            relies_on(log, header.id(), begin.plus(at)) && !is_whole_in_extent(log, header.id(), &replay.mended)
         };
         batch.damaged.is_empty() || batch.damaged.iter().any(is_needed)
     });
@@ -170,6 +171,17 @@ fn relies_on(log: &ShardLog, id: EntryId, place: LogPosition) -> bool {
     log.holds(id)
         && log.patches.find(id).unwrap_or_else(|| &log.on_disk_from(id.index)[0]).place <= place
         && !log.patches.loose.iter().any(|loose| loose.contains(id))
+}
+
+/// Returns whether the replay has found an entry whole in its extent, so that the disk has it without its patches.
+fn is_whole_in_extent(log: &ShardLog, id: EntryId, mended: &[MendedBatch]) -> bool {
+    let extent = &log.on_disk_from(id.index)[0];
+    let places = extent.place..extent.place.plus(extent.len_bytes as usize);
+    let damages_it = |batch: &MendedBatch| {
+        let mut copies = batch.damaged.iter().filter(|(_, header)| header.shard == log.shard.0 && header.id() == id);
+        copies.any(|(at, _)| places.contains(&BatchRange::new(&batch.header).begin.plus(*at)))
+    };
+    !extent.is_lost() && !mended.iter().any(damages_it)
 }
 
 /// Describes what holes have taken of a shard for good.

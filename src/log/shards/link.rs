@@ -33,7 +33,14 @@ impl Shards {
     pub(in crate::log) fn link_by_guess(&mut self, position: usize, cluster: ClusterId) -> Vec<Range<u64>> {
         let Some(chain) = self.find_chain(position, &[], ChainMeans::All) else { return Vec::new() };
         self.link(position, cluster, &chain, &[]);
-        chain.uncertain
+        // A later patch with other entries shows that the node has learnt better from its peers.
+        let log = &self.logs[position];
+        let is_rival = |patch: &&DiskExtent| {
+            let mut overlapping = log.disk_extents.iter().filter(|it| it.first < patch.end() && patch.first < it.end());
+            chain.is_guessed && overlapping.any(|it| !it.is_lost() && it.term != patch.term && it.place < patch.place)
+        };
+        let rivals = log.patches.extents.iter().filter(is_rival).map(DiskExtent::indexes);
+        chain.uncertain.iter().cloned().chain(rivals).collect()
     }
 
     /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.

@@ -11,6 +11,7 @@ mod laps;
 mod missing;
 mod model;
 mod non_records;
+mod patches;
 mod proof;
 mod reclaim;
 mod remnants;

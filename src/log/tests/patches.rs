@@ -1,0 +1,54 @@
+//! Stopped logs whose patches are damaged, or contradict their other entries.
+
+use super::*;
+use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::salvage::SalvagedLog;
+use crate::log::verify::{LogEnd, verify};
+use crate::log::write::rewrite::StagedRun;
+
+const SHARD: ShardId = ShardId(1);
+const PAYLOAD: &[u8] = b"the patched entry";
+
+/// Returns a log with entries of these terms. The second has [`PAYLOAD`].
+fn log_of(terms: &[u64], pool: &BufferPool) -> Log<MemDisk> {
+    let mut log = empty(pool);
+    log.append_vote(SHARD, vote(2, 2));
+    for (at, term) in terms.iter().enumerate() {
+        append_durably(&mut log, SHARD.0, *term, if at == 1 { PAYLOAD } else { b"short" });
+    }
+    log
+}
+
+/// Appends a patch with the second entry of term 1, and closes the log.
+fn close_with_patch(mut log: Log<MemDisk>, pool: &BufferPool) -> Image {
+    let peer = log_of(&[1, 1], pool);
+    let mut pieces = vec![&[0; RECORD_HEADER_BYTES][..]];
+    peer.pieces(SHARD, Index(2), 1, &mut pieces);
+    log.append_runs(&pieces.concat(), &[StagedRun { shard: 0, count: 1, last: Index(2) }]);
+    submit_and_poll(&mut log);
+    log.write_last_proof().unwrap();
+    poll(&mut log);
+    close(log)
+}
+
+#[test]
+fn damaged_patch_is_no_loss_while_its_entry_is_whole_in_its_first_place() {
+    let pool = BufferPool::new(12);
+    let mut image = close_with_patch(log_of(&[1, 1, 1], &pool), &pool);
+    let mut damage_last_copy = || {
+        image.flip_last(PAYLOAD);
+        verify(&mut MemDisk::with(image.clone(), 512, SEGMENT_BYTES), &pool, &options()).unwrap().end
+    };
+    assert_eq!(damage_last_copy(), LogEnd::Clean);
+    assert!(matches!(damage_last_copy(), LogEnd::Corrupt { .. }));
+}
+
+#[test]
+fn salvaged_entry_that_a_later_patch_contradicts_is_uncertain() {
+    let pool = BufferPool::new(12);
+    let mut image = close_with_patch(log_of(&[1, 2, 2, 2], &pool), &pool);
+    image.0.get_mut(&0).unwrap()[1024..2048].fill(0);
+    let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
+    let salvaged = SalvagedLog::read(disk, &pool, &options(), ClosingMark::default()).unwrap();
+    assert!(salvaged.shards().next().unwrap().uncertain.iter().any(|indexes| indexes.contains(&2)));
+}
