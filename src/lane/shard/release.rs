@@ -52,6 +52,9 @@ impl Shard {
     /// Lets the log drop released entries, as far as this node has finished with them.
     pub(super) fn note_released<P: Platform>(&self, cx: &mut Context<P>, through: Index) {
         let finished = if cx.log.has_writers() { self.writer.covered() } else { self.applied };
+        if through > finished {
+            cx.log.expect_release(self.id, through);
+        }
         cx.log.set_released(self.id, through.min(finished));
     }
 }

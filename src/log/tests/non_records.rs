@@ -162,7 +162,9 @@ fn machine_keeps_to_its_share_while_the_next_state_of_another_machine_is_missing
     log.append(NewEntry { session: STATE_SESSION, flags: FLAG_MORE, ..new_entry(1, id(1, 1), b"part") }, b"part");
     write_until(&mut log, |log| log.has_long_machine(ShardId(1)));
     assert!(4 * log.shards.logs[0].need.bytes < log.head.limit_bytes());
+    log.expect_release(QUIET, Index(2));
     log.set_released(QUIET, Index(1));
+    append(&mut log, QUIET.0, 1, b"a released command");
     assert!(log.has_long_machine(ShardId(1)));
     append(&mut log, QUIET.0, 1, b"no command");
     assert!(!log.has_long_machine(ShardId(1)));

@@ -15,7 +15,9 @@ pub(in crate::log) struct ShardNeed {
     /// Length of the entries after `after`. Appends add to it.
     pub(in crate::log) bytes: u64,
     after: Option<Index>,
-    /// Whether the shard holds a state, or has had no record since its last state was released.
+    /// The last index that the cluster had released before this node had finished with it.
+    expected_release: Index,
+    /// Whether the shard holds a state, or has had only released records since it held one.
     pub(in crate::log) is_machine: bool,
     /// Room that the log keeps for the next state of the shard's machine.
     pub(in crate::log) state_room_bytes: u64,
@@ -91,6 +93,12 @@ impl<D: Disk> Log<D> {
         retention.expected_data = retention.expected_data.max(index);
     }
 
+    /// Reports that the cluster has released entries which this node has not finished with.
+    pub(crate) fn expect_release(&mut self, shard: ShardId, through: Index) {
+        let position = self.shards.position_of(shard);
+        self.shards.logs[position].need.expected_release = through;
+    }
+
     #[inline]
     fn update_retention(&mut self, position: usize, event: RetentionEvent) {
         let log = &mut self.shards.logs[position];
@@ -123,7 +131,8 @@ impl<D: Disk> Log<D> {
             return;
         }
         // A follower that lags learns of a release before it gets the state that has allowed it.
-        let is_machine = holds_state || log.retention.last_data <= log.retention.released.max(log.before.index);
+        let released = log.retention.released.max(log.before.index).max(log.need.expected_release);
+        let is_machine = holds_state || log.retention.last_data <= released;
         self.needed.machines = self.needed.machines - usize::from(log.need.is_machine) + usize::from(is_machine);
         log.need.is_machine = is_machine;
         let needed_bytes = if holds_state { log.count_needed() } else { 0 };
