@@ -59,8 +59,8 @@ impl<D: SegmentSource> Scanner<'_, D> {
                 // The lost batches in between must have had room after this one.
                 let lost_bytes =
                     later.sequence.saturating_sub(header.sequence + 1).saturating_mul(BLOCK_BYTES_MIN as u64);
-                let is_close = u64::from(later.segment) == end.segment
-                    && u64::from(later.offset) < end.offset.saturating_add(lost_bytes);
+                let reach_bytes = u64::from(later.segment).saturating_sub(end.segment) * self.disk.segment_bytes();
+                let is_close = reach_bytes + u64::from(later.offset) < end.offset.saturating_add(lost_bytes);
                 return Ok(is_close || later.sequence <= header.sequence + 1 && !later.follows(header));
             }
             if later.incarnation == header.incarnation && later.durable >= header.sequence && !is_within {

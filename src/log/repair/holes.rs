@@ -137,7 +137,9 @@ impl<D: Disk> Log<D> {
         };
         header.incarnation < self.head.incarnation
             && self.shards.logs.iter().any(|log| {
-                extents_in(log, &places).any(|extent| places.contains(&extent.place) && is_absent(log, extent))
+                extents_in(log, &places)
+                    .chain(log.unlinked_extents())
+                    .any(|extent| places.contains(&extent.place) && is_absent(log, extent))
             })
     }
 

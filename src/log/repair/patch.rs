@@ -74,16 +74,22 @@ enum PatchRoom {
     /// needed entries in the segment that waits for its rewrite.
     Urgent {
         rewritten: Option<u32>,
+        /// Whether a rewrite is freeing room. The lane's entries then wait for it.
+        is_rewriting: bool,
     },
 }
 
 impl PatchRoom {
     /// Returns the part of these entries of one extent that may be patched.
     fn allowed(self, log: &ShardLog, indexes: Range<u64>, is_awaited: bool) -> Range<u64> {
-        let PatchRoom::Urgent { rewritten } = self else { return indexes };
+        let PatchRoom::Urgent { rewritten, is_rewriting } = self else { return indexes };
         let is_rewritten =
             rewritten.is_some() && !indexes.is_empty() && log.segment_of(Index(indexes.start)) <= rewritten;
-        let finished = if is_awaited { log.retention.applied().max(log.retention.droppable()) } else { log.committed };
+        let finished = if is_awaited && !is_rewriting {
+            log.retention.applied().max(log.retention.droppable())
+        } else {
+            log.committed
+        };
         let after = if is_rewritten { log.retention.droppable() } else { finished.min(log.committed) };
         indexes.start.max(after.next().0)..indexes.end
     }
@@ -95,7 +101,10 @@ impl<D: Disk> Log<D> {
         if leaves_room(self.head.allowed_room(0)) && self.head.existing_room(0).is_none_or(leaves_room) {
             return PatchRoom::All;
         }
-        PatchRoom::Urgent { rewritten: self.needed.has_garbage(&self.head.lengths()).then_some(self.head.needed) }
+        PatchRoom::Urgent {
+            rewritten: self.needed.has_garbage(&self.head.lengths()).then_some(self.head.needed),
+            is_rewriting: self.rewrites.is_active,
+        }
     }
 
     /// Returns an unreadable entry to request from the peers now.
@@ -260,7 +269,9 @@ impl<D: Disk> Log<D> {
                 self.repairs.holes.push(LogHole::check_of(patch.place..patch.place.plus(RECORD_HEADER_BYTES)));
                 sink(LogEvent::Fetched);
             }
-            if found.is_empty() && read.ticks == WARNING_TICKS && (has_peers || read.header.is_none()) {
+            if found.is_empty() && self.return_to_extent(&read) {
+                sink(LogEvent::Fetched);
+            } else if found.is_empty() && read.ticks == WARNING_TICKS && (has_peers || read.header.is_none()) {
                 let entries =
                     describe_entries(self.shards.logs[read.shard].shard, read.indexes.start, read.indexes.end);
                 let damage = self.describe_damage(read.place);
@@ -271,6 +282,23 @@ impl<D: Disk> Log<D> {
                 sink(LogEvent::Repair(RepairNote::Waiting(what)));
             }
         }
+    }
+
+    /// Gives up a damaged patch, so that the log tries the first place of its entries again. Returns whether it did.
+    fn return_to_extent(&mut self, read: &DamagedRead) -> bool {
+        let log = &mut self.shards.logs[read.shard];
+        let held = read.held(log);
+        let id = EntryId { term: Term(read.term), index: Index(held.start) };
+        if held.is_empty() || log.patches.find(id).is_none() {
+            return false;
+        }
+        let Some(part) = log.on_disk_from(id.index)[0].part(read.term, &held).filter(|part| !part.is_lost()) else {
+            return false;
+        };
+        log.patches.remove(&part);
+        self.read_cache.damaged.remove(read.shard, &part);
+        self.check_extents(part.place..part.place.plus(RECORD_HEADER_BYTES));
+        true
     }
 
     /// Lets each shard begin after its overdue entries that nobody needs. They would hold up a follower that catches

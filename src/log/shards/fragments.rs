@@ -193,6 +193,14 @@ impl ShardLog {
         }
     }
 
+    /// Returns the extents that an unlinked shard has on the disk.
+    pub(in crate::log) fn unlinked_extents(&self) -> impl Iterator<Item = &DiskExtent> {
+        let all = self.fragments.iter().flat_map(|fragments| {
+            fragments.ordered.iter().flat_map(|fragment| &fragment.extents).chain(&fragments.copies.extents)
+        });
+        all.filter(|extent| !extent.is_lost())
+    }
+
     /// Enters the term of an entry whose vote is lost. The candidate of an earlier term must not count for it.
     pub(super) fn raise_term(&mut self, term: Term) {
         if term > self.vote.term {

@@ -39,7 +39,11 @@ impl Shards {
             let mut overlapping = log.disk_extents.iter().filter(|it| it.first < patch.end() && patch.first < it.end());
             chain.is_guessed && overlapping.any(|it| !it.is_lost() && it.term != patch.term && it.place < patch.place)
         };
-        let rivals = log.patches.extents.iter().filter(is_rival).map(DiskExtent::indexes);
+        let rivals = log.patches.extents.iter().filter(is_rival).map(|patch| {
+            let term = chain.id_at(patch.last().index).map(|id| id.term.0);
+            let successors = chain.runs.iter().filter(|run| Some(run.term) == term);
+            patch.first..successors.map(|run| run.last + 1).fold(patch.end(), u64::max)
+        });
         chain.uncertain.iter().cloned().chain(rivals).collect()
     }
 

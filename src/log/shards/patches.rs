@@ -63,8 +63,8 @@ impl ShardPatches {
         self.retain(|patch| patch.last().index > before);
     }
 
-    /// Forgets the patches of entries that have a newer copy.
-    pub(super) fn remove(&mut self, copy: &DiskExtent) {
+    /// Forgets the patches of the entries in this copy.
+    pub(in crate::log) fn remove(&mut self, copy: &DiskExtent) {
         self.extents = self.extents.iter().flat_map(|patch| without(patch, copy.indexes())).collect();
     }
 

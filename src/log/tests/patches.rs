@@ -50,5 +50,18 @@ fn salvaged_entry_that_a_later_patch_contradicts_is_uncertain() {
     image.0.get_mut(&0).unwrap()[1024..2048].fill(0);
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
     let salvaged = SalvagedLog::read(disk, &pool, &options(), ClosingMark::default()).unwrap();
-    assert!(salvaged.shards().next().unwrap().uncertain.iter().any(|indexes| indexes.contains(&2)));
+    assert!(salvaged.shards().next().unwrap().uncertain.contains(&(2..5)));
+}
+
+#[test]
+fn entry_is_read_in_its_first_place_if_no_peer_repairs_its_patch() {
+    let pool = BufferPool::new(12);
+    let mut image = close_with_patch(log_of(&[1, 1, 1], &pool), &pool);
+    image.flip_last(PAYLOAD);
+    let mut log = super::repair::open_with_peers(image, &pool).unwrap().0;
+    for _ in 0..3 {
+        super::holes::scrub_and_repair(&mut log, &Image::default());
+    }
+    assert!(!log.is_unreadable(SHARD, Index(2)));
+    assert_eq!(read_all(&mut log, SHARD.0, 1 << 20)[1].1, PAYLOAD);
 }
