@@ -28,8 +28,8 @@ pub(in crate::log) fn is_oversized(needed_bytes: u64, state_room_bytes: u64, lim
 }
 
 /// Returns whether a machine has its whole share of a log that holds other machines, too. The leader of another machine
-/// may lack this one's entries, and accept as much again. It may also accept a state at the same time. The log must then
-/// still hold both machines, both next states, and the copies of a segment.
+/// may lack this one's entries, and accept as much again. It may also accept a state at the same time. The log
+/// must then still hold both machines, both next states, and the copies of a segment.
 pub(in crate::log) fn fills_share(content_bytes: u64, limit_bytes: u64, segment_bytes: u64) -> bool {
     content_bytes > (limit_bytes - segment_bytes.min(limit_bytes / 4)) / 4
 }
