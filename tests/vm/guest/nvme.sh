@@ -1,6 +1,6 @@
 # A log on a raw NVMe device: tests the disk backends, then three nodes, first with one on the device, then with a part
 # of the device each. The nodes are killed, and their logs are recovered and verified.
-# bound_s: 900
+# bound_s: 420
 set -e
 device=/dev/nvme0n1
 
