@@ -107,5 +107,4 @@ await "all is well" status
 kill -INT "$tracer"
 wait "$tracer" || true
 grep -q '^accept4' trace || fail "strace has seen no connection"
-# The two exceptions concern TCP's sockets, and never wait.
-if grep -E '^(ioctl|openat)' trace | grep -vE 'FIONBIO|TIOCOUTQ'; then fail "the lane made these calls"; fi
+if grep -E '^(ioctl|openat)' trace | grep -v FIONBIO; then fail "the lane made these calls"; fi
