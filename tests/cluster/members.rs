@@ -22,18 +22,6 @@ fn run_with(config: &Path, command: &str) {
     assert_done(&run_documented(binary(), command, &[("/etc/plimsoll/", config)]));
 }
 
-/// Repeats a change for as long as it is refused because starting nodes have not connected yet.
-fn run_when_reachable(config: &Path, command: &str) {
-    crate::wait_for("the leader reaches a majority", || {
-        let output = run_documented(binary(), command, &[("/etc/plimsoll/", config)]);
-        let is_refused = String::from_utf8_lossy(&output.stderr).contains("refused, because it needs a majority");
-        if !is_refused {
-            assert_done(&output);
-        }
-        !is_refused
-    });
-}
-
 fn voters(cluster: &Cluster, shard: ShardId) -> NodeSet {
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let (_, found) = client.members(shard, PATIENCE).unwrap();
@@ -172,7 +160,7 @@ fn the_cluster_grew() {
     for (command, target) in [("plimsoll members add 4 5", &ids[..]), ("plimsoll members remove 1 2", &ids[2..])] {
         let leader = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), PATIENCE).unwrap().0;
         std::thread::scope(|scope| {
-            let change = scope.spawn(|| run_when_reachable(&config, command));
+            let change = scope.spawn(|| run_with(&config, command));
             cluster.kill(leader).unwrap();
             cluster.start(leader).unwrap();
             ledger.load(4, |_| change.is_finished());
