@@ -37,7 +37,6 @@ const ALLOWED: &[(&str, &str)] = &[
     ("connect", ""),
     ("accept4", ""),
     ("ioctl", "FIONBIO"),
-    ("ioctl", "TIOCOUTQ"),
     ("fcntl", "F_DUPFD_CLOEXEC"),
     ("fcntl", "F_GETFD"),
     ("fcntl", "F_SETSIG"),

@@ -94,6 +94,8 @@ pub(super) struct FramedStream {
     frame_bytes_max: usize,
     outgoing: VecDeque<u8>,
     outgoing_bytes_max: usize,
+    /// Bytes that the socket has accepted.
+    pub(super) sent_bytes: u64,
     /// Empty buffers with more capacity than this are freed.
     kept_bytes: usize,
     pub(super) readable: bool,
@@ -121,6 +123,7 @@ impl FramedStream {
             frame_bytes_max: GREETING_BYTES,
             outgoing: VecDeque::new(),
             outgoing_bytes_max: limits.0,
+            sent_bytes: 0,
             kept_bytes: limits.1,
             readable: true,
             writable: true,
@@ -392,6 +395,7 @@ impl FramedStream {
             self.writable = false;
             return Ok(0);
         }
+        self.sent_bytes += sent.unwrap_or(0) as u64;
         sent.map_err(|error| StreamError::by_system(error.into()))
     }
 
