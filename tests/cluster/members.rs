@@ -156,6 +156,11 @@ fn the_cluster_grew() {
         cluster.reconfigure(id, |config| config.join = true).unwrap();
         cluster.start(id).unwrap();
     }
+    for &id in new {
+        crate::wait_for("the new node runs", || {
+            Client::connect(cluster.client_options()).unwrap().status(id, ShardId(0), PATIENCE).is_ok()
+        });
+    }
     let config = cluster.config_path(ids[4]).to_owned();
     for (command, target) in [("plimsoll members add 4 5", &ids[..]), ("plimsoll members remove 1 2", &ids[2..])] {
         let leader = Client::connect(cluster.client_options()).unwrap().members(ShardId(0), PATIENCE).unwrap().0;
