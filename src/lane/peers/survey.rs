@@ -47,7 +47,7 @@ const REMINDER_TICKS: u32 = 600;
 /// Ticks after which peers answer again, because a change of members may have removed the voter that is missing.
 const REFRESH_TICKS: u32 = 8;
 
-/// Ticks without a copy after which an uncommitted entry no longer counts for the floor of a peer.
+/// Ticks without a copy after which a sketch names an uncommitted entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
 
 /// The surveys of a lane, and the questions of its peers.
@@ -201,8 +201,9 @@ impl Surveys {
         let Some((position, peer)) = self.due.pop_front() else { return true };
         let Some(survey) = self.open.get(&position) else { return true };
         let (shard, round) = (shards[position].id, survey.round);
+        let lost = survey.answers.values().filter_map(LogSketch::first_lost).chain(survey.overdue).min();
         // These sketches must be recent: a peer may have got further entries, or dropped some.
-        let from = cx.log.unlinked_from(shard).or(survey.overdue);
+        let from = cx.log.unlinked_from(shard).or(lost);
         let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
         if is_recent && survey.answered.contains(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
@@ -379,7 +380,7 @@ impl ShardSurvey {
     /// nothing of the shard, and no leader would accept a record.
     fn give_up_last_record<P: Platform>(&self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
-        let lacks = |sketch: &LogSketch| sketch.lacks_last_record || sketch.is_linked && sketch.last.index < lost;
+        let lacks = |sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
         let lacking = self.answers.iter().filter(|(_, sketch)| lacks(sketch)).map(|(node, _)| *node).collect();
         if self.has_all(lacking, shard, cx) {
             shard.writer.give_up(lost);
@@ -396,7 +397,9 @@ impl ShardSurvey {
         if !self.has_all(self.answered, shard, cx) || shard.is_suspended && self.is_alone(shard, cx) {
             return;
         }
-        let highest = self.answers.values().map(|sketch| sketch.last).max().unwrap_or_default();
+        let own = shard.sketch(cx);
+        let all: Vec<&LogSketch> = self.answers.values().chain([&own]).collect();
+        let highest = self.answers.values().map(|sketch| sketch.last_reachable(&all)).max().unwrap_or_default();
         (self.round, self.answered) = (self.round + 1, NodeSet::default());
         let Some(previous) = self.previous.replace(highest) else {
             return surveys.ask_all(cx, shard.position);

@@ -13,10 +13,11 @@ use crate::log::format::batch::NUMBERED_LOG;
 use crate::log::open::recovery::recovered_shard;
 use crate::log::shards::Shards;
 use crate::log::shards::chain::{ChainMeans, TermChain};
+use crate::log::shards::lost_runs::LostRun;
 use crate::log::shards::sketch::LogSketch;
 use crate::log::write::head::Priority;
 use crate::log::{Log, RecoveredShard};
-use crate::types::{ClusterId, EntryId, FlushProof, Index, ShardId};
+use crate::types::{ClusterId, FlushProof, Index, ShardId};
 
 /// The number of such shards.
 #[derive(Debug)]
@@ -60,16 +61,21 @@ impl<D: Disk> Log<D> {
         Some(format!("{}: {} bytes are lost", self.describe_damage(hole.start), hole.end.offset - hole.start.offset))
     }
 
-    /// Describes the shard. Its last entry is the entry before an uncommitted entry that no peer sends.
+    /// Describes the shard, with the uncommitted entries that no peer has sent for `overdue_ticks`.
     pub(crate) fn sketch(&self, shard: ShardId, overdue_ticks: u32) -> LogSketch {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let position = self.shards.position_of(shard);
+        let log = &self.shards.logs[position];
         let mut sketch = log.sketch();
         sketch.has_writers = self.has_writers();
-        let overdue = self.shard_damage().filter(|damage| damage.shard == shard && damage.ticks >= overdue_ticks);
-        if let Some(first) = overdue.map(|damage| damage.first).filter(|first| *first > log.committed).min() {
-            let index = first.previous();
-            sketch.last =
-                if index > log.before.index { EntryId { term: log.term_of(index), index } } else { log.before };
+        let reads = self.read_cache.damaged.0.iter();
+        for read in reads.filter(|read| read.shard == position && read.ticks >= overdue_ticks) {
+            let held = read.held(log);
+            if held.is_empty() || held.start <= log.committed.0 {
+                continue;
+            }
+            let previous = Index(held.start - 1);
+            let previous_term = if previous > log.before.index { log.term_of(previous).0 } else { log.before.term.0 };
+            sketch.lost.push(LostRun { previous_term, term: read.term, first: held.start, last: held.end - 1 });
         }
         sketch
     }

@@ -5,6 +5,7 @@ pub(super) mod chain;
 pub(super) mod disk_extent;
 mod fragments;
 mod link;
+pub(super) mod lost_runs;
 pub(super) mod memory_extent;
 pub(super) mod non_records;
 pub(super) mod patches;

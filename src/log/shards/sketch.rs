@@ -2,14 +2,15 @@
 //! with a hole gets the sketches of its peers.
 //!
 //! ```text
-//! | head | runs, 32 B each | members, each with its term | the base as a record, or nothing |
+//! | head | runs, 32 B each | members, each with its term | lost runs, 32 B each | the base as a record, or nothing |
 //! ```
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use bytemuck::{Pod, Zeroable};
+use bytemuck::{Pod, Zeroable, cast_slice};
 
+use super::lost_runs::LostRun;
 use crate::limits::{INDEX_MAX, TERM_MAX};
 use crate::log::NamedMembers;
 use crate::types::{EntryId, Index, Term};
@@ -25,11 +26,11 @@ pub(in crate::log) const LOOSE: u64 = 8;
 pub(in crate::log) const NAMED: u64 = 16;
 
 /// Bits in [`SketchHead::flags`].
-const IS_LINKED: u32 = 1;
-const IS_LEADER: u32 = 2;
-const IS_SUSPENDED: u32 = 4;
-const HAS_WRITERS: u32 = 8;
-const LACKS_LAST_RECORD: u32 = 16;
+const IS_LINKED: u16 = 1;
+const IS_LEADER: u16 = 2;
+const IS_SUSPENDED: u16 = 4;
+const HAS_WRITERS: u16 = 8;
+const LACKS_LAST_RECORD: u16 = 16;
 
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
@@ -67,7 +68,8 @@ struct SketchHead {
     last_state: u64,
     runs: u16,
     members: u16,
-    flags: u32,
+    flags: u16,
+    lost: u16,
     in_force: NamedMembers,
 }
 
@@ -94,6 +96,7 @@ pub(crate) struct LogSketch {
     pub(in crate::log) last_state: Index,
     pub(in crate::log) runs: Vec<TermRun>,
     pub(in crate::log) members: Vec<TermMembers>,
+    pub(in crate::log) lost: Vec<LostRun>,
 }
 
 impl TermRun {
@@ -174,6 +177,7 @@ impl LogSketch {
         if let Some(first) = runs.first_mut() {
             first.flags &= !CONTINUES;
         }
+        let lost = &self.lost[..self.lost.len().min(ROWS_MAX)];
         let flags = [
             (self.is_linked, IS_LINKED),
             (self.is_leader, IS_LEADER),
@@ -189,9 +193,10 @@ impl LogSketch {
             runs: runs.len() as u16,
             members: members.len() as u16,
             flags: flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).sum(),
+            lost: lost.len() as u16,
             in_force: self.in_force,
         };
-        [bytemuck::bytes_of(&head), bytemuck::cast_slice(&runs), bytemuck::cast_slice(members), &self.base].concat()
+        [bytemuck::bytes_of(&head), cast_slice(&runs), cast_slice(members), cast_slice(lost), &self.base].concat()
     }
 
     /// Decodes a peer's sketch, and checks everything but its base.
@@ -199,7 +204,8 @@ impl LogSketch {
         let (head, rest) = bytes.split_at_checked(size_of::<SketchHead>())?;
         let head: SketchHead = bytemuck::pod_read_unaligned(head);
         let (runs, rest) = rest.split_at_checked(usize::from(head.runs) * size_of::<TermRun>())?;
-        let (members, base) = rest.split_at_checked(usize::from(head.members) * size_of::<TermMembers>())?;
+        let (members, rest) = rest.split_at_checked(usize::from(head.members) * size_of::<TermMembers>())?;
+        let (lost, base) = rest.split_at_checked(usize::from(head.lost) * size_of::<LostRun>())?;
         let sketch = LogSketch {
             term: Term(head.term),
             last: EntryId { term: Term(head.last_term), index: Index(head.last_index) },
@@ -213,6 +219,7 @@ impl LogSketch {
             last_state: Index(head.last_state),
             runs: runs.chunks_exact(size_of::<TermRun>()).map(bytemuck::pod_read_unaligned).collect(),
             members: members.chunks_exact(size_of::<TermMembers>()).map(bytemuck::pod_read_unaligned).collect(),
+            lost: lost.chunks_exact(size_of::<LostRun>()).map(bytemuck::pod_read_unaligned).collect(),
         };
         sketch.is_valid().then_some(sketch)
     }
@@ -226,5 +233,6 @@ impl LogSketch {
             && self.runs.first().is_none_or(|first| !first.has(CONTINUES))
             && self.runs.windows(2).all(|pair| !pair[1].has(CONTINUES) || continues(pair))
             && self.members.iter().all(|members| members.named.members.is_valid())
+            && self.lost.iter().all(|run| run.is_within(self.last))
     }
 }
