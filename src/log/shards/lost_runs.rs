@@ -69,7 +69,7 @@ mod tests {
         for &first in lost {
             sketch.lost.push(LostRun { previous_term: term_of(first - 1), term: term_of(first), first, last: first });
         }
-        LogSketch::decode(&sketch.encode()).unwrap()
+        LogSketch::decode(&sketch.encode()).expect("the sketch is valid")
     }
 
     fn id(term: u64, index: u64) -> EntryId {
