@@ -37,6 +37,8 @@ pub(super) struct LogHole {
     is_known: bool,
     /// Whether this is no hole, but a batch whose extents are read once.
     is_check: bool,
+    /// Whether the check decides if a loss is made good.
+    is_fallback: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,12 +74,17 @@ impl super::Repairs {
 impl LogHole {
     /// Creates a hole that a start has bridged.
     pub(super) fn bridged(places: Range<LogPosition>) -> LogHole {
-        LogHole { places, stage: HoleStage::Done, is_known: true, is_check: false }
+        LogHole { places, stage: HoleStage::Done, is_known: true, is_check: false, is_fallback: false }
     }
 
     /// Creates the task of reading the extents in a batch.
     pub(super) fn check_of(places: Range<LogPosition>) -> LogHole {
-        LogHole { places, stage: FIRST_CHECK, is_known: true, is_check: true }
+        LogHole { places, stage: FIRST_CHECK, is_known: true, is_check: true, is_fallback: false }
+    }
+
+    /// Creates the task of reading an extent that replaces a damaged copy. The disk may have lost it, too.
+    pub(super) fn fallback_to(extent: &DiskExtent) -> LogHole {
+        LogHole { is_fallback: true, ..LogHole::check_of(extent.place..extent.place.plus(1)) }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -86,7 +93,7 @@ impl LogHole {
 
     /// Returns whether the hole may have taken something that is not made good.
     pub(super) fn is_damage(&self) -> bool {
-        self.is_open() && !self.is_known
+        self.is_open() && (!self.is_known || self.is_fallback)
     }
 
     pub(super) fn contains(&self, place: LogPosition) -> bool {
@@ -159,7 +166,7 @@ impl<D: Disk> Log<D> {
             // The check reads no entry that is in memory.
             Some(known) if !is_recent && known.is_open() => {}
             Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
-            _ => holes.push(LogHole { places, stage, is_known: false, is_check: false }),
+            _ => holes.push(LogHole { places, stage, is_known: false, is_check: false, is_fallback: false }),
         }
     }
 

@@ -265,8 +265,7 @@ impl<D: Disk> Log<D> {
             let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
             for patch in &found {
                 self.adopt_patch(read.shard, *patch);
-                // The disk may have lost the entries since they were found.
-                self.repairs.holes.push(LogHole::check_of(patch.place..patch.place.plus(RECORD_HEADER_BYTES)));
+                self.repairs.holes.push(LogHole::fallback_to(patch));
                 sink(LogEvent::Fetched);
             }
             if found.is_empty() && self.return_to_extent(&read) {
@@ -297,7 +296,7 @@ impl<D: Disk> Log<D> {
         };
         log.patches.remove(&part);
         self.read_cache.damaged.remove(read.shard, &part);
-        self.check_extents(part.place..part.place.plus(RECORD_HEADER_BYTES));
+        self.repairs.holes.push(LogHole::fallback_to(&part));
         true
     }
 

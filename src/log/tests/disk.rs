@@ -13,7 +13,6 @@ pub(crate) struct Image(pub(super) BTreeMap<u64, Vec<u8>>);
 
 impl Image {
     /// Fills the sector of segment 0 with zeros in which these bytes begin first.
-    #[cfg(feature = "node")]
     pub(crate) fn erase_sector_with(&mut self, bytes: &[u8]) {
         let segment = self.0.get_mut(&0).unwrap();
         let sector = segment.windows(bytes.len()).position(|found| found == bytes).unwrap() / 512;

@@ -65,3 +65,20 @@ fn entry_is_read_in_its_first_place_if_no_peer_repairs_its_patch() {
     assert!(!log.is_unreadable(SHARD, Index(2)));
     assert_eq!(read_all(&mut log, SHARD.0, 1 << 20)[1].1, PAYLOAD);
 }
+
+#[test]
+fn log_is_damaged_until_it_has_read_the_place_that_it_falls_back_on() {
+    let pool = BufferPool::new(12);
+    let image = close_with_patch(log_of(&[1, 1, 1], &pool), &pool);
+    let mut log = super::repair::open_with_peers(image, &pool).unwrap().0;
+    log.disk_mut().image.erase_sector_with(PAYLOAD);
+    log.disk_mut().image.erase_sector_with(PAYLOAD);
+    log.span(SHARD, Index(2), 1 << 20);
+    for tick in 0..10 {
+        for _ in 0..50 {
+            submit_and_poll(&mut log);
+        }
+        log.tick_repairs(&mut |_| {});
+        assert!(log.is_damaged(), "after tick {tick}");
+    }
+}
