@@ -233,12 +233,12 @@ pub enum SubmitRefusal {
     /// The record is empty or too long.
     #[error("the record has {len_bytes} bytes; allowed are 1 to {max}")]
     Size { len_bytes: usize, max: usize },
-    /// The node's log might never have room for the record.
-    #[error("the record has {len_bytes} bytes, but the log has room for at most {max}; raise `log.capacity_mib`")]
-    ExceedsLog { len_bytes: usize, max: usize },
     /// The engine has no such stream.
     #[error("stream {stream} does not exist; the engine has {streams}, counted from 0")]
     NoStream { stream: ShardId, streams: u32 },
+    /// The node's log might never have room for the record.
+    #[error("the record has {len_bytes} bytes, but the log has room for at most {max}; raise `log.capacity_mib`")]
+    ExceedsLog { len_bytes: usize, max: usize },
     /// A thread owns the stream: see [`Takeover::own_stream`].
     #[error("stream {stream} has an owner; submit through the owner's handle, or use another stream")]
     Owned { stream: ShardId },
