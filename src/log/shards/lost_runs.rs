@@ -24,6 +24,17 @@ impl LostRun {
     pub(super) fn is_within(&self, last: EntryId) -> bool {
         [self.previous_term, self.term, last.term.0].is_sorted() && [1, self.first, self.last, last.index.0].is_sorted()
     }
+
+    /// Returns the entry before the first of these entries that none of the logs may have.
+    fn before_gap(&self, all: &[&LogSketch]) -> Option<EntryId> {
+        let id = |index: u64| EntryId {
+            term: Term(if index < self.first { self.previous_term } else { self.term }),
+            index: Index(index),
+        };
+        let inner = all.iter().flat_map(|sketch| sketch.edges()).filter(|at| (self.first..=self.last).contains(at));
+        let gaps = inner.filter(|at| !all.iter().any(|sketch| sketch.may_have(id(*at))));
+        gaps.min().map(|gap| id(gap - 1))
+    }
 }
 
 impl LogSketch {
@@ -38,19 +49,21 @@ impl LogSketch {
         self.is_linked && (self.last.index < index || is_lost)
     }
 
-    /// Returns whether the node can send this entry, or the sketch does not tell.
+    /// Returns the indexes at which the node may begin to lack the entries of a term.
+    fn edges(&self) -> impl Iterator<Item = u64> {
+        let starts = self.runs.iter().map(|run| run.first).chain(self.lost.iter().map(|run| run.first));
+        starts.chain(self.last.index.0.checked_add(1))
+    }
+
+    /// Returns whether the node can send this entry, has dropped it, or the sketch does not tell.
     fn may_have(&self, id: EntryId) -> bool {
         let has_other = self.runs.iter().any(|run| run.indexes().contains(&id.index.0) && run.term != id.term.0);
         self.is_linked && self.last >= id && !has_other && !self.lacks_index(id.index)
     }
 
-    /// Returns the last entry of this log that a node can reach with copies from the logs of `all`.
+    /// Returns the last entry of this log that a node can reach with copies from `all` logs, which include it.
     pub(crate) fn last_reachable(&self, all: &[&LogSketch]) -> EntryId {
-        let has_no_copy = |run: &&LostRun| {
-            !all.iter().any(|sketch| sketch.may_have(EntryId { term: Term(run.term), index: Index(run.first) }))
-        };
-        let previous = |run: &LostRun| EntryId { term: Term(run.previous_term), index: Index(run.first - 1) };
-        self.lost.iter().filter(has_no_copy).map(previous).min().unwrap_or(self.last)
+        self.lost.iter().filter_map(|run| run.before_gap(all)).min().unwrap_or(self.last)
     }
 }
 
@@ -89,6 +102,19 @@ mod tests {
         let mut without_terms = sketch(&[1, 3, 3], &[]);
         without_terms.keep_from(Index(u64::MAX));
         assert_eq!(reached(without_terms), id(2, 3), "the other log may have it");
+    }
+
+    #[test]
+    fn floor_ends_inside_a_lost_run_where_the_other_logs_end() {
+        let mut damaged = sketch(&[1, 2, 2, 2, 2, 4], &[2]);
+        damaged.lost[0].last = 5;
+        let reached = |other: LogSketch| damaged.last_reachable(&[&damaged, &other]);
+        let mut dropped = sketch(&[1, 2, 2], &[]);
+        dropped.runs.clear();
+        assert_eq!(reached(dropped), id(2, 3));
+        assert_eq!(reached(sketch(&[1, 2, 3, 3, 3], &[])), id(2, 2));
+        assert_eq!(reached(sketch(&[1, 2, 2, 2, 2], &[5])), id(2, 4));
+        assert_eq!(reached(sketch(&[1, 2, 2, 2, 2], &[])), id(4, 6));
     }
 
     #[test]
