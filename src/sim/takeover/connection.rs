@@ -71,6 +71,15 @@ impl SimPort {
         }
     }
 
+    /// Rejects this share of the unsent notices, as a leader does during a transfer that fails.
+    pub(super) fn reject_notices(&mut self, env: &mut Environment, ppm: u32) {
+        let rejected: Vec<_> =
+            self.unsent.extract_if(.., |(.., bytes)| bytes.is_empty() && env.random.chance(ppm)).collect();
+        for (request, ..) in rejected {
+            self.on_outcome(request, Outcome::NotLeader { leader: None });
+        }
+    }
+
     /// Ends the port with its node.
     pub(super) fn end(&mut self) {
         self.has_ended = true;

@@ -187,7 +187,11 @@ impl EngineProcess {
         let rejected_ppm = if env.calm { 0 } else { world.rejected_ppm };
         for stream in (0..self.streams).map(ShardId) {
             let connection = &self.connections[SUBMITS];
-            with_port(&self.state.streams, stream, |port| connection.send_all(env, stream, port, rejected_ppm));
+            with_port(&self.state.streams, stream, |port| {
+                // Also after the last fault: before it, the next record's notices would hide a forgotten one.
+                port.reject_notices(env, world.rejected_ppm);
+                connection.send_all(env, stream, port, rejected_ppm);
+            });
         }
         for owner in &self.owners {
             let ppm = prompt_ppm(env);
