@@ -50,6 +50,7 @@ mod oracle;
 mod path_history;
 mod phases;
 mod producer;
+mod progress_drill;
 mod proofs;
 mod quiet;
 mod restore;

@@ -32,6 +32,7 @@ impl Simulator {
 
     fn run_and_check(&mut self) {
         self.drill_failover();
+        self.drill_progress();
         self.drill_link();
         self.drill_bandwidth();
         self.run_faults();

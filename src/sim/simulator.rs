@@ -26,7 +26,7 @@ use crate::lane::{EngineEvent, Lane, LaneHost, LaneOptions, Observer, StopReason
 use crate::log::record::RecordKind;
 use crate::log::{self, Log, OpenError, RepairNote};
 use crate::raft::effects::LostCommit;
-use crate::raft::{COMMIT_NOTICE, Role, RoleChange};
+use crate::raft::{COMMIT_NOTICE, LostEntries, Role, RoleChange};
 use crate::types::random::mix;
 use crate::types::{ClusterId, EntryId, Incarnation, Index, LaneId, Members, ShardId};
 use crate::watermark::StreamBase;
@@ -94,6 +94,13 @@ impl Observer for SimObserver {
         let mut env = self.env.borrow_mut();
         env.oracle.counts.passes += u64::from(matches!(event, EngineEvent::LeadPassed(..)));
         env.record_event(self.node, TraceEvent::Engine { event });
+    }
+
+    fn follower_lost_entries(&mut self, shard: ShardId, lost: LostEntries) {
+        let mut env = self.env.borrow_mut();
+        if !env.plan.rots && !env.nodes[node_index(lost.follower)].disk.corrupted {
+            env.oracle.fail(format!("shard {shard}: node {} blames a sound disk: {lost:?}", self.node + 1));
+        }
     }
 
     fn committed_entries_lost(&mut self, shard: ShardId, loss: LostCommit) {

@@ -116,6 +116,14 @@ impl SimProducer {
         self.step(env);
     }
 
+    /// Like [`SimProducer::submit_now`], with a record of this length.
+    pub(super) fn submit_bytes_now(&mut self, env: &mut Environment, len_bytes: usize) {
+        if self.shell.submitter.outstanding() < OUTSTANDING_MAX {
+            self.submit_bytes(env, ShardId(0), len_bytes);
+        }
+        self.step(env);
+    }
+
     /// Whether each submit has its outcome.
     pub(super) fn is_idle(&self) -> bool {
         self.shell.submitter.outstanding() == 0
@@ -185,7 +193,11 @@ impl SimProducer {
 
     fn submit(&mut self, env: &mut Environment, shard: ShardId) {
         let is_large = env.random.chance(env.plan.load.large_ppm);
-        let payload = vec![b'x'; SHORT_RECORD_BYTES + if is_large { ENTRY_PAYLOAD_BYTES_MAX } else { 0 }];
+        self.submit_bytes(env, shard, SHORT_RECORD_BYTES + if is_large { ENTRY_PAYLOAD_BYTES_MAX } else { 0 });
+    }
+
+    fn submit_bytes(&mut self, env: &mut Environment, shard: ShardId, len_bytes: usize) {
+        let payload = vec![b'x'; len_bytes];
         let is_weak = env.random.chance(self.weak_acks_ppm);
         let acks = if is_weak { *env.random.pick(&[Acks::None, Acks::Leader]) } else { Acks::Quorum };
         let key = env.random.below(KEYS);
@@ -195,7 +207,7 @@ impl SimProducer {
         let request =
             self.shell.submitter.submit(submit, Time(env.now_ns)).expect("the client has room for a valid record");
         assert_eq!(request.0, serial + 1, "the checker takes the serial from the request");
-        let last_crc = record::payload_crc(&payload[..SHORT_RECORD_BYTES]);
+        let last_crc = record::payload_crc(payload.chunks(ENTRY_PAYLOAD_BYTES_MAX).next_back().unwrap_or_default());
         let call_ns = env.now_ns;
         submits.push(SubmitRecord { shard, key, last_crc, call_ns, return_ns: None, reported: None, committed: None });
         self.checker.on_submit(acks);
