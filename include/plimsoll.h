@@ -79,7 +79,7 @@
 #define PLIMSOLL_VERSION_MINOR 1
 
 // See PLIMSOLL_VERSION_MAJOR.
-#define PLIMSOLL_VERSION_PATCH 2
+#define PLIMSOLL_VERSION_PATCH 3
 
 // The most parts that plimsoll_takeover_try_submit joins.
 #define PLIMSOLL_PARTS_MAX 8

@@ -12,7 +12,7 @@ pub const PLIMSOLL_VERSION_MAJOR: u32 = 0;
 /// See PLIMSOLL_VERSION_MAJOR.
 pub const PLIMSOLL_VERSION_MINOR: u32 = 1;
 /// See PLIMSOLL_VERSION_MAJOR.
-pub const PLIMSOLL_VERSION_PATCH: u32 = 2;
+pub const PLIMSOLL_VERSION_PATCH: u32 = 3;
 
 const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {
     Ok(version) => version,

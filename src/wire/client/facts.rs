@@ -47,6 +47,7 @@ pub(crate) fn release_of_format(format: u8) -> &'static str {
         0 | 1 => "0.1.0 (first build)",
         2 => "0.1.0",
         3 => "0.1.1",
-        _ => "0.1.2",
+        4 => "0.1.2",
+        _ => "0.1.3",
     }
 }
