@@ -46,6 +46,7 @@ impl EpochCut {
             return;
         }
         if ShardId(header.shard) == REGISTRY_SHARD {
+            self.registry.declare_bundles(header.declared_streams().unwrap_or(0));
             self.registry.apply(&control, &stream.position);
         }
         stream.position.apply(&control);

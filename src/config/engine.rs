@@ -15,6 +15,10 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 pub struct EngineConfig {
     /// Whether shards are streams of an engine, with checked stamps and a watermark. Equal on every node.
     pub streams: bool,
+    /// Whether the takeover packs the transactions that are ready together into one entry of shard 0. Needs `streams`.
+    /// Equal on every node, and chosen when the cluster is founded.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub bundles: bool,
     /// Time that the engine has to end an epoch that closes elsewhere. After it this node cuts the epoch.
     pub epoch_grace_ms: u32,
     /// Path of the socket where engines of other processes attach, if they may.
@@ -27,6 +31,9 @@ pub struct EngineConfig {
 impl EngineConfig {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         check_range("engine.epoch_grace_ms", self.epoch_grace_ms.into(), 0..=60_000)?;
+        if self.bundles && !self.streams {
+            return Err(invalid("engine.bundles", "needs engine.streams = true; add it, or remove this"));
+        }
         let Some(path) = &self.socket else {
             let has_users = !self.users.is_empty();
             return if has_users {
@@ -65,6 +72,6 @@ impl EngineConfig {
 
 impl Default for EngineConfig {
     fn default() -> EngineConfig {
-        EngineConfig { streams: false, epoch_grace_ms: 100, socket: None, users: Vec::new() }
+        EngineConfig { streams: false, bundles: false, epoch_grace_ms: 100, socket: None, users: Vec::new() }
     }
 }

@@ -80,6 +80,7 @@ fn written_engine_table_is_read_back() {
     let mut config = three();
     config.engine = EngineConfig {
         streams: true,
+        bundles: true,
         epoch_grace_ms: 7,
         socket: Some("/run/plimsoll/a \"b\"/1".into()),
         users: vec!["daemon".to_owned()],

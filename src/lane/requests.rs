@@ -192,6 +192,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Founding { request, shard }
         | Request::Leadership { request, shard, .. }
         | Request::Lease { request, shard, .. }
+        | Request::Declare { request, shard, .. }
         | Request::Confirm { request, shard, .. }
         | Request::Health { request, shard } => (request, shard),
     }
@@ -208,6 +209,7 @@ fn on_request<P: Platform>(
     if !cx.clients.may_make(client, request)
         || cx.violates_reservation(client, request)
         || cx.disturbs_takeover(client, request)
+        || cx.contradicts_bundles(client, request)
     {
         cx.clients.answer(client, number, Outcome::Forbidden);
         return Admission::Done;
@@ -263,6 +265,7 @@ fn dispatch<P: Platform>(
         Request::Lease { request, lease, .. } => shard.lease(cx, client, request, lease),
         Request::Confirm { request, token, .. } => shard.confirm(cx, client, request, token),
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),
+        Request::Declare { request, streams, .. } => shard.on_declare(cx, client, request, streams),
         Request::Idle { request, stamp, .. } => shard.on_idle(cx, client, request, stamp),
         Request::Relay { request, message, .. } => {
             let survey = peers.relay.post(shards, at, cx, message);

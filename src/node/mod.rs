@@ -155,7 +155,8 @@ impl Node {
         descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;
 
-        let watermarks = config.engine.streams.then(|| Arc::new(WatermarkTable::new(config.shards)));
+        let table = || WatermarkTable::new(config.shards).with_bundles(config.engine.bundles);
+        let watermarks = config.engine.streams.then(table).map(Arc::new);
         let (event_sender, events) = channel();
         let store = data_dir.store;
         let lane_metrics: Vec<Arc<LaneMetrics>> =

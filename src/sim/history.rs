@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::clients::KEYS;
 use super::oracle::{Oracle, ReportedOutcome};
-use crate::log::record::{FLAG_MORE, RecordKind};
+use crate::log::record::{FLAG_BUNDLE, FLAG_MORE, RecordKind};
 use crate::types::{Index, ShardId};
 
 /// An operation on the log, with its index and the times of call and return.
@@ -84,7 +84,7 @@ fn register_operations(oracle: &Oracle, shard: ShardId, key: u64) -> Vec<Registe
         .zip(&oracle.shards[shard.0 as usize])
         .filter_map(|(index, entry)| {
             let content = entry.content?;
-            let whole = content.kind == RecordKind::Data as u8 && content.flags & FLAG_MORE == 0;
+            let whole = content.kind == RecordKind::Data as u8 && content.flags & (FLAG_MORE | FLAG_BUNDLE) == 0;
             let submit = whole.then(|| &oracle.submits[content.session as usize - 1][content.serial as usize])?;
             (submit.key == key).then_some(index)
         })

@@ -9,7 +9,7 @@ use super::counts::RunCounts;
 use super::plan::Plan;
 use crate::io::ClientId;
 use crate::log::Reclaim;
-use crate::log::record::{FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
+use crate::log::record::{FLAG_BUNDLE, FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
 use crate::raft::{Message, Role};
 use crate::types::{EntryId, Index, ShardId, Stamp, Term};
 use crate::wire;
@@ -412,6 +412,10 @@ impl Oracle {
     fn on_content(&mut self, shard: ShardId, id: EntryId, content: &EntryContent) {
         self.counts.changes += u64::from(content.kind == RecordKind::Members as u8);
         if content.kind != RecordKind::Data as u8 || content.flags & FLAG_MORE != 0 || shard.0 >= self.plain_shards {
+            return;
+        }
+        // The takeover's checker knows the transactions of a bundle.
+        if content.flags & FLAG_BUNDLE != 0 {
             return;
         }
         let name = format_args!("shard {shard}: entry {id}, submit {} of client {}", content.serial, content.session);

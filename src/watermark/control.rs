@@ -10,7 +10,8 @@
 //! Register       4          0      0              0              5        the stream
 //! EpochClosed    4          0      the last live  the epoch      6        0
 //! ```
-//! Records of kind 4 have no payload.
+//! Records of kind 4 have no payload. The [declaration of bundles](crate::log::bundle) is a `Register` with flag bit 4.
+//! It registers stream 0, and its `serial` is the number of the engine's streams.
 
 use crate::limits::{EPOCH_MAX, SHARDS_MAX};
 use crate::log::record::{FLAG_MORE, RecordError, RecordHeader, RecordKind};
@@ -70,6 +71,11 @@ impl ControlRecord {
             return Err(RecordError::Field("epoch"));
         }
         let invalid = RecordError::Field("epoch, timestamp, session or serial");
+        if header.declared_streams().is_some() {
+            let is_valid = (1..=u64::from(SHARDS_MAX)).contains(&header.serial)
+                && (stamp, header.session) == (Stamp::ZERO, REGISTER);
+            return if is_valid { Ok(ControlRecord::Register { stream: ShardId(0) }) } else { Err(invalid) };
+        }
         let control = match header.session {
             OPEN => ControlRecord::Open { floor: stamp },
             ADVANCE if stamp.is_submittable() => ControlRecord::Advance(stamp),

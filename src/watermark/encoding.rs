@@ -5,6 +5,7 @@
 //! position   last stamp, flags u32 (bit 0: open; 1: ended; 2: the next field is set), last ended epoch u32,
 //!            count u32, then an epoch u32 and a stamp for each end of an epoch that may be open
 //! registry   open epoch u32, count u32, then a stamp for each shard from 0 on: its floor, or epoch u32::MAX
+//!            if bit 31 of that count is set: the number of streams in bundles, u32
 //!            count u32, then an epoch u32 and its last live timestamp u64 for each known closed epoch
 //! base       last scanned index u64, index of the last entry up to there that is no no-op u64, open epoch u32,
 //!            position; then a registry, only in the registry shard
@@ -19,6 +20,9 @@ use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 const IS_OPEN: u32 = 1;
 const HAS_ENDED: u32 = 2;
 const HAS_ENDED_EPOCH: u32 = 4;
+
+/// Set in a registry's number of shards if the log has declared bundles. Releases without bundles refuse that number.
+const HAS_BUNDLES: u32 = 1 << 31;
 
 /// Floor of a shard that is not registered.
 const UNREGISTERED: Stamp = Stamp { epoch: Epoch(u32::MAX), timestamp: Timestamp(0) };
@@ -101,9 +105,12 @@ impl Registry {
     pub fn encode(&self, into: &mut Vec<u8>) {
         put_u32(self.open_epoch.0, into);
         let shards = self.floors.last_key_value().map_or(0, |(stream, _)| stream.0 + 1);
-        put_u32(shards, into);
+        put_u32(shards | if self.bundled_streams > 0 { HAS_BUNDLES } else { 0 }, into);
         for stream in (0..shards).map(ShardId) {
             put_stamp(self.floor(stream).unwrap_or(UNREGISTERED), into);
+        }
+        if self.bundled_streams > 0 {
+            put_u32(self.bundled_streams, into);
         }
         put_u32(self.last_live.len() as u32, into);
         for (epoch, last) in &self.last_live {
@@ -115,12 +122,16 @@ impl Registry {
     /// Decodes a registry, or returns `None` if the bytes hold none.
     pub fn decode(from: &mut Decoder<'_>) -> Option<Registry> {
         let mut registry = Registry { open_epoch: Epoch(from.u32()?), ..Registry::default() };
-        let shards = from.u32().filter(|&shards| shards <= SHARDS_MAX)?;
+        let count = from.u32()?;
+        let shards = Some(count & !HAS_BUNDLES).filter(|&shards| shards <= SHARDS_MAX)?;
         for stream in (0..shards).map(ShardId) {
             let floor = from.stamp()?;
             if floor != UNREGISTERED {
                 registry.floors.insert(stream, floor);
             }
+        }
+        if count & HAS_BUNDLES != 0 {
+            registry.bundled_streams = from.u32().filter(|streams| (1..=SHARDS_MAX).contains(streams))?;
         }
         for _ in 0..from.u32()? {
             registry.last_live.insert(Epoch(from.u32()?), Timestamp(from.u64()?));

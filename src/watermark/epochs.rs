@@ -112,6 +112,8 @@ pub struct Registry {
     pub(super) floors: BTreeMap<ShardId, Stamp>,
     /// The last live timestamps of closed epochs, without those that were forgotten.
     pub(super) last_live: BTreeMap<Epoch, Timestamp>,
+    /// The number of streams that the log has declared for its bundles. 0 without a declaration.
+    pub(super) bundled_streams: u32,
 }
 
 impl Registry {
@@ -129,6 +131,16 @@ impl Registry {
             // The epoch is closed already. Two leaders may have written the same record.
             _ => {}
         }
+    }
+
+    /// Notes a committed declaration of bundles with this number of streams.
+    pub(crate) fn declare_bundles(&mut self, streams: u32) {
+        self.bundled_streams = self.bundled_streams.max(streams);
+    }
+
+    /// The number of streams that the log has declared for its bundles. 0 without a declaration.
+    pub(crate) fn bundled_streams(&self) -> u32 {
+        self.bundled_streams
     }
 
     /// The epoch that accepts records.
@@ -300,6 +312,11 @@ impl EpochState {
             "the watermark would go back from {watermark_before} to {watermark}: {control:?} in stream {stream}"
         );
         counts
+    }
+
+    /// Notes a committed declaration of bundles with this number of streams.
+    pub(super) fn declare_bundles(&mut self, streams: u32) {
+        self.registry.declare_bundles(streams);
     }
 
     /// The progress of a stream, or `None` if it is not registered.

@@ -148,6 +148,11 @@ impl ReplayQueue {
         Ok(())
     }
 
+    /// Notes a committed declaration of bundles with this number of streams. Push its registration, too.
+    pub(crate) fn declare_bundles(&mut self, streams: u32) {
+        self.epochs.declare_bundles(streams);
+    }
+
     /// Whether a record of `len_bytes` fits the stream's queue.
     pub fn has_room(&self, stream: ShardId, len_bytes: usize) -> bool {
         let queue = self.queues.get(&stream);

@@ -51,6 +51,8 @@ pub struct WatermarkTable {
     pub(crate) hints: CachePadded<EngineHints>,
     /// Whether an engine of the cluster has held a lease. The lane of shard 0 sets it for all lanes.
     pub(crate) has_takeover: AtomicBool,
+    /// Whether the cluster has `engine.bundles`.
+    has_bundles: bool,
 }
 
 /// The state of all registered streams, from one consistent view.
@@ -128,9 +130,21 @@ impl WatermarkTable {
             is_log_filling: CachePadded::default(),
             has_damaged_checkpoint: AtomicBool::new(false),
             stuck_scans: AtomicU32::new(0),
+            has_bundles: false,
             hints: CachePadded::default(),
             has_takeover: AtomicBool::default(),
         }
+    }
+
+    /// Returns the table for a cluster with or without `engine.bundles`. Public for `plimsoll-bench path`.
+    #[cfg_attr(not(internals), doc(hidden))]
+    pub fn with_bundles(self, has_bundles: bool) -> WatermarkTable {
+        WatermarkTable { has_bundles, ..self }
+    }
+
+    /// Whether the cluster has `engine.bundles`.
+    pub(crate) fn has_bundles(&self) -> bool {
+        self.has_bundles
     }
 
     /// The maximum number of streams.

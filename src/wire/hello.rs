@@ -74,7 +74,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const OWN: Versions = Versions { wire_min: 1, wire_max: 6, format_max: LOG_FORMAT_VERSION };
+    pub const OWN: Versions = Versions { wire_min: 1, wire_max: 7, format_max: LOG_FORMAT_VERSION };
 
     /// Returns the newest version of the wire protocol that both builds support.
     pub fn common_wire(&self, other: &Versions) -> Option<u8> {

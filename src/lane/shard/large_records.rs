@@ -11,7 +11,7 @@ use crate::lane::context::assembly::{RecordAssembly, RecordParts};
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
 use crate::limits::{ASSEMBLY_BYTES_MAX, BATCH_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
-use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
+use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, NoRoom, record};
 use crate::types::{EntryId, NodeId, Stamp};
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
@@ -306,6 +306,7 @@ impl LargeRecord {
         let has_more = self.appended_parts + 1 < self.parts.layout.len();
         let flags = if has_more { FLAG_MORE } else { 0 } | if self.appended_parts > 0 { FLAG_CONTINUES } else { 0 };
         let payload = &self.parts.bytes[self.appended_bytes..self.appended_bytes + len_bytes];
+        let flags = flags | self.parts.entry.flags & FLAG_BUNDLE;
         Some((NewEntry { flags, payload_crc, ..self.parts.entry }, payload))
     }
 

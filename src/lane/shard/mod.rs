@@ -44,7 +44,8 @@ use super::context::outbox::{AppendSpan, Gate, Pass, ShardEntries};
 use super::context::{Admission, Context};
 use super::{LaneOptions, Observer, Platform};
 use crate::limits::SUBMITS_PENDING_MAX;
-use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
+use crate::log::bundle::BUNDLE_SESSION;
+use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard, record};
 use crate::raft::{AppendPlan, BlockedWatch, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
@@ -218,7 +219,8 @@ impl Shard {
     ) -> Result<EntryId, Outcome> {
         // Every follower would reject an entry with a wrong checksum, and all entries after it.
         let reserved = cx.log.reserve(payload, entry.payload_crc).map_err(|ChecksumMismatch| Outcome::Invalid)?;
-        match self.propose(cx, &entry) {
+        let checked = if entry.flags & FLAG_BUNDLE == 0 { Ok(()) } else { self.check_bundle(cx, &entry, &reserved) };
+        match checked.and_then(|()| self.propose(cx, &entry)) {
             Ok(id) => {
                 cx.log.append_reserved(reserved, NewEntry { id, ..entry });
                 self.note_appended(Stamp::new(entry.epoch, entry.timestamp));
@@ -504,7 +506,11 @@ pub(super) fn entry_of(submit: &SubmitRequest<'_>) -> NewEntry {
         shard: submit.shard,
         id: EntryId::default(),
         kind: RecordKind::Data,
-        flags: if is_state_part { FLAG_MORE } else { 0 },
+        flags: match submit.session {
+            STATE_SESSION => FLAG_MORE,
+            BUNDLE_SESSION => FLAG_BUNDLE,
+            _ => 0,
+        },
         timestamp: if is_state_part { Timestamp(0) } else { submit.timestamp },
         epoch: submit.epoch,
         session: submit.session,

@@ -76,8 +76,9 @@ impl LaneStreams {
         }
         let LaneStreams { table, registry, .. } = self;
         let is_registry = shard.id == REGISTRY_SHARD;
-        let has_moved = shard.stream.scan(shard.id, commit, &mut cx.log, |position, control| {
+        let has_moved = shard.stream.scan(shard.id, commit, &mut cx.log, |position, control, header| {
             if is_registry {
+                registry.declare_bundles(header.declared_streams().unwrap_or(0));
                 apply_registration(registry, table, position, control);
             }
             position.apply(control);

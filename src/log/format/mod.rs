@@ -2,6 +2,7 @@
 
 pub mod assemble;
 pub(super) mod batch;
+pub(crate) mod bundle;
 pub(super) mod index;
 pub(super) mod loose;
 pub(super) mod members;

@@ -13,7 +13,8 @@
 //! 56  epoch         u32  from the engine
 //! 60  kind          u8   1 data, 2 no-op, 3 vote, 4 control record, 5 base, 6 release, 7 members
 //! 61  flags         u8   bit 0: more parts of the same record follow; bit 1: not the first part of its record;
-//!                        bit 2: the payload of a base begins with members; bit 3: rewritten entries follow this vote
+//!                        bit 2: the payload of a base begins with members; bit 3: rewritten entries follow this vote;
+//!                        bit 4: a bundle, or the declaration of bundles (`bundle.rs`)
 //! 62  reserved      u16  0
 //! 64  payload, then zeros to a multiple of 8
 //! ```
@@ -124,6 +125,9 @@ const FLAG_MEMBERS: u8 = 4;
 
 /// Flag: this vote is followed by rewritten entries of its shard. Its `session` is their number.
 const FLAG_MARKER: u8 = 8;
+
+/// Flag: this data entry is a [bundle](super::bundle), or this control entry declares bundles.
+pub(crate) const FLAG_BUNDLE: u8 = 16;
 
 /// The end of a shard's log as a vote states it, in `epoch` and `session`. A start needs it only after a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -413,6 +417,17 @@ impl RecordHeader {
         self.session == STATE_SESSION && self.flags == FLAG_MORE && self.kind == RecordKind::Data as u8
     }
 
+    /// Returns whether the entry is a bundle, or a part of a bundle.
+    pub(crate) fn is_bundle(&self) -> bool {
+        self.flags & FLAG_BUNDLE != 0 && self.kind == RecordKind::Data as u8
+    }
+
+    /// Returns the number of the engine's streams, if the entry declares bundles.
+    pub(crate) fn declared_streams(&self) -> Option<u32> {
+        let is_declaration = self.flags & FLAG_BUNDLE != 0 && self.kind == RecordKind::Control as u8;
+        is_declaration.then_some(self.serial as u32)
+    }
+
     /// Returns whether a writer has appended the entry.
     pub(crate) fn is_numbered(&self) -> bool {
         self.session == WRITER_SESSION && self.kind == RecordKind::Data as u8
@@ -546,7 +561,8 @@ impl RecordHeader {
         }
         let Some(kind) = self.kind() else { return Err(fault("kind")) };
         let flags = match kind {
-            RecordKind::Data => FLAG_MORE | FLAG_CONTINUES,
+            RecordKind::Data => FLAG_MORE | FLAG_CONTINUES | FLAG_BUNDLE,
+            RecordKind::Control => FLAG_BUNDLE,
             RecordKind::Base => FLAG_MEMBERS,
             RecordKind::Vote => FLAG_MARKER,
             _ => 0,

@@ -85,6 +85,12 @@ impl<D: Disk> Log<D> {
         Ok(reserved)
     }
 
+    /// Returns the log's copy of a reserved payload, which no client can change. `None` if the log has failed.
+    pub(crate) fn reserved_payload(&mut self, reserved: &ReservedEntry) -> Option<&[u8]> {
+        let record = self.batch_bytes_mut(reserved.place?, record::span_bytes(reserved.len_bytes));
+        Some(record::payload_mut(record, reserved.len_bytes))
+    }
+
     fn copy_payload(&mut self, payload: SharedBytes<'_>, priority: Priority) -> ReservedEntry {
         let len_bytes = payload.len();
         assert!(len_bytes <= ENTRY_PAYLOAD_BYTES_MAX, "an entry of {len_bytes} bytes");

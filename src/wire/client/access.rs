@@ -20,7 +20,7 @@ impl Request<'_> {
             Request::Stream { shard, .. } | Request::Idle { shard, .. } => writes(shard),
             Request::SetMembers { .. } | Request::Change { change: Some(_), .. } => operates,
             Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,
-            Request::Lease { .. } | Request::Confirm { .. } => *access == Access::All,
+            Request::Lease { .. } | Request::Confirm { .. } | Request::Declare { .. } => *access == Access::All,
             Request::Read { .. }
             | Request::Status { .. }
             | Request::ReadIndex { .. }

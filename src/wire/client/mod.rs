@@ -7,7 +7,7 @@
 //!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
 //!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
-//!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`)
+//!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare (7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -17,7 +17,7 @@
 //!         24 session      u64  1; 11: the learners
 //!         32 serial       u64  1
 //!         40 number       u32  1, advance, end of epoch, cut epoch, 17: epoch; 2: bytes_max; 4: the next leader;
-//!                              register: the stream
+//!                              register: the stream; 32: the number of streams
 //!         44 payload_crc  u32  1: CRC32C of the bytes in the body
 //!         48 more_bytes   u32  1: of the same record, in later submits
 //!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message
@@ -91,6 +91,8 @@ use self::members::{change_from_row, change_row, set_members_row};
 pub(crate) use self::relay::relayed_messages;
 pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 pub use self::status::ShardStatus;
+#[cfg(feature = "client")]
+pub(crate) use self::stream::BUNDLES_SINCE;
 pub use self::stream::{StreamRequest, StreamStatus};
 use self::stream::{epoch_closed_from_row, epoch_closed_row};
 pub use self::submit::{SNAPSHOT_SERIAL, SubmitRequest};
@@ -186,6 +188,8 @@ pub enum Request<'a> {
     /// Appends a writer's record, whose epoch is the generation and whose timestamp is the number. The outcome is
     /// `Behind` unless the record follows the shard's last record.
     Numbered(SubmitRequest<'a>),
+    /// Declares bundles with this number of streams, and registers stream 0. Answered once that is committed.
+    Declare { request: u64, shard: ShardId, streams: u32 },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -319,6 +323,7 @@ const LANE_STATUS: u8 = 28;
 const SHRINK: u8 = 29;
 const OPEN_WRITER: u8 = 30;
 const NUMBERED: u8 = 31;
+const DECLARE: u8 = 32;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -357,6 +362,7 @@ impl Request<'_> {
             Request::Read { request, shard, from, bytes_max, wait } => {
                 RequestRow { flag: u8::from(wait), position: from.0, number: bytes_max, ..plain(READ, request, shard) }
             }
+            Request::Declare { request, shard, streams } => stream::declare_row(request, shard, streams),
             Request::Status { request, shard } => plain(STATUS, request, shard),
             Request::Transfer { request, shard, to } => RequestRow { number: to.0, ..plain(TRANSFER, request, shard) },
             Request::ReadIndex { request, shard } => plain(READ_INDEX, request, shard),
@@ -452,6 +458,7 @@ fn decode_request_row<'a>(
             bytes_max: row.number,
             wait: row.flag == 1,
         },
+        DECLARE => stream::declare_from_row(&row, shard)?,
         STATUS => Request::Status { request, shard },
         TRANSFER => Request::Transfer { request, shard, to: node(row.number).ok_or(DecodeError::Field("to"))? },
         READ_INDEX => Request::ReadIndex { request, shard },

@@ -5,11 +5,16 @@
 //! watermark alone only for shard 0.
 
 use super::role::{decode_role, encode_role};
-use super::{ReplyRow, RequestRow, node};
+use super::{DECLARE, ReplyRow, Request, RequestRow, node};
+use crate::limits::SHARDS_MAX;
 use crate::raft::Role;
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Term, Timestamp};
 use crate::wire::DecodeError;
 use crate::wire::frame::{self, check_position};
+
+/// The first wire version with bundles and their declaration.
+#[cfg(feature = "client")]
+pub(crate) const BUNDLES_SINCE: u8 = 7;
 
 const REGISTER: u8 = 1;
 const ADVANCE: u8 = 2;
@@ -137,4 +142,15 @@ pub(super) fn epoch_closed_row(shard: ShardId, last: Stamp) -> ReplyRow {
 
 pub(super) fn epoch_closed_from_row(row: &ReplyRow) -> Result<(ShardId, Stamp), DecodeError> {
     Ok((frame::check_shard(row.shard)?, Stamp::new(Epoch(row.extent), Timestamp(row.stamp))))
+}
+
+pub(super) fn declare_row(request: u64, shard: ShardId, streams: u32) -> RequestRow {
+    RequestRow { kind: DECLARE, shard: shard.0, request, number: streams, ..RequestRow::default() }
+}
+
+pub(super) fn declare_from_row(row: &RequestRow, shard: ShardId) -> Result<Request<'static>, DecodeError> {
+    if !(1..=SHARDS_MAX).contains(&row.number) {
+        return Err(DecodeError::Field("streams"));
+    }
+    Ok(Request::Declare { request: row.request, shard, streams: row.number })
 }

@@ -10,7 +10,7 @@ use crate::lane::shard::Shard;
 use crate::limits::{CLAIM_TIMESTAMP, SUBMITS_PENDING_MAX};
 use crate::log::record::RecordKind;
 use crate::log::{NewEntry, record};
-use crate::types::{Acks, EntryId, Epoch, Index, ShardId, Stamp, Time};
+use crate::types::{Acks, EntryId, Epoch, Index, ShardId, Stamp, Time, Timestamp};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, REGISTRY_SHARD};
 use crate::wire::client::{BusyReason, Outcome, StreamRequest};
@@ -128,6 +128,16 @@ impl Shard {
 
     /// Appends a control record. Returns `None` if there is no room in this turn.
     fn append_control<P: Platform>(&mut self, cx: &mut Context<P>, control: ControlRecord) -> Option<EntryId> {
+        self.append_declaring(cx, control, None)
+    }
+
+    /// Appends a control record. With a number of `streams`, the record is the declaration of bundles.
+    fn append_declaring<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        control: ControlRecord,
+        streams: Option<u32>,
+    ) -> Option<EntryId> {
         cx.active.insert(self.position);
         // The next turn tries again, or appends what else is due.
         cx.due_streams.insert(self.position);
@@ -143,11 +153,11 @@ impl Shard {
                 shard: self.id,
                 id,
                 kind: RecordKind::Control,
-                flags: 0,
+                flags: streams.map_or(0, |_| record::FLAG_BUNDLE),
                 timestamp: stamp.timestamp,
                 epoch: stamp.epoch,
                 session,
-                serial,
+                serial: streams.map_or(serial, u64::from),
                 payload_crc: record::payload_crc(&[]),
             },
             &[],
@@ -188,9 +198,13 @@ impl Shard {
     pub(in crate::lane) fn yield_room<P: Platform>(&self, cx: &mut Context<P>, stamp: Stamp) -> Result<(), Outcome> {
         let Some(starved) = cx.starved() else { return Ok(()) };
         cx.admission.starved.take_if(|_| stamp == starved);
-        let last = self.stream.leader.as_ref().and_then(|leader| leader.last_appended);
-        let has_passed = stamp.epoch == starved.epoch && stamp > starved && last > Some(starved);
+        let has_passed = stamp.epoch == starved.epoch && stamp > starved && self.last_appended() > Some(starved);
         if has_passed { Err(Outcome::Busy(BusyReason::Room)) } else { Ok(()) }
+    }
+
+    /// The last stamp that this node has appended or found as the stream's leader.
+    pub(super) fn last_appended(&self) -> Option<Stamp> {
+        self.stream.leader.as_ref()?.last_appended
     }
 
     pub(in crate::lane) fn note_appended(&mut self, stamp: Stamp) {
@@ -267,6 +281,23 @@ impl Shard {
                 self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp });
             }
             None => cx.clients.answer(client, request, NOT_YET),
+        }
+    }
+
+    /// Appends the declaration of bundles with this number of streams.
+    pub(in crate::lane) fn on_declare<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        client: ClientRef,
+        request: u64,
+        streams: u32,
+    ) {
+        let control = self.control_for(cx, StreamRequest::Register(REGISTRY_SHARD));
+        match control.and_then(|control| self.append_declaring(cx, control, Some(streams)).ok_or(NOT_YET)) {
+            Ok(id) => {
+                self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) })
+            }
+            Err(outcome) => cx.clients.answer(client, request, outcome),
         }
     }
 

@@ -1,5 +1,6 @@
 //! A shard as an engine's stream: the position that its committed entries give it.
 
+mod bundles;
 mod engines;
 mod leader;
 mod subscribers;
@@ -81,7 +82,7 @@ impl ShardStream {
         shard: ShardId,
         commit: Index,
         log: &mut Log<D>,
-        mut take: impl FnMut(&mut StreamPosition, &ControlRecord),
+        mut take: impl FnMut(&mut StreamPosition, &ControlRecord, &RecordHeader),
     ) -> bool {
         let until = Index(commit.0.min(self.scanned.0 + HEADERS_PER_TURN));
         let mut moved = false;
@@ -93,7 +94,7 @@ impl ShardStream {
                 }
                 // Every node ignores an invalid control record alike.
                 if let Ok(Some(control)) = ControlRecord::decode(header) {
-                    take(&mut self.position, &control);
+                    take(&mut self.position, &control, header);
                     moved = true;
                 }
             };
