@@ -94,6 +94,9 @@ pub(crate) const TAKEOVER_SUBMITS_SESSION: u64 = 0x7a6b_0001;
 #[cfg(feature = "client")]
 pub(crate) const TAKEOVER_OWNED_SESSION: u64 = 0x7a6b_0006;
 
+/// The session of bundles. A leader gives the entry of a submit with this session its `FLAG_BUNDLE`.
+pub(crate) const BUNDLE_SESSION: u64 = u64::from_le_bytes(*b"\0PLBUNDL");
+
 /// Memory of all rings of a node. A node with little memory uses less.
 pub const RING_MEMORY_BYTES_MAX: usize = 1 << 30;
 

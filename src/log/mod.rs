@@ -72,9 +72,9 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use self::format::batch;
-#[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::format::bundle;
 use self::format::index::{INDEX_WRITE, IndexQueue};
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};

@@ -185,7 +185,8 @@ impl Node {
             stopper.attach_queues.to_vec(),
             budget.ring_bytes,
             config.checkpoints(),
-        );
+        )
+        .with_bundles(config.engine.bundles);
         if let Some(listener) = engine_listener {
             let founding = supervisor.data_dir.peers.founding.clone();
             supervisor.attach_server = Some(listener.serve(attach_point.clone(), founding).map_err(socket_failed)?);

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex};
 
 use super::transport::{AttachGuard, AttachQueue, RingUser, SessionLock};
 use super::{EngineEnd, LaneEnd, RingRegion, RingSizes};
+use crate::limits::{BUNDLE_SESSION, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
+use crate::logging::{Level, log};
 use crate::os::fork::ForkGeneration;
 use crate::os::reactor::Waker;
 use crate::os::spin;
@@ -23,6 +25,8 @@ pub struct AttachPoint {
     shards: u32,
     ring_bytes_max: usize,
     checkpoints: PathBuf,
+    /// Whether the cluster has `engine.bundles`. `None` for a lane that runs without a node.
+    has_bundles: Option<bool>,
     session_table: Arc<Mutex<SessionTable>>,
     generation: ForkGeneration,
 }
@@ -103,9 +107,16 @@ impl AttachPoint {
             shards,
             ring_bytes_max,
             checkpoints,
+            has_bundles: None,
             session_table,
             generation: ForkGeneration::current(),
         }
+    }
+
+    /// Returns the attach point of a node with or without `engine.bundles`. It rejects takeovers of the other kind.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_bundles(self, has_bundles: bool) -> AttachPoint {
+        AttachPoint { has_bundles: Some(has_bundles), ..self }
     }
 
     #[cfg(test)]
@@ -156,6 +167,7 @@ impl AttachPoint {
         session: u64,
         sizes: RingSizes,
     ) -> Result<Box<dyn SessionLock>, AttachRejection> {
+        self.check_bundles(session)?;
         if shard.0 >= self.shards {
             return Err(AttachRejection::Shard { shards: self.shards });
         }
@@ -177,6 +189,23 @@ impl AttachPoint {
         table.sessions.insert(key);
         table.ring_bytes += ring_bytes;
         Ok(Box::new(HeldSession { session_table: Arc::clone(&self.session_table), key, ring_bytes }))
+    }
+
+    /// Rejects a takeover that contradicts the cluster's choice of bundles. Engines of earlier releases know no other
+    /// rejection for that, so only the node's log has the reason.
+    fn check_bundles(&self, session: u64) -> Result<(), AttachRejection> {
+        let reason = match (self.has_bundles, session) {
+            (Some(true), TAKEOVER_SUBMITS_SESSION | TAKEOVER_OWNED_SESSION) => {
+                "the cluster has engine.bundles = true, but the engine packs no bundles; link the engine to release \
+                 0.1.3 or later, and give it the node's configuration"
+            }
+            (Some(false), BUNDLE_SESSION) => {
+                "the cluster has engine.bundles = false, but the engine packs bundles; give it the node's configuration"
+            }
+            _ => return Ok(()),
+        };
+        log(Level::Warning, format_args!("rejected an engine: {reason}"));
+        Err(AttachRejection::Version)
     }
 
     pub(crate) fn enqueue(

@@ -17,11 +17,9 @@
 //! The *declaration* precedes the first bundle. It is a control entry with `FLAG_BUNDLE` that registers stream 0. Its
 //! `serial` is the number of the engine's streams, from 1 to 65,536. A later declaration may raise that number.
 
+pub(crate) use crate::limits::BUNDLE_SESSION;
 use crate::limits::CLAIM_TIMESTAMP;
 use crate::types::{ShardId, Stamp, Timestamp};
-
-/// The session of bundles. A leader gives the entry of a submit with this session its `FLAG_BUNDLE`.
-pub(crate) const BUNDLE_SESSION: u64 = u64::from_le_bytes(*b"\0PLBUNDL");
 
 /// Length of the header of a packed transaction, and the alignment of its bytes.
 pub(crate) const TRANSACTION_HEADER_BYTES: usize = 8;
