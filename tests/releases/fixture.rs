@@ -1,9 +1,9 @@
 //! Fixtures: archives of the files that a release has written, in `fixtures/RELEASE/KIND.tar.gz`.
 //!
 //! ```text
-//! node-1/, node-2/, ..   data directories of killed nodes
+//! node-1/, node-2/, ..   data directories of killed nodes; those of `Patched` and `Damaged` have stopped cleanly
 //! records-SHARD          one line for each record, as the release has read it
-//! backup/                a backup of the running cluster, if the release can make one
+//! backup/                a backup of the running cluster or of the damaged node, if the release can make one
 //! device                 image of the block device
 //! state                  saved state of the key-value store
 //! ```
@@ -33,6 +33,12 @@ pub(crate) const GROUP_OFFSET: i64 = 7;
 /// Length of a value whose batch is longer than an entry.
 pub(crate) const LONG_VALUE_BYTES: usize = 1_048_516;
 
+/// Records that each writer has committed.
+pub(crate) const WRITER_RECORDS: u64 = 27;
+
+/// The records of the damaged log. The second one, at index 3, is lost.
+pub(crate) const DAMAGED_LINES: [&str; 3] = ["sound\n", "precious\n", "later\n"];
+
 /// The content of a fixture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -54,6 +60,12 @@ pub(crate) enum Kind {
     Stored,
     /// Version 2 of the gateway's records: a deleted topic, its reused shard, a setting and a long batch.
     Journal,
+    /// Log format 4 and backup format 3: shard 1 has a writer's entries, and shard 2 only a writer's base.
+    Writers,
+    /// Three nodes with closing files and votes with tails. Node 1 has lost a sector, and has patches for it.
+    Patched,
+    /// A log that has lost an entry, and its backup of format 2 with a stand-in.
+    Damaged,
 }
 
 impl Kind {
@@ -86,7 +98,9 @@ impl Kind {
             Kind::Device => ClusterOptions { lanes: 2, shards: 2, ..single },
             Kind::Kafka | Kind::Journal => ClusterOptions { shards: 2, kafka_shards: 2, ..single },
             Kind::Rewritten | Kind::Stored => ClusterOptions { shards: 2, ..single },
-            Kind::Wrapped | Kind::Engine | Kind::Machine => single,
+            Kind::Writers => ClusterOptions { shards: 3, ..single },
+            Kind::Patched => ClusterOptions { nodes: 3, ..single },
+            Kind::Wrapped | Kind::Engine | Kind::Machine | Kind::Damaged => single,
         }
     }
 
@@ -97,12 +111,18 @@ impl Kind {
             Kind::Device => config.log.capacity_mib = None,
             Kind::Engine => config.engine.streams = true,
             Kind::Records | Kind::Machine | Kind::Kafka | Kind::Rewritten | Kind::Stored | Kind::Journal => {}
+            Kind::Writers | Kind::Patched | Kind::Damaged => {}
         }
     }
 }
 
 pub(crate) fn fixtures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/fixtures")
+}
+
+/// Returns the path of the first segment of the first node.
+pub(crate) fn first_segment(cluster: &Cluster) -> PathBuf {
+    cluster.lane_directories(cluster.ids()[0])[0].join("segment-00000000.log")
 }
 
 /// Returns the line of a record in `records-SHARD`. `head` has its index, term, timestamp and epoch.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bank;
 mod fixture;
 #[allow(dead_code, unused_imports, reason = "the tests of the gateway use the rest")]
 #[path = "../kafka/harness.rs"]
@@ -12,20 +13,25 @@ mod loop_device;
 mod support;
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use plimsoll::client::Reader;
 use plimsoll::client::ring::{AttachOptions, Attachment, Replica};
+use plimsoll::client::{Reader, Writer};
 use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
+use plimsoll::log::verify::LogEnd;
 use plimsoll::node::Node;
+use plimsoll::node::verify::verify_directory;
 use plimsoll::types::{Index, NodeId, ShardId};
 use toml::{Table, Value};
 
+use crate::bank::continue_bank;
 use crate::fixture::{
-    DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, command, output_of, record_line,
+    DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, WRITER_RECORDS, command,
+    first_segment, output_of, record_line,
 };
 use crate::kafka::{CROWDED_PATIENCE, PROGRAM, ResponseError, retry};
 use crate::loop_device::LoopDevice;
@@ -55,18 +61,27 @@ fn check_each(kind: Kind, since: &[&str], check: fn(&mut Cluster)) {
     for archive in archives(kind, since) {
         let mut stored = unpack(kind, &archive, "fixture");
         check(&mut stored);
-        if !stored.directory().join("backup").exists() {
-            continue;
+        if stored.directory().join("backup").exists() {
+            check(&mut restore(kind, &archive));
         }
-        let mut restored = unpack(kind, &archive, "restored");
-        for id in restored.ids() {
-            fs::remove_dir_all(&restored.config(id).data_dir).unwrap();
-            let mut restore = Command::new(PROGRAM);
-            restore.args(["restore", "backup", "--config"]).arg(restored.config_path(id));
-            output_of(restore.current_dir(restored.directory()));
-        }
-        check(&mut restored);
     }
+}
+
+/// Returns a cluster of today's nodes that is restored from the backup in an archive. Starts no node.
+fn restore(kind: Kind, archive: &Path) -> Cluster {
+    let restored = unpack(kind, archive, "restored");
+    for id in restored.ids() {
+        fs::remove_dir_all(&restored.config(id).data_dir).unwrap();
+        let mut restore = Command::new(PROGRAM);
+        restore.args(["restore", "backup", "--config"]).arg(restored.config_path(id));
+        output_of(restore.current_dir(restored.directory()));
+    }
+    restored
+}
+
+fn backup_format(cluster: &Cluster) -> Option<i64> {
+    let manifest = fs::read_to_string(cluster.directory().join("backup/manifest.toml")).unwrap();
+    manifest.parse::<Table>().unwrap()["format"].as_integer()
 }
 
 fn start(cluster: &mut Cluster) {
@@ -76,7 +91,11 @@ fn start(cluster: &mut Cluster) {
 
 /// Checks that every node has every record that the release had.
 fn assert_records(cluster: &Cluster) {
-    for shard in 0..cluster.config(NODE).shards {
+    assert_records_of(cluster, 0..cluster.config(NODE).shards);
+}
+
+fn assert_records_of(cluster: &Cluster, shards: Range<u32>) {
+    for shard in shards {
         let expected = fs::read_to_string(cluster.directory().join(format!("records-{shard}"))).unwrap();
         let first = expected.split(' ').next().unwrap().parse().expect("the fixture has records");
         for node in cluster.ids() {
@@ -101,12 +120,12 @@ fn continues(cluster: &mut Cluster) {
 
 #[test]
 fn data_directories_open() {
-    check_each(Kind::Records, &["55a4f9f", "6ba5879", "89933f13"], continues);
+    check_each(Kind::Records, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9"], continues);
 }
 
 #[test]
 fn logs_that_have_wrapped_around_open() {
-    check_each(Kind::Wrapped, &["6ba5879", "89933f13"], continues);
+    check_each(Kind::Wrapped, &["6ba5879", "89933f13", "ac8ca3c9"], continues);
 }
 
 /// Whether a segment of the first node's first lane contains these bytes.
@@ -117,14 +136,81 @@ fn log_contains(cluster: &Cluster, bytes: &[u8]) -> bool {
 
 #[test]
 fn logs_with_rewritten_entries_open() {
-    for archive in archives(Kind::Rewritten, &["89933f13"]) {
+    for archive in archives(Kind::Rewritten, &["89933f13", "ac8ca3c9"]) {
         let cluster = unpack(Kind::Rewritten, &archive, "fixture");
         assert!(log_contains(&cluster, b"PLMB\x03"), "a batch has format 3");
-        assert!(!cluster.lane_directories(NODE)[0].join("segment-00000000.log").exists());
+        assert!(!first_segment(&cluster).exists());
         // 29 records were in that segment, and 10 followed their rewrite.
         assert_eq!(fs::read_to_string(cluster.directory().join("records-1")).unwrap().lines().count(), 39);
     }
-    check_each(Kind::Rewritten, &["89933f13"], continues);
+    check_each(Kind::Rewritten, &["89933f13", "ac8ca3c9"], continues);
+}
+
+#[test]
+fn writers_continue_from_their_entries_and_bases() {
+    for archive in archives(Kind::Writers, &["ac8ca3c9"]) {
+        let cluster = unpack(Kind::Writers, &archive, "fixture");
+        assert!(log_contains(&cluster, b"PLMB\x04"), "a batch has format 4");
+        assert_eq!(backup_format(&cluster), Some(3));
+        assert_eq!(fs::read_to_string(cluster.directory().join("records-2")).unwrap(), "", "only a base is left");
+    }
+    check_each(Kind::Writers, &["ac8ca3c9"], |cluster| {
+        start(cluster);
+        assert_records_of(cluster, 0..2);
+        for shard in [1, 2] {
+            let writer = Writer::open(cluster.client_options(), ShardId(shard)).unwrap();
+            assert_eq!((writer.generation(), writer.committed()), (2, WRITER_RECORDS), "shard {shard}");
+        }
+    });
+}
+
+fn log_end(cluster: &Cluster) -> LogEnd {
+    verify_directory(&cluster.config(NODE).data_dir).unwrap().remove(0).1.end
+}
+
+/// Returns the offsets of the blocks of 4 KiB that hold only zeros.
+fn empty_blocks(segment: &[u8]) -> impl Iterator<Item = usize> {
+    (0..segment.len()).step_by(4096).filter(|at| segment[*at..][..4096] == [0; 4096])
+}
+
+/// A log with a hole is clean only if patches have the lost entries, and a vote with a tail follows the hole.
+#[test]
+fn logs_with_patches_and_tails_are_whole_without_their_peers() {
+    for archive in archives(Kind::Patched, &["ac8ca3c9"]) {
+        let cluster = unpack(Kind::Patched, &archive, "fixture");
+        let segment = fs::read(first_segment(&cluster)).unwrap();
+        let patch = segment.windows(5).position(|window| window == b"PLMB\x03").expect("a batch has format 3");
+        assert!(empty_blocks(&segment).next().unwrap() < patch, "the log has a hole");
+        assert_eq!(log_end(&cluster), LogEnd::Clean);
+    }
+    check_each(Kind::Patched, &["ac8ca3c9"], continues);
+}
+
+#[test]
+fn closing_files_reveal_the_lost_end_of_a_log() {
+    for archive in archives(Kind::Patched, &["ac8ca3c9"]) {
+        let cluster = unpack(Kind::Patched, &archive, "fixture");
+        let mut segment = fs::read(first_segment(&cluster)).unwrap();
+        let hole = empty_blocks(&segment).next().unwrap();
+        segment[hole..].fill(0);
+        fs::write(first_segment(&cluster), segment).unwrap();
+        let end = log_end(&cluster);
+        assert!(matches!(&end, LogEnd::Corrupt { what } if what.contains("was longer")), "{end:?}");
+    }
+}
+
+#[test]
+fn backups_with_stand_ins_are_restored_and_name_their_loss() {
+    for archive in archives(Kind::Damaged, &["ac8ca3c9"]) {
+        let mut restored = restore(Kind::Damaged, &archive);
+        assert_eq!(backup_format(&restored), Some(2));
+        start(&mut restored);
+        let read = command(&restored, "read --timeout 60").output().unwrap();
+        assert_eq!(read.stdout, DAMAGED_LINES[0].as_bytes());
+        let error = String::from_utf8(read.stderr).unwrap();
+        assert!(error.ends_with("Continue with --from 4\n"), "{error}");
+        assert_eq!(output_of(&mut command(&restored, "read --from 4 --timeout 60")), DAMAGED_LINES[2]);
+    }
 }
 
 fn history(cluster: &Cluster) -> Table {
@@ -157,7 +243,7 @@ fn nodes_keep_the_history_of_their_peers() {
 
 #[test]
 fn devices_open() {
-    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879", "89933f13"]) {
+    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9"]) {
         let Some(device) = LoopDevice::attach(DEVICE_MIB, 512) else { return };
         let mut cluster = unpack(Kind::Device, &archive, "fixture");
         fs::write(device.path(), fs::read(cluster.directory().join("device")).unwrap()).unwrap();
@@ -169,7 +255,7 @@ fn devices_open() {
 
 #[test]
 fn engines_resume_from_their_checkpoints() {
-    check_each(Kind::Engine, &["6ba5879", "89933f13"], |cluster| {
+    check_each(Kind::Engine, &["6ba5879", "89933f13", "ac8ca3c9"], |cluster| {
         let node = Node::start(cluster.config(NODE).clone()).unwrap();
         let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(0), 9);
         let mut replica = Replica::new([Attachment::embedded(&node.attach_point(), options).unwrap()], 1 << 20);
@@ -192,6 +278,17 @@ fn engines_resume_from_their_checkpoints() {
     });
 }
 
+#[test]
+fn takeovers_continue_from_the_checkpoints_and_logs_of_earlier_takeovers() {
+    for release in ["89933f13", "ac8ca3c9"] {
+        let archive = Kind::Engine.archive(release);
+        for cluster in [unpack(Kind::Engine, &archive, "fixture"), restore(Kind::Engine, &archive)] {
+            let node = Node::start(cluster.config(NODE).clone()).unwrap();
+            continue_bank(node.takeover_options());
+        }
+    }
+}
+
 /// Checks the content of the key-value store with the command `get`.
 fn assert_values(cluster: &Cluster, get: &str) {
     for (key, value) in VALUES {
@@ -202,7 +299,7 @@ fn assert_values(cluster: &Cluster, get: &str) {
 
 #[test]
 fn state_machines_continue_from_their_stored_states() {
-    check_each(Kind::Stored, &["89933f13"], |cluster| {
+    check_each(Kind::Stored, &["89933f13", "ac8ca3c9"], |cluster| {
         let commands = fs::read_to_string(cluster.directory().join("records-0")).unwrap();
         assert_eq!(commands.lines().count(), 1, "only the state has the earlier commands");
         start(cluster);
@@ -215,7 +312,7 @@ fn state_machines_continue_from_their_stored_states() {
 
 #[test]
 fn state_machines_continue_from_their_saved_states() {
-    for archive in archives(Kind::Machine, &["6ba5879", "89933f13"]) {
+    for archive in archives(Kind::Machine, &["6ba5879", "89933f13", "ac8ca3c9"]) {
         let mut cluster = unpack(Kind::Machine, &archive, "fixture");
         start(&mut cluster);
         // Without the file, the store applies the stored commands.
@@ -227,7 +324,7 @@ fn state_machines_continue_from_their_saved_states() {
 
 #[test]
 fn kafka_topics_producers_and_groups_continue() {
-    check_each(Kind::Kafka, &["6ba5879", "89933f13"], |cluster| {
+    check_each(Kind::Kafka, &["6ba5879", "89933f13", "ac8ca3c9"], |cluster| {
         start(cluster);
         assert_records(cluster);
         let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();
@@ -245,10 +342,10 @@ fn kafka_topics_producers_and_groups_continue() {
 
 #[test]
 fn kafka_journals_of_version_2_open() {
-    for archive in archives(Kind::Journal, &["89933f13"]) {
+    for archive in archives(Kind::Journal, &["89933f13", "ac8ca3c9"]) {
         assert!(log_contains(&unpack(Kind::Journal, &archive, "fixture"), b"kafka\0\0\x02"), "a record has version 2");
     }
-    check_each(Kind::Journal, &["89933f13"], |cluster| {
+    check_each(Kind::Journal, &["89933f13", "ac8ca3c9"], |cluster| {
         start(cluster);
         assert_records(cluster);
         let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();

@@ -7,20 +7,23 @@ use plimsoll::client::Client;
 use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
 use plimsoll::types::{NodeId, ShardId};
+use rustix::process::Signal;
 
 use crate::configuration::remove_later_keys;
+use crate::engines::{FIRST_TRANSACTIONS, PADDED_BYTES, await_checkpoint, release_engine};
 use crate::fixture::{
-    DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, command, output_of, record_line,
+    DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, WRITER_RECORDS, command,
+    first_segment, output_of, record_line,
 };
 use crate::kafka::{self, retry};
 use crate::loop_device::LoopDevice;
-use crate::support::{PATIENCE, wait_for};
+use crate::support::{KillOnDrop, PATIENCE, wait_for};
 use crate::{earlier, release, release_directory, release_has};
 
 const NODE: NodeId = NodeId(1);
 
 /// Each kind of fixture, with the subcommand that a release needs for it.
-const KINDS: [(Kind, &str); 9] = [
+const KINDS: [(Kind, &str); 12] = [
     (Kind::Records, "append"),
     (Kind::Device, "append"),
     (Kind::Wrapped, "release"),
@@ -30,6 +33,9 @@ const KINDS: [(Kind, &str); 9] = [
     (Kind::Rewritten, "kv store"),
     (Kind::Stored, "kv store"),
     (Kind::Journal, "kv store"),
+    (Kind::Writers, "append --resume"),
+    (Kind::Patched, "append --resume"),
+    (Kind::Damaged, "append --resume"),
 ];
 
 #[test]
@@ -50,8 +56,12 @@ fn write_fixture(kind: Kind) {
     remove_later_keys(&cluster);
     if kind == Kind::Engine {
         run_engine(&cluster);
+        // Without its engine, the cluster is not well.
+        cluster.start_all().unwrap();
+        cluster.await_leaders().unwrap();
+    } else {
+        restart(&mut cluster);
     }
-    restart(&mut cluster);
     match kind {
         Kind::Records | Kind::Device => append_in_two_terms(&mut cluster),
         Kind::Wrapped => append(&cluster, 0, 44 << 20, 200_000),
@@ -61,11 +71,20 @@ fn write_fixture(kind: Kind) {
         Kind::Rewritten => write_quiet_shard(&mut cluster),
         Kind::Stored => store_values(&cluster),
         Kind::Journal => reuse_topic(&mut cluster),
+        Kind::Writers => use_writers(&cluster),
+        Kind::Patched => lose_sector(&mut cluster),
+        Kind::Damaged => {
+            lose_entry(&mut cluster);
+            return pack(&cluster, kind);
+        }
     }
     if release_has("backup") && !matches!(kind, Kind::Device | Kind::Machine) {
         output_of(&mut command(&cluster, "backup backup"));
     }
     list_records(&cluster);
+    if kind == Kind::Patched {
+        stop(&mut cluster);
+    }
     kill(&mut cluster);
     if let Some(device) = &device {
         fs::write(cluster.directory().join("device"), fs::read(device.path()).unwrap()).unwrap();
@@ -75,12 +94,16 @@ fn write_fixture(kind: Kind) {
 
 /// Runs the release's C++ example on the release's library.
 fn run_engine(cluster: &Cluster) {
-    let mut engine = Command::new(release_directory().join("engine"));
-    engine.env("LD_LIBRARY_PATH", release_directory().join("lib")).stdin(Stdio::null());
+    let mut engine = release_engine();
     engine.arg(cluster.config_path(NODE)).arg(TRANSACTIONS.to_string());
-    // The takeover saves a checkpoint only when the log fills, so its records are padded with spaces.
     if release_directory().join("source/include/plimsoll/takeover.hpp").exists() {
-        engine.arg("12000");
+        engine.arg(PADDED_BYTES);
+        let mut first = release_engine();
+        first.arg(cluster.config_path(NODE)).args([&FIRST_TRANSACTIONS.to_string(), PADDED_BYTES]);
+        let mut first = KillOnDrop(first.stdin(Stdio::piped()).spawn().unwrap());
+        await_checkpoint(cluster);
+        // The wait closes the engine's input.
+        assert!(first.wait().unwrap().success());
     }
     output_of(&mut engine);
 }
@@ -90,6 +113,14 @@ fn kill(cluster: &mut Cluster) {
         if cluster.pid(id).is_some() {
             cluster.kill(id).unwrap();
         }
+    }
+}
+
+fn stop(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.signal(id, Signal::TERM).unwrap();
+        cluster.wait(id).unwrap();
+        assert!(cluster.log(id).contains("stopped cleanly"), "{}", cluster.log_tail(id));
     }
 }
 
@@ -131,7 +162,7 @@ fn write_values(cluster: &Cluster) {
 
 /// Appends and releases records of a shard until the log has overwritten its first segment.
 fn wrap_around(cluster: &Cluster, shard: u32) {
-    let first_segment = cluster.lane_directories(NODE)[0].join("segment-00000000.log");
+    let first_segment = first_segment(cluster);
     assert!(first_segment.exists());
     let mut client = Client::connect(cluster.client_options()).unwrap();
     wait_for("the first segment is overwritten", || {
@@ -182,6 +213,50 @@ fn use_gateway(cluster: &mut Cluster) {
     restart(cluster);
     retry(cluster, |it| it.produce("orders", kafka::batch(10..20, 100))).unwrap();
     retry(cluster, |it| it.commit("audit", (&member, generation), GROUP_OFFSET, "a note")).unwrap();
+}
+
+/// Shards 1 and 2 get a writer each. The log then drops the entries of shard 2, and rewrites those of shard 1.
+fn use_writers(cluster: &Cluster) {
+    let lines: String = (1..=WRITER_RECORDS).map(|number| format!("{number}\n")).collect();
+    fs::write(cluster.directory().join("input"), lines).unwrap();
+    for shard in [1, 2] {
+        output_of(&mut command(cluster, &format!("append --resume --input input --timeout 60 --shard {shard}")));
+    }
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    let commit = client.status(NODE, ShardId(2), PATIENCE).unwrap().commit;
+    output_of(&mut command(cluster, &format!("release --timeout 60 --shard 2 --through {commit}")));
+    wrap_around(cluster, 0);
+}
+
+/// Overwrites the unit of `unit_bytes` in the first segment in which `payload` begins with zeros.
+fn erase(cluster: &Cluster, payload: &[u8], unit_bytes: usize) {
+    let mut bytes = fs::read(first_segment(cluster)).unwrap();
+    let at = bytes.windows(payload.len()).position(|window| window == payload).unwrap();
+    bytes[at - at % unit_bytes..][..unit_bytes].fill(0);
+    fs::write(first_segment(cluster), bytes).unwrap();
+}
+
+/// Node 1 starts with a hole, and gets the entries from its peers.
+fn lose_sector(cluster: &mut Cluster) {
+    append(cluster, 0, 20_000, 100);
+    let has_all = || output_of(&mut command(cluster, "read --stale --node 1 --output hex")).lines().count() == 200;
+    wait_for("node 1 has all records", has_all);
+    stop(cluster);
+    erase(cluster, &[100; 100], 4096);
+    restart(cluster);
+    wait_for("node 1 repairs its log", || cluster.log(NODE).contains("repaired entr"));
+    append(cluster, 0, 100, 10);
+}
+
+/// The only node loses a byte of a record, and the release saves the rest.
+fn lose_entry(cluster: &mut Cluster) {
+    for line in DAMAGED_LINES {
+        fs::write(cluster.directory().join("input"), line).unwrap();
+        output_of(&mut command(cluster, "append --input input --timeout 60"));
+    }
+    stop(cluster);
+    erase(cluster, DAMAGED_LINES[1].trim_end().as_bytes(), 1);
+    assert_eq!(command(cluster, "backup backup").output().unwrap().status.code(), Some(1));
 }
 
 fn list_records(cluster: &Cluster) {

@@ -3,7 +3,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[path = "../bank.rs"]
+mod bank;
 mod configuration;
+mod engines;
 #[path = "../fixture.rs"]
 mod fixture;
 mod fixtures;
@@ -62,6 +65,11 @@ fn release_has(arguments: &str) -> bool {
 /// Whether the release stores states in shards. Log format 3 and version 2 of the gateway's records came with them.
 fn release_stores_states() -> bool {
     release_has("kv store")
+}
+
+/// Whether the release has writers. Log format 4, patches, the closing file and stand-ins came with them.
+fn release_has_writers() -> bool {
+    release_has("append --resume")
 }
 
 /// Creates a cluster with configurations that a user of the release could have written. Starts no node.

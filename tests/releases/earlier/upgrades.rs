@@ -15,7 +15,7 @@ use crate::fixture::output_of;
 use crate::ledger::Ledger;
 use crate::operator::{documented_commands, follow};
 use crate::support::{KillOnDrop, wait_for};
-use crate::{cluster, earlier, release_has, today};
+use crate::{cluster, earlier, release_has, release_has_writers, today};
 
 /// A command of the release, killed if the test fails.
 struct RunningCommand {
@@ -119,6 +119,9 @@ fn over_tcp() {
 
 #[test]
 fn writer_is_refused_until_the_last_member_is_upgraded() {
+    if release_has_writers() {
+        return println!("the release has writers");
+    }
     let small = ClusterOptions { segment_mib: 16, chunks: 8, tune: relax_timeouts, ..ClusterOptions::default() };
     let mut cluster = cluster(&earlier(), &small);
     cluster.start_all().unwrap();
