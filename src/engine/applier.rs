@@ -1,13 +1,14 @@
 //! Calls the engine: decides the order of the callbacks, and when a checkpoint is due. Holds no lock during a callback.
 
-use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
+use super::batch::{ApplyProgress, BatchBuilder, BatchMemory};
+use super::board::FateBoard;
 use super::buffer::StreamPort;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger, lock};
@@ -26,8 +27,9 @@ pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 pub(crate) struct TakeoverState<P: StreamPort> {
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) streams: StreamSet<P>,
-    /// Counts the applier's steps: each record, and each turn of its loop. Only the applier writes it.
-    steps: CachePadded<AtomicU64>,
+    /// The ledger's board, which needs no lock.
+    pub(crate) board: Arc<FateBoard>,
+    progress: CachePadded<ApplyProgress>,
 }
 
 /// A checkpoint that is due now.
@@ -40,17 +42,19 @@ pub(crate) enum DueSave {
 
 impl<P: StreamPort> TakeoverState<P> {
     pub(crate) fn new(streams: StreamSet<P>) -> TakeoverState<P> {
-        TakeoverState { ledger: Mutex::default(), streams, steps: CachePadded::default() }
+        let ledger = Ledger::default();
+        let board = Arc::clone(&ledger.board);
+        TakeoverState { ledger: Mutex::new(ledger), streams, board, progress: CachePadded::default() }
     }
 
     pub(crate) fn steps(&self) -> u64 {
-        self.steps.load(Ordering::Relaxed)
+        self.progress.steps()
     }
 
     /// Shows that the applier makes progress.
     #[inline]
     pub(crate) fn count_step(&self) {
-        self.steps.store(self.steps() + 1, Ordering::Relaxed);
+        self.progress.count_step();
     }
 
     /// Notes the applier's next work.
@@ -70,8 +74,9 @@ pub(crate) struct Applier<E> {
     has_loaded: bool,
     /// The epoch of the last call of `start_leading`, until `stop_leading` is called.
     announced: Option<Epoch>,
-    /// Reused by every batch.
-    batch: Vec<(Stamp, ShardId, Box<[u8]>)>,
+    /// The safe records of all streams, while they are sorted and applied.
+    merged: Vec<(Stamp, ShardId, Box<[u8]>)>,
+    batch: BatchMemory,
     /// The entries that the last checkpoint covers.
     saved: Vec<Index>,
     /// Whether the program has requested that checkpoint.
@@ -110,7 +115,8 @@ impl<E: Engine> Applier<E> {
             epoch: Epoch(0),
             has_loaded: false,
             announced: None,
-            batch: Vec::new(),
+            merged: Vec::new(),
+            batch: BatchMemory::new(options.batch_records),
             saved: Vec::new(),
             was_wanted: false,
             lack_of_space: None,
@@ -160,7 +166,7 @@ impl<E: Engine> Applier<E> {
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), String> {
         let mut ledger = lock(&state.ledger);
-        ledger.applied = None;
+        ledger.set_applied(None);
         ledger.read.clear();
         ledger.has_claim |= has_claim(epochs);
         ledger.revoke(&state.streams);
@@ -195,14 +201,14 @@ impl<E: Engine> Applier<E> {
         if self.epoch < through.epoch || self.has_loaded {
             ends.extend(epochs.registry().closed_epochs().filter(|last| last.epoch < through.epoch));
         }
-        let mut batch = core::mem::take(&mut self.batch);
-        replay.take(usize::MAX, |stream, stamp, bytes| batch.push((stamp, stream, bytes)));
-        batch.sort_unstable_by_key(|&(stamp, stream, _)| (stamp, stream));
+        let mut merged = core::mem::take(&mut self.merged);
+        replay.take(usize::MAX, |stream, stamp, bytes| merged.push((stamp, stream, bytes)));
+        merged.sort_unstable_by_key(|&(stamp, stream, _)| (stamp, stream));
         // A merged checkpoint can hold safe records of epochs before its watermark.
-        let first_epoch = batch.first().map_or(self.epoch, |(stamp, ..)| stamp.epoch.min(self.epoch));
+        let first_epoch = merged.first().map_or(self.epoch, |(stamp, ..)| stamp.epoch.min(self.epoch));
         ends.retain(|last| last.epoch >= first_epoch);
         self.has_loaded = false;
-        let mut rest = &batch[..];
+        let mut rest = &merged[..];
         if let Some(ahead) = self.ahead_until {
             rest = &rest[rest.partition_point(|(stamp, ..)| *stamp <= ahead)..];
             ends.retain(|last| last.epoch >= ahead.epoch);
@@ -215,12 +221,12 @@ impl<E: Engine> Applier<E> {
             rest = later;
         }
         self.apply_all(rest, through, state)?;
-        batch.clear();
-        self.batch = batch;
+        merged.clear();
+        self.merged = merged;
         self.epoch = self.epoch.max(through.epoch);
         let mut ledger = lock(&state.ledger);
         ledger.note_watermark(through);
-        ledger.applied = self.ahead_until.is_none().then_some(through);
+        ledger.set_applied(self.ahead_until.is_none().then_some(through));
         ledger.task = ApplierTask::Applying;
         ledger.registered = registered;
         ledger.has_claim |= has_claim(replay.epochs());
@@ -257,18 +263,16 @@ impl<E: Engine> Applier<E> {
         let ledger = lock(&state.ledger);
         let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
         drop(ledger);
+        let mut batch = BatchBuilder::new(&mut self.engine, &state.progress, &mut self.batch);
+        for &(stamp, stream, ref bytes) in records {
+            batch.push(SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) })?;
+        }
+        let has_applied = batch.finish(&mut self.batch)?;
         // A bookmark must keep up with the checkpoints of other engines, also over epochs without records. After a
         // load it replaces any bookmark in the loaded files.
         let is_bookmark_stale = through > self.flushed.stamp || bookmark.history != self.flushed.history;
-        if records.is_empty() && !(self.is_durable && is_bookmark_stale) {
+        if !(has_applied || (self.is_durable && is_bookmark_stale)) {
             return Ok(());
-        }
-        for &(stamp, stream, ref bytes) in records {
-            let record = SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) };
-            self.engine
-                .apply(record)
-                .map_err(|error| format!("{} (record {stamp} of stream {stream})", failed("apply", &error)))?;
-            state.count_step();
         }
         self.flushed = bookmark;
         if self.is_durable {
@@ -285,7 +289,7 @@ impl<E: Engine> Applier<E> {
             ledger.revoke(&state.streams);
         }
         ledger.note_epoch_end(last);
-        ledger.applied = Some(last);
+        ledger.set_applied(Some(last));
         drop(ledger);
         self.stop_leading(state)?;
         self.engine.epoch_ended(last).map_err(|error| failed("epoch_ended", &error))
@@ -314,17 +318,17 @@ impl<E: Engine> Applier<E> {
         Ok(registered)
     }
 
-    /// Tells the engine that a tenure has ended or begun.
-    pub(crate) fn announce(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), String> {
+    /// Tells the engine that a tenure has ended or begun. Returns whether it did.
+    pub(crate) fn announce(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<bool, String> {
         let mut ledger = lock(&state.ledger);
-        if ledger.granted.is_some_and(|granted| ledger.applied.is_some_and(|applied| applied.epoch != granted)) {
+        if ledger.granted.is_some_and(|granted| ledger.applied().is_some_and(|applied| applied.epoch != granted)) {
             // The tables were replaced after the claim.
             ledger.revoke(&state.streams);
         }
-        let granted = ledger.granted.filter(|_| ledger.applied.is_some());
+        let granted = ledger.granted.filter(|_| ledger.applied().is_some());
         drop(ledger);
         if granted == self.announced {
-            return Ok(());
+            return Ok(false);
         }
         self.stop_leading(state)?;
         if let Some(epoch) = granted {
@@ -332,9 +336,9 @@ impl<E: Engine> Applier<E> {
             state.begin(ApplierTask::Starting);
             self.engine.start_leading(epoch).map_err(|error| failed("start_leading", &error))?;
             state.begin(ApplierTask::Applying);
-            lock(&state.ledger).announced = granted;
+            lock(&state.ledger).announce(epoch);
         }
-        Ok(())
+        Ok(true)
     }
 
     fn stop_leading(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), String> {
@@ -354,7 +358,7 @@ impl<E: Engine> Applier<E> {
     ) -> Result<Option<DueSave>, String> {
         let mut ledger = lock(&state.ledger);
         let is_needed = ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE && ledger.read != self.saved;
-        if !(is_needed || ledger.wants_checkpoint) || ledger.applied.is_none() || now < self.next_checkpoint {
+        if !(is_needed || ledger.wants_checkpoint) || ledger.applied().is_none() || now < self.next_checkpoint {
             self.turns.leave(&mut ledger);
             return Ok(None);
         }

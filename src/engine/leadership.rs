@@ -41,6 +41,7 @@ pub(crate) struct LeadershipOptions {
     pub(crate) first_leader_wait: Duration,
     pub(crate) patience: Duration,
     pub(crate) timeout: Duration,
+    pub(crate) batch_records: usize,
     /// The token of a round of reads is this number plus the round's number. It must be random, and have 56 bits.
     pub(crate) first_token: u64,
     /// The pause before a rejected request is repeated, and the longest time between two steps.
@@ -372,7 +373,8 @@ impl Leadership {
             requests.push(LeadershipRequest::Report(TakeoverNotice::Hung(!was_hung)));
         }
         let is_silent = self.lease.silence() >= self.options.patience.max(2 * self.options.long_pause());
-        if core::mem::replace(&mut ledger.is_node_silent, is_silent) != is_silent {
+        if ledger.is_node_silent() != is_silent {
+            ledger.set_node_silent(is_silent);
             requests.push(LeadershipRequest::Report(TakeoverNotice::Silent(is_silent)));
         }
         requests.extend(self.rejection.take().map(LeadershipRequest::Report));
@@ -500,7 +502,7 @@ impl Leadership {
 
     /// Returns the claim of an epoch, if the engine can lead in it.
     fn claim(&mut self, epoch: Epoch, ledger: &Ledger) -> Option<LeadershipRequest> {
-        let has_replayed = ledger.applied.is_some_and(|applied| applied.epoch == epoch);
+        let has_replayed = ledger.applied().is_some_and(|applied| applied.epoch == epoch);
         let mut statuses = self.views.iter().map(|view| view.status);
         let is_unused =
             statuses.all(|it| it.is_some_and(|it| it.takes_records && it.epoch == epoch && it.stands_at.0 == 0));
@@ -540,7 +542,7 @@ impl Leadership {
             && may_lead
             && !leads_all
             && !ledger.is_stopping
-            && ledger.applied.is_some()
+            && ledger.applied().is_some()
             && self.leader().is_some()
             && self.first_leader(now).is_none_or(|first| first == node);
         let request = self.fetch.step(now, is_wanted, ledger, patience);

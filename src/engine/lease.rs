@@ -103,10 +103,10 @@ impl Lease {
     /// Compares the engine with the node's watermark. It has caught up if it needs at most `patience` to reach it.
     pub(crate) fn measure_lag(&mut self, now: Time, patience: Duration, ledger: &Ledger) {
         let (goal, since) = *self.goal.get_or_insert((ledger.watermark, now));
-        if ledger.applied >= Some(ledger.watermark) {
+        if ledger.applied() >= Some(ledger.watermark) {
             self.has_caught_up = true;
             self.goal = None;
-        } else if ledger.applied >= Some(goal) {
+        } else if ledger.applied() >= Some(goal) {
             self.has_caught_up = now.since(since) <= patience;
             self.goal = None;
         } else if now.since(since) > patience {
@@ -116,7 +116,7 @@ impl Lease {
 
     /// Returns the engine's state. `has_tenure`: its records may still commit.
     pub(crate) fn state(&self, ledger: &Ledger, has_tenure: bool) -> EngineState {
-        if ledger.applied.is_none() || ledger.task == ApplierTask::Loading {
+        if ledger.applied().is_none() || ledger.task == ApplierTask::Loading {
             EngineState::Loading
         } else if self.is_hung {
             EngineState::Behind
@@ -163,6 +163,7 @@ mod tests {
             first_leader_wait: second,
             patience: second,
             timeout: second,
+            batch_records: 1,
             first_token: 0,
             tick: second,
         };

@@ -1,29 +1,15 @@
 //! The state that the parts of a takeover share, and the fate of each submitted record.
 
-use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::SubmitFate;
+use super::board::{FateBoard, TenureFates};
 use super::buffer::StreamPort;
+use super::news::{LedgerNews, LedgerView};
 use super::reads::{ReadProgress, ReadRounds};
 use super::streams::StreamSet;
-use crate::types::{Epoch, Index, NodeId, Stamp, Time, Timestamp};
+use crate::types::{Epoch, Index, NodeId, Stamp, Time};
 use crate::wire::engine::EngineSurvey;
-
-/// The number of tenures whose records keep their fate.
-const TENURES_KEPT: usize = 1024;
-
-/// The fates of the records of a tenure.
-#[derive(Clone, Copy, Debug)]
-struct TenureFates {
-    epoch: Epoch,
-    /// The timestamp of the last record. `None` while the engine may submit.
-    last_submitted: Option<Timestamp>,
-    /// All records up to this timestamp are safe.
-    safe: Timestamp,
-    /// The fate of later records.
-    rest: SubmitFate,
-}
 
 /// The work of the apply thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +31,7 @@ pub(crate) struct Ledger {
     /// The node's watermark.
     pub(crate) watermark: Stamp,
     /// All safe records up to this stamp are in the tables. `None` while the engine has no tables.
-    pub(crate) applied: Option<Stamp>,
+    applied: Option<Stamp>,
     /// For each stream, the last entry that the applier has read.
     pub(crate) read: Vec<Index>,
     /// The position of stream 0 after the last entry that the applier has read.
@@ -59,7 +45,7 @@ pub(crate) struct Ledger {
     /// Whether the node knows leases and confirms reads. A node of an earlier release does not.
     pub(crate) has_leases: bool,
     /// Whether the node has not answered for the patience.
-    pub(crate) is_node_silent: bool,
+    is_node_silent: bool,
     /// Whether the engine saves checkpoints, and has not postponed the last one.
     pub(crate) saves: bool,
     /// Whether the engine applies no records while it saves.
@@ -72,7 +58,7 @@ pub(crate) struct Ledger {
     /// The epoch in which the streams accept records.
     pub(crate) granted: Option<Epoch>,
     /// The epoch in which the engine has started to lead.
-    pub(crate) announced: Option<Epoch>,
+    announced: Option<Epoch>,
     /// The leader of shard 0.
     pub(crate) leader: Option<NodeId>,
     /// The largest part of a lane's log that cannot be overwritten, in thousandths.
@@ -85,12 +71,15 @@ pub(crate) struct Ledger {
     pub(crate) wants_checkpoint: bool,
     /// Whether the engine must not lead any more, because the takeover stops or has failed.
     pub(crate) is_stopping: bool,
-    /// Whether the takeover's threads have ended, so that no further fate is decided.
-    #[cfg(feature = "client")]
-    pub(crate) has_ended: bool,
+    pub(crate) has_failed: bool,
     /// Whether the program asks for fates in the log, which must not wait for the applier.
     pub(crate) wants_log_fates: bool,
-    tenures: VecDeque<TenureFates>,
+    /// The fates, and copies of the lead and of the applied stamp.
+    pub(crate) board: Arc<FateBoard>,
+    /// The number of changes of fates other than the progress of the last tenure.
+    verdicts: u64,
+    /// The state at the last news.
+    told: LedgerView,
 }
 
 /// Locks the state of a takeover, also after a panic.
@@ -101,15 +90,8 @@ pub(crate) fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Ledger {
     /// Lets the streams accept records in an epoch that this engine has claimed.
     pub(crate) fn grant(&mut self, epoch: Epoch, streams: &StreamSet<impl StreamPort>) {
-        if self.tenures.len() == TENURES_KEPT {
-            self.tenures.pop_front();
-        }
-        self.tenures.push_back(TenureFates {
-            epoch,
-            last_submitted: None,
-            safe: Timestamp(0),
-            rest: SubmitFate::Pending,
-        });
+        assert_eq!(self.granted, None, "a tenure begins within a tenure");
+        self.board.begin_tenure(epoch);
         self.granted = Some(epoch);
         self.wants_lead = false;
         streams.open(epoch);
@@ -117,17 +99,41 @@ impl Ledger {
 
     /// Lets the streams accept no further records.
     pub(crate) fn revoke(&mut self, streams: &StreamSet<impl StreamPort>) {
-        if self.granted.take().is_some()
-            && let Some(tenure) = self.tenures.back_mut()
-        {
-            streams.close();
-            tenure.last_submitted = Some(streams.clock());
-        }
+        let Some(epoch) = self.granted.take() else { return };
+        self.publish_lead();
+        streams.close();
+        self.decide(epoch, |tenure| tenure.last_submitted = Some(streams.clock()));
     }
 
-    /// The epoch in which the engine leads.
-    pub(crate) fn leading(&self) -> Option<Epoch> {
-        self.announced.filter(|_| self.announced == self.granted && !self.is_node_silent)
+    /// Notes that `start_leading` has returned.
+    pub(crate) fn announce(&mut self, epoch: Epoch) {
+        self.announced = Some(epoch);
+        self.publish_lead();
+    }
+
+    /// Whether the node has not answered for the patience.
+    pub(crate) fn is_node_silent(&self) -> bool {
+        self.is_node_silent
+    }
+
+    pub(crate) fn set_node_silent(&mut self, is_silent: bool) {
+        self.is_node_silent = is_silent;
+        self.publish_lead();
+    }
+
+    fn publish_lead(&self) {
+        self.board.set_leading(self.announced.filter(|_| self.announced == self.granted && !self.is_node_silent));
+    }
+
+    /// The stamp up to which all safe records are in the tables. `None` while the engine has no tables.
+    pub(crate) fn applied(&self) -> Option<Stamp> {
+        self.applied
+    }
+
+    pub(crate) fn set_applied(&mut self, applied: Option<Stamp>) {
+        if core::mem::replace(&mut self.applied, applied) != applied {
+            self.board.set_applied(applied.unwrap_or_default());
+        }
     }
 
     /// Whether the engine of this node leads, or is about to.
@@ -149,61 +155,82 @@ impl Ledger {
 
     /// The epoch of the last tenure.
     pub(crate) fn last_tenure(&self) -> Option<Epoch> {
-        self.tenures.back().map(|tenure| tenure.epoch)
+        self.board.tenures().next().map(|(_, tenure)| tenure.epoch)
     }
 
     /// The stamp of the last record of the last tenure, if that tenure accepts no more records.
     pub(crate) fn last_submitted(&self) -> Option<Stamp> {
-        let tenure = self.tenures.back()?;
+        let (_, tenure) = self.board.tenures().next()?;
         Some(Stamp::new(tenure.epoch, tenure.last_submitted?))
     }
 
     /// Whether the takeover stops, and none of its records is pending.
     #[cfg(feature = "client")]
     pub(crate) fn may_end(&self) -> bool {
-        self.is_stopping && self.last_submitted().is_none_or(|last| self.log_fate(last) != SubmitFate::Pending)
+        self.is_stopping && self.last_submitted().is_none_or(|last| self.board.log_fate(last) != SubmitFate::Pending)
+    }
+
+    /// Notes that the takeover's threads have ended, so that no further fate is decided.
+    #[cfg(feature = "client")]
+    pub(crate) fn end(&mut self) {
+        self.board.end();
     }
 
     /// Notes a watermark. It covers only records of its own epoch.
     pub(crate) fn note_watermark(&mut self, watermark: Stamp) {
         self.watermark = self.watermark.max(watermark);
-        if let Some(tenure) = self.tenures.back_mut().filter(|tenure| tenure.epoch == watermark.epoch) {
-            tenure.safe = tenure.safe.max(watermark.timestamp);
+        if let Some((number, tenure)) = self.board.tenures().next()
+            && tenure.epoch == watermark.epoch
+            && tenure.safe < watermark.timestamp
+        {
+            self.board.set_tenure(number, TenureFates { safe: watermark.timestamp, ..tenure });
         }
     }
 
     /// Notes the last live stamp of a closed epoch.
     pub(crate) fn note_epoch_end(&mut self, last: Stamp) {
-        if let Some(tenure) = self.tenures.iter_mut().rfind(|tenure| tenure.epoch == last.epoch) {
+        self.decide(last.epoch, |tenure| {
+            debug_assert!(tenure.safe <= last.timestamp, "records up to {} were safe, but end at {last}", tenure.safe);
             tenure.safe = last.timestamp;
             tenure.rest = SubmitFate::Dead;
-        }
+        });
     }
 
     /// Notes that this takeover will not learn the ends of the epochs before `epoch`, unless it knows them.
     pub(crate) fn give_up_before(&mut self, epoch: Epoch) {
-        for tenure in
-            self.tenures.iter_mut().filter(|tenure| tenure.epoch < epoch && tenure.rest == SubmitFate::Pending)
-        {
-            tenure.rest = SubmitFate::Unknown;
+        for (number, tenure) in self.board.tenures() {
+            if tenure.epoch < epoch && tenure.rest == SubmitFate::Pending {
+                self.board.set_tenure(number, TenureFates { rest: SubmitFate::Unknown, ..tenure });
+                self.verdicts += 1;
+            }
         }
     }
 
-    /// Returns the fate of a record in the log, whether or not it is applied here.
-    pub(crate) fn log_fate(&self, stamp: Stamp) -> SubmitFate {
-        match self.tenures.iter().rfind(|tenure| tenure.epoch == stamp.epoch) {
-            None => SubmitFate::Unknown,
-            Some(tenure) if tenure.last_submitted.is_some_and(|last| stamp.timestamp > last) => SubmitFate::Unknown,
-            Some(tenure) if stamp.timestamp <= tenure.safe => SubmitFate::Safe,
-            Some(tenure) => tenure.rest,
+    /// Changes the fates of the tenure in an epoch, if the engine has had one.
+    fn decide(&mut self, epoch: Epoch, change: impl FnOnce(&mut TenureFates)) {
+        let Some((number, before)) = self.board.find(epoch) else { return };
+        let mut tenure = before;
+        change(&mut tenure);
+        if tenure != before {
+            self.board.set_tenure(number, tenure);
+            self.verdicts += 1;
         }
     }
 
-    /// Returns the fate of a record. A safe record is pending until it is in the tables.
-    pub(crate) fn fate(&self, stamp: Stamp) -> SubmitFate {
-        match self.log_fate(stamp) {
-            SubmitFate::Safe if self.applied < Some(stamp) => SubmitFate::Pending,
-            fate => fate,
-        }
+    /// Returns the changes since the last call that the program may wait for, if there are any.
+    pub(crate) fn take_news(&mut self) -> Option<LedgerNews> {
+        let view = LedgerView {
+            applied: self.applied,
+            logged: self.board.tenures().next().map(|(_, tenure)| Stamp::new(tenure.epoch, tenure.safe)),
+            verdicts: self.verdicts,
+            confirmed: self.reads.confirmed(),
+            has_leases: self.has_leases,
+            leading: self.board.leading(),
+            leader: self.leader,
+            has_failed: self.has_failed,
+            has_ended: self.board.has_ended(),
+        };
+        let before = core::mem::replace(&mut self.told, view);
+        (view != before).then(|| view.since(&before))
     }
 }

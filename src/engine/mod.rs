@@ -25,20 +25,26 @@
 // fetch.rs       fetching the leaderships from nodes of an earlier release
 // reads.rs       confirmed reads
 // applier.rs     the order of the callbacks, and the time for a checkpoint
+// batch.rs       the batches in which the engine gets its records
 // shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
-// ledger.rs      the state that these parts share, and the fate of each record
+// ledger.rs      the state that these parts share
+// board.rs       the fate of each record, the lead and the applied stamp, for readers without a lock
+// news.rs        the changes of the ledger that the program waits for
 // shell/         rings, threads, files and the clock
 //
 // Only `shell` does I/O. The simulator runs all other parts. A *tenure* is the time in which an engine leads: it
 // spans one epoch.
 
 pub(crate) mod applier;
+mod batch;
+pub(crate) mod board;
 pub(crate) mod buffer;
 pub(crate) mod fetch;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
+pub(crate) mod news;
 pub(crate) mod owned;
 pub(crate) mod reads;
 #[cfg(feature = "client")]
@@ -51,10 +57,13 @@ use core::fmt;
 use std::io;
 use std::path::Path;
 
+pub use self::batch::SafeBatch;
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
-pub use self::shell::{ConfirmError, OwnedStream, RecordRoom, Takeover, TakeoverError, TakeoverOptions};
+pub use self::shell::{
+    ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverError, TakeoverOptions, TakeoverWatch,
+};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
@@ -69,6 +78,16 @@ pub use crate::wire::engine::EngineState;
 pub trait Engine: Send + 'static {
     /// Applies a safe record to the tables. Every engine gets every safe record once, in the order of the stamps.
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;
+
+    /// Applies several safe records in one call, so that the engine's own threads can apply them in parallel. When the
+    /// call returns, the tables must be as if each record had been applied in its order. The whole call must return
+    /// within [`TakeoverOptions::timeout`].
+    ///
+    /// The default passes each record to [`Engine::apply`]. If an engine replaces it, the takeover never calls `apply`.
+    #[inline]
+    fn apply_batch(&mut self, batch: SafeBatch<'_>) -> io::Result<()> {
+        batch.apply_each(|record| self.apply(record))
+    }
 
     /// Writes the tables into `directory`, with exactly the records applied so far. The files may have any names but
     /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock`, or a full disk,
@@ -127,8 +146,8 @@ pub trait Engine: Send + 'static {
         Ok(())
     }
 
-    /// Completes a batch of [`Engine::apply`] calls, before their records are reported as safe and before any other
-    /// call. All safe records up to `through` were passed.
+    /// Completes one or more calls of [`Engine::apply`] or [`Engine::apply_batch`], before their records are reported
+    /// as safe and before any other call. All safe records up to `through` were passed.
     fn flush(&mut self, through: Stamp) -> io::Result<()> {
         let _ = through;
         Ok(())

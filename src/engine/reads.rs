@@ -54,6 +54,12 @@ impl ReadRounds {
         self.wanted
     }
 
+    /// Whether [`ReadRounds::request`] may have returned this number.
+    #[cfg(feature = "client")]
+    pub(crate) fn was_requested(&self, round: u64) -> bool {
+        (1..=self.wanted).contains(&round)
+    }
+
     /// The number of the last confirmed round.
     pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed

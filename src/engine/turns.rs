@@ -67,11 +67,11 @@ impl SaveTurns {
     /// Whether the leader's log has been nearly full for the timeout. A peer that saves gets more time, for as long as
     /// records still commit.
     fn is_overdue(&mut self, now: Time, ledger: &Ledger, is_peer_saving: bool) -> bool {
-        self.overdue_since.take_if(|(_, applied)| is_peer_saving && *applied != ledger.applied);
+        self.overdue_since.take_if(|(_, applied)| is_peer_saving && *applied != ledger.applied());
         if ledger.log_used_permille < CHECKPOINT_OVERDUE_PERMILLE {
             self.overdue_since = None;
             return false;
         }
-        now.since(self.overdue_since.get_or_insert((now, ledger.applied)).0) >= self.timeout
+        now.since(self.overdue_since.get_or_insert((now, ledger.applied())).0) >= self.timeout
     }
 }

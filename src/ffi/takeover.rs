@@ -103,6 +103,7 @@ impl From<ConfirmError> for CallError {
             ConfirmError::TimedOut => Status::Busy,
             ConfirmError::Ended => Status::Ended,
             ConfirmError::EarlierNode => Status::RefusedVersion,
+            ConfirmError::ForeignTicket => Status::BadArgument,
         };
         CallError::with_message(status, &error)
     }

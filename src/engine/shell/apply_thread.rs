@@ -1,5 +1,6 @@
 //! The thread that connects an [`Applier`] to the node's log and checkpoints.
 
+use core::task::Waker;
 use core::time::Duration;
 use std::io;
 use std::thread::JoinHandle;
@@ -7,16 +8,15 @@ use std::thread::JoinHandle;
 use super::leadership_thread::NODE_ENDED;
 use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
-use super::waiters::DueWakes;
 use super::{SharedTakeover, spawn};
 use crate::checkpoint::{Checkpoint, CheckpointWriter};
 use crate::client::ring::{ReadError, Replica};
 use crate::engine::applier::{Applier, DueSave};
-use crate::engine::ledger::{ApplierTask, Ledger, lock};
+use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::shortcut::Shortcut;
 use crate::engine::{Engine, PinnedView};
 use crate::logging::log_info;
-use crate::types::{Index, ShardId, Stamp, Time};
+use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 
 /// The longest sleep.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -40,7 +40,9 @@ pub(super) struct ApplyThread<'a, E> {
     replica: Replica,
     applier: Applier<E>,
     shortcut: Shortcut,
-    due: DueWakes<'a>,
+    due: Vec<Waker>,
+    /// The epoch that the tables had reached after the last records.
+    epoch: Option<Epoch>,
     /// The history that the ledger knows.
     history: u64,
     /// Since when the needed checkpoint cannot be read.
@@ -88,7 +90,8 @@ impl<E: Engine> ApplyThread<'_, E> {
             replica,
             applier: Applier::new(engine, &shared.options.for_leadership()),
             shortcut: Shortcut::new(IDLE_TIMEOUT),
-            due: DueWakes::default(),
+            due: Vec::new(),
+            epoch: None,
             history: 0,
             unreadable_since: None,
             retries: RetryLog::default(),
@@ -183,17 +186,12 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     fn follow(&mut self) -> Result<(), String> {
         let shared = self.shared;
-        let mut announced = None;
         while shared.failure.get().is_none() && !shared.is_overdue() {
             shared.state.count_step();
-            self.applier.announce(&shared.state)?;
-            let ledger = lock(&shared.state.ledger);
-            let applied = ledger.applied;
-            if core::mem::replace(&mut announced, ledger.announced) != announced {
-                shared.changed.notify_all();
+            if self.applier.announce(&shared.state)? {
+                shared.signals.publish(lock(&shared.state.ledger), &mut self.due);
             }
-            drop(ledger);
-            if shared.final_watermark.get().is_some_and(|last| applied.unwrap_or_default() >= *last) {
+            if shared.final_watermark.get().is_some_and(|last| shared.state.board.applied() >= *last) {
                 break;
             }
             self.checkpoint_if_due()?;
@@ -210,9 +208,7 @@ impl<E: Engine> ApplyThread<'_, E> {
     /// read.
     fn apply(&mut self) -> Result<(), String> {
         let shared = self.shared;
-        let observe = |ledger: &Ledger| (ledger.applied.map(|applied| applied.epoch), ledger.reads.confirmed());
         self.note_history();
-        let (epoch, confirmed) = observe(&lock(&shared.state.ledger));
         match self.replica.push_received() {
             Ok(()) => {
                 self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
@@ -223,12 +219,9 @@ impl<E: Engine> ApplyThread<'_, E> {
             Err(error) => return Err(error.to_string()),
         }
         let ledger = lock(&shared.state.ledger);
-        let (next_epoch, next_confirmed) = observe(&ledger);
-        shared.wake_decided(ledger, &mut self.due);
-        if next_confirmed != confirmed {
-            shared.read_confirmed.notify_all();
-        }
-        if next_epoch != epoch {
+        let epoch = ledger.applied().map(|applied| applied.epoch);
+        shared.signals.publish(ledger, &mut self.due);
+        if core::mem::replace(&mut self.epoch, epoch) != epoch {
             shared.leadership_waker.wake();
         }
         Ok(())

@@ -1,8 +1,8 @@
-//! The call that confirms a read.
+//! The calls that confirm a read.
 
 use core::time::Duration;
 
-use super::Takeover;
+use super::{SharedTakeover, Takeover};
 use crate::engine::ledger::{Ledger, lock};
 use crate::types::Stamp;
 
@@ -19,7 +19,15 @@ pub enum ConfirmError {
     /// The node is of a release without confirmed reads.
     #[error("the node is of an earlier release, and confirms no reads; upgrade it")]
     EarlierNode,
+    /// This takeover has not issued the ticket.
+    #[error("this takeover has not issued the read's ticket; begin the read again")]
+    ForeignTicket,
 }
+
+/// A read that [`Takeover::begin_read`] has begun. It holds no resource, so it may be polled any number of times, or
+/// forgotten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadTicket(pub(crate) u64);
 
 impl Takeover {
     /// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A
@@ -34,14 +42,36 @@ impl Takeover {
     /// After `timeout`, if the takeover has ended, or if its node is of an earlier release.
     pub fn confirm_read(&self, timeout: Duration) -> Result<Stamp, ConfirmError> {
         let shared = &self.0;
+        let ticket = self.begin_read();
+        let result = shared.wait_for(&shared.signals.reads, timeout, |ledger| shared.result_of(ticket, ledger));
+        result.unwrap_or(Err(ConfirmError::TimedOut))
+    }
+
+    /// Begins to confirm a read as [`Takeover::confirm_read`] does, and returns at once. Pass the ticket to
+    /// [`Takeover::poll_read`] or [`Takeover::when_confirmed`]. Reads are confirmed in the order in which they began.
+    pub fn begin_read(&self) -> ReadTicket {
+        let shared = &self.0;
         let round = lock(&shared.state.ledger).reads.request();
         shared.leadership_waker.wake();
-        let decide = |ledger: &Ledger| match ledger.applied {
-            _ if ledger.has_ended || shared.failure.get().is_some() => Some(Err(ConfirmError::Ended)),
+        ReadTicket(shared.first_ticket + round)
+    }
+
+    /// Returns the result of a read, or `None` while the read is not confirmed. The result is never
+    /// [`ConfirmError::TimedOut`]: a read stays pending for as long as no leader with a majority answers.
+    pub fn poll_read(&self, ticket: ReadTicket) -> Option<Result<Stamp, ConfirmError>> {
+        self.0.result_of(ticket, &lock(&self.0.state.ledger))
+    }
+}
+
+impl SharedTakeover {
+    fn result_of(&self, ticket: ReadTicket, ledger: &Ledger) -> Option<Result<Stamp, ConfirmError>> {
+        let round = ticket.0.wrapping_sub(self.first_ticket);
+        match ledger.applied() {
+            _ if ledger.board.has_ended() || self.failure.get().is_some() => Some(Err(ConfirmError::Ended)),
+            _ if !ledger.reads.was_requested(round) => Some(Err(ConfirmError::ForeignTicket)),
             _ if !ledger.has_leases => Some(Err(ConfirmError::EarlierNode)),
             Some(applied) if ledger.reads.confirmed() >= round => Some(Ok(applied)),
             _ => None,
-        };
-        shared.wait_for(&shared.read_confirmed, timeout, decide).unwrap_or(Err(ConfirmError::TimedOut))
+        }
     }
 }

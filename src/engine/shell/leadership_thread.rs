@@ -1,11 +1,11 @@
 //! The thread that connects a [`Leadership`] to the own node, and to leaders of an earlier release.
 
+use core::task::Waker;
 use core::time::Duration;
 use std::thread::JoinHandle;
 
 use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
 use super::retries::RetryLog;
-use super::waiters::DueWakes;
 use super::{SharedTakeover, spawn};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
@@ -29,7 +29,7 @@ pub(super) struct LeadershipThread<'a> {
     /// The thread that asks the leaders for transfers.
     fetching: Option<JoinHandle<Result<(), ClientError>>>,
     retries: RetryLog,
-    due: DueWakes<'a>,
+    due: Vec<Waker>,
 }
 
 impl LeadershipThread<'_> {
@@ -42,7 +42,7 @@ impl LeadershipThread<'_> {
             asking: None,
             fetching: None,
             retries: RetryLog::default(),
-            due: DueWakes::default(),
+            due: Vec::new(),
         }
     }
 
@@ -93,7 +93,7 @@ impl LeadershipThread<'_> {
         let LeadershipThread { rings, leadership, requests, due, .. } = self;
         let now = shared.now();
         let mut ledger = lock(&shared.state.ledger);
-        let (granted, confirmed, leading) = (ledger.granted, ledger.reads.confirmed(), ledger.leading());
+        let granted = ledger.granted;
         rings.poll(|stream, reply| leadership.on_reply(now, stream, &reply, &mut ledger));
         if rings.has_ended() {
             leadership.on_detached(&mut ledger);
@@ -101,17 +101,9 @@ impl LeadershipThread<'_> {
         leadership.step(now, &mut ledger, &shared.state, requests);
         let is_done = ledger.may_end() && leadership.has_resigned();
         let has_tenure_changed = granted != ledger.granted;
-        let has_lead_changed = leading != ledger.leading();
-        let has_confirmed = confirmed != ledger.reads.confirmed();
-        shared.wake_decided(ledger, due);
-        if has_confirmed {
-            shared.read_confirmed.notify_all();
-        }
+        shared.signals.publish(ledger, due);
         if has_tenure_changed {
             shared.apply_waker.wake();
-        }
-        if has_lead_changed {
-            shared.changed.notify_all();
         }
         is_done
     }

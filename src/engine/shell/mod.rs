@@ -6,24 +6,27 @@
 mod apply_thread;
 mod confirm;
 mod fork_guard;
+mod futures;
 mod leadership_thread;
 mod options;
 mod owned_stream;
 mod retries;
 mod rings;
+mod signals;
 mod turnstile;
 mod waiters;
+mod watch;
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::apply_thread::ApplyThread;
-pub use self::confirm::ConfirmError;
+pub use self::confirm::{ConfirmError, ReadTicket};
 use self::fork_guard::ForkGuard;
 use self::leadership_thread::LeadershipThread;
 #[cfg(feature = "node")]
@@ -31,8 +34,9 @@ pub(crate) use self::options::NodeTarget;
 pub use self::options::TakeoverOptions;
 pub use self::owned_stream::{OwnedStream, RecordRoom};
 use self::rings::RingPort;
+use self::signals::TakeoverSignals;
 use self::turnstile::Turnstile;
-use self::waiters::{DueWakes, FateWaiters};
+pub use self::watch::TakeoverWatch;
 use super::applier::TakeoverState;
 use super::ledger::{Ledger, lock};
 use super::streams::{CLAIM, StreamSet};
@@ -44,6 +48,8 @@ use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
 
 /// The pause of a submit that waits for room.
 const ROOM_PAUSE: Duration = Duration::from_micros(50);
+
+const ENDED: &str = "the takeover has ended; create a new takeover";
 
 /// Replicates an [`Engine`] on one node. See the [module documentation](super).
 ///
@@ -62,14 +68,11 @@ struct SharedTakeover {
     state: TakeoverState<RingPort>,
     /// One for each port.
     turnstiles: Box<[Turnstile]>,
-    /// Signals that the engine leads, or that the takeover has ended.
-    changed: Condvar,
-    fates: FateWaiters,
-    log_fates: FateWaiters,
+    signals: TakeoverSignals,
     /// Whether the ledger knows that the program asks for fates in the log.
     wants_log_fates: AtomicBool,
-    /// Signals that a round of reads is confirmed, or that the takeover has ended.
-    read_confirmed: Condvar,
+    /// The ticket of a read is this random number plus its round.
+    first_ticket: u64,
     options: TakeoverOptions,
     created: Instant,
     leadership_waker: ThreadWaker,
@@ -157,14 +160,18 @@ impl Takeover {
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.
-    /// While the engine leads, the call waits for no lock, so a thread with a core of its own may repeat it.
+    /// The call takes no lock and makes no system call, so a thread with a core of its own may repeat it.
+    #[inline]
     pub fn fate(&self, stamp: Stamp) -> SubmitFate {
-        self.wait(stamp, Duration::ZERO)
+        self.0.state.board.fate(stamp)
     }
 
     /// Waits until [`Takeover::fate`] is not pending, at most for `timeout`. In a callback that waits in vain.
+    #[inline]
     pub fn wait(&self, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        self.0.wait_for_fate(&self.0.fates, stamp, timeout)
+        let shared = &self.0;
+        shared.hasten(stamp, timeout);
+        shared.signals.fates.wait(stamp.timestamp, timeout, || shared.state.board.fate(stamp))
     }
 
     /// Returns the fate of a submitted record, whether or not this engine has applied it.
@@ -180,16 +187,18 @@ impl Takeover {
             shared.wants_log_fates.store(true, Ordering::Relaxed);
             shared.leadership_waker.wake();
         }
-        shared.wait_for_fate(&shared.log_fates, stamp, timeout)
+        shared.hasten(stamp, timeout);
+        shared.signals.log_fates.wait(stamp.timestamp, timeout, || shared.state.board.log_fate(stamp))
     }
 
     /// The epoch in which the engine leads, once [`Engine::start_leading`] has returned. `None` while the node has
     /// not answered for [`TakeoverOptions::patience`].
     ///
     /// This is a hint: another engine may have begun to lead a moment ago. Only [`SubmitFate::Safe`] and
-    /// [`Takeover::confirm_read`] allow an answer to a client.
+    /// [`Takeover::confirm_read`] allow an answer to a client. The call takes no lock.
+    #[inline]
     pub fn leading(&self) -> Option<Epoch> {
-        lock(&self.0.state.ledger).leading()
+        self.0.state.board.leading()
     }
 
     /// The epoch in which submits are accepted, even before [`Engine::start_leading`] has returned.
@@ -199,7 +208,7 @@ impl Takeover {
 
     /// Waits until the engine leads, and returns the epoch. `None` after `timeout`, or if the takeover has ended.
     pub fn wait_until_leading(&self, timeout: Duration) -> Option<Epoch> {
-        self.0.wait_for(&self.0.changed, timeout, Ledger::leading)
+        self.0.wait_for(&self.0.signals.lead, timeout, |ledger| ledger.board.leading())
     }
 
     /// The node that leads shard 0, as far as the own node knows. Its engine leads, or is about to.
@@ -208,8 +217,10 @@ impl Takeover {
     }
 
     /// The stamp up to which the engine has applied all safe records. [`Stamp::ZERO`] while it loads its tables.
+    /// The call takes no lock.
+    #[inline]
     pub fn applied(&self) -> Stamp {
-        lock(&self.0.state.ledger).applied.unwrap_or_default()
+        self.0.state.board.applied()
     }
 
     /// Whether the engine leads, or has applied the records that were committed a moment ago. If not, the takeover asks
@@ -218,7 +229,7 @@ impl Takeover {
     pub fn is_caught_up(&self) -> bool {
         let mut ledger = lock(&self.0.state.ledger);
         let is_caught_up =
-            !ledger.is_node_silent && (ledger.granted.is_some() || self.0.now() < ledger.caught_up_until);
+            !ledger.is_node_silent() && (ledger.granted.is_some() || self.0.now() < ledger.caught_up_until);
         ledger.wants_probe |= !is_caught_up;
         is_caught_up
     }
@@ -273,11 +284,9 @@ impl SharedTakeover {
         SharedTakeover {
             turnstiles: (0..streams.port_count()).map(|_| Turnstile::default()).collect(),
             state: TakeoverState::new(streams),
-            changed: Condvar::new(),
-            fates: FateWaiters::new(Ledger::fate),
-            log_fates: FateWaiters::new(Ledger::log_fate),
+            signals: TakeoverSignals::new(),
             wants_log_fates: AtomicBool::new(false),
-            read_confirmed: Condvar::new(),
+            first_ticket: crate::os::random::random_u64() >> 1,
             options,
             created: Instant::now(),
             leadership_waker,
@@ -344,10 +353,11 @@ impl SharedTakeover {
     fn begin_stop(&self, timeout: Duration) -> Option<Stamp> {
         let mut ledger = lock(&self.state.ledger);
         ledger.is_stopping = true;
+        ledger.has_failed = self.failure.get().is_some();
         ledger.revoke(&self.state.streams);
         let last = ledger.last_submitted().filter(|last| last.timestamp > CLAIM);
-        let pending = last.filter(|last| ledger.log_fate(*last) == SubmitFate::Pending);
-        drop(ledger);
+        let pending = last.filter(|last| ledger.board.log_fate(*last) == SubmitFate::Pending);
+        self.signals.publish(ledger, &mut Vec::new());
         let _ = self.deadline.set(self.now().plus(timeout));
         self.leadership_waker.wake();
         self.apply_waker.wake();
@@ -362,10 +372,8 @@ impl SharedTakeover {
         });
         self.end_owned_streams();
         let mut ledger = lock(&self.state.ledger);
-        ledger.has_ended = true;
-        self.wake_decided(ledger, &mut DueWakes::default());
-        self.changed.notify_all();
-        self.read_confirmed.notify_all();
+        ledger.end();
+        self.signals.publish(ledger, &mut Vec::new());
     }
 
     fn stop(&self, timeout: Duration) -> Result<(), TakeoverError> {
@@ -373,7 +381,7 @@ impl SharedTakeover {
         if lock(&self.unstarted).take().is_some() {
             self.finish();
         }
-        self.wait_for(&self.changed, Duration::MAX, |_| None::<()>);
+        self.wait_for(&self.signals.lead, Duration::MAX, |_| None::<()>);
         let apply_thread = lock(&self.apply_thread).take();
         if let Some(thread) = apply_thread {
             let _ = thread.join();
@@ -381,10 +389,9 @@ impl SharedTakeover {
         if let Some(failure) = self.failure.get() {
             return Err(failure.clone());
         }
-        let ledger = lock(&self.state.ledger);
-        let applied = ledger.applied.unwrap_or_default();
+        let applied = self.state.board.applied();
         let safe = self.final_watermark.get().copied().unwrap_or_default();
-        let why = match pending.map(|last| (last, ledger.log_fate(last))) {
+        let why = match pending.map(|last| (last, self.state.board.log_fate(last))) {
             Some((last, SubmitFate::Dead)) => {
                 format!("the last records, up to {last}, are dead: the leader has changed")
             }
@@ -405,22 +412,17 @@ impl SharedTakeover {
         if timeout.is_zero() {
             return find(&ledger);
         }
-        let waited = signal.wait_timeout_while(ledger, timeout, |ledger| find(ledger).is_none() && !ledger.has_ended);
+        let waited =
+            signal.wait_timeout_while(ledger, timeout, |ledger| find(ledger).is_none() && !ledger.board.has_ended());
         find(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
+    /// Sends the notices that a record needs sooner than its submit would, if a thread is about to sleep for it.
     #[inline]
-    fn wait_for_fate(&self, waiters: &FateWaiters, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        self.state.streams.advance_to(stamp);
-        waiters.wait(&self.state.ledger, stamp, timeout)
-    }
-
-    /// Unlocks the ledger, and wakes the threads whose records it has decided.
-    fn wake_decided<'a>(&'a self, ledger: MutexGuard<'_, Ledger>, due: &mut DueWakes<'a>) {
-        self.fates.review(&ledger, ledger.applied, due);
-        self.log_fates.review(&ledger, Some(ledger.watermark), due);
-        drop(ledger);
-        due.wake_all();
+    fn hasten(&self, stamp: Stamp, timeout: Duration) {
+        if !timeout.is_zero() {
+            self.state.streams.advance_to(stamp);
+        }
     }
 }
 

@@ -26,6 +26,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
 const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
+const BATCH_RECORDS_MAX: usize = 1 << 20;
+
 /// The longest sleep of the leadership thread. A rejected record or request is repeated after this time.
 pub(super) const TICK: Duration = Duration::from_millis(5);
 
@@ -101,6 +103,9 @@ pub struct TakeoverOptions {
     /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
     /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
     pub spin: Duration,
+    /// The most records in one call of [`Engine::apply_batch`](crate::engine::Engine::apply_batch). The default is
+    /// 1,024, and the maximum is 1,048,576. A batch has the records that are safe at that moment, and waits for none.
+    pub batch_records: usize,
     pub(crate) target: NodeTarget,
     pub(crate) node: NodeId,
     /// The number of shards that Kafka does not use.
@@ -128,6 +133,7 @@ impl TakeoverOptions {
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),
+            batch_records: 1024,
             target,
             node,
             shards,
@@ -140,7 +146,7 @@ impl TakeoverOptions {
     }
 
     pub(super) fn check(&self) -> Result<(), TakeoverError> {
-        let TakeoverOptions { streams, shards, patience, timeout, buffer_bytes, .. } = self;
+        let TakeoverOptions { streams, shards, patience, timeout, buffer_bytes, batch_records, .. } = self;
         let stranger = self.first_leader.filter(|first| self.client.members.iter().all(|(id, _)| id != first));
         let mistake = if !self.has_streams {
             "the node has no streams; set `engine.streams = true` on all nodes".to_owned()
@@ -152,6 +158,8 @@ impl TakeoverOptions {
             format!("`timeout` is {timeout:?}; give {TIMEOUT_MIN:?} or more")
         } else if !(1..=RING_BYTES_MAX).contains(buffer_bytes) {
             format!("`buffer_bytes` is {buffer_bytes}; give 1 to {RING_BYTES_MAX}")
+        } else if !(1..=BATCH_RECORDS_MAX).contains(batch_records) {
+            format!("`batch_records` is {batch_records}; give 1 to {BATCH_RECORDS_MAX}")
         } else if let Some(first) = stranger {
             format!("`first_leader` is node {first}; give a member of the cluster")
         } else {
@@ -171,6 +179,7 @@ impl TakeoverOptions {
             first_leader_wait: self.first_leader_wait,
             patience: self.patience,
             timeout: self.timeout,
+            batch_records: self.batch_records,
             first_token: random_u64() >> 8,
             tick: TICK,
         }

@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::options::ATTACH_PAUSE;
 use super::retries::RetryLog;
-use super::{SharedTakeover, Takeover, TakeoverError, while_busy};
+use super::{ENDED, SharedTakeover, Takeover, TakeoverError, while_busy};
 use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
 use crate::engine::ledger::lock;
@@ -68,7 +68,7 @@ impl Takeover {
     pub fn own_stream(&self, stream: ShardId) -> Result<OwnedStream, TakeoverError> {
         let shared = &self.0;
         let failed = |why: &dyn fmt::Display| TakeoverError(format!("cannot own stream {stream}: {why}"));
-        if lock(&shared.state.ledger).has_ended {
+        if shared.state.board.has_ended() {
             return Err(self.failure().unwrap_or_else(|| failed(&ENDED)));
         }
         let spare =
@@ -92,8 +92,6 @@ impl Takeover {
         })
     }
 }
-
-const ENDED: &str = "the takeover has ended; create a new takeover";
 
 impl SharedTakeover {
     /// Gives an owned stream a new ring.
@@ -293,6 +291,7 @@ impl RecordRoom<'_> {
             streams.publish_locked(*stream, epoch, |stamp| writer.publish(len_bytes, checksum, stamp))?
         };
         writer.wake_lane();
+        streams.after_submit();
         Ok(stamp)
     }
 }

@@ -1,161 +1,124 @@
 //! The threads that wait for the fate of a record. Only the threads whose record is decided are woken.
 //!
 //! Consecutive timestamps share a futex word, and each has a bit of its own there. So one system call wakes the threads
-//! of many records, and no woken thread displaces the waking thread before the last one is woken.
+//! of many records, and no woken thread displaces the waking thread before the last one is woken. No side takes a lock:
+//! a thread marks its bit and then reads the fate, and the waking thread writes the fate and then reads the marks.
 
 use core::num::NonZeroU32;
-use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU32, Ordering, fence};
 use core::time::Duration;
-use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
 
 use rustix::thread::futex;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::engine::SubmitFate;
-use crate::engine::ledger::{Ledger, lock};
-use crate::types::{Stamp, Timestamp};
+use crate::engine::news::DecidedRecords;
+use crate::types::Timestamp;
 
 /// The number of futex words. Records whose timestamps differ by 32 times as much wake each other's threads.
-const WORDS: usize = 4096;
+const WORDS: u64 = 4096;
 
-/// The longest single sleep. A longer timeout might not fit a [`Timespec`].
-const SLEEP_MAX: Duration = Duration::from_secs(3600);
+const BITS: u64 = u32::BITS as u64;
 
 /// Waits for one kind of fate.
 pub(super) struct FateWaiters {
-    fate_of: fn(&Ledger, Stamp) -> SubmitFate,
-    /// The awaited stamps, ascending. A thread that holds this lock also holds the ledger's.
-    stamps: Mutex<VecDeque<Stamp>>,
-    /// A word changes when a record with its number is decided.
-    words: Box<[AtomicU32]>,
-    /// The epoch of the tenure plus 1, while its records up to `safe` are safe, and all later ones are pending. 0 at
-    /// other times.
-    tenure: AtomicU64,
-    safe: AtomicU64,
+    words: Box<[WaitWord]>,
 }
 
-/// The words and bits whose threads must be woken, once the ledger is unlocked.
 #[derive(Default)]
-pub(super) struct DueWakes<'a>(Vec<(&'a AtomicU32, NonZeroU32)>);
+struct WaitWord {
+    /// A bit for each timestamp that a thread waits for.
+    marks: AtomicU32,
+    /// The futex word. It changes whenever marks are cleared.
+    wakes: AtomicU32,
+}
 
-impl<'a> DueWakes<'a> {
-    fn add(&mut self, word: &'a AtomicU32, bit: NonZeroU32) {
-        match self.0.last_mut() {
-            Some((last, bits)) if core::ptr::eq(*last, word) => *bits |= bit,
-            _ => self.0.push((word, bit)),
+impl WaitWord {
+    fn wake(&self, bits: u32) {
+        if self.marks.load(Ordering::Relaxed) & bits == 0 {
+            return;
         }
-    }
-
-    pub(super) fn wake_all(&mut self) {
-        for (word, bits) in self.0.drain(..) {
-            // The call fails only for an invalid address.
-            let _ = futex::wake_bitset(word, futex::Flags::PRIVATE, i32::MAX as u32, bits);
-        }
+        let Some(marked) = NonZeroU32::new(self.marks.fetch_and(!bits, Ordering::AcqRel) & bits) else { return };
+        self.wakes.fetch_add(1, Ordering::Release);
+        // The call fails only for an invalid address.
+        let _ = futex::wake_bitset(&self.wakes, futex::Flags::PRIVATE, i32::MAX as u32, marked);
     }
 }
 
 impl FateWaiters {
-    pub(super) fn new(fate_of: fn(&Ledger, Stamp) -> SubmitFate) -> FateWaiters {
-        FateWaiters {
-            fate_of,
-            stamps: Mutex::new(VecDeque::with_capacity(WORDS)),
-            words: (0..WORDS).map(|_| AtomicU32::new(0)).collect(),
-            tenure: AtomicU64::new(0),
-            safe: AtomicU64::new(0),
-        }
+    pub(super) fn new() -> FateWaiters {
+        FateWaiters { words: (0..WORDS).map(|_| WaitWord::default()).collect() }
     }
 
-    /// Waits until the record is not pending, at most for `timeout`. Takes no lock for a record of the present tenure,
-    /// unless it sleeps.
+    /// Waits until the record with this timestamp is not pending, at most for `timeout`.
     #[inline]
-    pub(super) fn wait(&self, ledger: &Mutex<Ledger>, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        match self.fate_in_tenure(stamp) {
-            Some(fate) if fate == SubmitFate::Safe || timeout.is_zero() => fate,
-            _ => self.sleep(ledger, stamp, timeout),
-        }
-    }
-
-    fn sleep(&self, ledger: &Mutex<Ledger>, stamp: Stamp, timeout: Duration) -> SubmitFate {
-        let (begun, word) = (Instant::now(), self.word(stamp));
-        let mut left = timeout;
-        loop {
-            let ledger = lock(ledger);
-            let fate = self.decide(&ledger, stamp);
-            if fate != SubmitFate::Pending || left.is_zero() {
-                return fate;
-            }
-            let mut stamps = lock(&self.stamps);
-            if let Err(at) = stamps.binary_search(&stamp) {
-                stamps.insert(at, stamp);
-            }
-            let seen = word.load(Ordering::Relaxed);
-            drop((stamps, ledger));
-            let sleep = left.min(SLEEP_MAX);
-            let sleep = Timespec { tv_sec: sleep.as_secs() as i64, tv_nsec: sleep.subsec_nanos().into() };
-            let until = clock_gettime(ClockId::Monotonic).checked_add(sleep);
-            // The loop checks again, whatever has ended the sleep.
-            let _ = futex::wait_bitset(word, futex::Flags::PRIVATE, seen, until.as_ref(), bit_of(stamp));
-            if self.fate_in_tenure(stamp) == Some(SubmitFate::Safe) {
-                return SubmitFate::Safe;
-            }
-            left = timeout.saturating_sub(begun.elapsed());
-        }
-    }
-
-    /// Publishes the fates of the tenure, and adds the waits that have ended to `due`. `safe` is the stamp up to which
-    /// records have the fate [`SubmitFate::Safe`].
-    pub(super) fn review<'a>(&'a self, ledger: &MutexGuard<'_, Ledger>, safe: Option<Stamp>, due: &mut DueWakes<'a>) {
-        let safe = safe.filter(|safe| ledger.granted == Some(safe.epoch) && !ledger.has_ended);
-        self.publish(safe);
-        let mut is_pending = |stamp: &Stamp| {
-            let is_pending = self.decide(ledger, *stamp) == SubmitFate::Pending;
-            if !is_pending {
-                self.word(*stamp).fetch_add(1, Ordering::Relaxed);
-                due.add(self.word(*stamp), bit_of(*stamp));
-            }
-            is_pending
-        };
-        let mut stamps = lock(&self.stamps);
-        if safe.is_some() {
-            while stamps.pop_front_if(|stamp| !is_pending(stamp)).is_some() {}
-        } else {
-            stamps.retain(is_pending);
-        }
-    }
-
-    fn decide(&self, ledger: &Ledger, stamp: Stamp) -> SubmitFate {
-        match (self.fate_of)(ledger, stamp) {
-            SubmitFate::Pending if ledger.has_ended => SubmitFate::Unknown,
+    pub(super) fn wait(&self, timestamp: Timestamp, timeout: Duration, fate: impl Fn() -> SubmitFate) -> SubmitFate {
+        match fate() {
+            SubmitFate::Pending if !timeout.is_zero() => self.sleep(timestamp, timeout, &fate),
             fate => fate,
         }
     }
 
-    fn publish(&self, safe: Option<Stamp>) {
-        let tenure = safe.map_or(0, |safe| u64::from(safe.epoch.0) + 1);
-        if self.tenure.load(Ordering::Relaxed) != tenure {
-            self.tenure.store(0, Ordering::Relaxed);
-        }
-        if let Some(safe) = safe {
-            self.safe.store(safe.timestamp.0, Ordering::Release);
-            self.tenure.store(tenure, Ordering::Release);
+    fn sleep(&self, timestamp: Timestamp, timeout: Duration, fate: &dyn Fn() -> SubmitFate) -> SubmitFate {
+        let word = self.word(timestamp.0 / BITS);
+        let bit = NonZeroU32::new(1 << (timestamp.0 % BITS)).expect("one bit is set");
+        // A time that cannot be expressed never comes.
+        let until = Timespec::try_from(timeout).ok().and_then(|it| clock_gettime(ClockId::Monotonic).checked_add(it));
+        loop {
+            let seen = word.wakes.load(Ordering::Acquire);
+            word.marks.fetch_or(bit.get(), Ordering::AcqRel);
+            fence(Ordering::SeqCst);
+            let is_late = fate() == SubmitFate::Pending
+                && futex::wait_bitset(&word.wakes, futex::Flags::PRIVATE, seen, until.as_ref(), bit)
+                    == Err(rustix::io::Errno::TIMEDOUT);
+            let found = fate();
+            if found != SubmitFate::Pending || is_late {
+                return found;
+            }
         }
     }
 
-    #[inline]
-    fn fate_in_tenure(&self, stamp: Stamp) -> Option<SubmitFate> {
-        let is_tenure = || self.tenure.load(Ordering::Acquire) == u64::from(stamp.epoch.0) + 1;
-        let safe = is_tenure().then(|| Timestamp(self.safe.load(Ordering::Acquire)))?;
-        // A later tenure may have written `safe`.
-        is_tenure().then_some(if stamp.timestamp <= safe { SubmitFate::Safe } else { SubmitFate::Pending })
+    /// Wakes the threads that wait for these records. The caller has issued a sequentially consistent fence since the
+    /// fates were written.
+    pub(super) fn wake(&self, decided: DecidedRecords) {
+        match decided {
+            DecidedRecords::None => {}
+            DecidedRecords::Range { after, through } if through.timestamp.0 - after.0 < WORDS * BITS => {
+                let first = after.0 + 1;
+                let last = through.timestamp.0;
+                for number in first / BITS..=last / BITS {
+                    let from_first = u32::MAX << first.saturating_sub(number * BITS);
+                    let through_last = u32::MAX >> (number * BITS + (BITS - 1)).saturating_sub(last);
+                    self.word(number).wake(from_first & through_last);
+                }
+            }
+            DecidedRecords::Range { .. } | DecidedRecords::Any => {
+                for word in &self.words {
+                    word.wake(u32::MAX);
+                }
+            }
+        }
     }
 
-    fn word(&self, stamp: Stamp) -> &AtomicU32 {
-        &self.words[(stamp.timestamp.0 / u64::from(u32::BITS)) as usize % WORDS]
+    fn word(&self, number: u64) -> &WaitWord {
+        &self.words[(number % WORDS) as usize]
     }
 }
 
-fn bit_of(stamp: Stamp) -> NonZeroU32 {
-    NonZeroU32::new(1 << (stamp.timestamp.0 % u64::from(u32::BITS))).expect("one bit is set")
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Epoch, Stamp};
+
+    #[test]
+    fn only_the_marks_of_decided_records_are_cleared() {
+        let waiters = FateWaiters::new();
+        for word in &waiters.words[..4] {
+            word.marks.store(u32::MAX, Ordering::Relaxed);
+        }
+        let through = Stamp::new(Epoch(1), Timestamp(2 * BITS + 1));
+        waiters.wake(DecidedRecords::Range { after: Timestamp(3), through });
+        let marks: Vec<u32> = waiters.words[..4].iter().map(|word| word.marks.load(Ordering::Relaxed)).collect();
+        assert_eq!(marks, [0b1111, 0, !0b11, u32::MAX]);
+    }
 }

@@ -198,7 +198,7 @@ impl<P: StreamPort> StreamSet<P> {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         self.check(stream, len_bytes)?;
         let at = stream.0 as usize;
-        self.with_port(at, |PortEntries { buffer, rings }| {
+        let stamp = self.with_port(at, |PortEntries { buffer, rings }| {
             let used = &self.uses[at];
             if used.gate.is_owned() && !is_owner {
                 return Err(SubmitRefusal::Owned { stream });
@@ -218,7 +218,9 @@ impl<P: StreamPort> StreamSet<P> {
             used.last.store(timestamp.0, Ordering::Relaxed);
             buffer.push(start, stream, timestamp, parts);
             Ok(Stamp::new(epoch, timestamp))
-        })
+        })?;
+        self.after_submit();
+        Ok(stamp)
     }
 
     #[inline]

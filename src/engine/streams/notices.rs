@@ -11,7 +11,7 @@
 //!
 //! Stream 0 is never parked. It keeps the watermark at or before the clock, and confirmed reads rely on its position.
 
-use core::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use core::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Mutex, MutexGuard};
 
 use super::{CLAIM, PortEntries, StreamSet, try_lock};
@@ -134,6 +134,22 @@ impl<P: StreamPort> StreamSet<P> {
     pub(crate) fn on_watermark(&self, watermark: Stamp) {
         if watermark.epoch.0 == self.rounds.epoch.load(Ordering::Relaxed) {
             self.rounds.safe.fetch_max(watermark.timestamp.0, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
+            self.advance_if_due();
+        }
+    }
+
+    /// Begins a round for a new record, unless the last round has not committed. [`StreamSet::on_watermark`] then
+    /// begins it. So a record becomes safe although no thread asks for its fate.
+    #[inline]
+    pub(crate) fn after_submit(&self) {
+        if self.uses.len() == 1 {
+            return;
+        }
+        // Pairs with the fence in `on_watermark`: either this thread sees the watermark, or that thread sees the record.
+        fence(Ordering::SeqCst);
+        let rounds = &self.rounds;
+        if rounds.safe.load(Ordering::Relaxed) >= rounds.target.load(Ordering::Relaxed) || rounds.is_incomplete() {
             self.advance_if_due();
         }
     }

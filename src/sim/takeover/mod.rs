@@ -127,6 +127,7 @@ impl SimTakeovers {
             first_leader_wait: Duration::from_nanos(15 * plan.election_ns),
             patience: Duration::from_nanos(PATIENCE_TIMEOUTS * plan.election_ns),
             timeout: Duration::from_nanos(LEASE_TIMEOUTS * plan.election_ns),
+            batch_records: Random::new(plan.seed ^ 0x6261_7463).skewed(1, 64) as usize,
             first_token: 0,
             tick: Duration::from_nanos(plan.election_ns / TICKS_PER_ELECTION),
         };

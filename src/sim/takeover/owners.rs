@@ -162,11 +162,13 @@ impl SimOwner {
                     return Some((stamp, bytes));
                 }
                 let stamp = streams.publish_locked(self.stream, epoch, |stamp| publish(stamp, bytes.clone())).ok()?;
+                streams.after_submit();
                 Some((stamp, bytes))
             }
             OwnerStep::Drawn(stamp, bytes) => {
                 publish(stamp, bytes);
                 streams.end_draw(self.stream);
+                streams.after_submit();
                 None
             }
         }

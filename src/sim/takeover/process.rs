@@ -400,7 +400,7 @@ impl EngineProcess {
 
     fn check_reads(&mut self, env: &mut Environment, world: &TakeoverWorld) -> Result<(), String> {
         let ledger = lock(&self.state.ledger);
-        let is_confirmed = |(round, _): &mut (u64, _)| ledger.applied.is_some() && *round <= ledger.reads.confirmed();
+        let is_confirmed = |(round, _): &mut (u64, _)| ledger.applied().is_some() && *round <= ledger.reads.confirmed();
         for (_, needed) in self.reads.extract_if(.., is_confirmed) {
             env.oracle.counts.confirmed += 1;
             if let Some(needed) = needed.filter(|needed| !world.checker.contains(&self.tables, *needed)) {
@@ -413,12 +413,12 @@ impl EngineProcess {
     fn check_fates(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
         let ledger = lock(&self.state.ledger);
         for &stamp in &self.pending {
-            world.checker.on_log_fate(stamp, ledger.log_fate(stamp))?;
-            if ledger.fate(stamp) == SubmitFate::Safe && !world.checker.contains(&self.tables, stamp) {
+            world.checker.on_log_fate(stamp, ledger.board.log_fate(stamp))?;
+            if ledger.board.fate(stamp) == SubmitFate::Safe && !world.checker.contains(&self.tables, stamp) {
                 return Err(format!("{stamp} is reported as safe, but is not in the tables"));
             }
         }
-        self.pending.retain(|stamp| ledger.fate(*stamp) == SubmitFate::Pending);
+        self.pending.retain(|stamp| ledger.board.fate(*stamp) == SubmitFate::Pending);
         Ok(())
     }
 }

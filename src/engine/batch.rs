@@ -1,0 +1,137 @@
+//! The batches in which an engine gets its safe records.
+
+use core::fmt;
+use core::ops::Deref;
+use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::io;
+
+use super::{Engine, SafeRecord};
+
+/// Consecutive safe records of one epoch, in the order of their stamps. It dereferences to a slice, which is never
+/// empty and has at most [`TakeoverOptions::batch_records`](super::TakeoverOptions::batch_records) records. The records
+/// are borrowed until [`Engine::apply_batch`] returns, and any thread may read them until then.
+#[derive(Clone, Copy)]
+pub struct SafeBatch<'a> {
+    records: &'a [SafeRecord<'a>],
+    progress: &'a ApplyProgress,
+}
+
+/// The signs of life of the applier. Only the applier writes them.
+#[derive(Debug, Default)]
+pub(crate) struct ApplyProgress {
+    /// Counts the applier's steps: each record or batch, and each turn of its loop.
+    steps: AtomicU64,
+    /// The number of the record in its batch for which `apply` has failed, counted from 1.
+    failed_record: AtomicUsize,
+}
+
+/// Collects records, and passes them to the engine whenever it has enough.
+pub(super) struct BatchBuilder<'a, 'e, E> {
+    engine: &'e mut E,
+    progress: &'e ApplyProgress,
+    records: Vec<SafeRecord<'a>>,
+    records_max: usize,
+    has_passed: bool,
+}
+
+/// The memory of a [`BatchBuilder`] while it borrows no records.
+#[derive(Debug)]
+pub(super) struct BatchMemory {
+    records: Vec<SafeRecord<'static>>,
+    records_max: usize,
+}
+
+impl ApplyProgress {
+    pub(super) fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn count_step(&self) {
+        self.steps.store(self.steps() + 1, Ordering::Relaxed);
+    }
+}
+
+impl<'a> SafeBatch<'a> {
+    /// Passes the records to `apply`. Each call has the takeover's whole timeout, and an error names its record.
+    #[inline]
+    pub(crate) fn apply_each(self, mut apply: impl FnMut(SafeRecord<'a>) -> io::Result<()>) -> io::Result<()> {
+        for (at, record) in self.records.iter().enumerate() {
+            apply(*record).inspect_err(|_| self.progress.failed_record.store(at + 1, Ordering::Relaxed))?;
+            self.progress.count_step();
+        }
+        Ok(())
+    }
+
+    /// Describes the error with which the engine has refused this batch.
+    #[cold]
+    fn explain(&self, error: &io::Error) -> String {
+        if let Some(at) = self.progress.failed_record.load(Ordering::Relaxed).checked_sub(1) {
+            let SafeRecord { stamp, stream, .. } = self.records[at];
+            return format!("the engine's `apply` has failed: {error} (record {stamp} of stream {stream})");
+        }
+        let first = self.records[0].stamp;
+        let last = self.records[self.records.len() - 1].stamp;
+        format!("the engine's `apply_batch` has failed: {error} (records {first} to {last})")
+    }
+}
+
+impl<'a> Deref for SafeBatch<'a> {
+    type Target = [SafeRecord<'a>];
+
+    #[inline]
+    fn deref(&self) -> &[SafeRecord<'a>] {
+        self.records
+    }
+}
+
+impl fmt::Debug for SafeBatch<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.records.fmt(f)
+    }
+}
+
+/// Empties a list, and keeps its memory for records with another lifetime.
+fn reuse<'b>(mut records: Vec<SafeRecord<'_>>) -> Vec<SafeRecord<'b>> {
+    records.clear();
+    records.into_iter().map(|record| SafeRecord { bytes: &[], ..record }).collect()
+}
+
+impl BatchMemory {
+    pub(super) fn new(records_max: usize) -> BatchMemory {
+        assert!(records_max > 0, "a batch has room for a record");
+        BatchMemory { records: Vec::with_capacity(records_max), records_max }
+    }
+}
+
+impl<'a, 'e, E: Engine> BatchBuilder<'a, 'e, E> {
+    pub(super) fn new(engine: &'e mut E, progress: &'e ApplyProgress, memory: &mut BatchMemory) -> Self {
+        let records = core::mem::take(&mut memory.records);
+        BatchBuilder { engine, progress, records, records_max: memory.records_max, has_passed: false }
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, record: SafeRecord<'a>) -> Result<(), String> {
+        self.records.push(record);
+        if self.records.len() == self.records_max { self.pass() } else { Ok(()) }
+    }
+
+    /// Passes the remaining records to the engine. Returns whether the engine has got any record.
+    pub(super) fn finish(mut self, memory: &mut BatchMemory) -> Result<bool, String> {
+        if !self.records.is_empty() {
+            self.pass()?;
+        }
+        memory.records = reuse(self.records);
+        Ok(self.has_passed)
+    }
+
+    fn pass(&mut self) -> Result<(), String> {
+        debug_assert!(self.records.is_sorted_by(|one, next| one.stamp <= next.stamp), "stamps ascend in a batch");
+        let batch = SafeBatch { records: &self.records, progress: self.progress };
+        self.engine.apply_batch(batch).map_err(|error| batch.explain(&error))?;
+        self.progress.count_step();
+        self.records.clear();
+        self.has_passed = true;
+        Ok(())
+    }
+}
