@@ -165,10 +165,16 @@ pub const JUMP_MAX: u64 = 1 << 40;
 pub const INDEX_MAX: u64 = 1 << 62;
 
 /// The newest log format version that this build reads. A log has the oldest version that can hold its records.
-pub const LOG_FORMAT_VERSION: u8 = 4;
+pub const LOG_FORMAT_VERSION: u8 = 5;
 
 /// The first log format version with rewritten entries.
 pub(crate) const REWRITTEN_LOG_VERSION: u8 = 3;
+
+/// The first log format version with writers.
+pub(crate) const NUMBERED_LOG_VERSION: u8 = 4;
+
+/// The first log format version with bundles.
+pub(crate) const BUNDLED_LOG_VERSION: u8 = 5;
 
 /// Highest epoch in a record. The next number means "never".
 pub const EPOCH_MAX: u32 = u32::MAX - 1;

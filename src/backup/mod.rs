@@ -12,6 +12,7 @@
 //! backup.
 //! [`Node::restore`](crate::node::Node::restore) makes data directories from it.
 
+mod database;
 mod epochs;
 mod output;
 mod stopped;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::database::complete_checkpoint;
 pub(crate) use self::epochs::EpochCut;
 pub(crate) use self::output::BackupOutput;
 use self::stopped::STOPPED;
@@ -44,6 +46,9 @@ const FORMAT_WITH_LOSSES: u32 = 2;
 
 /// Format of a backup with a writer. Earlier releases would restore its shard as open to every client.
 const FORMAT_WITH_WRITERS: u32 = 3;
+
+/// Format of every backup of a cluster with bundles. Earlier releases would restore it as a cluster without them.
+const FORMAT_WITH_BUNDLES: u32 = 4;
 
 /// Directory of the engine's checkpoint.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
@@ -97,10 +102,10 @@ impl Backup {
             return Err(format!("{} is damaged, or {STOPPED} beside it: the checksum differs", path.display()));
         }
         let backup: Backup = toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
-        if !(FORMAT..=FORMAT_WITH_WRITERS).contains(&backup.format) {
+        if !(FORMAT..=FORMAT_WITH_BUNDLES).contains(&backup.format) {
             let found = backup.format;
             let path = path.display();
-            return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_WRITERS}"));
+            return Err(format!("{path}: has format {found}, but this build reads up to format {FORMAT_WITH_BUNDLES}"));
         }
         Ok(backup)
     }
@@ -122,6 +127,11 @@ impl Backup {
         let numbers = self.shard.iter().flat_map(|shard| [shard.first, shard.last, shard.bytes]);
         let sum = numbers.fold(0, |sum, number| crc32c_append(sum, &number.to_le_bytes()));
         ((sum >> 16 ^ sum) as u16).max(1)
+    }
+
+    /// Returns whether the cluster has `engine.bundles`.
+    pub fn has_bundles(&self) -> bool {
+        self.format == FORMAT_WITH_BUNDLES
     }
 
     /// Length of all entries in bytes.

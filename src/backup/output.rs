@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::stopped::STOPPED;
 use super::{
-    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MADE_AT, MANIFEST, ShardContent, StoppedNode,
-    checksum_line, decode_base, shard_path, verify,
+    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_BUNDLES, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MADE_AT, MANIFEST,
+    ShardContent, StoppedNode, checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
 use crate::kafka::CatalogAlignment;
@@ -41,6 +41,8 @@ pub(crate) struct BackupOutput {
     _lock: LockedFile,
     /// Set this before the first entry, if shards are reserved for Kafka.
     pub(crate) alignment: CatalogAlignment,
+    /// Set this if the cluster has `engine.bundles`.
+    pub(crate) has_bundles: bool,
 }
 
 struct ShardFile {
@@ -75,6 +77,7 @@ impl BackupOutput {
             is_finished: false,
             _lock: LockedFile::new(lock),
             alignment,
+            has_bundles: false,
         })
     }
 
@@ -135,7 +138,7 @@ impl BackupOutput {
             self.append(shard, &entry, index)?;
         }
         self.write_pending()?;
-        backup.format = self.format;
+        backup.format = if self.has_bundles { FORMAT_WITH_BUNDLES } else { self.format };
         for ShardFile { path, content, .. } in &self.shards {
             sync(path)?;
             backup.shard.push(*content);

@@ -7,8 +7,10 @@ use ring::digest::{Context, SHA256};
 
 use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, StoppedNode, shard_path};
 use crate::checkpoint::{self, Manifest};
+use crate::log::record;
 use crate::types::ShardId;
-use crate::watermark::StreamBase;
+use crate::watermark::choice::{base_shows_bundles, entry_shows_bundles};
+use crate::watermark::{REGISTRY_SHARD, StreamBase};
 
 /// A backup that was read from end to end, and restores.
 #[derive(Clone, Debug)]
@@ -65,6 +67,7 @@ fn check_shard(directory: &Path, backup: &Backup, shard: ShardId, digest: &mut C
     }
     digest.update(format!("{shard} {before} {last} {}", state.len()).as_bytes());
     digest.update(&state);
+    check_choice(backup, base_shows_bundles(&state))?;
     let mut records = Vec::new();
     loop {
         reader.next_entries(&mut records)?;
@@ -72,6 +75,21 @@ fn check_shard(directory: &Path, backup: &Backup, shard: ShardId, digest: &mut C
             return Ok(());
         }
         digest.update(&records);
+        if shard == REGISTRY_SHARD {
+            let mut entries = record::records(&records).flatten();
+            check_choice(backup, entries.find_map(|entry| entry_shows_bundles(&entry.header)))?;
+        }
+    }
+}
+
+/// Fails if a part of shard 0 shows another choice of bundles than the manifest.
+fn check_choice(backup: &Backup, shown: Option<bool>) -> Result<(), String> {
+    match shown {
+        Some(has_bundles) if has_bundles != backup.has_bundles() => Err(format!(
+            "shard 0 belongs to a cluster with engine.bundles = {has_bundles}, but the backup was made with another \
+             configuration"
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -92,6 +92,7 @@ fn write_once(
         let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
         bases.push(decode_base(&base.bytes, shard)?.0.index);
     }
+    output.has_bundles = client.has_bundles(source.node);
     let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
     let mut copy =
         Copy { client, cluster, has_streams, node, attempt, bases, deadline, begun: Instant::now(), bytes: 0 };

@@ -25,6 +25,13 @@ impl Client {
         Ok(())
     }
 
+    /// Returns whether a node has stated in its welcome that the cluster has `engine.bundles`.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_bundles(&self, node: crate::types::NodeId) -> bool {
+        let shape = self.welcomes.get(&node).map_or(0, |welcome| welcome.extensions.shape);
+        crate::wire::settings::ClusterSettings::shape_has_bundles(shape)
+    }
+
     /// Waits a moment for further nodes, if the nodes that have greeted may be a minority with a wrong configuration.
     pub(super) fn await_majority(&mut self, until: Instant) {
         let until = until.min(Instant::now() + self.options.connect_timeout.min(self.options.deadline / 4));

@@ -189,7 +189,8 @@ impl fmt::Display for SubmitOutcome {
                     "rejected: this client may not do that. With TLS, its role in `security.roles` decides: records need \
                      \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
                      A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`. \
-                     The streams of a takeover take stamped records only from its engines"
+                     The streams of a takeover take stamped records only from its engines, and a cluster with \
+                     `engine.bundles` has no raw streams"
                 )
             }
             SubmitOutcome::Withdrawn => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, check_range, invalid};
+use super::{Config, ConfigError, check_range, invalid};
 
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
@@ -67,6 +67,16 @@ impl EngineConfig {
     /// Returns [`EngineConfig::epoch_grace_ms`] as a duration.
     pub fn epoch_grace(&self) -> Duration {
         Duration::from_millis(self.epoch_grace_ms.into())
+    }
+}
+
+impl Config {
+    /// Refuses a way back beside bundles, which no earlier release reads.
+    pub(super) fn check_bundles(&self) -> Result<(), ConfigError> {
+        if self.engine.bundles && self.compatible_with.is_some() {
+            return Err(invalid("compatible_with", "is set, but no earlier release reads engine.bundles; remove it"));
+        }
+        Ok(())
     }
 }
 

@@ -107,6 +107,11 @@ fn check_topic(config: &Config, name: &str, topic: &TopicConfig) -> Result<(), C
         rejected("needs either `partitions` or `streams`; give one of them")
     } else if has_streams && !config.engine.streams {
         rejected("has `streams`, which only an engine writes; set engine.streams = true, or give `partitions`")
+    } else if has_streams && config.engine.bundles {
+        rejected(
+            "has `streams`, but with engine.bundles one entry holds the transactions of many streams; remove the topic, \
+             and read the transactions with `plimsoll read`",
+        )
     } else if has_streams && topic.retention_ms > 0 {
         rejected("has `streams`, which the engine's checkpoints shorten; remove `retention_ms`")
     } else if let Some(stream) = topic.streams.iter().find(|stream| **stream >= first_reserved) {
@@ -135,6 +140,16 @@ mod tests {
         assert_eq!(Config::from_toml(&config.to_toml().unwrap()).unwrap(), config);
         config.members[1].kafka = "db1:9092".parse().ok();
         assert_eq!(config.check_values().unwrap_err().key, "member.kafka");
+    }
+
+    #[test]
+    fn only_topics_of_streams_are_refused_beside_bundles() {
+        let mut config = parse("shards = 3\ntopics.a.partitions = 2\ntopics.b.streams = [0]").unwrap();
+        config.engine.bundles = true;
+        let error = config.check().unwrap_err();
+        assert!(error.key == "kafka.topics.b" && error.to_string().contains("engine.bundles"), "{error}");
+        config.kafka.topics.remove("b");
+        assert_eq!(config.check_values(), Ok(()));
     }
 
     #[test]

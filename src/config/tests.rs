@@ -86,13 +86,14 @@ fn written_engine_table_is_read_back() {
         users: vec!["daemon".to_owned()],
     };
     let text = config.to_toml().unwrap();
-    let set: Vec<_> = text.lines().skip_while(|line| *line != "[engine]").skip(1).take(3).collect();
-    assert_eq!(set, ["streams = true", "epoch_grace_ms = 7", "socket = '/run/plimsoll/a \"b\"/1'"], "{text}");
+    let set: Vec<_> = text.lines().skip_while(|line| *line != "[engine]").skip(1).take(4).collect();
+    let socket = "socket = '/run/plimsoll/a \"b\"/1'";
+    assert_eq!(set, ["streams = true", "bundles = true", "epoch_grace_ms = 7", socket], "{text}");
     let back = Config::from_toml(&text).unwrap();
     assert_eq!(back, config);
     assert_eq!(back.engine.epoch_grace(), Duration::from_millis(7));
     back.check().unwrap();
-    let short = text.replace("streams = true\nepoch_grace_ms = 7\n", "");
+    let short = text.replace("streams = true\nbundles = true\nepoch_grace_ms = 7\n", "");
     let EngineConfig { streams, epoch_grace_ms, socket, .. } = Config::from_toml(&short).unwrap().engine;
     assert_eq!((streams, epoch_grace_ms, socket), (false, 100, config.engine.socket));
     expect_error(|config| config.engine.users = vec!["mako".to_owned()], "engine.users", "needs engine.socket");

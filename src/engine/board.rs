@@ -175,7 +175,10 @@ impl FateBoard {
     }
 
     pub(super) fn begin_tenure(&self, epoch: Epoch) {
-        debug_assert!(self.tenures().next().is_none_or(|(_, last)| last.epoch < epoch), "epoch {epoch} is claimed again");
+        debug_assert!(
+            self.tenures().next().is_none_or(|(_, last)| last.epoch < epoch),
+            "epoch {epoch} is claimed again"
+        );
         let number = self.begun.load(Ordering::Relaxed);
         self.set_tenure(
             number,

@@ -232,7 +232,7 @@ impl From<&Outcome> for Status {
             Outcome::Unregistered => Status::Unregistered,
             Outcome::EpochClosed { .. } => Status::EpochClosed,
             Outcome::Compacted { .. } => Status::Compacted,
-            // Engines on the node's host may make all requests.
+            // The node's log has the reason, such as a raw stream in a cluster with bundles.
             Outcome::Forbidden => Status::Invalid,
         }
     }

@@ -62,6 +62,9 @@ impl Identity {
     /// peer is a member and that the [`PeerRegistry`] accepts it.
     pub fn check_peer(&self, hello: &Hello) -> Result<NodeId, HelloError> {
         self.check(hello)?;
+        if hello.node.is_some() {
+            self.check_unstated_shape(&hello.extensions)?;
+        }
         match hello.to {
             Some(found) if found != self.node => Err(HelloError::WrongNode { expected: self.node, found }),
             _ => Ok(hello.node.unwrap_or_default()),
@@ -74,6 +77,7 @@ impl Identity {
             return Err(HelloError::UnknownNode { found: welcome.node });
         }
         self.check_extensions(&welcome.extensions)?;
+        self.check_unstated_shape(&welcome.extensions)?;
         // An earlier release states no shape.
         if welcome.shards != self.settings.shards {
             return Err(HelloError::Settings { expected: self.settings, found: welcome.extensions.settings });
@@ -137,6 +141,15 @@ impl Identity {
         }
         if found.shape != 0 && found.shape != self.settings.shape() {
             return Err(HelloError::Shape { expected: self.settings.shape(), found: found.shape });
+        }
+        Ok(())
+    }
+
+    /// Rejects a peer of release 0.1.0, which states no shape, if this cluster has bundles.
+    fn check_unstated_shape(&self, found: &Extensions) -> Result<(), HelloError> {
+        let expected = self.settings.shape();
+        if found.shape == 0 && ClusterSettings::shape_has_bundles(expected) {
+            return Err(HelloError::Shape { expected, found: 0 });
         }
         Ok(())
     }
@@ -465,6 +478,23 @@ mod tests {
         let mut earlier = joiner(5, false).welcome();
         earlier.extensions.shape = 0;
         assert!(matches!(here.check_welcome(NodeId(1), &earlier), Err(HelloError::Settings { .. })));
+    }
+
+    #[test]
+    fn cluster_with_bundles_rejects_every_peer_without_them() {
+        let plain = Identity { settings: ClusterSettings::new([], 4, true), ..identity(1) };
+        let here = Identity { settings: plain.settings.with_bundles(true), ..identity(2) };
+        assert!(matches!(plain.check_welcome(NodeId(2), &here.welcome()), Err(HelloError::Shape { .. })));
+        for shape in [plain.settings.shape(), 0] {
+            let mut hello = plain.hello(NodeId(2));
+            let mut welcome = plain.welcome();
+            hello.extensions.shape = shape;
+            welcome.extensions.shape = shape;
+            let error = HelloError::Shape { expected: here.settings.shape(), found: shape };
+            assert_eq!(here.check_peer(&hello), Err(error));
+            assert_eq!(here.check_welcome(NodeId(1), &welcome), Err(error));
+        }
+        assert_eq!(here.check(&Hello::for_client(here.cluster, here.lane, here.lanes)), Ok(()));
     }
 
     #[test]

@@ -133,6 +133,11 @@ pub trait Observer {
         let _ = needed_format;
     }
 
+    /// A request was rejected, because the cluster has bundles, or because it has none.
+    fn request_contradicts_bundles(&mut self, has_bundles: bool) {
+        let _ = has_bundles;
+    }
+
     /// A peer of a release without writers has connected. It gets no entries of the shards that have a writer.
     fn peer_lacks_writers(&mut self, peer: NodeId) {
         let _ = peer;

@@ -209,9 +209,12 @@ fn on_request<P: Platform>(
     if !cx.clients.may_make(client, request)
         || cx.violates_reservation(client, request)
         || cx.disturbs_takeover(client, request)
-        || cx.contradicts_bundles(client, request)
     {
         cx.clients.answer(client, number, Outcome::Forbidden);
+        return Admission::Done;
+    }
+    if cx.contradicts_bundles(client, request) {
+        cx.reject_for_bundles(client, number);
         return Admission::Done;
     }
     let Some(at) = position_of(shards, id) else {
@@ -276,10 +279,7 @@ fn dispatch<P: Platform>(
         Request::SubscribeQuietly { request, .. } => shard.subscribe(cx, client, request, true),
         Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
-        Request::Members { request, .. } => match shard.members() {
-            Ok(members) => cx.clients.reply(client, &Reply::Members { request, members }),
-            Err(outcome) => cx.clients.answer(client, request, outcome),
-        },
+        Request::Members { request, .. } => report_members(shard, cx, client, request),
         Request::Change { request, change, .. } => match shard.change_members(cx, change) {
             Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
             Err(outcome) => cx.clients.answer(client, request, outcome),
@@ -292,6 +292,13 @@ fn dispatch<P: Platform>(
         }
     }
     Admission::Done
+}
+
+fn report_members<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    match shard.members() {
+        Ok(members) => cx.clients.reply(client, &Reply::Members { request, members }),
+        Err(outcome) => cx.clients.answer(client, request, outcome),
+    }
 }
 
 /// Offers a command that makes the state of a machine shorter.

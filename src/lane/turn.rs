@@ -138,6 +138,9 @@ impl<P: Platform> Lane<P> {
     /// Enables engine streams. Their positions go to `table`, which all lanes of the node share.
     pub fn serve_engine(&mut self, table: Arc<WatermarkTable>) {
         let Lane { shards, context: cx, .. } = self;
+        if table.has_bundles() && shards.first().is_some_and(|shard| shard.id == crate::watermark::REGISTRY_SHARD) {
+            cx.log.expect_bundles();
+        }
         cx.streams = Some(LaneStreams::new(table, shards.len()));
         shards.iter_mut().for_each(|shard| shard.restore_stream(cx));
         engines::restore(shards, cx);

@@ -127,11 +127,12 @@ impl<D: Disk> Log<D> {
         self.head.is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
     }
 
-    /// Returns the newest format of the earliest release that opens this log. Holes and patches need this release,
+    /// Returns the newest format of the earliest release that opens this log. Holes and patches need release 0.1.2,
     /// until their segments are reused.
     pub(crate) fn needed_format(&self) -> u8 {
         let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.head.first);
-        if is_patched || self.repairs.has_holes() { batch::VERSION } else { self.written_format() }
+        let of_repairs = if is_patched || self.repairs.has_holes() { batch::NUMBERED_LOG } else { 0 };
+        self.written_format().max(of_repairs)
     }
 
     /// Like [`Log::needed_format`], without the holes and patches.

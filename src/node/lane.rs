@@ -216,6 +216,7 @@ impl LaneBuilder {
         let has_peers = self.config.members.len() > 1;
         let closed = closing::read_mark(&self.config.data_dir, self.lane);
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
+        super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
         super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));

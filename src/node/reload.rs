@@ -27,7 +27,7 @@ const LOADED_KEYS: [&str; 9] = [
 ];
 
 /// Keys that no start may change.
-const FIXED_KEYS: [&str; 4] = ["engine.streams", "lanes", "log.segment_mib", "shards"];
+const FIXED_KEYS: [&str; 5] = ["engine.bundles", "engine.streams", "lanes", "log.segment_mib", "shards"];
 
 /// Gives a running node a changed configuration, from any thread. It does for an embedded node what SIGHUP does for
 /// `plimsoll node`.

@@ -66,6 +66,8 @@
 //! This is the scheme of the paper on Mako ("Mako: Speculative Distributed Transactions with Geo-Replication", OSDI
 //! 2025), with its replicated configuration kept in the registry shard's log.
 
+#[cfg(feature = "node")]
+pub(crate) mod choice;
 pub mod control;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod encoding;

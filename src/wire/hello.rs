@@ -23,7 +23,8 @@
 //! extensions of both; 0 means that a field is not stated. Clients state only the versions.
 //!          28 opened                u32  number of the data directory when this run opened it
 //!          32 incarnation           u32  the same number
-//!          36 shape                 u32  the number of shards; bit 31: they are streams of an engine
+//!          36 shape                 u32  the number of shards; bit 31: they are streams of an engine;
+//!                                        bit 30: the cluster has bundles
 //!          40 founding              u64  id of the founding of the sender's cluster
 //!          48 settings              u32  checksum of the settings that all nodes share
 //!          52 wire_min, wire_max    u8   the sender's oldest and newest version of the wire protocol; 0: version 1
@@ -92,8 +93,8 @@ pub struct Extensions {
     pub settings: u32,
     /// The versions that the sender supports.
     pub versions: Versions,
-    /// The number of shards, with bit 31 set if they are streams; 0 if not stated. A node that has joined the cluster
-    /// later states this, but no checksum.
+    /// The number of shards, with bit 31 set if they are streams, and bit 30 with bundles; 0 if not stated. A node that
+    /// has joined the cluster later states this, but no checksum.
     pub shape: u32,
     /// The sender's knowledge of its cluster's founding.
     pub origin: Origin,
@@ -168,8 +169,8 @@ pub enum HelloError {
     /// The settings that all nodes of a cluster share differ. `found` is the checksum of the other end's settings.
     #[error(
         "the shared settings differ: {expected} (checksum {:#010x}) here, checksum {found:#010x} in the hello; make \
-         [[member]], shards and engine.streams equal in the configurations of all nodes, and restore all of them from \
-         the same backup or none",
+         [[member]], shards, engine.streams and engine.bundles equal in the configurations of all nodes, and restore \
+         all of them from the same backup or none",
         .expected.checksum()
     )]
     Settings { expected: ClusterSettings, found: u32 },
@@ -200,7 +201,7 @@ pub enum HelloError {
          nodes of the wrong one, and start them with the right data directories, or restore all nodes from one backup"
     )]
     Founding { expected: FoundingId, found: FoundingId },
-    /// The number of shards or `engine.streams` differs: see [`Extensions::shape`].
+    /// The number of shards, `engine.streams` or `engine.bundles` differs: see [`Extensions::shape`].
     #[error(
         "the shared settings differ: {} here, {} in the hello; correct the configuration of the joining node",
         ClusterSettings::describe_shape(*.expected), ClusterSettings::describe_shape(*.found)

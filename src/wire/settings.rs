@@ -7,6 +7,10 @@ use crate::types::{NodeId, crc32c, crc32c_append};
 
 const LISTED_MAX: usize = 10;
 
+/// Bits of a shape, above the number of shards.
+const SHAPE_STREAMS: u32 = 1 << 31;
+const SHAPE_BUNDLES: u32 = 1 << 30;
+
 /// Settings that must be equal on all nodes. Otherwise two nodes could commit different records at the same index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSettings {
@@ -17,6 +21,8 @@ pub struct ClusterSettings {
     pub shards: u32,
     /// Whether the shards are streams of an engine.
     pub streams: bool,
+    /// Whether the engine packs bundles.
+    bundles: bool,
     /// Checksum of the backup with which the nodes began; 0: none.
     backup: u16,
     /// Whether the cluster is known to exist. Only a rejection states it, and nodes do not compare it.
@@ -43,6 +49,12 @@ impl ClusterSettings {
         ClusterSettings { backup, ..self }
     }
 
+    /// Returns the same settings, with or without `engine.bundles`.
+    #[cfg(any(feature = "node", test))]
+    pub(crate) fn with_bundles(self, bundles: bool) -> ClusterSettings {
+        ClusterSettings { bundles, ..self }
+    }
+
     /// Returns the same settings, for a rejection by a node that knows that its cluster exists.
     pub(crate) fn of_existing_cluster(self) -> ClusterSettings {
         ClusterSettings { exists: true, ..self }
@@ -55,12 +67,22 @@ impl ClusterSettings {
 
     /// Returns the settings that a joining node knows, too, as one number: see [`super::hello::Extensions::shape`].
     pub(crate) fn shape(&self) -> u32 {
-        self.shards | u32::from(self.streams) << 31
+        self.shards | if self.streams { SHAPE_STREAMS } else { 0 } | if self.bundles { SHAPE_BUNDLES } else { 0 }
+    }
+
+    /// Returns whether a [shape](ClusterSettings::shape) is that of a cluster with bundles.
+    pub(crate) fn shape_has_bundles(shape: u32) -> bool {
+        shape & SHAPE_BUNDLES != 0
     }
 
     /// Returns a text for such a number.
     pub(super) fn describe_shape(shape: u32) -> impl fmt::Display {
-        fmt::from_fn(move |f| write!(f, "shards = {} and engine.streams = {}", shape << 1 >> 1, shape >> 31 == 1))
+        let shards = shape & !(SHAPE_STREAMS | SHAPE_BUNDLES);
+        fmt::from_fn(move |f| match shape {
+            0 => write!(f, "those of a release without engine.bundles"),
+            _ if Self::shape_has_bundles(shape) => write!(f, "shards = {shards} and engine.bundles = true"),
+            _ => write!(f, "shards = {shards} and engine.streams = {}", shape & SHAPE_STREAMS != 0),
+        })
     }
 
     /// Returns a CRC32C of the settings. 0 if there are no members, and only then.
@@ -69,7 +91,7 @@ impl ClusterSettings {
             return 0;
         }
         let mut sum = crc32c(&self.shards.to_le_bytes());
-        sum = crc32c_append(sum, &[u8::from(self.streams), self.count]);
+        sum = crc32c_append(sum, &[u8::from(self.streams) | u8::from(self.bundles) << 1, self.count]);
         for node in self.members {
             sum = crc32c_append(sum, &node.to_le_bytes());
         }
@@ -84,6 +106,7 @@ impl ClusterSettings {
         let numbers = u64::from(self.shards)
             | u64::from(self.streams) << 32
             | u64::from(self.exists) << 33
+            | u64::from(self.bundles) << 34
             | u64::from(self.count) << 40
             | u64::from(self.backup) << 48;
         let mut ids = [0; LISTED_MAX];
@@ -99,6 +122,7 @@ impl ClusterSettings {
             count: ((numbers >> 40) as u8).min(VOTERS_MAX as u8),
             shards: (numbers as u32).min(SHARDS_MAX),
             streams: numbers >> 32 & 1 == 1,
+            bundles: numbers >> 34 & 1 == 1,
             backup: (numbers >> 48) as u16,
             exists: numbers >> 33 & 1 == 1,
         }
@@ -114,6 +138,9 @@ impl fmt::Display for ClusterSettings {
             if *node == 0 { write!(f, "{comma} …")? } else { write!(f, "{comma} {node}")? }
         }
         write!(f, "; shards = {}; engine.streams = {}", self.shards, self.streams)?;
+        if self.bundles {
+            write!(f, "; engine.bundles = true")?;
+        }
         if self.backup == 0 { Ok(()) } else { write!(f, "; restored from backup {:04x}", self.backup) }
     }
 }
@@ -142,5 +169,17 @@ mod tests {
             let (numbers, ids) = settings.pack();
             assert_eq!(ClusterSettings::unpack(numbers, ids), settings);
         }
+    }
+
+    #[test]
+    fn bundles_are_part_of_the_checksum_the_shape_and_a_rejection() {
+        let plain = ClusterSettings::new([1, 2, 3].map(NodeId), SHARDS_MAX, true);
+        let bundled = plain.with_bundles(true);
+        assert_ne!(plain.checksum(), bundled.checksum());
+        assert_eq!([plain.shape(), bundled.shape()], [0x8001_0000, 0xc001_0000]);
+        let described = ClusterSettings::describe_shape(bundled.shape()).to_string();
+        assert_eq!(described, "shards = 65536 and engine.bundles = true");
+        let (numbers, ids) = bundled.pack();
+        assert!(ClusterSettings::unpack(numbers, ids).to_string().ends_with("; engine.bundles = true"));
     }
 }

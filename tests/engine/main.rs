@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bundles;
 mod checkpoints;
 mod child;
 mod embedded;

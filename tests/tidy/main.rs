@@ -45,7 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("link",            &["address", "identity", "io", "logging", "os::affinity", "os::pci", "os::reactor", "wire"]),
     ("link::datagram",  &["identity", "io", "wire"]),
     ("ring",            &[]),
-    ("ring::attach",    &["os::reactor", "os::spin", "wire::attach"]),
+    ("ring::attach",    &["logging", "os::reactor", "os::spin", "wire::attach"]),
     ("ring::transport", &["io", "logging", "os::affinity", "os::reactor", "os::spin"]),
     ("log",             &["io", "raft::effects::Entries", "raft::effects::Span", "raft::Entries", "raft::Span"]),
     ("watermark",       &["log::record"]),

@@ -188,7 +188,8 @@ fn describe(backup: &Backup) -> String {
     let checkpoint = if backup.checkpoint { " and a checkpoint of the engine" } else { "" };
     let entries = counted(entries, "entry", "entries");
     let shards = counted(shards as u64, "shard", "shards");
-    format!("{entries} of {shards} ({mib} MiB){checkpoint}")
+    let bundles = if backup.has_bundles() { " with bundles" } else { "" };
+    format!("{entries} of {shards}{bundles} ({mib} MiB){checkpoint}")
 }
 
 /// Prints which entries of a stopped node were known to be committed, and what the others mean.

@@ -9,7 +9,8 @@ use plimsoll::node::Node;
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
-    /// Directory with the database: the files that the engine's `load` reads, without subdirectories
+    /// Directory with the database: the files that the engine's `load` reads, without subdirectories. It may also be
+    /// a checkpoint, or a backup whose checkpoint holds all its transactions
     directory: PathBuf,
     /// Configuration of the new node. It needs engine.streams = true
     #[arg(long, value_name = "FILE")]

@@ -44,6 +44,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&format!("\n{}", as_table(&overview, shards.map(ShardId))));
         if arguments.shard.is_none() {
             print_line(&format!("\nrelease: {}\nway back: {}", describe_releases(&overview), overview.way_back()));
+            if overview.has_bundles() {
+                print_line("bundles: shard 0 holds the transactions of all streams; releases before 0.1.3 read none");
+            }
         }
     }
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
@@ -80,6 +83,7 @@ fn as_json(overview: &Overview, shards: usize) -> String {
     let mut all = json!({
         "releases": releases.collect::<Vec<_>>(),
         "way_back": { "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty() },
+        "has_bundles": overview.has_bundles(),
         "verdict": overview.to_string(),
         "is_well": overview.is_well(),
         "is_served": overview.unserved().is_empty(),

@@ -6,7 +6,7 @@ use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
-use crate::limits::{BLOCK_BYTES_MAX, REWRITTEN_LOG_VERSION};
+use crate::limits::{BLOCK_BYTES_MAX, BUNDLED_LOG_VERSION, REWRITTEN_LOG_VERSION};
 use crate::log::{NoRoom, Reclaim};
 use crate::raft::{Fitness, Raft, Role};
 use crate::types::{Index, NodeId, NodeSet};
@@ -71,7 +71,8 @@ impl Shard {
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
     pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
         let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
-        cx.log.needed_format().max(of_gateway)
+        let of_engine = if cx.has_bundles() { BUNDLED_LOG_VERSION } else { 0 };
+        cx.log.needed_format().max(of_gateway).max(of_engine)
     }
 
     /// Returns this node's observations about the shard. Allocates nothing.
@@ -127,6 +128,7 @@ impl Shard {
             report.note(Symptom::HasTakeover, true);
             report.engines = self.survey_engines(cx);
         }
+        report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
         report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
         report.note(Symptom::AcceptsShrinks, true);

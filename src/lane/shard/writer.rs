@@ -17,7 +17,7 @@ use crate::io::Disk;
 use crate::lane::Platform;
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
-use crate::limits::LOG_FORMAT_VERSION;
+use crate::limits::NUMBERED_LOG_VERSION;
 use crate::limits::{ENTRY_BYTES_MAX, EPOCH_MAX};
 use crate::log::record::{FLAG_MORE, RecordKind, WRITER_SESSION, WriterState, payload_crc};
 use crate::log::{Log, NewEntry, NoRoom, OVERDUE_TICKS, RecordClass};
@@ -309,7 +309,7 @@ impl Shard {
     /// Returns a member that may be of a release without writers. A new log waits for no member that it has never met,
     /// because it has no earlier release to go back to.
     fn find_earlier_member<P: Platform>(&self, cx: &mut Context<P>) -> Option<EarlierMember> {
-        if !cx.facts.allows_format(LOG_FORMAT_VERSION) && !cx.log.has_writers() {
+        if !cx.facts.allows_format(NUMBERED_LOG_VERSION) && !cx.log.has_writers() {
             return Some(EarlierMember { node: cx.options.node, is_known: true });
         }
         cx.refresh_features();

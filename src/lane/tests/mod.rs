@@ -5,6 +5,7 @@
 mod balance;
 mod bases;
 mod batching;
+mod bundles;
 mod catch_up;
 mod engines;
 mod fairness;
@@ -48,6 +49,8 @@ use crate::wire::frame::{FrameBuilder, FrameKind};
 const SEGMENT_BYTES: u64 = 8 << 20;
 const ALICE: ClientId = ClientId(1);
 const BOB: ClientId = ClientId(2);
+/// The only client that counts as connected over the network.
+const REMOTE: ClientId = ClientId(9999);
 
 struct MockPlatform;
 
@@ -169,6 +172,9 @@ impl ClientTransport for MockClientTransport {
         self.0.borrow().attached.contains(&client)
     }
 
+    fn is_remote(client: ClientId) -> bool {
+        client == REMOTE
+    }
     fn close(&mut self, client: ClientId, _: &str) {
         self.0.borrow_mut().dropped.push(client);
     }

@@ -27,7 +27,10 @@ pub(in crate::log) const CIRCULAR_LOG: u8 = 2;
 pub(in crate::log) const REWRITTEN_LOG: u8 = crate::limits::REWRITTEN_LOG_VERSION;
 
 /// Version of a log from the first entry of a writer on. Earlier releases would let any record follow that entry.
-pub(in crate::log) const NUMBERED_LOG: u8 = 4;
+pub(in crate::log) const NUMBERED_LOG: u8 = crate::limits::NUMBERED_LOG_VERSION;
+
+/// Version of a log that may hold bundles. Earlier releases would take their flag for damage.
+pub(in crate::log) const BUNDLED_LOG: u8 = crate::limits::BUNDLED_LOG_VERSION;
 
 /// Smallest block of any disk. Batches begin at multiples of it on every disk.
 pub(in crate::log) const BLOCK_BYTES_MIN: usize = 512;

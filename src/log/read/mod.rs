@@ -195,8 +195,9 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the last value that `pick` finds among the whole entries from `first` up to the last data entry.
+    /// Blocks like [`Log::read_last_record`].
     #[cfg(feature = "node")]
-    fn read_last<T>(
+    pub(crate) fn read_last<T>(
         &mut self,
         shard: ShardId,
         first: Index,

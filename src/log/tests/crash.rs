@@ -143,9 +143,9 @@ fn another_node_s_log_and_another_format_are_refused_and_named() {
     let mut newer = image;
     let bytes = newer.0.get_mut(&0).unwrap();
     let mut header: batch::BatchHeader = bytemuck::pod_read_unaligned(&bytes[..HEADER_BYTES]);
-    header.version = 5;
+    header.version = 200;
     bytes[..HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header.seal()));
-    assert!(refused(options(), &newer).contains("format version 5"));
+    assert!(refused(options(), &newer).contains("format version 200"));
 }
 
 /// Regression: of several writes in flight, later ones survived a crash and an earlier one did not. When the log had

@@ -4,13 +4,17 @@
 //! the files. Review the diff: a changed format needs a new version.
 
 use super::*;
-use crate::log::record::{WRITER_SESSION, WriterState};
+use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, pack};
+use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE, WRITER_SESSION, WriterState};
 use crate::types::Stamp;
+use crate::watermark::epochs::Registry;
+use crate::watermark::{ControlRecord, StreamBase};
 
 const V1: &[u8] = include_bytes!("../../../tests/formats/v1/segment-0.bin");
 const V1_WITH_TAILS: &[u8] = include_bytes!("../../../tests/formats/v1-tails/segment-0.bin");
 const V2: &[u8] = include_bytes!("../../../tests/formats/v2/segment-0.bin");
 const V4: &[u8] = include_bytes!("../../../tests/formats/v4/segment-0.bin");
+const V5: &[u8] = include_bytes!("../../../tests/formats/v5/segment-0.bin");
 
 fn image(bytes: &[u8]) -> Image {
     let mut image = Image::default();
@@ -68,6 +72,42 @@ fn write_numbered_sample() -> Vec<u8> {
     let mut state = Vec::new();
     writer_state(7, 31).encode(&mut state);
     log.restart_after(ShardId(4), id(2, 40), BaseContent { members: None, state: &state });
+    submit_and_poll(&mut log);
+    first_segment(&log)
+}
+
+fn open_shard_0(image: Image) -> Log<MemDisk> {
+    let options = LogOptions { lane: LaneId(0), shards: vec![ShardId(0)], ..options() };
+    Log::open(MemDisk::with(image, 512, SEGMENT_BYTES), BufferPool::new(4), options).unwrap().0
+}
+
+/// Writes a base that has declared 4 streams, a declaration of 8 streams, and bundles of every form.
+fn write_bundled_sample() -> Vec<u8> {
+    let mut log = open_shard_0(Image::default());
+    log.expect_bundles();
+    let register = ControlRecord::Register { stream: ShardId(0) };
+    let mut base = StreamBase { scanned: Index(40), last_used: Index(40), ..StreamBase::default() };
+    let registry = base.registry.insert(Registry::default());
+    registry.declare_bundles(4);
+    registry.apply(&register, &base.position);
+    base.position.apply(&ControlRecord::Open { floor: Stamp::ZERO });
+    let mut state = Vec::new();
+    base.encode(&mut state);
+    log.restart_after(ShardId(0), id(2, 40), BaseContent { members: None, state: &state });
+    let entries: [(RecordKind, u8, u64, u64, &[u8]); 6] = [
+        (RecordKind::Control, 0, 0, 8, b""),
+        (RecordKind::Data, 0, 4, 3 << 32, &pack(&[(7, b"a"), (0, b"12345678"), (2, b"123456789")])),
+        (RecordKind::Data, 0, 5, 1 << 32, &pack(&[(1, b"b")])),
+        (RecordKind::Data, 0, 6, 5, b"alone"),
+        (RecordKind::Data, FLAG_MORE, 7, 6, b"in "),
+        (RecordKind::Data, FLAG_CONTINUES, 7, 6, b"parts"),
+    ];
+    for (index, (kind, flags, timestamp, serial, payload)) in (41..).zip(entries) {
+        let session = if kind == RecordKind::Data { BUNDLE_SESSION } else { register.encode().1 };
+        let stamped =
+            NewEntry { timestamp: Timestamp(timestamp), epoch: Epoch(0), ..new_entry(0, id(2, index), payload) };
+        log.append(NewEntry { kind, flags: flags | FLAG_BUNDLE, session, serial, ..stamped }, payload);
+    }
     submit_and_poll(&mut log);
     first_segment(&log)
 }
@@ -135,10 +175,53 @@ fn a_file_of_version_4_opens() {
 }
 
 #[test]
+fn a_file_of_version_5_opens() {
+    let mut log = open_shard_0(image(V5));
+    assert_eq!(log.written_format(), 5);
+    let registry = StreamBase::decode(log.base_state(ShardId(0))).unwrap().registry.unwrap();
+    assert_eq!((registry.bundled_streams(), registry.floor(ShardId(0))), (4, Some(Stamp::ZERO)));
+    while log.span(ShardId(0), Index(41), 1 << 20) == Span::Fetching {
+        poll(&mut log);
+    }
+    let mut pieces = Vec::new();
+    log.pieces(ShardId(0), Index(41), 6, &mut pieces);
+    let mut entries = pieces.into_iter().flat_map(record::records).map(Result::unwrap);
+    let declaration = entries.next().unwrap().header;
+    assert_eq!(ControlRecord::decode(&declaration), Ok(Some(ControlRecord::Register { stream: ShardId(0) })));
+    assert_eq!(declaration.declared_streams(), Some(8));
+    let mut found = Vec::new();
+    let mut payload = Vec::new();
+    for entry in entries {
+        let header = entry.header;
+        assert!(header.is_bundle() && header.session == BUNDLE_SESSION);
+        payload.extend(entry.payload);
+        if header.flags & FLAG_MORE == 0 {
+            let head = BundleHead::decode(Stamp::new(Epoch(header.epoch), Timestamp(header.timestamp)), header.serial);
+            let transactions = Bundle::check(head.unwrap(), &payload, 8).unwrap().transactions();
+            found.extend(transactions.map(|it| (it.stream.0, it.stamp.timestamp.0, it.bytes.to_vec())));
+            payload.clear();
+        }
+    }
+    let expected =
+        [(7, 2, "a"), (0, 3, "12345678"), (2, 4, "123456789"), (1, 5, "b"), (5, 6, "alone"), (6, 7, "in parts")];
+    assert_eq!(found, expected.map(|(stream, timestamp, text)| (stream, timestamp, text.as_bytes().to_vec())));
+}
+
+#[test]
+fn replicated_bundle_raises_the_version_for_good() {
+    let mut log = new_log();
+    let header = RecordHeader { shard: 1, term: 1, index: 1, kind: RecordKind::Data as u8, ..RecordHeader::default() };
+    log.append_replicated(ShardId(1), &encode_record(RecordHeader { flags: FLAG_BUNDLE, ..header }, b"alone"));
+    submit_and_poll(&mut log);
+    assert_eq!(open(close(log), &BufferPool::new(4)).unwrap().0.written_format(), 5);
+}
+
+#[test]
 fn the_same_is_written_as_in_released_versions() {
     check_sample("v1-tails", &write_sample(), V1_WITH_TAILS);
     check_sample("v2", &write_circular_sample(), V2);
     check_sample("v4", &write_numbered_sample(), V4);
+    check_sample("v5", &write_bundled_sample(), V5);
 }
 
 /// Earlier releases write these fields of a vote as zero, and do not read them.

@@ -72,6 +72,8 @@ pub(in crate::log) struct WriteHead {
     pub(in crate::log) begins_with: u32,
     pub(in crate::log) reclaim: Reclaim,
     pub(in crate::log) version: u8,
+    /// Whether the log holds shard 0 of a cluster with bundles.
+    pub(in crate::log) has_bundles: bool,
     pub(in crate::log) log_id: u32,
     pub(in crate::log) is_creating: bool,
     /// Set while the disk has no space for that segment. The disk keeps trying.
@@ -126,6 +128,7 @@ impl WriteHead {
             sound_from: 0,
             begins_with: recovered.begins_with,
             version: recovered.version.max(batch::WHOLE_LOG),
+            has_bundles: false,
             reclaim: options.reclaim,
             log_id,
             is_creating: false,

@@ -2,8 +2,8 @@
 
 use crate::io::Disk;
 use crate::log::Log;
-use crate::log::format::batch::NUMBERED_LOG;
-use crate::log::record::RecordHeader;
+use crate::log::format::batch::{BUNDLED_LOG, NUMBERED_LOG};
+use crate::log::record::{FLAG_BUNDLE, RecordHeader};
 use crate::log::shards::ShardLog;
 use crate::log::space::retention::{RetentionEvent, ShardRetention};
 use crate::log::space::room::is_oversized;
@@ -119,6 +119,9 @@ impl<D: Disk> Log<D> {
         if header.is_numbered() {
             self.head.require_version(NUMBERED_LOG);
         }
+        if header.flags & FLAG_BUNDLE != 0 {
+            self.head.require_version(BUNDLED_LOG);
+        }
         self.update_state_room(position);
     }
 
@@ -180,10 +183,17 @@ impl<D: Disk> Log<D> {
         self.shards.logs[self.shards.position_of(shard)].non_records.last_record(through)
     }
 
-    /// Returns whether any shard of the log may have a writer.
+    /// Reports that the log holds shard 0 of a cluster with bundles. Call it after each opening. The log then has their
+    /// version at once, because a base or a patch may bring bundles before any append does.
+    pub(crate) fn expect_bundles(&mut self) {
+        self.head.has_bundles = true;
+        self.head.require_version(BUNDLED_LOG);
+    }
+
+    /// Returns whether any shard of the log may have a writer. A cluster with bundles has no writers.
     #[inline]
     pub(crate) fn has_writers(&self) -> bool {
-        self.head.version >= NUMBERED_LOG
+        self.head.version >= NUMBERED_LOG && !self.head.has_bundles
     }
 
     /// Returns the last entry that the shard's log may drop, or has dropped.

@@ -24,6 +24,8 @@ pub(crate) struct LaneObserver {
     changes: Cell<RoleChanges>,
     /// Number of malformed frames. Beyond [`MALFORMED_LINES_MAX`] they are counted but not logged.
     pub(crate) malformed_frames: u64,
+    /// Whether the log says that a request has contradicted the choice of bundles.
+    has_explained_bundles: bool,
     pub(crate) log_usage: LogUsageMonitor,
     /// Present if shard 0 lives in this lane.
     aligner: Option<AlignerHandle>,
@@ -67,6 +69,7 @@ impl LaneObserver {
             lane,
             changes: Cell::default(),
             malformed_frames: 0,
+            has_explained_bundles: false,
             log_usage: LogUsageMonitor::default(),
             aligner,
         }
@@ -246,6 +249,19 @@ impl Observer for LaneObserver {
             Level::Warning,
             format_args!("lane {lane}: the way back to release {earlier} has ended: the log has {cause}"),
         );
+    }
+
+    fn request_contradicts_bundles(&mut self, has_bundles: bool) {
+        if std::mem::replace(&mut self.has_explained_bundles, true) {
+            return;
+        }
+        let reason = if has_bundles {
+            "with engine.bundles, only the takeover beside this node writes stamped records; raw streams need a cluster \
+             without that key"
+        } else {
+            "it needs a cluster with engine.bundles; choose another session for ordinary records"
+        };
+        log(Level::Warning, format_args!("lane {}: rejected a request: {reason}", self.lane));
     }
 
     fn peer_lacks_writers(&mut self, peer: NodeId) {

@@ -13,7 +13,8 @@ use ring::digest::{Context, SHA256};
 
 use super::directory::RestoredDirectory;
 use super::log_writer::write_log;
-use crate::checkpoint::{AtPath as _, CheckpointStore, RESERVED_NAMES};
+use crate::backup::complete_checkpoint;
+use crate::checkpoint::{AtPath as _, CheckpointStore, MANIFEST, Manifest, RESERVED_NAMES};
 use crate::config::{Config, ConfigError, invalid};
 use crate::log::Reclaim;
 use crate::log::restore::ShardCopy;
@@ -48,6 +49,9 @@ impl Node {
     /// [`Engine::load`](crate::Engine::load) with a copy of them. `may_format`: formats block devices for the log that
     /// hold something else.
     ///
+    /// `directory` may also be a checkpoint of another cluster, or a [backup](crate::backup) whose checkpoint holds all
+    /// its transactions.
+    ///
     /// Do this for every first member of a new cluster, with the same files. A node does not talk to others that began
     /// differently. A node that joins later fetches the files.
     ///
@@ -60,7 +64,10 @@ impl Node {
         if identity::inspect(config).map_err(ImportError::storage)?.store.is_some() {
             return Err(ImportError::HasLog(config.data_dir.clone()));
         }
+        let checkpoint = complete_checkpoint(directory).map_err(ImportError::Database)?;
+        let directory = checkpoint.as_deref().unwrap_or(directory);
         let files = list_files(directory)?;
+        check_checkpoint(directory, config)?;
         let target = RestoredDirectory::begin(config).map_err(ImportError::storage)?;
         let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| {
             // The next import tries again, and reports a failure.
@@ -86,6 +93,30 @@ fn check_config(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Returns the manifest, if the directory is a checkpoint.
+fn read_manifest(directory: &Path) -> Option<Manifest> {
+    let path = Some(directory.join(MANIFEST)).filter(|path| path.is_file())?;
+    Manifest::decode(&fs::read_to_string(path).ok()?).ok()
+}
+
+/// Checks the files against their manifest, if the directory is a checkpoint.
+fn check_checkpoint(directory: &Path, config: &Config) -> Result<(), ImportError> {
+    let Some(manifest) = read_manifest(directory) else { return Ok(()) };
+    if manifest.cluster == config.cluster_id() {
+        let what = "is the name of the checkpoint's cluster; give the new cluster another name, so that nodes and \
+                    clients of the two never mix";
+        return Err(ImportError::Config(invalid("cluster", what)));
+    }
+    let damage = manifest.find_damage(directory, |_| true, &mut |_| true);
+    match damage.map_err(|error| ImportError::unreadable(directory, &error))? {
+        Some(what) => Err(ImportError::Database(format!(
+            "the checkpoint {} is damaged: {what}; import another copy",
+            directory.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// A file of the database, as it was before the copy.
 #[derive(Debug, PartialEq, Eq)]
 struct DatabaseFile {
@@ -95,7 +126,9 @@ struct DatabaseFile {
 }
 
 /// Returns the files of a database by name. Fails if one cannot be opened, or cannot be part of a checkpoint.
+/// Leaves out Plimsoll's own files of a checkpoint, which describe the log of another cluster.
 fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
+    let is_checkpoint = read_manifest(directory).is_some();
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).map_err(|error| ImportError::unreadable(directory, &error))? {
         let entry = entry.map_err(|error| ImportError::unreadable(directory, &error))?;
@@ -105,6 +138,9 @@ fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
             return Err(refused("has a name that is not one line of UTF-8; rename it"));
         };
         if RESERVED_NAMES.contains(&name.as_str()) {
+            if is_checkpoint {
+                continue;
+            }
             return Err(refused("has a name that checkpoints reserve; rename it, or remove it if it is Plimsoll's"));
         }
         let found = fs::metadata(&path).map_err(|error| ImportError::unreadable(&path, &error))?;

@@ -10,6 +10,7 @@ use crate::node::store::closing;
 use crate::node::store::devices::LogDevices;
 use crate::os::reactor::{Reactor, ReactorKind};
 use crate::types::{LaneId, Members, ShardId};
+use crate::watermark::REGISTRY_SHARD;
 
 /// Writes the shards that `open` returns into the log of a lane.
 pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
@@ -25,10 +26,14 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     let options = DiskOptions { location, segment_bytes: config.log.segment_bytes() };
     let disk = FileDisk::open(DiskBackend::Blocking, &options, &reactor, &pool)
         .map_err(|error| failed(&OpenError::Disk(error)))?;
-    let (log, _) = Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
+    let (mut log, _) =
+        Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
     let learners = config.members_as(MemberRole::Learner).collect();
     let members = Members { learners, ..Members::of_voters(config.members_as(MemberRole::Voter)) };
     let shards: Vec<ShardId> = config.shards_of(lane).collect();
+    if config.engine.bundles && shards.contains(&REGISTRY_SHARD) {
+        log.expect_bundles();
+    }
     let log = RestoredLog { log, parker: reactor, members }.fill(&shards, open)?;
     closing::write_mark(&config.data_dir, lane, log.closing_mark());
     Ok(())

@@ -172,7 +172,7 @@ fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
     if backup.streams != config.engine.streams {
         return Err(format!("the backup needs engine.streams = {}", backup.streams));
     }
-    Ok(())
+    super::store::bundles::compare("the backup", backup.has_bundles(), config)
 }
 
 /// Gives the checkpoint to the new cluster.

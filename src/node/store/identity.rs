@@ -129,6 +129,9 @@ struct IdentityFile {
     learners: Vec<u32>,
     #[serde(default)]
     streams: bool,
+    /// Releases without bundles refuse a file with this key.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    bundles: bool,
     /// Checksum of the backup from which the directory was restored; 0: none.
     #[serde(default, skip_serializing_if = "is_zero")]
     backup: u16,
@@ -193,7 +196,7 @@ impl DataDir {
         let identity = read_identity(&path)?.unwrap_or_else(|| IdentityFile::of(config, store));
         let [first_voters, first_learners]: [Vec<NodeId>; 2] =
             [identity.members, identity.learners].map(|ids| ids.into_iter().map(NodeId).collect());
-        let settings = ClusterSettings::new(first_voters.iter().copied(), config.shards, config.engine.streams);
+        let settings = cluster_settings(config, &first_voters);
         let restored = (identity.backup != 0).then(|| settings.restored_from(identity.backup).checksum());
         let founding = SharedFounding::load(config, restored, &mut peers)?;
         let number = increment_incarnation(&path, 1)?;
@@ -222,8 +225,7 @@ impl DataDir {
             incarnation: self.incarnation,
             lane,
             lanes: config.lanes,
-            settings: ClusterSettings::new(self.first_voters.iter().copied(), config.shards, config.engine.streams)
-                .restored_from(self.backup),
+            settings: cluster_settings(config, &self.first_voters).restored_from(self.backup),
         }
     }
 
@@ -280,6 +282,12 @@ impl DataDir {
     }
 }
 
+/// Returns the settings that the nodes of a cluster with these first voters compare.
+fn cluster_settings(config: &Config, first_voters: &[NodeId]) -> ClusterSettings {
+    let settings = ClusterSettings::new(first_voters.iter().copied(), config.shards, config.engine.streams);
+    settings.with_bundles(config.engine.bundles)
+}
+
 /// File that marks a directory that is being made from a backup.
 pub(crate) const RESTORING: &str = "restoring";
 
@@ -307,6 +315,7 @@ impl IdentityFile {
             members,
             learners,
             streams: config.engine.streams,
+            bundles: config.engine.bundles,
             backup: 0,
         }
     }
@@ -330,6 +339,8 @@ impl IdentityFile {
         if !self.members.is_empty() {
             check("a cluster with engine.streams =", &self.streams, &expected.streams)?;
         }
+        super::bundles::compare("it", self.bundles, config)
+            .map_err(|reason| StartError::DataDirMismatch { path: path.to_owned(), reason })?;
         // Logs on devices were checked when the devices were claimed.
         if config.log.device.0.is_empty()
             && let Some(lane) = lost_log(path, config.lanes)?
@@ -517,80 +528,5 @@ pub(crate) fn new_store(joins: bool) -> StoreId {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-    use crate::support::temp_dir;
-
-    fn opened(path: &Path) -> DataDir {
-        DataDir {
-            path: path.to_owned(),
-            store: StoreId(1),
-            incarnation: Incarnation { number: 3, run: 0xfeed },
-            number: Arc::default(),
-            peers: SharedPeerRecords::default(),
-            first_voters: Vec::new(),
-            first_learners: Vec::new(),
-            backup: 0,
-            _lock: lock(path).unwrap(),
-        }
-    }
-
-    #[test]
-    fn peers_are_written_down_once_they_have_promised_something() {
-        let directory = temp_dir();
-        let path = directory.path();
-        let dir = opened(path);
-        let incarnation = dir.incarnation;
-        dir.peers.lock().connected(NodeId(2), StoreId(111), incarnation);
-        dir.peers.lock().connected(NodeId(3), StoreId(222), incarnation);
-        dir.peers.lock().pin(NodeId(3));
-        dir.write_peers().unwrap();
-        let pinned = Some(StoreIncarnation { store: StoreId(222), incarnation });
-        let record =
-            PeerRecord { node: NodeId(3), pinned, joined: Vec::new(), seen: Vec::from_iter(pinned), current: None };
-        assert_eq!(read_peers(path).unwrap().0, std::slice::from_ref(&record));
-
-        // Node 3 joins again with another directory.
-        let joined = StoreId(0x5_0000_0001);
-        let check = |store| dir.peers.lock().check(NodeId(3), store, incarnation).is_ok();
-        assert_eq!([StoreId(222), StoreId(224), joined].map(check), [true, false, true]);
-        dir.peers.lock().connected(NodeId(3), joined, incarnation);
-        dir.peers.lock().pin(NodeId(3));
-        dir.write_peers().unwrap();
-        let joined = vec![StoreIncarnation { store: joined, incarnation }];
-        let seen = [record.seen.clone(), joined.clone()].concat();
-        assert_eq!(read_peers(path).unwrap().0, [PeerRecord { joined, seen, ..record }]);
-    }
-
-    #[test]
-    fn a_running_node_raises_its_incarnation_once_a_peer_has_connected() {
-        let directory = temp_dir();
-        let path = directory.path();
-        let dir = opened(path);
-        let raised = || {
-            dir.raise_incarnation().unwrap();
-            dir.number.load(Ordering::Relaxed)
-        };
-        assert_eq!(raised(), 0, "no peer has accepted the directory");
-        dir.peers.lock().connected(NodeId(2), StoreId(111), dir.incarnation);
-        assert_eq!([raised(), raised()], [RUNNING_STEP, 2 * RUNNING_STEP]);
-        dir.freeze_incarnation();
-        assert_eq!(raised(), 2 * RUNNING_STEP, "an older copy does not rise");
-        assert_eq!(increment_incarnation(path, 1).unwrap(), 2 * RUNNING_STEP);
-    }
-
-    #[test]
-    fn each_opening_raises_the_incarnation() {
-        let directory = temp_dir();
-        let path = directory.path();
-        assert_eq!((increment_incarnation(path, 1).unwrap(), increment_incarnation(path, 1).unwrap()), (1, 2));
-        assert_eq!(fs::read_to_string(path.join("incarnation")).unwrap(), "0000000002\n");
-        fs::write(path.join(OLDER_COPY), "").unwrap();
-        assert_eq!(increment_incarnation(path, 1).unwrap(), 2, "starts of an older copy do not count");
-        fs::remove_file(path.join(OLDER_COPY)).unwrap();
-        fs::write(path.join("incarnation"), "two").unwrap();
-        let error = increment_incarnation(path, 1).unwrap_err().to_string();
-        assert!(error.contains("incarnation") && error.contains("two"), "{error}");
-    }
-}
+#[path = "identity_tests.rs"]
+mod tests;

@@ -34,6 +34,8 @@ struct IdentityHeader {
     lanes: u16,
     shards: u32,
     segment_mib: u64,
+    #[serde(default)]
+    bundles: bool,
 }
 
 /// A data directory on which no node can start while this value exists.
@@ -119,6 +121,7 @@ impl StoppedDirectory {
             lanes: config.lanes,
             shards: config.shards,
             segment_mib: config.log.segment_mib,
+            bundles: config.engine.bundles,
         });
         Ok(StoppedDirectory { path: directory.to_owned(), identity, is_salvaged: true, _lock: lock_shared(directory)? })
     }
@@ -134,6 +137,11 @@ impl StoppedDirectory {
             return Ok(());
         }
         Err(format!("{} has {found} shards, but the configuration says shards = {shards}", self.path.display()))
+    }
+
+    /// Fails if the directory has another choice of bundles than a configuration.
+    pub(crate) fn check_bundles(&self, config: &Config) -> Result<(), String> {
+        super::bundles::compare(&self.path.display().to_string(), self.identity.bundles, config)
     }
 
     pub(crate) fn checkpoints(&self) -> CheckpointStore {

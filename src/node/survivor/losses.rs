@@ -164,7 +164,8 @@ impl ShardPlan {
                 "entries {first} to {last} of shard {shard} may never have committed: a new leader followed"
             ));
         }
-        if let Some(index) = self.lost_last.filter(|_| self.found.has_writers) {
+        // A cluster with an engine has no writers, whatever the version of its log.
+        if let Some(index) = self.lost_last.filter(|_| self.found.has_writers && !self.has_stream_base) {
             losses.push(format!(
                 "the lost entry {index} may be the last record of a writer in shard {shard}, whose next writer would \
                  then get an earlier number"

@@ -47,6 +47,7 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let (data_dir, logs) = open_places(config, &options.places)?;
     let mut output = BackupOutput::create(directory)?;
     output.alignment = CatalogAlignment::new(config.first_reserved_shard().0..config.shards);
+    output.has_bundles = config.engine.bundles;
     let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
     let mut logs = read_logs(config, logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
@@ -153,6 +154,7 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
     }
     if let Some(data_dir) = &data_dir {
         data_dir.check_shards(config.shards)?;
+        data_dir.check_bundles(config)?;
         if devices.is_empty() {
             logs = data_dir.logs("give that device, too")?;
         }

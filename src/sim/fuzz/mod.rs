@@ -3,12 +3,14 @@
 //!
 //! `tests/fuzz/targets` has the table of all targets, for libFuzzer and for `plimsoll-sim --fuzz`.
 
+mod bundle;
 mod datagram;
 mod ethernet;
 mod wire;
 
 use std::collections::BTreeMap;
 
+pub use self::bundle::BUNDLE;
 use super::model::ModelNode;
 use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};

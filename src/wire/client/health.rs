@@ -52,6 +52,8 @@ pub(crate) enum Symptom {
     DropsOldest = 22,
     /// The data directory was deleted or moved while the node runs.
     DirectoryLost = 23,
+    /// The cluster has `engine.bundles`.
+    HasBundles = 24,
 }
 
 /// Observations of one node about a shard. They contain no judgement.

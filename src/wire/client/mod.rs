@@ -224,7 +224,7 @@ pub enum Outcome {
     /// This node has dropped the requested entries. Its log begins with `first`.
     Compacted { first: Index },
     /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka
-    /// or has a writer.
+    /// or has a writer, or the request is for a raw stream and the cluster has `engine.bundles`.
     Forbidden,
 }
 

@@ -21,6 +21,7 @@ pub(crate) const ALL: &[(&str, TargetParts)] = &[
     ("wire", frames::WIRE),
     ("ethernet", packets::ETHERNET),
     ("log", TargetParts { repair: records::repair_log, ..Target::Log.parts() }),
+    ("bundle", plimsoll::sim::fuzz::BUNDLE),
     ("raft", Target::Raft.parts()),
     ("datagram", packets::DATAGRAM),
     ("datagram-link", Target::DatagramLink.parts()),

@@ -5,6 +5,9 @@
 
 #[path = "../bank.rs"]
 mod bank;
+#[path = "../../engine/bundles/ring.rs"]
+mod bundle_ring;
+mod bundles;
 mod configuration;
 mod engines;
 #[path = "../fixture.rs"]

@@ -7,7 +7,7 @@ use super::Overview;
 use crate::address::Address;
 use crate::limits::LOG_FORMAT_VERSION;
 use crate::types::{NodeId, NodeSet};
-use crate::wire::client::{HealthReport, NodeFacts, release_of_format};
+use crate::wire::client::{HealthReport, NodeFacts, Symptom, release_of_format};
 
 /// The earliest release that still opens the data of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,11 @@ impl Overview {
             return Some(facts.release());
         }
         Some(release_of_format(self.formats.get(&node).copied()?).to_owned())
+    }
+
+    /// Returns whether a node reports that the cluster has `engine.bundles`.
+    pub fn has_bundles(&self) -> bool {
+        self.reports.values().any(|report| report.has(Symptom::HasBundles))
     }
 
     /// Returns the earliest release to which all nodes can return.

@@ -1,10 +1,10 @@
 //! The requests that a cluster with bundles accepts, and the leader's check of a bundle.
 
 use crate::io::ClientTransport as _;
-use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::shard::Shard;
+use crate::lane::{Observer as _, Platform};
 use crate::limits::CLAIM_TIMESTAMP;
 use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, BundleShape};
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
@@ -14,11 +14,26 @@ use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{Outcome, Request, StreamRequest};
 
 impl<P: Platform> Context<P> {
+    /// Whether the cluster has `engine.bundles`.
+    #[inline]
+    pub(crate) fn has_bundles(&self) -> bool {
+        self.streams.as_ref().is_some_and(|streams| streams.table.has_bundles())
+    }
+
+    /// Answers a request that [contradicts](Context::contradicts_bundles) the choice of bundles. The outcome cannot
+    /// state that reason, so the node logs it.
+    #[cold]
+    pub(crate) fn reject_for_bundles(&mut self, client: ClientRef, request: u64) {
+        let has_bundles = self.has_bundles();
+        self.observer.request_contradicts_bundles(has_bundles);
+        self.clients.answer(client, request, Outcome::Forbidden);
+    }
+
     /// Whether a request contradicts the cluster's choice of bundles. With bundles, stream 0 is the only stream, and
     /// only the bundles of the engine beside the node move it.
     #[inline]
     pub(crate) fn contradicts_bundles(&self, client: ClientRef, request: &Request<'_>) -> bool {
-        let has_bundles = self.streams.as_ref().is_some_and(|streams| streams.table.has_bundles());
+        let has_bundles = self.has_bundles();
         let is_from_takeover = |shard| {
             has_bundles
                 && shard == REGISTRY_SHARD
