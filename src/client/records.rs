@@ -48,13 +48,13 @@ pub enum CommittedItem<'a> {
     Control(ControlRecord),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ItemLocation {
-    header: RecordHeader,
+    pub(super) header: RecordHeader,
     location: PayloadLocation,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum PayloadLocation {
     Control(ControlRecord),
     Entry(Range<usize>),
@@ -64,6 +64,11 @@ enum PayloadLocation {
 impl ItemLocation {
     pub(super) fn is_record(&self) -> bool {
         !matches!(self.location, PayloadLocation::Control(_))
+    }
+
+    /// Whether the item lies in the reply, where it outlasts the next [`Cursor::advance`].
+    pub(super) fn is_in_reply(&self) -> bool {
+        matches!(self.location, PayloadLocation::Entry(_))
     }
 }
 
@@ -120,6 +125,12 @@ impl Cursor {
         self.bytes.clear();
         self.bytes.extend_from_slice(records);
         self.at = 0;
+    }
+
+    /// Continues at `next` without a reply. The items of the last reply stay where they are.
+    pub(super) fn skip_to(&mut self, next: Index) {
+        assert!(self.is_empty(), "the last reply is fully read");
+        self.next = self.next.max(next);
     }
 
     /// Frees the memory of a long reply or record that is fully read.
@@ -186,6 +197,15 @@ impl Cursor {
             serial: header.serial,
             payload,
         })
+    }
+
+    /// Returns the payload of an item that [`Cursor::advance`] has found.
+    pub(super) fn payload(&self, found: &ItemLocation) -> &[u8] {
+        match &found.location {
+            PayloadLocation::Control(_) => &[],
+            PayloadLocation::Entry(bytes) => &self.bytes[bytes.clone()],
+            PayloadLocation::Parts { .. } => self.parts.bytes(),
+        }
     }
 
     /// Checks the record at `at`. Returns its header and its length in the log.

@@ -1,8 +1,11 @@
 //! Reads the committed entries of a shard, with one waiting read at a time. Does no I/O, so the simulator runs it.
 
+use core::fmt::Display;
+
 use super::records::{CommittedItem, Cursor, ItemLocation};
 use super::submit::RequestId;
-use crate::types::{Index, ShardId};
+use crate::log::bundle::{Bundle, BundleHead};
+use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{BusyReason, Outcome, Reply};
@@ -47,6 +50,10 @@ pub(crate) struct ShardReader {
     pub(super) deferred: Option<(ControlRecord, Box<[u8]>)>,
     /// Whether no further read is sent, because the caller has the stream's entries.
     pub(crate) is_paused: bool,
+    /// Whether the caller takes bundles. They are an error otherwise.
+    pub(crate) accepts_bundles: bool,
+    /// The bundles that the queue's position has passed. They still lie in the cursor.
+    bundles: Vec<(BundleHead, ItemLocation)>,
 }
 
 impl TailReader {
@@ -129,6 +136,12 @@ impl TailReader {
         !self.cursor.is_empty() || self.compacted.is_some() || self.is_damaged || self.is_elsewhere
     }
 
+    /// Whether the node has answered that the next entry is damaged.
+    #[cfg(any(feature = "sim", test))]
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged
+    }
+
     pub(super) fn is_reading(&self) -> bool {
         self.pending_read.is_some()
     }
@@ -142,7 +155,14 @@ impl TailReader {
 impl ShardReader {
     pub(crate) fn new(shard: ShardId, from: Index, bytes_max: u32) -> ShardReader {
         let tail = TailReader::new(shard, from, bytes_max);
-        ShardReader { tail, resumes_at: from, deferred: None, is_paused: false }
+        ShardReader {
+            tail,
+            resumes_at: from,
+            deferred: None,
+            is_paused: false,
+            accepts_bundles: false,
+            bundles: Vec::new(),
+        }
     }
 
     pub(super) fn shard(&self) -> ShardId {
@@ -165,30 +185,74 @@ impl ShardReader {
     #[inline]
     pub(crate) fn skip_entry(&mut self) -> Option<RequestId> {
         self.resumes_at = self.resumes_at.next();
-        self.tail.cursor.refill(&[], self.resumes_at);
+        self.tail.cursor.skip_to(self.resumes_at);
         self.tail.pending_read.take()
+    }
+
+    /// Whether [`ShardReader::take_bundles`] has something to return.
+    pub(crate) fn has_bundles(&self) -> bool {
+        !self.bundles.is_empty()
+    }
+
+    /// Returns the bundles of the last poll. The caller must apply them before the next reply or checkpoint, because the
+    /// queue does not keep them.
+    pub(crate) fn take_bundles(&mut self) -> impl Iterator<Item = Bundle<'_>> {
+        let cursor = &self.tail.cursor;
+        self.bundles.drain(..).map(|(head, found)| Bundle::trusted(head, cursor.payload(&found)))
+    }
+
+    /// Checks a committed bundle, and moves the stream's position past it. A committed bundle is safe.
+    fn pass_bundle(&self, found: &ItemLocation, replay: &mut ReplayQueue) -> Result<BundleHead, ReadError> {
+        let shard = self.shard();
+        let header = &found.header;
+        let invalid = |why: &dyn Display| ReadError::Invalid(format!("entry {} of shard {shard}: {why}", header.index));
+        if !self.accepts_bundles {
+            return Err(invalid(
+                &"it is a bundle, which only a takeover with `engine.bundles` or a transaction reader reads",
+            ));
+        }
+        let last = Stamp::new(Epoch(header.epoch), Timestamp(header.timestamp));
+        let head = BundleHead::decode(last, header.serial).map_err(|error| invalid(&error))?;
+        let streams = replay.epochs().registry().bundled_streams();
+        Bundle::check(head, self.tail.cursor.payload(found), streams).map_err(|error| invalid(&error))?;
+        if !replay.pass_bundle(head) {
+            return Err(invalid(&format_args!(
+                "the bundle from {} on repeats stamps, or follows its epoch",
+                head.first()
+            )));
+        }
+        Ok(head)
     }
 
     /// Pushes the received entries into the queue, as far as it has room.
     pub(crate) fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), ReadError> {
         let shard = self.shard();
-        let ShardReader { tail, resumes_at, deferred, .. } = self;
-        if let Some((control, payload)) = deferred.take() {
+        assert!(self.bundles.is_empty(), "the bundles of the last poll were not applied");
+        if let Some((control, payload)) = self.deferred.take() {
             if replay.push(shard, &control, &payload).is_err() {
-                *deferred = Some((control, payload));
+                self.deferred = Some((control, payload));
                 return Ok(());
             }
-            *resumes_at = tail.cursor.position();
+            self.resumes_at = self.tail.cursor.position();
         }
         loop {
-            let found = tail.advance();
+            let found = self.tail.advance();
             if let Ok(None) | Err(_) = found
-                && !tail.cursor.is_within_record()
+                && !self.tail.cursor.is_within_record()
             {
-                *resumes_at = tail.cursor.position();
+                self.resumes_at = self.tail.cursor.position();
             }
             let Some(found) = found? else { break };
-            let (control, payload) = match tail.cursor.item(found) {
+            if found.header.is_bundle() {
+                let is_in_reply = found.is_in_reply();
+                let head = self.pass_bundle(&found, replay)?;
+                self.bundles.push((head, found));
+                self.resumes_at = self.tail.cursor.position();
+                // The next record in parts would replace this one.
+                if is_in_reply { continue } else { break }
+            }
+            let declared = found.header.declared_streams();
+            let (control, payload) = match self.tail.cursor.item(found) {
                 CommittedItem::Control(control) => (control, &[][..]),
                 CommittedItem::Record(record) => match record.control_record() {
                     Some(control) => (control, record.payload),
@@ -196,11 +260,14 @@ impl ShardReader {
                     None => continue,
                 },
             };
+            if let Some(streams) = declared {
+                replay.declare_bundles(streams);
+            }
             if replay.push(shard, &control, payload).is_err() {
-                *deferred = Some((control, payload.into()));
+                self.deferred = Some((control, payload.into()));
                 return Ok(());
             }
-            *resumes_at = tail.cursor.position();
+            self.resumes_at = self.tail.cursor.position();
         }
         Ok(())
     }

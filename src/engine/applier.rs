@@ -7,15 +7,16 @@ use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
-use super::batch::{ApplyProgress, BatchBuilder, BatchMemory};
-use super::board::FateBoard;
-use super::buffer::StreamPort;
+use super::batch::{ApplyProgress, BatchBuilder, BatchMemory, SafeRecords};
+use super::fates::FateBoard;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger, lock};
-use super::streams::StreamSet;
+use super::port::StreamPort;
+use super::submits::SubmitPath;
 use super::turns::SaveTurns;
-use super::{Bookmark, Engine, PinnedView, SafeRecord, StopCause};
+use super::{Bookmark, Engine, PinnedView, StopCause};
 use crate::limits::CHECKPOINT_FROM_PERMILLE;
+use crate::log::bundle::Bundle;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
@@ -26,7 +27,7 @@ pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {
     pub(crate) ledger: Mutex<Ledger>,
-    pub(crate) streams: StreamSet<P>,
+    pub(crate) streams: SubmitPath<P>,
     /// The ledger's board, which needs no lock.
     pub(crate) board: Arc<FateBoard>,
     progress: CachePadded<ApplyProgress>,
@@ -41,7 +42,7 @@ pub(crate) enum DueSave {
 }
 
 impl<P: StreamPort> TakeoverState<P> {
-    pub(crate) fn new(streams: StreamSet<P>) -> TakeoverState<P> {
+    pub(crate) fn new(streams: SubmitPath<P>) -> TakeoverState<P> {
         let ledger = Ledger::default();
         let board = Arc::clone(&ledger.board);
         TakeoverState { ledger: Mutex::new(ledger), streams, board, progress: CachePadded::default() }
@@ -68,6 +69,7 @@ impl<P: StreamPort> TakeoverState<P> {
 pub(crate) struct Applier<E> {
     pub(crate) engine: E,
     streams: u32,
+    has_bundles: bool,
     /// The first epoch whose end was not passed to the engine.
     epoch: Epoch,
     /// Whether nothing was applied since the last load.
@@ -111,7 +113,8 @@ impl<E: Engine> Applier<E> {
     pub(crate) fn new(engine: E, options: &LeadershipOptions) -> Applier<E> {
         Applier {
             engine,
-            streams: options.streams,
+            streams: options.bundled_streams.unwrap_or(options.streams),
+            has_bundles: options.bundled_streams.is_some(),
             epoch: Epoch(0),
             has_loaded: false,
             announced: None,
@@ -185,17 +188,21 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
-    /// Applies the safe records of `replay`. `read` has the last entry of each shard that was pushed into it.
-    pub(crate) fn apply(
+    /// Applies the safe records of `replay`, and the bundles that it has passed. `read` has the last entry of each shard
+    /// that was pushed into it.
+    pub(crate) fn apply<'a>(
         &mut self,
         replay: &mut ReplayQueue,
         read: &[Index],
+        bundles: impl Iterator<Item = Bundle<'a>>,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), String> {
         let epochs = replay.epochs();
         let registered = self.count_streams(epochs)?;
         let through = replayable(epochs);
-        state.streams.on_watermark(through);
+        if let Some(streams) = state.streams.sharded() {
+            streams.on_watermark(through);
+        }
         // The queue may forget these ends when it is drained.
         let mut ends: Vec<Stamp> = Vec::new();
         if self.epoch < through.epoch || self.has_loaded {
@@ -208,19 +215,18 @@ impl<E: Engine> Applier<E> {
         let first_epoch = merged.first().map_or(self.epoch, |(stamp, ..)| stamp.epoch.min(self.epoch));
         ends.retain(|last| last.epoch >= first_epoch);
         self.has_loaded = false;
-        let mut rest = &merged[..];
+        let mut safe = SafeRecords { merged: &merged, bundles: bundles.peekable(), known: Stamp::ZERO };
         if let Some(ahead) = self.ahead_until {
-            rest = &rest[rest.partition_point(|(stamp, ..)| *stamp <= ahead)..];
+            safe.known = ahead;
             ends.retain(|last| last.epoch >= ahead.epoch);
             self.ahead_until.take_if(|_| through >= ahead);
         }
         for last in ends {
-            let (records, later) = rest.split_at(rest.partition_point(|(stamp, ..)| *stamp <= last));
-            self.apply_all(records, last, state)?;
+            self.apply_all(&mut safe, last, state)?;
             self.end_epoch(last, state)?;
-            rest = later;
         }
-        self.apply_all(rest, through, state)?;
+        self.apply_all(&mut safe, through, state)?;
+        assert!(safe.is_empty(), "records after the watermark {through} count as safe");
         merged.clear();
         self.merged = merged;
         self.epoch = self.epoch.max(through.epoch);
@@ -254,9 +260,10 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
-    fn apply_all(
+    /// Applies and flushes the records up to `through`.
+    fn apply_all<'a, 'b: 'a>(
         &mut self,
-        records: &[(Stamp, ShardId, Box<[u8]>)],
+        safe: &mut SafeRecords<'a, impl Iterator<Item = Bundle<'b>>>,
         through: Stamp,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), String> {
@@ -264,9 +271,7 @@ impl<E: Engine> Applier<E> {
         let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
         drop(ledger);
         let mut batch = BatchBuilder::new(&mut self.engine, &state.progress, &mut self.batch);
-        for &(stamp, stream, ref bytes) in records {
-            batch.push(SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) })?;
-        }
+        safe.pass(through, own_epoch, &mut batch)?;
         let has_applied = batch.finish(&mut self.batch)?;
         // A bookmark must keep up with the checkpoints of other engines, also over epochs without records. After a
         // load it replaces any bookmark in the loaded files.
@@ -298,17 +303,17 @@ impl<E: Engine> Applier<E> {
     /// Returns the number of streams, from 0, that are registered. Fails if the log has streams that hold the watermark
     /// back or accept nothing.
     fn count_streams(&self, epochs: &EpochState) -> Result<u32, String> {
+        if self.has_bundles {
+            let declared = epochs.registry().bundled_streams();
+            return if declared <= self.streams { Ok(declared) } else { Err(self.lacks_stream(ShardId(declared - 1))) };
+        }
         if let Some(registered) = epochs.count_plain_streams().filter(|registered| *registered <= self.streams) {
             return Ok(registered);
         }
         let mut registered = 0;
         for stream in epochs.registry().streams() {
             if stream.0 >= self.streams {
-                return Err(format!(
-                    "the log has a stream {stream}, but the engine has only {} streams, counted from 0; give it as \
-                     many streams as before, or use new data directories",
-                    self.streams
-                ));
+                return Err(self.lacks_stream(stream));
             }
             if epochs.position(stream).has_ended() {
                 return Err(format!("stream {stream} has ended for good; use new data directories"));
@@ -316,6 +321,14 @@ impl<E: Engine> Applier<E> {
             registered += u32::from(stream.0 == registered);
         }
         Ok(registered)
+    }
+
+    fn lacks_stream(&self, stream: ShardId) -> String {
+        format!(
+            "the log has a stream {stream}, but the engine has only {} streams, counted from 0; give it as many \
+             streams as before, or use new data directories",
+            self.streams
+        )
     }
 
     /// Tells the engine that a tenure has ended or begun. Returns whether it did.

@@ -1,11 +1,14 @@
 //! The batches in which an engine gets its safe records.
 
 use core::fmt;
+use core::iter::Peekable;
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::io;
 
 use super::{Engine, SafeRecord};
+use crate::log::bundle::{Bundle, BundledTransaction};
+use crate::types::{Epoch, ShardId, Stamp};
 
 /// Consecutive safe records of one epoch, in the order of their stamps. It dereferences to a slice, which is never
 /// empty and has at most [`TakeoverOptions::batch_records`](super::TakeoverOptions::batch_records) records. The records
@@ -23,6 +26,14 @@ pub(crate) struct ApplyProgress {
     steps: AtomicU64,
     /// The number of the record in its batch for which `apply` has failed, counted from 1.
     failed_record: AtomicUsize,
+}
+
+/// The safe records that the applier has in hand, in the order of their stamps. Only one of the two kinds has any.
+pub(super) struct SafeRecords<'a, B: Iterator> {
+    pub(super) merged: &'a [(Stamp, ShardId, Box<[u8]>)],
+    pub(super) bundles: Peekable<B>,
+    /// The tables hold the records up to this stamp already.
+    pub(super) known: Stamp,
 }
 
 /// Collects records, and passes them to the engine whenever it has enough.
@@ -97,6 +108,34 @@ fn reuse<'b>(mut records: Vec<SafeRecord<'_>>) -> Vec<SafeRecord<'b>> {
     records.into_iter().map(|record| SafeRecord { bytes: &[], ..record }).collect()
 }
 
+impl<'a, 'b: 'a, B: Iterator<Item = Bundle<'b>>> SafeRecords<'a, B> {
+    /// Passes the records up to `through` to the engine. The engine itself has submitted the records of `own_epoch`.
+    pub(super) fn pass(
+        &mut self,
+        through: Stamp,
+        own_epoch: Option<Epoch>,
+        batch: &mut BatchBuilder<'a, '_, impl Engine>,
+    ) -> Result<(), String> {
+        let known = self.known;
+        let (due, later) = self.merged.split_at(self.merged.partition_point(|(stamp, ..)| *stamp <= through));
+        self.merged = later;
+        for &(stamp, stream, ref bytes) in due.iter().skip_while(|(stamp, ..)| *stamp <= known) {
+            batch.push(SafeRecord { stream, stamp, bytes, is_own: own_epoch == Some(stamp.epoch) })?;
+        }
+        while let Some(bundle) = self.bundles.next_if(|bundle| bundle.head().last <= through) {
+            let is_own = own_epoch == Some(bundle.head().last.epoch);
+            for BundledTransaction { stream, stamp, bytes } in bundle.transactions().after(known) {
+                batch.push(SafeRecord { stream, stamp, bytes, is_own })?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_empty(mut self) -> bool {
+        self.merged.is_empty() && self.bundles.next().is_none()
+    }
+}
+
 impl BatchMemory {
     pub(super) fn new(records_max: usize) -> BatchMemory {
         assert!(records_max > 0, "a batch has room for a record");
@@ -111,7 +150,7 @@ impl<'a, 'e, E: Engine> BatchBuilder<'a, 'e, E> {
     }
 
     #[inline]
-    pub(super) fn push(&mut self, record: SafeRecord<'a>) -> Result<(), String> {
+    fn push(&mut self, record: SafeRecord<'a>) -> Result<(), String> {
         self.records.push(record);
         if self.records.len() == self.records_max { self.pass() } else { Ok(()) }
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::owned::OwnedRing;
+use super::port::{StreamPort, may_resubmit};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 
@@ -15,22 +15,6 @@ pub(crate) const ENTRIES_MAX: usize = 8192;
 
 /// The request of an entry that waits to be sent.
 const UNSENT: u64 = u64::MAX;
-
-/// The way from a buffer to the node. The node gets the requests in order.
-pub(crate) trait StreamPort {
-    /// The ring of a stream that a thread owns.
-    type Ring: OwnedRing;
-
-    /// Sends a record. An empty record means that the stream is idle up to `stamp`. Returns the number of the request,
-    /// which ascends. `None`: there is no room or no node, and nothing was sent.
-    fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64>;
-
-    /// Passes the outcomes that have arrived to `each`. Every request gets one.
-    fn poll(&mut self, each: impl FnMut(u64, Outcome));
-
-    /// Whether the node accepts nothing more through this port.
-    fn has_ended(&self) -> bool;
-}
 
 /// An entry of this engine that the node has reported as committed.
 #[derive(Clone, Copy, Debug)]
@@ -97,11 +81,6 @@ impl BufferedEntry {
         let (request, index) = (UNSENT, Index::ZERO);
         BufferedEntry { stream, timestamp, start, len_bytes, request, is_done: false, index, is_beside_ring: false }
     }
-}
-
-/// Whether an outcome says that the entry is not in the log, and may be accepted later.
-pub(crate) fn may_resubmit(outcome: Outcome) -> bool {
-    matches!(outcome, Outcome::Busy(_) | Outcome::LogFull | Outcome::NotLeader { .. })
 }
 
 impl SendWindow {

@@ -13,11 +13,11 @@
 use core::time::Duration;
 
 use super::applier::TakeoverState;
-use super::buffer::StreamPort;
 use super::fetch::LeadershipFetch;
 use super::lease::Lease;
 use super::ledger::{ApplierTask, Ledger};
-use super::streams::{CLAIM, StreamSet};
+use super::port::{CLAIM, StreamPort};
+use super::submits::SubmitPath;
 use crate::raft::Role;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
 use crate::wire::client::{LeaseRequest, Outcome, Reply, StreamRequest, StreamStatus};
@@ -33,7 +33,10 @@ const DOUBLINGS_MAX: u32 = 4;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeadershipOptions {
     pub(crate) node: NodeId,
+    /// The number of shards that are streams: 1 with bundles.
     pub(crate) streams: u32,
+    /// The number of the engine's streams, if they share bundles.
+    pub(crate) bundled_streams: Option<u32>,
     /// The number of lanes that have streams. Each of the first streams is in another lane.
     pub(crate) lanes: u32,
     pub(crate) may_lead: bool,
@@ -64,6 +67,8 @@ pub(crate) enum TakeoverNotice {
     Silent(bool),
     /// The node has rejected a control record for a reason that does not pass by itself.
     ControlRejected(ShardId, StreamRequest, Outcome),
+    /// The node has rejected the declaration of bundles for a reason that does not pass by itself.
+    DeclarationRejected(Outcome),
     /// The node has rejected a transfer, because its target is no voter.
     TransferRejected(ShardId, NodeId),
 }
@@ -73,6 +78,8 @@ pub(crate) enum TakeoverNotice {
 pub(crate) enum LeadershipRequest {
     /// A control record, for the own node. The reply is an outcome.
     Control(ShardId, StreamRequest),
+    /// The declaration of bundles with this number of streams, for shard 0 on the own node. The reply is an outcome.
+    Declare(u32),
     /// A transfer, for the own node. The reply is an outcome.
     Transfer(ShardId, NodeId),
     /// The status of a shard on the own node.
@@ -272,6 +279,7 @@ impl Leadership {
             (LeadershipRequest::Control(_, StreamRequest::Register(registered)), Outcome::Committed { .. }) => {
                 self.registered = self.registered.max(registered.0 + 1);
             }
+            (LeadershipRequest::Declare(streams), Outcome::Committed { .. }) => self.registered = streams,
             (LeadershipRequest::Control(_, StreamRequest::Advance(claim)), Outcome::Committed { .. }) => {
                 self.stage = TenureStage::Claimed(claim.epoch);
             }
@@ -281,6 +289,9 @@ impl Leadership {
         match (request, outcome) {
             (LeadershipRequest::Control(_, command), Outcome::Invalid | Outcome::Forbidden) => {
                 self.rejection = Some(TakeoverNotice::ControlRejected(stream, command, outcome));
+            }
+            (LeadershipRequest::Declare(_), Outcome::Invalid | Outcome::Forbidden) => {
+                self.rejection = Some(TakeoverNotice::DeclarationRejected(outcome));
             }
             (LeadershipRequest::Transfer(_, to), Outcome::Invalid) => {
                 self.rejection = Some(TakeoverNotice::TransferRejected(stream, to));
@@ -420,8 +431,8 @@ impl Leadership {
     }
 
     /// Resubmits rejected records and advances idle streams. Needs no lock of the ledger.
-    pub(crate) fn serve(&mut self, now: Time, streams: &StreamSet<impl StreamPort>) {
-        streams.drop_spare_rings();
+    pub(crate) fn serve(&mut self, now: Time, streams: &SubmitPath<impl StreamPort>) {
+        let sharded = streams.sharded().inspect(|streams| streams.drop_spare_rings());
         let (TenureStage::Leading(epoch) | TenureStage::Ending(epoch, _)) = self.stage else { return };
         let is_tick = now >= self.next_tick;
         if is_tick {
@@ -436,13 +447,14 @@ impl Leadership {
                 }
             }
         }
+        let Some(streams) = sharded else { return };
         streams.on_watermark(self.watermark);
         if is_tick || matches!(self.stage, TenureStage::Ending(..)) {
             streams.advance();
         }
     }
 
-    fn update_stage(&mut self, now: Time, ledger: &mut Ledger, streams: &StreamSet<impl StreamPort>) {
+    fn update_stage(&mut self, now: Time, ledger: &mut Ledger, streams: &SubmitPath<impl StreamPort>) {
         let is_node_lost = self.lease.silence() >= self.options.timeout;
         if let TenureStage::Claimed(epoch) = self.stage {
             self.stage = TenureStage::Following;
@@ -464,7 +476,7 @@ impl Leadership {
                 && self.views.iter().any(|it| it.serves(epoch) && it.stands_at(epoch) < last);
             // The caller of an orderly stop has its own time limit.
             if !is_waiting || (now >= deadline && !ledger.is_stopping) {
-                streams.for_each(|buffer| buffer.clear());
+                streams.clear();
                 self.views.iter_mut().for_each(|view| view.is_broken = false);
                 self.stage = TenureStage::Following;
             }
@@ -489,6 +501,8 @@ impl Leadership {
             Some(LeadershipRequest::Transfer(stream, home))
         } else if stream.0 > 0 || !self.options.may_lead {
             None
+        } else if let Some(streams) = self.options.bundled_streams.filter(|streams| self.registered < *streams) {
+            Some(LeadershipRequest::Declare(streams))
         } else if self.registered < self.options.streams {
             Some(LeadershipRequest::Control(stream, StreamRequest::Register(ShardId(self.registered))))
         } else {

@@ -157,6 +157,7 @@ mod tests {
         let options = LeadershipOptions {
             node: NodeId(1),
             streams: 1,
+            bundled_streams: None,
             lanes: 1,
             may_lead: true,
             first_leader: None,

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::SubmitFate;
-use super::board::{FateBoard, TenureFates};
-use super::buffer::StreamPort;
+use super::fates::{FateBoard, TenureFates};
 use super::news::{LedgerNews, LedgerView};
+use super::port::StreamPort;
 use super::reads::{ReadProgress, ReadRounds};
-use super::streams::StreamSet;
+use super::submits::SubmitPath;
 use crate::types::{Epoch, Index, NodeId, Stamp, Time};
 use crate::wire::engine::EngineSurvey;
 
@@ -89,7 +89,7 @@ pub(crate) fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Ledger {
     /// Lets the streams accept records in an epoch that this engine has claimed.
-    pub(crate) fn grant(&mut self, epoch: Epoch, streams: &StreamSet<impl StreamPort>) {
+    pub(crate) fn grant(&mut self, epoch: Epoch, streams: &SubmitPath<impl StreamPort>) {
         assert_eq!(self.granted, None, "a tenure begins within a tenure");
         self.board.begin_tenure(epoch);
         self.granted = Some(epoch);
@@ -98,7 +98,7 @@ impl Ledger {
     }
 
     /// Lets the streams accept no further records.
-    pub(crate) fn revoke(&mut self, streams: &StreamSet<impl StreamPort>) {
+    pub(crate) fn revoke(&mut self, streams: &SubmitPath<impl StreamPort>) {
         let Some(epoch) = self.granted.take() else { return };
         self.publish_lead();
         streams.close();

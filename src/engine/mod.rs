@@ -17,9 +17,12 @@
 //! - **Confirmed reads are linearizable.** After [`Takeover::confirm_read`], the tables hold every record that any
 //!   engine had applied or reported as safe before the call.
 
-// buffer.rs      submitted records, and their resubmission
-// owned.rs       the records in the ring of an owned stream
-// streams/       the clock, the buffers of all streams, the notices of idle streams, and the gates of owned streams
+// submits.rs     the interface to the two ways of submitted records
+// bundles/       with bundles: the transactions of all streams share the entries of shard 0
+// streams/       without bundles: the clock, the notices of idle streams, and the gates of owned streams
+// buffer.rs      without bundles: submitted records, and their resubmission
+// owned.rs       without bundles: the records in the ring of an owned stream
+// port.rs        the way to the node
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // fetch.rs       fetching the leaderships from nodes of an earlier release
@@ -29,7 +32,7 @@
 // shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
 // ledger.rs      the state that these parts share
-// board.rs       the fate of each record, the lead and the applied stamp, for readers without a lock
+// fates.rs       the fate of each record, the lead and the applied stamp, for readers without a lock
 // news.rs        the changes of the ledger that the program waits for
 // shell/         rings, threads, files and the clock
 //
@@ -38,19 +41,22 @@
 
 pub(crate) mod applier;
 mod batch;
-pub(crate) mod board;
 pub(crate) mod buffer;
+pub(crate) mod bundles;
+pub(crate) mod fates;
 pub(crate) mod fetch;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
 pub(crate) mod news;
 pub(crate) mod owned;
+pub(crate) mod port;
 pub(crate) mod reads;
 #[cfg(feature = "client")]
 mod shell;
 pub(crate) mod shortcut;
 pub(crate) mod streams;
+pub(crate) mod submits;
 pub(crate) mod turns;
 
 use core::fmt;

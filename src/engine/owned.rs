@@ -4,7 +4,8 @@
 use core::fmt::Debug;
 use std::collections::VecDeque;
 
-use super::buffer::{OwnEntry, StreamBuffer, StreamPort, may_resubmit};
+use super::buffer::{OwnEntry, StreamBuffer};
+use super::port::{StreamPort, may_resubmit};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 

@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use super::streams::CLAIM;
+use super::port::CLAIM;
 use crate::types::{Index, Stamp};
 
 /// The most rounds that wait for their index at once. Later callers share the next round.

@@ -5,16 +5,22 @@
 //! watermark wakes the applier instead. They resume when the log must have something else: the watermark has passed the
 //! stream, the stream is quiet, or the tenure has ended. That covers entries of others, records in several parts, and
 //! entries whose room was needed before the applier came.
+//!
+//! A bundle only moves the queue's position. The applier gets it in the memory in which it was gathered.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::applier::TakeoverState;
-use super::buffer::{OwnEntry, StreamPort};
+use super::buffer::OwnEntry;
+use super::bundles::{BundleUse, SealedBundle};
 use super::ledger::lock;
+use super::port::StreamPort;
+use super::submits::SubmitPath;
+use crate::log::bundle::{Bundle, BundleHead};
 use crate::types::{Index, ShardId, Stamp, Time};
-use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
+use crate::watermark::{ControlRecord, REGISTRY_SHARD};
 
 /// The readers that fill a replay queue from the logs of the streams.
 pub(crate) trait StreamReaders {
@@ -40,11 +46,13 @@ pub(crate) struct Shortcut {
     quiet_after: Duration,
     /// The paused streams, and the time of their last entry.
     paused: BTreeMap<ShardId, Time>,
+    /// The bundles that the replay queue has passed in the last feed.
+    bundles: Vec<SealedBundle>,
 }
 
 impl Shortcut {
     pub(crate) fn new(quiet_after: Duration) -> Shortcut {
-        Shortcut { quiet_after, paused: BTreeMap::new() }
+        Shortcut { quiet_after, paused: BTreeMap::new(), bundles: Vec::new() }
     }
 
     /// Pushes the engine's committed entries into the replay queue, and decides which streams are read. Call it after
@@ -55,8 +63,22 @@ impl Shortcut {
         drop(ledger);
         // A node of an earlier release cannot end a subscription, and sends the watermark before the outcomes.
         let watermark = readers.follow_watermark(is_leading && has_leases);
-        if is_leading {
-            state.streams.take_committed(|entry| watermark.is_none() || self.push(now, entry, readers));
+        match &state.streams {
+            SubmitPath::Streams(streams) if is_leading => {
+                streams.take_committed(|entry| watermark.is_none() || self.push(now, entry, readers));
+            }
+            SubmitPath::Bundles(bundler) if is_leading || !self.bundles.is_empty() => {
+                let mut is_fed = false;
+                bundler.take_committed(&mut self.bundles, |head, index| {
+                    let found = pass_bundle(head, index, readers);
+                    is_fed |= found != BundleUse::Later;
+                    found
+                });
+                if is_fed {
+                    self.paused.insert(REGISTRY_SHARD, now);
+                }
+            }
+            _ => {}
         }
         self.paused.retain(|&stream, fed_at| {
             let position = readers.replay().epochs().position(stream).last();
@@ -64,6 +86,11 @@ impl Shortcut {
             readers.set_paused(stream, is_paused);
             is_paused
         });
+    }
+
+    /// Returns the bundles of the last feed. They follow the bundles that the readers have received.
+    pub(crate) fn bundles(&self) -> impl Iterator<Item = Bundle<'_>> {
+        self.bundles.iter().map(SealedBundle::content)
     }
 
     /// Returns whether the queue has the entry.
@@ -80,5 +107,18 @@ impl Shortcut {
         }
         self.paused.insert(stream, now);
         true
+    }
+}
+
+/// Lets the replay queue pass a committed bundle, if that is the next entry of the log.
+fn pass_bundle(head: BundleHead, index: Index, readers: &mut impl StreamReaders) -> BundleUse {
+    let (next, is_unreceived) = readers.next_entry(REGISTRY_SHARD);
+    if index < next {
+        BundleUse::Discard
+    } else if index == next && is_unreceived && readers.replay().pass_bundle(head) {
+        readers.skip_entry(REGISTRY_SHARD);
+        BundleUse::Apply
+    } else {
+        BundleUse::Later
     }
 }

@@ -34,6 +34,12 @@ impl TakeoverOptions {
         let client = ClientOptions::new(attach_point.cluster(), Vec::new());
         TakeoverOptions::new(NodeTarget::Embedded(attach_point), node, 1, client)
     }
+
+    /// Returns the options for a bare lane with or without bundles. Public for `plimsoll-bench path`.
+    #[cfg_attr(not(internals), doc(hidden))]
+    pub fn with_bundles(self, has_bundles: bool) -> TakeoverOptions {
+        TakeoverOptions { has_bundles, ..self }
+    }
 }
 
 fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
@@ -42,6 +48,7 @@ fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
     let room_bytes = capacity_mib.map(|mib| record_bytes_max(mib << 20, config.log.segment_mib << 20));
     TakeoverOptions {
         has_streams: config.engine.streams,
+        has_bundles: config.engine.bundles,
         lanes: config.lanes.into(),
         keeps_records,
         log_room_bytes: room_bytes.map_or(usize::MAX, |bytes| bytes as usize),

@@ -66,6 +66,11 @@ impl EngineWaker {
     pub fn take_sleeper(&self) -> Option<&AtomicU32> {
         take_sleeper(&self.region)
     }
+
+    /// The futex word.
+    pub(crate) fn word(&self) -> &AtomicU32 {
+        self.region.engine_word()
+    }
 }
 
 pub(super) fn take_sleeper(region: &RingRegion) -> Option<&AtomicU32> {

@@ -77,6 +77,8 @@ pub struct RunCounts {
     pub passes: u64,
     /// Reads that a takeover has confirmed.
     pub confirmed: u64,
+    /// Bundles of several transactions that a takeover has sent.
+    pub bundles: u64,
     /// Complete states of stores.
     pub states: u64,
     /// States whose writer crashed before their last part.

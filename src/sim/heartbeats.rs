@@ -16,10 +16,10 @@ impl Plan {
         }
     }
 
-    /// Whether a node states wire version 3. In some runs one node does.
+    /// Whether a node states wire version 3. In some runs without bundles, one node does.
     pub(super) fn is_older_release(&self, node: usize) -> bool {
         let random = &mut Random::new(self.seed ^ 0x6f6c_6465);
-        random.chance(150_000) && random.below(self.nodes as u64) == node as u64
+        random.chance(150_000) && random.below(self.nodes as u64) == node as u64 && !self.has_bundles()
     }
 
     /// Whether any node is of an older release.

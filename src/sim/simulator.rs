@@ -473,7 +473,7 @@ impl Simulator {
             lane.suspect_leaders_after(Duration::from_nanos(silence_ns));
         }
         if plan.engine {
-            let table = Arc::new(WatermarkTable::new(plan.shards));
+            let table = Arc::new(WatermarkTable::new(plan.shards).with_bundles(plan.has_bundles()));
             lane.serve_engine(Arc::clone(&table));
             self.watermark_tables[node] = Some(table);
             self.engine.observe(&mut self.env.borrow_mut(), node, None);

@@ -22,7 +22,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::encoding::{Decoder, put_stamp, put_u32};
-use super::{ControlRecord, EpochState, Visibility};
+use super::{ControlRecord, EpochState, REGISTRY_SHARD, Visibility};
+use crate::log::bundle::BundleHead;
 use crate::types::{ShardId, Stamp};
 
 /// The stream's queue is full, and the entry was not added. Drain the queue and push the entry again.
@@ -151,6 +152,14 @@ impl ReplayQueue {
     /// Notes a committed declaration of bundles with this number of streams. Push its registration, too.
     pub(crate) fn declare_bundles(&mut self, streams: u32) {
         self.epochs.declare_bundles(streams);
+    }
+
+    /// Moves the position of stream 0 past a committed bundle, which the caller applies. Returns false, and changes
+    /// nothing, unless the bundle continues the open epoch.
+    pub(crate) fn pass_bundle(&mut self, head: BundleHead) -> bool {
+        let is_next = head.first() > self.epochs.position(REGISTRY_SHARD).last()
+            && head.last.epoch == self.epochs.registry().open_epoch();
+        is_next && self.epochs.apply(REGISTRY_SHARD, &ControlRecord::Advance(head.last))
     }
 
     /// Whether a record of `len_bytes` fits the stream's queue.

@@ -94,6 +94,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const UNSAFE_FILES: &[&str] = &[
     "bench/src/floor.rs",
     "src/compat/names/ring.rs",
+    "src/engine/bundles/gather.rs",
     "src/ffi/barrier.rs",
     "src/ffi/checkpoint.rs",
     "src/ffi/client.rs",

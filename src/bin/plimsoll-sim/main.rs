@@ -48,6 +48,9 @@ struct Arguments {
     /// Runs only the seeds whose engines use the takeover
     #[arg(long)]
     takeovers: bool,
+    /// Runs only the seeds whose takeover packs bundles
+    #[arg(long)]
+    bundles: bool,
     /// Runs only the seeds whose disks lose sectors
     #[arg(long)]
     sectors: bool,
@@ -147,6 +150,7 @@ impl Totals {
         all.fetched += one.fetched;
         all.passes += one.passes;
         all.confirmed += one.confirmed;
+        all.bundles += one.bundles;
         all.states += one.states;
         all.abandoned_states += one.abandoned_states;
         all.finished_states += one.finished_states;
@@ -189,6 +193,7 @@ impl Totals {
             ("epochs cut after a thread's death", counts.cuts, seconds / 200),
             ("leads passed between engines", counts.passes, seconds / 500),
             ("confirmed reads of engines", counts.confirmed, seconds / 50),
+            ("bundles of several transactions", counts.bundles, seconds / 20),
         ];
         // Seven seeds of ten have short logs, and few of those have an engine that must save checkpoints.
         let of_short_logs = [
@@ -224,7 +229,15 @@ impl Totals {
         let RunCounts { disk_stops, rollbacks, datagrams, repaired, sessions, reads_back, flips, repairs, .. } =
             self.counts;
         let RunCounts {
-            passes, confirmed, states, abandoned_states, finished_states, contested_parts, shrinks, ..
+            passes,
+            confirmed,
+            bundles,
+            states,
+            abandoned_states,
+            finished_states,
+            contested_parts,
+            shrinks,
+            ..
         } = self.counts;
         let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
         let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
@@ -244,7 +257,8 @@ impl Totals {
                 "dead": dead, "epochs": epochs, "deaths": deaths, "cuts": cuts, "ratio": ratio, "drops": drops, "restarts": restarts,
                 "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
-                "passes": passes, "confirmed": confirmed, "states": states, "abandoned_states": abandoned_states,
+                "passes": passes, "confirmed": confirmed, "bundles": bundles,
+                "states": states, "abandoned_states": abandoned_states,
                 "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
                 "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
@@ -260,7 +274,7 @@ impl Totals {
                  {faults} faults, {crashes} crashes, {disk_stops} failed disks, {rollbacks} rollbacks, {changes} changes of members, {refused} refused commands, {replacements} replaced disks, {reads_back} disk \
                  reads; {datagrams} datagrams, {repaired} retransmitted fragments, {sessions} reconnected sessions; \
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
-                 {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads; \
+                 {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads, {bundles} bundles; \
                  logs dropped entries {drops} times and began again {restarts} times, \
                  {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
                  {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
@@ -345,6 +359,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
     let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
+    let seeds = seeds.filter(|seed| !arguments.bundles || Plan::draw(*seed, &arguments.bounds).has_bundles());
     let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
     let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
     let seeds = seeds.filter(|seed| !arguments.narrow || Plan::draw(*seed, &arguments.bounds).bandwidth.is_some());
@@ -362,8 +377,12 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
-    let is_selection =
-        arguments.takeovers || arguments.stores || arguments.sectors || arguments.narrow || arguments.writers;
+    let is_selection = arguments.takeovers
+        || arguments.bundles
+        || arguments.stores
+        || arguments.sectors
+        || arguments.narrow
+        || arguments.writers;
     let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !is_selection);
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");

@@ -52,6 +52,11 @@ impl Attachment {
         self.send_request(|request, shard| Request::Lease { request, shard, lease })
     }
 
+    /// Declares bundles with this number of streams.
+    pub(crate) fn declare(&mut self, streams: u32) -> Result<RequestId, RingError> {
+        self.send_request(|request, shard| Request::Declare { request, shard, streams })
+    }
+
     /// Requests a read index, also on a follower.
     pub(crate) fn confirm(&mut self, token: u64) -> Result<RequestId, RingError> {
         self.send_request(|request, shard| Request::Confirm { request, shard, token })

@@ -27,6 +27,7 @@
 //! This client never retries on another node. On [`Outcome::NotLeader`] the engine chooses another attachment.
 
 mod attach;
+pub(crate) mod bundles;
 mod gateway;
 pub(crate) mod group;
 mod outstanding;

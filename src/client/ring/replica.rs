@@ -9,6 +9,7 @@ use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
 use crate::client::RequestId;
 use crate::client::tail::{ReadError, ShardReader};
+use crate::log::bundle::Bundle;
 use crate::ring::attach::AttachError;
 use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::replay::ReplayQueue;
@@ -93,8 +94,10 @@ impl Replica {
     }
 
     /// Creates a replica of the first shards from an attachment to each lane.
-    pub(crate) fn of_lanes(rings: Vec<Attachment>, shards: u32, bytes_max: usize) -> Replica {
-        Replica::with_shards(rings, &(0..shards).map(ShardId).collect::<Vec<_>>(), bytes_max)
+    pub(crate) fn of_lanes(rings: Vec<Attachment>, shards: u32, bytes_max: usize, has_bundles: bool) -> Replica {
+        let mut replica = Replica::with_shards(rings, &(0..shards).map(ShardId).collect::<Vec<_>>(), bytes_max);
+        replica.readers[0].accepts_bundles = has_bundles;
+        replica
     }
 
     fn with_shards(rings: Vec<Attachment>, shards: &[ShardId], bytes_max: usize) -> Replica {
@@ -132,6 +135,7 @@ impl Replica {
     pub fn checkpoint(&self) -> io::Result<CheckpointWriter> {
         let mut covered = Vec::new();
         for reader in &self.readers {
+            assert!(!reader.has_bundles(), "a checkpoint would cover bundles that were not applied");
             let shard = reader.shard().0 as usize;
             covered.resize(covered.len().max(shard + 1), Index::ZERO);
             covered[shard] = reader.resumes_at.previous();
@@ -169,7 +173,9 @@ impl Replica {
 
     fn restart_reader(&mut self, at: usize, from: Index) {
         let bytes_max = self.rings[at % self.rings.len()].read_bytes_max();
+        let accepts_bundles = self.readers[at].accepts_bundles;
         self.readers[at] = ShardReader::new(self.readers[at].shard(), from, bytes_max);
+        self.readers[at].accepts_bundles = accepts_bundles;
         self.read[at] = from.previous();
     }
 
@@ -212,15 +218,20 @@ impl Replica {
     /// Like [`Replica::poll`], for at most `max` records, which `replay` may keep.
     pub fn take(&mut self, max: usize, replay: impl FnMut(ShardId, Stamp, Box<[u8]>)) -> Result<usize, ReadError> {
         self.push_received()?;
-        Ok(self.read_on().0.take(max, replay))
+        self.request_entries();
+        Ok(self.replay.take(max, replay))
     }
 
-    /// Requests the next records. Returns the replay queue, which the caller drains, and the last entry of each shard
-    /// that the queue knows.
-    pub(crate) fn read_on(&mut self) -> (&mut ReplayQueue, &[Index]) {
+    fn request_entries(&mut self) {
         self.send_reads();
         self.watermark = self.replay.epochs().replayable_watermark();
-        (&mut self.replay, &self.read)
+    }
+
+    /// Requests the next records. Returns the replay queue, the last entry of each shard that the queue knows, and the
+    /// bundles that the queue has passed. The caller drains the queue, and applies the bundles.
+    pub(crate) fn read_on(&mut self) -> (&mut ReplayQueue, &[Index], impl Iterator<Item = Bundle<'_>>) {
+        self.request_entries();
+        (&mut self.replay, &self.read, self.readers[0].take_bundles())
     }
 
     /// Whether any attachment is known to have ended. Makes no system call.
@@ -267,6 +278,11 @@ impl Replica {
     /// Pushes the received entries into the replay queue.
     pub(crate) fn push_received(&mut self) -> Result<(), ReadError> {
         self.receive();
+        // The reader of bundles comes last, so that no other reader's error keeps its bundles from the caller.
+        if let Some(first) = self.due.iter().position(|at| self.readers[*at].accepts_bundles) {
+            let last = self.due.len() - 1;
+            self.due.swap(first, last);
+        }
         for &at in &self.due {
             let polled = self.readers[at].poll(&mut self.replay);
             self.read[at] = self.readers[at].resumes_at.previous();
@@ -287,7 +303,7 @@ impl Replica {
         let lane = at % self.rings.len();
         let keeps_memory = self.readers.len() <= READERS_KEPT;
         let (ring, reader) = (&mut self.rings[lane], &mut self.readers[at]);
-        if !keeps_memory {
+        if !keeps_memory && !reader.has_bundles() {
             reader.tail.cursor.shrink();
         }
         if ring.end_reason.is_none() && reader.wants_entries() {

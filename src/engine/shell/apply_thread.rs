@@ -212,8 +212,8 @@ impl<E: Engine> ApplyThread<'_, E> {
         match self.replica.push_received() {
             Ok(()) => {
                 self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
-                let (replay, read) = self.replica.read_on();
-                self.applier.apply(replay, read, &shared.state)?;
+                let (replay, read, received) = self.replica.read_on();
+                self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &shared.state)?;
             }
             Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
             Err(error) => return Err(error.to_string()),

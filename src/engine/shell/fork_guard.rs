@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use super::rings::RingPort;
 use super::{SharedTakeover, TakeoverError};
-use crate::engine::streams::StreamSet;
 use crate::os::fork::{ForkGeneration, INHERITED};
 
 /// The state behind a [`Takeover`](super::Takeover). A forked child gets a stand-in, and never uses its copy of the
@@ -25,7 +24,7 @@ impl ForkGuard {
     #[cold]
     fn create_stand_in(&self) -> Arc<SharedTakeover> {
         let SharedTakeover { options, leadership_waker, apply_waker, .. } = &*self.shared;
-        let streams = StreamSet::new([RingPort(None)], options.for_streams());
+        let streams = options.submit_path(vec![RingPort::default()]);
         let wakers = (leadership_waker.clone(), apply_waker.clone());
         let stand_in = SharedTakeover::new(options.clone(), streams, wakers, None);
         let _ = stand_in.failure.set(TakeoverError(INHERITED.to_owned()));

@@ -131,13 +131,16 @@ impl LeadershipThread<'_> {
 
     fn send(&mut self, request: LeadershipRequest) -> Result<(), String> {
         let options = &self.shared.options;
-        let (streams, node, timeout) = (options.streams, options.node, options.patience);
+        let (streams, node, timeout) = (options.stream_shards(), options.node, options.patience);
         match request {
             LeadershipRequest::Control(stream, command) => {
                 if matches!(command, StreamRequest::Advance(_)) {
                     self.reattach_submits()?;
                 }
                 check_sent(self.rings.send(stream, |ring| ring.stream_request(command)))
+            }
+            LeadershipRequest::Declare(streams) => {
+                check_sent(self.rings.send(ShardId(0), |ring| ring.declare(streams)))
             }
             LeadershipRequest::Transfer(stream, to) => check_sent(self.rings.send(stream, |ring| ring.transfer(to))),
             LeadershipRequest::Status(stream) => check_sent(self.rings.send(stream, Attachment::status)),
@@ -189,6 +192,9 @@ impl LeadershipThread<'_> {
                 self.retries
                     .report(format_args!("repeats {command:?} in shard {shard}, which is rejected: {outcome:?}"));
             }
+            TakeoverNotice::DeclarationRejected(outcome) => self.retries.report(format_args!(
+                "repeats the declaration of bundles, which is rejected: {outcome:?}; check the node's `engine.bundles`"
+            )),
             TakeoverNotice::TransferRejected(shard, to) => self.retries.report(format_args!(
                 "cannot pass shard {shard} to node {to}, which is no voter there; see `plimsoll members list`"
             )),
@@ -218,9 +224,9 @@ impl LeadershipThread<'_> {
     /// Renews the attachments for submits that have ended, before a tenure needs them. If that fails, the tenure ends.
     fn reattach_submits(&mut self) -> Result<(), String> {
         let mut result = Ok(());
-        self.shared.state.streams.for_each(|buffer| {
-            if let (Some(ring), Ok(())) = (&mut buffer.port.0, &result) {
-                result = ring.reattach();
+        self.shared.state.streams.for_each_port(|port| {
+            if result.is_ok() {
+                result = port.reattach();
             }
         });
         result.or_else(|error| self.retries.report_attach(&error))

@@ -1,7 +1,8 @@
 //! The takeover's rings, threads, files and clock.
 //!
 //! The *leadership thread* runs [`Leadership`](super::leadership::Leadership), and never waits for the engine. The
-//! *apply thread* runs [`Applier`](super::applier::Applier), and with it all callbacks.
+//! *apply thread* runs [`Applier`](super::applier::Applier), and with it all callbacks. With bundles, the
+//! *sealer thread* sends the transactions that have waited for a commit.
 
 mod apply_thread;
 mod confirm;
@@ -9,9 +10,11 @@ mod fork_guard;
 mod futures;
 mod leadership_thread;
 mod options;
+mod owned_ring;
 mod owned_stream;
 mod retries;
 mod rings;
+mod sealer_thread;
 mod signals;
 mod turnstile;
 mod waiters;
@@ -39,7 +42,9 @@ use self::turnstile::Turnstile;
 pub use self::watch::TakeoverWatch;
 use super::applier::TakeoverState;
 use super::ledger::{Ledger, lock};
-use super::streams::{CLAIM, StreamSet};
+use super::port::CLAIM;
+use super::streams::StreamSet;
+use super::submits::SubmitPath;
 use super::{Engine, SubmitFate, SubmitRefusal};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
@@ -66,7 +71,7 @@ pub struct TakeoverError(String);
 
 struct SharedTakeover {
     state: TakeoverState<RingPort>,
-    /// One for each port.
+    /// One for each buffer: for each port, or for each stream of bundles.
     turnstiles: Box<[Turnstile]>,
     signals: TakeoverSignals,
     /// Whether the ledger knows that the program asks for fates in the log.
@@ -106,7 +111,7 @@ impl Takeover {
             let access = replica.checkpoints().and_then(|store| store.check_access());
             access.map_err(|error| TakeoverError(error.to_string()))?;
         }
-        let streams = StreamSet::new(submits.into_iter().map(RingPort::new), options.for_streams());
+        let streams = options.submit_path(submits.into_iter().map(RingPort::new).collect());
         let has_leases = rings.has_leases();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
@@ -139,7 +144,7 @@ impl Takeover {
     /// Copies a record into a stream, and returns its stamp. Waits while the stream's buffer is full. `epoch` is the
     /// epoch in which the engine was leading when it began the transaction.
     ///
-    /// A submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait for room or for
+    /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait for room or for
     /// another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
     /// [`Takeover::try_submit`]. [`Takeover::own_stream`] spares a thread the lock and a copy.
     ///
@@ -277,12 +282,13 @@ impl Takeover {
 impl SharedTakeover {
     fn new(
         options: TakeoverOptions,
-        streams: StreamSet<RingPort>,
+        streams: SubmitPath<RingPort>,
         (leadership_waker, apply_waker): (ThreadWaker, ThreadWaker),
         unstarted: Option<(RingGroup, Replica)>,
     ) -> SharedTakeover {
+        let buffers = streams.sharded().map_or(options.streams as usize, StreamSet::port_count);
         SharedTakeover {
-            turnstiles: (0..streams.port_count()).map(|_| Turnstile::default()).collect(),
+            turnstiles: (0..buffers).map(|_| Turnstile::default()).collect(),
             state: TakeoverState::new(streams),
             signals: TakeoverSignals::new(),
             wants_log_fates: AtomicBool::new(false),
@@ -309,8 +315,12 @@ impl SharedTakeover {
         self.deadline.get().is_some_and(|deadline| self.now() >= *deadline)
     }
 
-    /// The body of the apply thread, which owns the leadership thread.
+    /// The body of the apply thread, which owns the other threads.
     fn run(self: Arc<Self>, rings: RingGroup, replica: Replica, engine: impl Engine) {
+        let sealer = self.start_sealer().unwrap_or_else(|why| {
+            self.fail(why);
+            None
+        });
         let shared = Arc::clone(&self);
         let leadership = spawn("engine-lead", move || {
             shared.guard(|| LeadershipThread::new(&shared, rings).run());
@@ -331,6 +341,19 @@ impl SharedTakeover {
             Err(why) => self.fail(why),
         }
         self.finish();
+        drop(sealer.map(JoinHandle::join));
+    }
+
+    /// Starts the sealer thread, if the takeover has bundles.
+    fn start_sealer(self: &Arc<Self>) -> Result<Option<JoinHandle<()>>, String> {
+        let shared = Arc::clone(self);
+        let seal = move || {
+            shared.guard(|| {
+                shared.state.streams.bundled().inspect(|bundler| sealer_thread::run(bundler));
+                Ok(())
+            });
+        };
+        self.options.has_bundles.then(|| spawn("engine-seal", seal)).transpose()
     }
 
     /// Runs the loop of a thread. An error or a panic fails the takeover.
@@ -366,10 +389,8 @@ impl SharedTakeover {
 
     /// Releases the attachments, and ends all waits.
     fn finish(&self) {
-        self.state.streams.for_each(|buffer| {
-            buffer.clear();
-            buffer.port.0 = None;
-        });
+        self.state.streams.clear();
+        self.state.streams.for_each_port(RingPort::end);
         self.end_owned_streams();
         let mut ledger = lock(&self.state.ledger);
         ledger.end();
@@ -420,8 +441,8 @@ impl SharedTakeover {
     /// Sends the notices that a record needs sooner than its submit would, if a thread is about to sleep for it.
     #[inline]
     fn hasten(&self, stamp: Stamp, timeout: Duration) {
-        if !timeout.is_zero() {
-            self.state.streams.advance_to(stamp);
+        if let Some(streams) = self.state.streams.sharded().filter(|_| !timeout.is_zero()) {
+            streams.advance_to(stamp);
         }
     }
 }

@@ -7,12 +7,19 @@ use std::time::Instant;
 
 use super::TakeoverError;
 use super::retries::RetryLog;
+use super::rings::RingPort;
 use crate::client::ClientOptions;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
+use crate::engine::buffer::ENTRIES_MAX;
+use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StreamLimit};
 use crate::engine::leadership::LeadershipOptions;
-use crate::engine::streams::StreamOptions;
-use crate::limits::{RING_BYTES_MAX, RING_BYTES_MIN, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
+use crate::engine::port::RecordLimits;
+use crate::engine::streams::{RING_RECORDS_MAX, StreamOptions, StreamSet};
+use crate::engine::submits::SubmitPath;
+use crate::limits::{
+    BUNDLE_SESSION, RING_BYTES_MAX, RING_BYTES_MIN, SHARDS_MAX, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION,
+};
 use crate::os::random::random_u64;
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
@@ -43,6 +50,15 @@ const SUBMIT_RINGS_MAX: u32 = 64;
 /// The number of timestamps that a parked stream promises in advance.
 const PARKING_SPAN: u64 = 1 << 16;
 
+/// The length of a full bundle.
+const BUNDLE_BYTES: usize = 128 << 10;
+
+/// The numbers of bundles in flight from which later transactions wait.
+const PACE: PaceOptions = PaceOptions { few: 2, many: 8 };
+
+/// The least room that a record takes in the ring of an owned stream.
+pub(super) const RECORD_SPAN_MIN: usize = 128;
+
 /// Room in a ring for the requests that each shard may have at once.
 const REQUEST_BYTES_PER_SHARD: usize = 256;
 
@@ -68,14 +84,16 @@ pub(super) enum RingPurpose {
     FirstLifeline = 0x7a6b_0004,
     SecondLifeline = 0x7a6b_0005,
     Owned = TAKEOVER_OWNED_SESSION,
+    Bundles = BUNDLE_SESSION,
 }
 
 /// The options of a [`Takeover`](super::Takeover). `Node::takeover_options` and `Config::takeover_options` create them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TakeoverOptions {
-    /// The number of streams. They use the first shards. The default is all shards that Kafka does not use. The number
-    /// must be equal in all engines of a cluster, and cannot be lowered later.
+    /// The number of streams. The default is all shards that Kafka does not use. With `engine.bundles` there may be up
+    /// to 65,536, whatever the number of shards. Without bundles, the streams use the first shards. The number must be
+    /// equal in all engines of a cluster, and cannot be lowered later.
     pub streams: u32,
     /// Whether the engine saves checkpoints. The default is true. Without checkpoints, the node needs
     /// `log.reclaim = "oldest"`, and the takeover fails if the log drops a record before the engine has applied it.
@@ -113,6 +131,8 @@ pub struct TakeoverOptions {
     pub(crate) lanes: u32,
     /// Whether the node has `engine.streams`.
     pub(crate) has_streams: bool,
+    /// Whether the node has `engine.bundles`.
+    pub(crate) has_bundles: bool,
     /// Whether the node's log keeps its records until a checkpoint covers them.
     pub(crate) keeps_records: bool,
     /// The length of the longest record that the node's log is sure to have room for.
@@ -139,6 +159,7 @@ impl TakeoverOptions {
             shards,
             lanes: 1,
             has_streams: true,
+            has_bundles: false,
             keeps_records: true,
             log_room_bytes: usize::MAX,
             client,
@@ -150,7 +171,9 @@ impl TakeoverOptions {
         let stranger = self.first_leader.filter(|first| self.client.members.iter().all(|(id, _)| id != first));
         let mistake = if !self.has_streams {
             "the node has no streams; set `engine.streams = true` on all nodes".to_owned()
-        } else if !(1..=*shards).contains(streams) {
+        } else if self.has_bundles && !(1..=SHARDS_MAX).contains(streams) {
+            format!("`streams` is {streams}; give 1 to {SHARDS_MAX}")
+        } else if !self.has_bundles && !(1..=*shards).contains(streams) {
             format!("`streams` is {streams}; give 1 to {shards}, the number of shards")
         } else if !(PATIENCE_MIN..=PATIENCE_MAX).contains(patience) {
             format!("`patience` is {patience:?}; give {PATIENCE_MIN:?} to {PATIENCE_MAX:?}")
@@ -168,12 +191,18 @@ impl TakeoverOptions {
         Err(TakeoverError(mistake))
     }
 
+    /// The number of shards that carry the engine's records.
+    pub(super) fn stream_shards(&self) -> u32 {
+        if self.has_bundles { 1 } else { self.streams }
+    }
+
     /// Returns the settings of the parts without I/O.
     pub(super) fn for_leadership(&self) -> LeadershipOptions {
         LeadershipOptions {
             node: self.node,
-            streams: self.streams,
-            lanes: self.lanes.min(self.streams),
+            streams: self.stream_shards(),
+            bundled_streams: self.has_bundles.then_some(self.streams),
+            lanes: self.lanes.min(self.stream_shards()),
             may_lead: self.may_lead,
             first_leader: self.first_leader,
             first_leader_wait: self.first_leader_wait,
@@ -185,19 +214,46 @@ impl TakeoverOptions {
         }
     }
 
-    pub(super) fn for_streams(&self) -> StreamOptions {
+    /// Returns the way of the engine's records through these ports. Bundles have one port.
+    pub(super) fn submit_path(&self, mut ports: Vec<RingPort>) -> SubmitPath<RingPort> {
         let TakeoverOptions { streams, buffer_bytes, log_room_bytes, .. } = *self;
-        StreamOptions { streams, buffer_bytes, log_room_bytes, parking_span: PARKING_SPAN }
+        if !self.has_bundles {
+            let options = StreamOptions { streams, buffer_bytes, log_room_bytes, parking_span: PARKING_SPAN };
+            return SubmitPath::Streams(StreamSet::new(ports, options));
+        }
+        let owned_records = self.owned_ring_records().max(ENTRIES_MAX);
+        let options = BundleOptions {
+            records: RecordLimits { streams, log_room_bytes },
+            bundle_bytes: BUNDLE_BYTES,
+            pace: PACE,
+            shared_limit: StreamLimit { bytes: buffer_bytes, transactions: ENTRIES_MAX },
+            owned_limit: StreamLimit { bytes: self.owned_ring_bytes(), transactions: owned_records },
+        };
+        SubmitPath::Bundles(Bundler::new(ports.remove(0), options))
     }
 
     /// Attaches the rings for submits. The streams that share a ring are in one lane.
     pub(super) fn attach_submits(&self) -> Result<Vec<Attachment>, TakeoverError> {
-        self.attach_all(self.streams.min(SUBMIT_RINGS_MAX.next_multiple_of(self.lanes)), RingPurpose::Submits)
+        if !self.has_bundles {
+            return self
+                .attach_all(self.streams.min(SUBMIT_RINGS_MAX.next_multiple_of(self.lanes)), RingPurpose::Submits);
+        }
+        let ring = self.attach(ShardId(0), RingPurpose::Bundles)?;
+        if ring.knows_bundles() { Ok(vec![ring]) } else { Err(self.contradicts_node()) }
+    }
+
+    /// Returns the error for a node whose `engine.bundles` differs from the engine's configuration.
+    fn contradicts_node(&self) -> TakeoverError {
+        TakeoverError(format!(
+            "the engine's configuration has engine.bundles = {}, but node {} runs with {}; give the engine the node's \
+             configuration",
+            self.has_bundles, self.node, !self.has_bundles
+        ))
     }
 
     /// Attaches the rings of the leadership thread.
     pub(super) fn attach_leadership(&self) -> Result<RingGroup, TakeoverError> {
-        let rings = self.attach_all(self.lanes.min(self.streams), RingPurpose::Leadership)?;
+        let rings = self.attach_all(self.lanes.min(self.stream_shards()), RingPurpose::Leadership)?;
         let mut lifelines = Vec::new();
         if matches!(self.target, NodeTarget::Socket(_)) {
             lifelines.push(self.attach(ShardId(0), RingPurpose::FirstLifeline)?);
@@ -209,14 +265,19 @@ impl TakeoverOptions {
     /// Attaches the rings of the apply thread.
     pub(super) fn attach_replica(&self) -> Result<Replica, TakeoverError> {
         // The log drops entries only if a checkpoint covers all its shards.
-        let shards = if self.checkpoints { self.shards } else { self.streams };
+        let shards = if self.checkpoints { self.shards } else { self.stream_shards() };
         let rings = self.attach_all(self.lanes.min(shards), RingPurpose::Replay)?;
-        Ok(Replica::of_lanes(rings, shards, DEFERRED_BYTES_MAX))
+        Ok(Replica::of_lanes(rings, shards, DEFERRED_BYTES_MAX, self.has_bundles))
     }
 
     /// The size of the ring of an owned stream.
     pub(super) fn owned_ring_bytes(&self) -> usize {
         self.buffer_bytes.next_power_of_two().max(RING_BYTES_MIN)
+    }
+
+    /// The most uncommitted records of an owned stream.
+    pub(super) fn owned_ring_records(&self) -> usize {
+        (self.owned_ring_bytes() / RECORD_SPAN_MIN).min(2 * RING_RECORDS_MAX)
     }
 
     /// Attaches the ring of an owned stream. Waits until the node has released the stream's last ring, but not for
@@ -243,6 +304,7 @@ impl TakeoverOptions {
         let request_bytes = (REQUEST_BYTES_PER_SHARD * self.shards as usize).next_power_of_two().max(RING_BYTES_MIN);
         let (submit_bytes, completion_bytes) = match purpose {
             RingPurpose::Submits => (default.submit_bytes, 1 << 20),
+            RingPurpose::Bundles => (default.submit_bytes, RING_BYTES_MIN),
             RingPurpose::Owned => (self.owned_ring_bytes(), RING_BYTES_MIN),
             RingPurpose::Leadership => (request_bytes, request_bytes),
             RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => (RING_BYTES_MIN, RING_BYTES_MIN),
@@ -277,6 +339,11 @@ impl TakeoverOptions {
                         "node {} already has a takeover; stop it first, or kill its process if that is frozen",
                         self.node
                     )));
+                }
+                Err(AttachError::Rejected(AttachRejection::Version))
+                    if matches!(purpose, RingPurpose::Submits | RingPurpose::Bundles) =>
+                {
+                    return Err(self.contradicts_node());
                 }
                 Err(error) if self.is_node_away(&error) && begun.elapsed() < self.node_wait => {
                     retries.report(format_args!("waits up to {:?} for its node: {error}", self.node_wait));

@@ -2,24 +2,21 @@
 
 use core::fmt;
 
-use super::options::ATTACH_PAUSE;
-use super::retries::RetryLog;
+use super::owned_ring::RingOwner;
+use super::rings::RingPort;
 use super::{ENDED, SharedTakeover, Takeover, TakeoverError, while_busy};
-use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
-use crate::engine::ledger::lock;
-use crate::engine::streams::RING_RECORDS_MAX;
-use crate::ring::attach::AttachError;
-use crate::types::{Epoch, ShardId, Stamp, Time};
-use crate::wire::attach::AttachRejection;
-
-/// The least room that a record takes in a ring.
-const RECORD_SPAN_MIN: usize = 128;
+use crate::engine::bundles::{BundleMemory, Bundler, Submitter};
+use crate::engine::port::RecordLimits;
+use crate::engine::submits::SubmitPath;
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
+use crate::types::{Epoch, ShardId, Stamp};
 
 /// The only way to submit to a stream, for one thread at a time. [`Takeover::own_stream`] creates it.
 ///
-/// A record is written once, into the ring from which the node reads it, and is published without a lock. The takeover
-/// resubmits and applies it from there. Stamps, fates and guarantees are as for [`Takeover::submit`].
+/// The thread writes a record into reserved room, and then publishes it. Without bundles, the room is in the ring from
+/// which the node reads. With bundles, the room is the handle's own memory, and publishing copies a short record into
+/// its bundle. Stamps, fates and guarantees are as for [`Takeover::submit`].
 ///
 /// ```no_run
 /// # use plimsoll::{Epoch, ShardId, Takeover};
@@ -38,19 +35,19 @@ const RECORD_SPAN_MIN: usize = 128;
 pub struct OwnedStream {
     takeover: Takeover,
     stream: ShardId,
-    /// `None` only while the handle is dropped.
-    writer: Option<RecordWriter>,
     len_max: usize,
-    /// The number of rooms that may be made before the gate is checked under the lock.
-    unchecked_left: usize,
-    /// The last epoch in which the node was found to serve the ring.
-    checked_in: Option<Epoch>,
-    /// No attempt to attach again is made before this time.
-    attaches_at: Time,
-    retries: RetryLog,
+    rooms: RoomSource,
 }
 
-/// Room for a record in the ring of an [`OwnedStream`]. Dropping it without [`RecordRoom::publish`] submits nothing.
+/// The place where an owner writes its records.
+#[allow(clippy::large_enum_variant, reason = "a handle is created once, and rarely moves")]
+enum RoomSource {
+    Ring(RingOwner),
+    /// `None` until the first reservation, and after a long record has taken the memory with it.
+    Private(Option<BundleMemory>),
+}
+
+/// Room for a record of an [`OwnedStream`]. Dropping it without [`RecordRoom::publish`] submits nothing.
 /// Other streams do not wait for it.
 #[derive(Debug)]
 pub struct RecordRoom<'a> {
@@ -71,51 +68,30 @@ impl Takeover {
         if shared.state.board.has_ended() {
             return Err(self.failure().unwrap_or_else(|| failed(&ENDED)));
         }
-        let spare =
-            shared.state.streams.own(stream, |ring| ring.spare_writer.take()).map_err(|refusal| match refusal {
-                SubmitRefusal::Owned { .. } => failed(&"it has an owner; drop that handle first"),
-                other => failed(&other),
-            })?;
-        let writer = spare.flatten().map_or_else(|| shared.attach_writer(stream), Ok).map_err(|why| {
-            shared.state.streams.disown(stream, |_| {});
-            failed(&why)
-        })?;
-        Ok(OwnedStream {
-            takeover: self.clone(),
-            stream,
-            len_max: writer.len_max().min(shared.options.log_room_bytes),
-            writer: Some(writer),
-            unchecked_left: 0,
-            checked_in: None,
-            attaches_at: Time(0),
-            retries: RetryLog::default(),
-        })
+        let refused = |refusal| match refusal {
+            SubmitRefusal::Owned { .. } => failed(&"it has an owner; drop that handle first"),
+            other => failed(&other),
+        };
+        let (rooms, len_max) = match &shared.state.streams {
+            SubmitPath::Streams(streams) => {
+                let spare = streams.own(stream, |ring| ring.spare_writer.take()).map_err(refused)?;
+                let mut ring = RingOwner::new(shared, stream, spare.flatten()).map_err(|why| failed(&why))?;
+                let len_max = ring.writer().len_max();
+                (RoomSource::Ring(ring), len_max)
+            }
+            SubmitPath::Bundles(bundler) => {
+                bundler.own(stream).map_err(refused)?;
+                (RoomSource::Private(None), ENTRY_PAYLOAD_BYTES_MAX.min(shared.options.owned_ring_bytes() / 2))
+            }
+        };
+        Ok(OwnedStream { takeover: self.clone(), stream, len_max: len_max.min(shared.options.log_room_bytes), rooms })
     }
 }
 
 impl SharedTakeover {
-    /// Gives an owned stream a new ring.
-    fn attach_writer(&self, stream: ShardId) -> Result<RecordWriter, String> {
-        let attached = self.options.attach_owned(stream).map_err(|error| match error {
-            AttachError::Rejected(AttachRejection::Memory { .. }) => {
-                format!("{error}; own fewer streams, or lower the takeover's `buffer_bytes`")
-            }
-            _ => error.to_string(),
-        });
-        let (writer, keeper) = attached?.split();
-        let has_dropped_rings = lock(&self.has_dropped_rings);
-        if *has_dropped_rings {
-            return Err(ENDED.to_owned());
-        }
-        let capacity = (self.options.owned_ring_bytes() / RECORD_SPAN_MIN).min(2 * RING_RECORDS_MAX);
-        self.state.streams.set_ring(stream, keeper, capacity);
-        Ok(writer)
-    }
-
-    /// Releases the attachments of all owned streams, wherever their handles are.
-    pub(super) fn end_owned_streams(&self) {
-        *lock(&self.has_dropped_rings) = true;
-        self.state.streams.drop_rings();
+    #[inline]
+    fn bundler(&self) -> &Bundler<RingPort> {
+        self.state.streams.bundled().expect("only a stream of bundles has private rooms")
     }
 }
 
@@ -150,8 +126,9 @@ impl OwnedStream {
         Ok(self.reserved(epoch, len_bytes))
     }
 
-    /// Copies a record of any allowed length into the stream, and returns its stamp. A record beyond
-    /// [`OwnedStream::len_max`] waits until the earlier records have committed, and the next record waits for it.
+    /// Copies a record of any allowed length into the stream, and returns its stamp. Without bundles, a
+    /// record beyond [`OwnedStream::len_max`] waits until the earlier records have committed, and the next record waits
+    /// for it.
     ///
     /// # Errors
     /// As [`Takeover::submit`].
@@ -163,12 +140,11 @@ impl OwnedStream {
     /// Submits a record as [`OwnedStream::submit`] does. Returns [`SubmitRefusal::Busy`] instead of waiting.
     #[inline]
     pub fn try_submit(&mut self, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        if record.len() > self.len_max {
-            return self.takeover.0.state.streams.submit_as(true, self.stream, epoch, &[record]);
+        let shared = &self.takeover.0;
+        match &mut self.rooms {
+            RoomSource::Ring(ring) => ring.submit(shared, epoch, record, self.len_max),
+            RoomSource::Private(_) => shared.bundler().submit(Submitter::Owner, self.stream, epoch, &[record]),
         }
-        self.make_room(epoch, record.len())?;
-        let checksum = self.writer().write_whole(record);
-        self.reserved(epoch, record.len()).publish_with(checksum)
     }
 
     /// Returns the room that was reserved last. It must not have been published.
@@ -178,69 +154,33 @@ impl OwnedStream {
     }
 
     #[inline]
-    fn writer(&mut self) -> &mut RecordWriter {
-        self.writer.as_mut().expect("the handle has its writer until it is dropped")
-    }
-
-    #[inline]
     fn make_room(&mut self, epoch: Epoch, len_bytes: usize) -> Result<(), SubmitRefusal> {
-        let is_open = self.takeover.0.state.streams.is_gate_open(self.stream, epoch) && self.unchecked_left > 0;
-        if is_open && (1..=self.len_max).contains(&len_bytes) && self.writer().make_room(len_bytes) {
-            self.unchecked_left -= 1;
-            return Ok(());
-        }
-        self.make_room_locked(epoch, len_bytes)
-    }
-
-    #[cold]
-    fn make_room_locked(&mut self, epoch: Epoch, len_bytes: usize) -> Result<(), SubmitRefusal> {
-        self.takeover.0.state.streams.check(self.stream, len_bytes)?;
-        if len_bytes > self.len_max {
+        let shared = &self.takeover.0;
+        if !(1..=self.len_max).contains(&len_bytes) {
+            let limits =
+                RecordLimits { streams: shared.options.streams, log_room_bytes: shared.options.log_room_bytes };
+            limits.check(self.stream, len_bytes)?;
             return Err(SubmitRefusal::ExceedsRing { len_bytes, max: self.len_max });
         }
-        if self.checked_in != Some(epoch) {
-            self.renew_ring(epoch)?;
+        match &mut self.rooms {
+            RoomSource::Ring(ring) => ring.make_room(shared, epoch, len_bytes),
+            RoomSource::Private(room) => shared.bundler().reserve(self.stream, epoch, len_bytes, room),
         }
-        self.takeover.0.state.streams.open_gate(self.stream, epoch)?;
-        let is_long = self.takeover.0.options.owned_ring_bytes() / RECORD_SPAN_MIN > RING_RECORDS_MAX;
-        self.unchecked_left = if is_long { RING_RECORDS_MAX - 1 } else { usize::MAX };
-        if !self.writer().make_room(len_bytes) {
-            self.takeover.0.state.streams.free_ring(self.stream);
-        }
-        if self.writer().make_room(len_bytes) { Ok(()) } else { Err(SubmitRefusal::Busy) }
-    }
-
-    /// Attaches again if the node has restarted since the last tenure.
-    fn renew_ring(&mut self, epoch: Epoch) -> Result<(), SubmitRefusal> {
-        if self.takeover.submit_epoch() != Some(epoch) {
-            return Err(SubmitRefusal::NotLeading);
-        }
-        if !self.writer().is_attached() {
-            let shared = &self.takeover.0;
-            if shared.now() < self.attaches_at {
-                return Err(SubmitRefusal::Busy);
-            }
-            self.attaches_at = shared.now().plus(ATTACH_PAUSE);
-            let attached = shared.attach_writer(self.stream).map_err(|why| {
-                self.retries.report(format_args!("has no ring for stream {}, and tries again: {why}", self.stream));
-                SubmitRefusal::Busy
-            });
-            self.writer = Some(attached?);
-        }
-        self.checked_in = Some(epoch);
-        Ok(())
     }
 }
 
 impl Drop for OwnedStream {
     fn drop(&mut self) {
-        let writer = &mut self.writer;
-        self.takeover.0.state.streams.disown(self.stream, |ring| ring.spare_writer = writer.take());
+        let shared = &self.takeover.0;
+        match &mut self.rooms {
+            RoomSource::Ring(ring) => ring.disown(shared),
+            RoomSource::Private(_) => shared.bundler().disown(self.stream),
+        }
     }
 }
 
 impl RecordRoom<'_> {
-    /// Copies `bytes` to offset `at` of the record. Unwritten bytes keep the ring's old content.
+    /// Copies `bytes` to offset `at` of the record. Unwritten bytes keep the room's old content.
     ///
     /// # Panics
     /// If the bytes do not fit the record.
@@ -248,14 +188,20 @@ impl RecordRoom<'_> {
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
         let len_bytes = self.len_bytes;
         assert!(at <= len_bytes && bytes.len() <= len_bytes - at, "{} bytes at {at} of {len_bytes}", bytes.len());
-        self.owner.writer().write(len_bytes, at, bytes);
+        match &mut self.owner.rooms {
+            RoomSource::Ring(ring) => ring.writer().write(len_bytes, at, bytes),
+            RoomSource::Private(room) => reserved(room).bytes_mut()[at..at + bytes.len()].copy_from_slice(bytes),
+        }
     }
 
     /// Returns the record's first byte, which is aligned to 64 bytes. The record may be written through this pointer
     /// until the room is published or dropped.
     #[inline]
     pub fn as_mut_ptr(&mut self) -> *mut u8 {
-        self.owner.writer().as_mut_ptr(self.len_bytes)
+        match &mut self.owner.rooms {
+            RoomSource::Ring(ring) => ring.writer().as_mut_ptr(self.len_bytes),
+            RoomSource::Private(room) => reserved(room).as_mut_ptr(),
+        }
     }
 
     /// Shortens the record, if its length was not known in advance. Has no effect unless `len_bytes` is shorter.
@@ -271,29 +217,23 @@ impl RecordRoom<'_> {
     /// record was truncated to nothing.
     #[inline]
     pub fn publish(self) -> Result<Stamp, SubmitRefusal> {
-        if self.len_bytes == 0 {
-            return Err(SubmitRefusal::Size { len_bytes: 0, max: self.owner.len_max });
+        let RecordRoom { owner: OwnedStream { takeover, stream, len_max, rooms }, epoch, len_bytes } = self;
+        if len_bytes == 0 {
+            return Err(SubmitRefusal::Size { len_bytes, max: *len_max });
         }
-        let checksum = self.owner.writer().checksum(self.len_bytes);
-        self.publish_with(checksum)
+        match rooms {
+            RoomSource::Ring(ring) => {
+                let checksum = ring.writer().checksum(len_bytes);
+                ring.publish(&takeover.0, epoch, len_bytes, checksum)
+            }
+            RoomSource::Private(room) => takeover.0.bundler().publish(*stream, epoch, len_bytes, room),
+        }
     }
+}
 
-    #[inline]
-    fn publish_with(self, checksum: u32) -> Result<Stamp, SubmitRefusal> {
-        let RecordRoom { owner: OwnedStream { takeover, stream, writer, .. }, epoch, len_bytes } = self;
-        let streams = &takeover.0.state.streams;
-        let writer = writer.as_mut().expect("the handle has its writer until it is dropped");
-        let stamp = if let Some(stamp) = streams.begin_draw(*stream, epoch) {
-            writer.publish(len_bytes, checksum, stamp);
-            streams.end_draw(*stream);
-            stamp
-        } else {
-            streams.publish_locked(*stream, epoch, |stamp| writer.publish(len_bytes, checksum, stamp))?
-        };
-        writer.wake_lane();
-        streams.after_submit();
-        Ok(stamp)
-    }
+#[inline]
+fn reserved(room: &mut Option<BundleMemory>) -> &mut BundleMemory {
+    room.as_mut().expect("the room was reserved")
 }
 
 impl fmt::Debug for OwnedStream {

@@ -1,22 +1,46 @@
 //! The rings behind the ways that the parts without I/O have to the node.
 
+use crate::client::ring::bundles::SealerSleep;
 use crate::client::ring::retaining::{KeeperEvent, RecordKeeper};
 use crate::client::ring::{Attachment, Replica};
-use crate::engine::buffer::{ENTRIES_MAX, StreamPort};
+use crate::engine::buffer::ENTRIES_MAX;
 use crate::engine::owned::{OwnedRing, RingEvent};
+use crate::engine::port::StreamPort;
 use crate::engine::shortcut::StreamReaders;
+use crate::log::bundle::Bundle;
+use crate::ring::attach::AttachError;
 use crate::ring::retained::RetainedRecord;
 use crate::types::{Acks, Index, ShardId, Stamp};
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{Outcome, Reply};
 
 /// An attachment for submits. `None` after the takeover has ended.
-pub(super) struct RingPort(pub(super) Option<Attachment>);
+#[derive(Default)]
+pub(super) struct RingPort(Option<Attachment>);
 
 impl RingPort {
     pub(super) fn new(mut ring: Attachment) -> RingPort {
         ring.reserve_requests(2 * ENTRIES_MAX);
         RingPort(Some(ring))
+    }
+
+    /// Attaches again if the attachment has ended.
+    pub(super) fn reattach(&mut self) -> Result<(), AttachError> {
+        let Some(ring) = &mut self.0 else { return Ok(()) };
+        ring.wake_sealer();
+        ring.reattach()
+    }
+
+    /// Releases the attachment.
+    pub(super) fn end(&mut self) {
+        if let Some(ring) = self.0.take() {
+            ring.wake_sealer();
+        }
+    }
+
+    /// Prepares the sleep of the sealer. `None` after the takeover has ended.
+    pub(super) fn prepare_sleep(&mut self) -> Option<SealerSleep> {
+        self.0.as_ref().map(Attachment::prepare_sealer_sleep)
     }
 }
 
@@ -31,6 +55,14 @@ impl StreamPort for RingPort {
             _ => ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum),
         };
         request.ok().map(|request| request.0)
+    }
+
+    fn send_bundle(&mut self, bundle: Bundle<'_>) -> Option<u64> {
+        self.0.as_mut()?.submit_bundle(bundle).ok().map(|request| request.0)
+    }
+
+    fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool {
+        self.0.as_ref().is_some_and(|ring| ring.wake_sealer_for_reply(is_wanted && !ring.has_ended()))
     }
 
     #[inline]

@@ -14,8 +14,9 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::{PortEntries, StreamSet, try_lock};
 use crate::engine::SubmitRefusal;
-use crate::engine::buffer::{StreamBuffer, StreamPort};
+use crate::engine::buffer::StreamBuffer;
 use crate::engine::owned::{OwnedRecords, OwnedRing};
+use crate::engine::port::StreamPort;
 use crate::types::{Epoch, ShardId, Stamp};
 
 const CLOSED: u64 = 0;

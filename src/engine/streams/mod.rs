@@ -19,14 +19,11 @@ use self::gates::OwnerGate;
 pub(crate) use self::gates::RING_RECORDS_MAX;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
-use super::buffer::{OwnEntry, StreamBuffer, StreamPort};
+use super::buffer::{OwnEntry, StreamBuffer};
 use super::ledger::lock;
 use super::owned::OwnedRecords;
-use crate::limits::{CLAIM_TIMESTAMP, RECORD_BYTES_MAX};
+use super::port::{CLAIM, RecordLimits, StreamPort};
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
-
-/// The timestamp with which an engine claims an epoch. Its records follow.
-pub(crate) const CLAIM: Timestamp = Timestamp(CLAIM_TIMESTAMP);
 
 /// The attempts of the applier to lock a port. They outlast a short submit.
 const LOCK_ATTEMPTS: usize = 64;
@@ -168,16 +165,7 @@ impl<P: StreamPort> StreamSet<P> {
     #[inline]
     pub(crate) fn check(&self, stream: ShardId, len_bytes: usize) -> Result<(), SubmitRefusal> {
         let StreamOptions { streams, log_room_bytes, .. } = self.options;
-        if stream.0 >= streams {
-            return Err(SubmitRefusal::NoStream { stream, streams });
-        }
-        if !(1..=RECORD_BYTES_MAX).contains(&len_bytes) {
-            return Err(SubmitRefusal::Size { len_bytes, max: RECORD_BYTES_MAX });
-        }
-        if len_bytes > log_room_bytes {
-            return Err(SubmitRefusal::ExceedsLog { len_bytes, max: log_room_bytes });
-        }
-        Ok(())
+        RecordLimits { streams, log_room_bytes }.check(stream, len_bytes)
     }
 
     /// Stamps a record and sends it. The record consists of `parts`.

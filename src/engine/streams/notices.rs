@@ -15,8 +15,8 @@ use core::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Mutex, MutexGuard};
 
 use super::{CLAIM, PortEntries, StreamSet, try_lock};
-use crate::engine::buffer::StreamPort;
 use crate::engine::ledger::lock;
+use crate::engine::port::StreamPort;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// The state that decides whether a round is due, and which streams it visits.

@@ -101,6 +101,16 @@ fn split_transaction<'a>(bytes: &mut &'a [u8]) -> Option<(ShardId, usize, &'a [u
     Some((ShardId((header >> 32) as u32), len_bytes, padded))
 }
 
+impl BundleShape {
+    /// The number of transactions.
+    pub(crate) fn count(self) -> u32 {
+        match self {
+            BundleShape::Packed(count) => count,
+            BundleShape::Alone(_) => 1,
+        }
+    }
+}
+
 impl BundleHead {
     /// Decodes the stamp and the `serial` of an entry's header.
     pub(crate) fn decode(last: Stamp, serial: u64) -> Result<BundleHead, BundleError> {
@@ -110,7 +120,7 @@ impl BundleHead {
             _ => return Err(BundleError::Head),
         };
         let head = BundleHead { last, shape };
-        let is_after_claim = last.timestamp.0 >= CLAIM_TIMESTAMP + u64::from(head.count());
+        let is_after_claim = last.timestamp.0 >= CLAIM_TIMESTAMP + u64::from(shape.count());
         if last.is_submittable() && is_after_claim { Ok(head) } else { Err(BundleError::Head) }
     }
 
@@ -124,10 +134,7 @@ impl BundleHead {
 
     /// The number of transactions.
     pub(crate) fn count(&self) -> u32 {
-        match self.shape {
-            BundleShape::Packed(count) => count,
-            BundleShape::Alone(_) => 1,
-        }
+        self.shape.count()
     }
 
     /// The stamp of the first transaction.
@@ -187,6 +194,15 @@ fn check_packed(count: u32, mut payload: &[u8]) -> Result<ShardId, BundleError> 
         highest = highest.max(stream);
     }
     if payload.is_empty() { Ok(highest) } else { Err(BundleError::Excess) }
+}
+
+impl BundledTransactions<'_> {
+    /// Skips the transactions up to a stamp.
+    #[inline]
+    pub(crate) fn after(mut self, known: Stamp) -> Self {
+        while self.next <= known && self.next().is_some() {}
+        self
+    }
 }
 
 impl<'a> Iterator for BundledTransactions<'a> {

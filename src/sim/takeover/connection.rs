@@ -3,8 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::owners::SimRing;
-use crate::engine::buffer::StreamPort;
+use crate::engine::port::StreamPort;
 use crate::io::ClientId;
+use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, BundleShape};
 use crate::log::record::payload_crc;
 use crate::sim::environment::{ClientInput, Environment, NodeInput};
 use crate::sim::oracle::SubmitRecord;
@@ -34,10 +35,14 @@ pub(super) struct EngineConnection {
 #[derive(Debug, Default)]
 pub(super) struct SimPort {
     pub(super) unsent: Vec<(u64, ShardId, Stamp, Vec<u8>)>,
+    pub(super) unsent_bundles: Vec<(u64, BundleHead, Vec<u8>)>,
     outstanding: BTreeSet<u64>,
     outcomes: Vec<(u64, Outcome)>,
     next_request: u64,
     pub(super) has_ended: bool,
+    /// Whether the next outcome wakes the sealer, and whether an outcome has done that.
+    wakes_sealer: bool,
+    has_woken_sealer: bool,
 }
 
 impl StreamPort for SimPort {
@@ -51,6 +56,21 @@ impl StreamPort for SimPort {
         self.outstanding.insert(self.next_request);
         self.unsent.push((self.next_request, stream, stamp, record.to_vec()));
         Some(self.next_request)
+    }
+
+    fn send_bundle(&mut self, bundle: Bundle<'_>) -> Option<u64> {
+        if self.has_ended || self.unsent_bundles.len() == PORT_REQUESTS_MAX {
+            return None;
+        }
+        self.next_request += 1;
+        self.outstanding.insert(self.next_request);
+        self.unsent_bundles.push((self.next_request, bundle.head(), bundle.payload().to_vec()));
+        Some(self.next_request)
+    }
+
+    fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool {
+        self.wakes_sealer = is_wanted;
+        is_wanted && !self.outcomes.is_empty()
     }
 
     fn poll(&mut self, mut each: impl FnMut(u64, Outcome)) {
@@ -68,7 +88,13 @@ impl SimPort {
     pub(super) fn on_outcome(&mut self, request: u64, outcome: Outcome) {
         if self.outstanding.remove(&request) {
             self.outcomes.push((request, outcome));
+            self.has_woken_sealer |= core::mem::take(&mut self.wakes_sealer);
         }
+    }
+
+    /// Returns whether the sealer was woken since the last call.
+    pub(super) fn take_wake(&mut self) -> bool {
+        core::mem::take(&mut self.has_woken_sealer)
     }
 
     /// Rejects this share of the unsent notices, as a leader does during a transfer that fails.
@@ -84,6 +110,7 @@ impl SimPort {
     pub(super) fn end(&mut self) {
         self.has_ended = true;
         self.unsent.clear();
+        self.unsent_bundles.clear();
         self.outcomes.extend(core::mem::take(&mut self.outstanding).into_iter().map(|it| (it, Outcome::Unknown)));
     }
 }
@@ -161,6 +188,34 @@ impl EngineConnection {
     pub(super) fn send_all(&self, env: &mut Environment, first: ShardId, port: &mut SimPort, rejected_ppm: u32) {
         for (request, shard, stamp, bytes) in port.unsent.drain(..) {
             self.send_entry(env, (first, request), shard, stamp, &bytes, rejected_ppm);
+        }
+        for (request, head, payload) in port.unsent_bundles.drain(..) {
+            self.send_bundle(env, request, head, &payload, rejected_ppm);
+        }
+    }
+
+    /// Sends a bundle. A transaction that travels alone may take two parts.
+    fn send_bundle(&self, env: &mut Environment, request: u64, head: BundleHead, payload: &[u8], rejected_ppm: u32) {
+        let has_parts = matches!(head.shape, BundleShape::Alone(_)) && env.random.chance(300_000);
+        let term = if env.random.chance(rejected_ppm) { WRONG_TERM } else { Term(0) };
+        env.oracle.counts.bundles += u64::from(head.count() > 1);
+        let mut more_bytes = payload.len();
+        for part in payload.chunks(payload.len().div_ceil(if has_parts { 2 } else { 1 })) {
+            more_bytes -= part.len();
+            let submit = SubmitRequest {
+                request: request_number(ShardId(0), request),
+                shard: ShardId(0),
+                acks: Acks::Quorum,
+                timestamp: head.last.timestamp,
+                epoch: head.last.epoch,
+                session: BUNDLE_SESSION,
+                serial: head.serial(),
+                payload_crc: payload_crc(part),
+                more_bytes: more_bytes as u32,
+                term,
+                payload: part.into(),
+            };
+            self.send(env, &Request::Submit(submit), part);
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod checker;
 mod connection;
+mod gatherers;
 mod mishaps;
 mod owners;
 mod process;
@@ -35,6 +36,9 @@ use crate::watermark::replay::ReplayQueue;
 
 /// The share of runs with an engine in which that engine uses the takeover, in parts per million.
 const RUNS_PPM: u32 = 400_000;
+
+/// The most streams of an engine with bundles. They may exceed the shards.
+const BUNDLED_STREAMS_MAX: u64 = 40;
 
 const TICKS_PER_ELECTION: u64 = 4;
 
@@ -96,6 +100,11 @@ impl Plan {
         let keeps_records = self.disk.segments_max.is_none() || self.disk.reclaim == Reclaim::Saved;
         self.engine && keeps_records && Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM)
     }
+
+    /// Whether the takeover packs bundles. Half of its runs do.
+    pub fn has_bundles(&self) -> bool {
+        self.has_takeover() && Random::new(self.seed ^ 0x6275_6e64).chance(ALWAYS_PPM / 2)
+    }
 }
 
 impl TakeoverWorld {
@@ -118,9 +127,11 @@ impl SimTakeovers {
                 SimEvent::Client { client: first_client + node * CONNECTIONS },
             );
         }
+        let streams = random.between(plan.shards.div_ceil(2).into(), plan.shards.into()) as u32;
         let options = LeadershipOptions {
             node: node_id(0),
-            streams: random.between(plan.shards.div_ceil(2).into(), plan.shards.into()) as u32,
+            streams: if plan.has_bundles() { 1 } else { streams },
+            bundled_streams: plan.has_bundles().then(|| random.skewed(1, BUNDLED_STREAMS_MAX) as u32),
             lanes: 1,
             may_lead: true,
             first_leader: random.chance(300_000).then(|| node_id(random.below(plan.nodes as u64) as usize)),

@@ -5,13 +5,16 @@ use std::path::Path;
 use super::TakeoverWorld;
 use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
+use super::gatherers::{SimGatherers, draw_bundler};
 use super::owners::{FIRST_RING, SimOwner};
 use super::replica::{SavedTables, SimReplica};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
 use crate::engine::ledger::{ApplierTask, lock};
+use crate::engine::news::DecidedRecords;
 use crate::engine::shortcut::Shortcut;
 use crate::engine::streams::{StreamOptions, StreamSet};
+use crate::engine::submits::SubmitPath;
 use crate::engine::{Bookmark, SubmitFate};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
@@ -48,15 +51,18 @@ pub(super) struct EngineProcess {
     /// Differs between all processes of a run.
     id: u64,
     node: usize,
+    /// The number of shards that are streams, and the number of the engine's streams.
     streams: u32,
+    labels: u32,
     pub(super) connections: [EngineConnection; CONNECTIONS],
     pub(super) state: TakeoverState<SimPort>,
     leadership: Leadership,
     applier: Applier<RecordingEngine>,
     replica: SimReplica,
     shortcut: Shortcut,
-    /// For each stream, the thread that owns it at times.
+    /// Without bundles: for each stream, the thread that owns it at times.
     owners: Vec<SimOwner>,
+    gatherers: SimGatherers,
     /// The probability that a thread takes or gives back its stream before a submit, in parts per million.
     toggle_ppm: u32,
     deferred_bytes_max: usize,
@@ -78,15 +84,9 @@ impl EngineProcess {
     pub(super) fn start(env: &mut Environment, world: &mut TakeoverWorld, node: usize) -> Result<Self, String> {
         let options = LeadershipOptions { first_token: env.random.draw() >> 8, ..world.options(node) };
         let first_client = world.first_client + node * CONNECTIONS;
-        let ports = (0..env.random.between(1, 2 * u64::from(options.streams)).min(options.streams.into()))
-            .map(|_| SimPort::default());
-        let stream_options = StreamOptions {
-            streams: options.streams,
-            buffer_bytes: env.random.skewed(50, 5_000) as usize,
-            log_room_bytes: usize::MAX,
-            parking_span: env.random.skewed(1, 1 << 16),
-        };
-        let streams = StreamSet::new(ports, stream_options);
+        let streams = draw_submit_path(env, &options);
+        let labels = options.bundled_streams.unwrap_or(options.streams);
+        let rings = if options.bundled_streams.is_some() { 0 } else { options.streams };
         let deferred_bytes_max = env.random.skewed(300, 100_000) as usize;
         let covered = &env.oracle.checkpoints[node];
         let (bookmark, applied) = world.stored[node];
@@ -96,13 +96,15 @@ impl EngineProcess {
             id: env.random.draw(),
             node,
             streams: options.streams,
+            labels,
             connections: core::array::from_fn(|at| EngineConnection::new(first_client + at, node)),
             state: TakeoverState::new(streams),
             leadership: Leadership::new(options, Time(env.now_ns)),
             applier: Applier::new(engine, &options),
             replica: SimReplica::resume(covered, world.checkpoints.get(covered), deferred_bytes_max),
             shortcut: Shortcut::new(options.tick * env.random.between(1, 8) as u32),
-            owners: (0..options.streams).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
+            owners: (0..rings).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
+            gatherers: SimGatherers::new(labels),
             toggle_ppm: *env.random.pick(&[0, 0, 20_000, 200_000]),
             deferred_bytes_max,
             tables: SimTables::with_records(applied),
@@ -120,8 +122,8 @@ impl EngineProcess {
         ledger.wants_log_fates = env.random.chance(300_000);
         drop(ledger);
         let owned_ppm = *env.random.pick(&[0, 500_000, 1_000_000]);
-        for owner in process.owners.iter_mut().filter(|_| env.random.chance(owned_ppm)) {
-            owner.toggle(&process.state.streams);
+        for stream in (0..labels).map(ShardId).filter(|_| env.random.chance(owned_ppm)) {
+            process.toggle_owner(stream);
         }
         if let Some(bookmark) = process.applier.ask_bookmark()? {
             process.applier.continue_from(bookmark, HISTORY)?;
@@ -144,7 +146,7 @@ impl EngineProcess {
     /// Ends all connections, and the tenure with them.
     pub(super) fn detach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.close(env));
-        self.state.streams.for_each(|buffer| buffer.port.end());
+        self.state.streams.for_each_port(SimPort::end);
         self.owners.iter().for_each(|owner| owner.end_ring(env.random.chance(300_000)));
         self.replica.on_detached();
         let mut ledger = lock(&self.state.ledger);
@@ -156,7 +158,7 @@ impl EngineProcess {
 
     pub(super) fn attach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.open(env));
-        self.state.streams.for_each(|buffer| buffer.port.has_ended = false);
+        self.state.streams.for_each_port(|port| port.has_ended = false);
     }
 
     /// Runs the threads of the takeover once, each with this probability.
@@ -175,8 +177,12 @@ impl EngineProcess {
                 None => with_port(streams, stream, |port| port.on_outcome(request, outcome)),
             }
         });
-        for stream in (0..self.streams).map(ShardId) {
+        for stream in (0..self.owners.len() as u32).map(ShardId) {
             self.run_owner(env, world, stream)?;
+        }
+        let published = self.state.streams.bundled().map(|bundler| self.gatherers.run(env, bundler));
+        for (stream, stamp, bytes) in published.into_iter().flatten() {
+            self.on_submit(env, world, stream, stamp, &bytes)?;
         }
         if env.now_ns >= self.stalled_until_ns && env.random.chance(runs_ppm) {
             self.run_applier(env, world)?;
@@ -215,12 +221,20 @@ impl EngineProcess {
     pub(super) fn submit(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<Option<Stamp>, String> {
         let Some(epoch) = self.tables.leading() else { return Ok(None) };
         // The last streams are often idle.
-        let stream = ShardId(env.random.skewed(1, self.streams.into()) as u32 - 1);
+        let stream = ShardId(env.random.skewed(1, self.labels.into()) as u32 - 1);
         let bytes: Vec<u8> = (0..env.random.skewed(1, RECORD_BYTES_MAX)).map(|_| env.random.draw() as u8).collect();
-        let (streams, owner) = (&self.state.streams, &mut self.owners[stream.0 as usize]);
         if env.random.chance(self.toggle_ppm) {
-            owner.toggle(streams);
+            self.toggle_owner(stream);
         }
+        let streams = match &self.state.streams {
+            SubmitPath::Streams(streams) => streams,
+            SubmitPath::Bundles(bundler) => {
+                let submitted = self.gatherers.submit(env, bundler, (stream, epoch), bytes);
+                let Some((stream, stamp, bytes)) = submitted else { return Ok(None) };
+                return self.on_submit(env, world, stream, stamp, &bytes).map(|()| Some(stamp));
+            }
+        };
+        let owner = &mut self.owners[stream.0 as usize];
         if !owner.is_idle() {
             return Ok(None);
         }
@@ -233,6 +247,14 @@ impl EngineProcess {
         self.on_submit(env, world, stream, stamp, &bytes).map(|()| Some(stamp))
     }
 
+    /// Lets a thread take a stream, or give it back.
+    fn toggle_owner(&mut self, stream: ShardId) {
+        match &self.state.streams {
+            SubmitPath::Streams(streams) => self.owners[stream.0 as usize].toggle(streams),
+            SubmitPath::Bundles(bundler) => self.gatherers.toggle(bundler, stream),
+        }
+    }
+
     /// Lets the owner of a stream go on with its submit for some steps. Returns the stamp if it has drawn one.
     fn run_owner(
         &mut self,
@@ -243,7 +265,8 @@ impl EngineProcess {
         let (at, ppm) = (stream.0 as usize, prompt_ppm(env));
         let mut drawn = None;
         while !self.owners[at].is_idle() && env.random.chance(ppm) {
-            if let Some((stamp, bytes)) = self.owners[at].proceed(&self.state.streams) {
+            let streams = self.state.streams.sharded().expect("only a stream with a shard has a ring");
+            if let Some((stamp, bytes)) = self.owners[at].proceed(streams) {
                 self.on_submit(env, world, stream, stamp, &bytes)?;
                 drawn = Some(stamp);
             }
@@ -260,9 +283,9 @@ impl EngineProcess {
         bytes: &[u8],
     ) -> Result<(), String> {
         self.pending.push(stamp);
-        if env.random.chance(300_000) {
+        if let Some(streams) = self.state.streams.sharded().filter(|_| env.random.chance(300_000)) {
             // The thread waits for the record.
-            self.state.streams.advance_to(stamp);
+            streams.advance_to(stamp);
         }
         world.checker.on_submit(self.id, stream, stamp, bytes)
     }
@@ -289,6 +312,9 @@ impl EngineProcess {
         let request = match request {
             LeadershipRequest::Control(shard, command) => {
                 Request::Stream { request: request_number(shard, 1), shard, command }
+            }
+            LeadershipRequest::Declare(streams) => {
+                Request::Declare { request: request_number(ShardId(0), 1), shard: ShardId(0), streams }
             }
             LeadershipRequest::Transfer(shard, to) => {
                 Request::Transfer { request: request_number(shard, 1), shard, to }
@@ -324,14 +350,15 @@ impl EngineProcess {
             return Ok(());
         }
         self.state.count_step();
-        self.replica.push_received(&mut self.connections[REPLAY]);
+        self.replica.push_received(&mut self.connections[REPLAY], self.state.streams.bundled().is_some())?;
         if !self.replica.is_compacted() {
             self.shortcut.feed(Time(env.now_ns), &self.state, &mut self.replica);
         }
         self.replica.read_on(env, &self.connections[REPLAY]);
         let newest = &env.oracle.checkpoints[self.node];
         if !self.replica.is_compacted() {
-            self.applier.apply(&mut self.replica.replay, &self.replica.read, &self.state)?;
+            let (replay, read, received) = self.replica.pushed();
+            self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &self.state)?;
         } else {
             self.state.begin(ApplierTask::Loading);
             if *newest != self.replica.resumed && self.saving.is_none() {
@@ -411,8 +438,12 @@ impl EngineProcess {
     }
 
     fn check_fates(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
-        let ledger = lock(&self.state.ledger);
+        let mut ledger = lock(&self.state.ledger);
+        let decided = ledger.take_news().map_or(DecidedRecords::None, |news| news.fates);
         for &stamp in &self.pending {
+            if ledger.board.fate(stamp) != SubmitFate::Pending && !decided.contains(stamp) {
+                return Err(format!("the fate of {stamp} is decided, but its waiting threads are not woken"));
+            }
             world.checker.on_log_fate(stamp, ledger.board.log_fate(stamp))?;
             if ledger.board.fate(stamp) == SubmitFate::Safe && !world.checker.contains(&self.tables, stamp) {
                 return Err(format!("{stamp} is reported as safe, but is not in the tables"));
@@ -424,15 +455,29 @@ impl EngineProcess {
 }
 
 /// The probability that an owner takes its next step, or that the node takes the next record of a ring, without delay.
-fn prompt_ppm(env: &Environment) -> u32 {
+pub(super) fn prompt_ppm(env: &Environment) -> u32 {
     if env.calm { super::ALWAYS_PPM } else { 700_000 }
 }
 
-fn with_port(streams: &StreamSet<SimPort>, stream: ShardId, mut change: impl FnMut(&mut SimPort)) {
+fn draw_submit_path(env: &mut Environment, options: &LeadershipOptions) -> SubmitPath<SimPort> {
+    if let Some(streams) = options.bundled_streams {
+        return SubmitPath::Bundles(draw_bundler(env, streams));
+    }
+    let ports = env.random.between(1, 2 * u64::from(options.streams)).min(options.streams.into());
+    let stream_options = StreamOptions {
+        streams: options.streams,
+        buffer_bytes: env.random.skewed(50, 5_000) as usize,
+        log_room_bytes: usize::MAX,
+        parking_span: env.random.skewed(1, 1 << 16),
+    };
+    SubmitPath::Streams(StreamSet::new((0..ports).map(|_| SimPort::default()), stream_options))
+}
+
+fn with_port(streams: &SubmitPath<SimPort>, stream: ShardId, mut change: impl FnMut(&mut SimPort)) {
     let mut at = 0;
-    streams.for_each(|buffer| {
+    streams.for_each_port(|port| {
         if at == stream.0 {
-            change(&mut buffer.port);
+            change(port);
         }
         at += 1;
     });

@@ -8,6 +8,7 @@ use crate::client::submit::RequestId;
 use crate::client::tail::{ReadError, ShardReader};
 use crate::engine::shortcut::StreamReaders;
 use crate::limits::APPEND_BYTES_MAX;
+use crate::log::bundle::Bundle;
 use crate::sim::environment::Environment;
 use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::replay::ReplayQueue;
@@ -110,19 +111,35 @@ impl SimReplica {
         self.is_compacted
     }
 
-    /// Pushes the received entries into the replay queue.
-    pub(super) fn push_received(&mut self, connection: &mut EngineConnection) {
+    /// Pushes the received entries into the replay queue. Fails if a bundle cannot be read.
+    pub(super) fn push_received(&mut self, connection: &mut EngineConnection, has_bundles: bool) -> Result<(), String> {
         connection.poll(|shard, _, reply| {
             if let Reply::Stream { status, .. } = reply {
                 self.watermark = self.watermark.max(status.watermark);
             }
             self.readers[shard.0 as usize].tail.handle_reply(&reply);
         });
-        for (reader, read) in self.readers.iter_mut().zip(&mut self.read) {
-            // A damaged entry is requested again.
-            self.is_compacted |= matches!(reader.poll(&mut self.replay), Err(ReadError::Compacted { .. }));
+        self.readers[0].accepts_bundles = has_bundles;
+        // The reader of bundles comes last, and only if its bundles will be applied.
+        for (reader, read) in self.readers.iter_mut().zip(&mut self.read).rev() {
+            if self.is_compacted && reader.accepts_bundles {
+                break;
+            }
+            let was_damaged = reader.tail.is_damaged();
+            match reader.poll(&mut self.replay) {
+                Err(ReadError::Compacted { .. }) => self.is_compacted = true,
+                // A damaged entry is requested again.
+                Err(error) if reader.accepts_bundles && !was_damaged => return Err(error.to_string()),
+                _ => {}
+            }
             *read = reader.resumes_at.previous();
         }
+        Ok(())
+    }
+
+    /// Returns the replay queue, the last entry of each shard that it knows, and the bundles that it has passed.
+    pub(super) fn pushed(&mut self) -> (&mut ReplayQueue, &[Index], impl Iterator<Item = Bundle<'_>>) {
+        (&mut self.replay, &self.read, self.readers[0].take_bundles())
     }
 
     /// Requests the next entries, and the reports of the watermark.
@@ -183,6 +200,7 @@ mod tests {
     use crate::engine::ledger::lock;
     use crate::engine::shortcut::Shortcut;
     use crate::engine::streams::{StreamOptions, StreamSet};
+    use crate::engine::submits::SubmitPath;
     use crate::types::{EntryId, Epoch, Term, Time};
     use crate::watermark::ControlRecord;
 
@@ -190,7 +208,7 @@ mod tests {
     fn leader_reads_its_stream_only_when_the_log_has_something_else() {
         const STREAM: ShardId = ShardId(0);
         let options = StreamOptions { streams: 1, buffer_bytes: 100, log_room_bytes: 100, parking_span: 1 };
-        let state = TakeoverState::new(StreamSet::new([SimPort::default()], options));
+        let state = TakeoverState::new(SubmitPath::Streams(StreamSet::new([SimPort::default()], options)));
         lock(&state.ledger).has_leases = true;
         lock(&state.ledger).grant(Epoch(0), &state.streams);
         let mut replica = SimReplica::resume(&[Index(2)], &SavedTables::new(0, &ReplayQueue::new(0)), 1000);
@@ -203,9 +221,9 @@ mod tests {
                 replica.watermark = state.streams.submit(STREAM, Epoch(0), &[&[index as u8]]).unwrap();
                 let id = EntryId { term: Term(1), index: Index(index) };
                 let outcome = Outcome::Committed { id, timestamp: replica.watermark.timestamp };
-                state.streams.for_each(|buffer| {
-                    let (request, ..) = buffer.port.unsent.remove(0);
-                    buffer.port.on_outcome(request, outcome);
+                state.streams.for_each_port(|port| {
+                    let (request, ..) = port.unsent.remove(0);
+                    port.on_outcome(request, outcome);
                 });
             }
             shortcut.feed(Time(now), &state, &mut replica);

@@ -1,0 +1,62 @@
+//! Decides when the open bundle leaves. No rule involves a clock.
+//!
+//! - While only a few bundles are in flight, a transaction leaves at once. Later transactions wait for a commit, or
+//!   until their bundle is full.
+//! - Clients that wait for their answers return in a burst after each commit. The first transactions of the burst
+//!   would leave alone, and all others would wait for a whole commit. So a bundle also leaves when as many transactions
+//!   are uncommitted as at the busiest of the last commits: no further transaction is expected then.
+
+use crate::types::Timestamp;
+
+/// The number of commits in each of the two periods for which a peak counts.
+const COMMITS_PER_PERIOD: u32 = 8;
+
+/// The limits of a [`BundlePace`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PaceOptions {
+    /// With fewer bundles in flight, a transaction leaves at once. At least 1.
+    pub(crate) few: usize,
+    /// With as many bundles in flight, only a full bundle leaves.
+    pub(crate) many: usize,
+}
+
+/// The recent load of a tenure.
+#[derive(Debug)]
+pub(super) struct BundlePace {
+    options: PaceOptions,
+    /// The timestamp of the last committed transaction.
+    committed: Timestamp,
+    /// The most uncommitted transactions at a commit, in this period and in the last period.
+    peak: u64,
+    earlier_peak: u64,
+    commits: u32,
+}
+
+impl BundlePace {
+    /// Begins a tenure whose transactions follow this timestamp.
+    pub(super) fn new(options: PaceOptions, committed: Timestamp) -> BundlePace {
+        assert!(options.few > 0, "a lone transaction leaves at once");
+        BundlePace { options, committed, peak: 0, earlier_peak: 0, commits: 0 }
+    }
+
+    /// Notes that the transactions up to `committed` have committed, when those up to `stamped` were submitted.
+    pub(super) fn on_commit(&mut self, committed: Timestamp, stamped: Timestamp) {
+        if self.commits == COMMITS_PER_PERIOD {
+            self.earlier_peak = core::mem::take(&mut self.peak);
+            self.commits = 0;
+        }
+        self.commits += 1;
+        self.peak = self.peak.max(stamped.0 - self.committed.0);
+        self.committed = committed;
+    }
+
+    /// Returns the timestamp with which the open bundle leaves, if there is such a timestamp. `sealed` is the last
+    /// timestamp before that bundle.
+    pub(super) fn leaves_at(&self, in_flight: usize, sealed: Timestamp) -> Option<Timestamp> {
+        if in_flight < self.options.few {
+            return Some(Timestamp(sealed.0 + 1));
+        }
+        let expected = Timestamp(self.committed.0 + self.peak.max(self.earlier_peak));
+        (in_flight < self.options.many && expected > sealed).then_some(expected)
+    }
+}

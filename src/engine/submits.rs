@@ -1,0 +1,107 @@
+//! The one interface between the two ways of an engine's records and the rest of the takeover.
+
+use super::SubmitRefusal;
+use super::bundles::{Bundler, Submitter};
+use super::port::StreamPort;
+use super::streams::StreamSet;
+use crate::types::{Epoch, ShardId, Stamp, Timestamp};
+
+/// The submitted records of an engine, until they have committed.
+#[allow(clippy::large_enum_variant, reason = "a takeover has only one value")]
+pub(crate) enum SubmitPath<P: StreamPort> {
+    /// Each record is an entry in the shard of its stream.
+    Streams(StreamSet<P>),
+    /// The records share the entries of shard 0.
+    Bundles(Bundler<P>),
+}
+
+impl<P: StreamPort> SubmitPath<P> {
+    /// Stamps a record that consists of `parts`, and sends it.
+    #[inline]
+    pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
+        match self {
+            SubmitPath::Streams(streams) => streams.submit(stream, epoch, parts),
+            SubmitPath::Bundles(bundler) => bundler.submit(Submitter::AnyThread, stream, epoch, parts),
+        }
+    }
+
+    /// Begins a tenure.
+    pub(crate) fn open(&self, epoch: Epoch) {
+        match self {
+            SubmitPath::Streams(streams) => streams.open(epoch),
+            SubmitPath::Bundles(bundler) => bundler.open(epoch),
+        }
+    }
+
+    /// Accepts no further records. The accepted records are still sent.
+    pub(crate) fn close(&self) {
+        match self {
+            SubmitPath::Streams(streams) => streams.close(),
+            SubmitPath::Bundles(bundler) => bundler.close(),
+        }
+    }
+
+    /// Ends the tenure, and gives up its records.
+    pub(crate) fn clear(&self) {
+        match self {
+            SubmitPath::Streams(streams) => streams.for_each(|buffer| buffer.clear()),
+            SubmitPath::Bundles(bundler) => bundler.clear(),
+        }
+    }
+
+    /// The timestamp of the last record of a tenure that is closed.
+    pub(crate) fn clock(&self) -> Timestamp {
+        match self {
+            SubmitPath::Streams(streams) => streams.clock(),
+            SubmitPath::Bundles(bundler) => bundler.sealed(),
+        }
+    }
+
+    /// The timestamp of the last entry for a shard.
+    pub(crate) fn last(&self, shard: usize) -> Timestamp {
+        match self {
+            SubmitPath::Streams(streams) => streams.last(shard),
+            SubmitPath::Bundles(bundler) => bundler.sealed(),
+        }
+    }
+
+    /// Whether entries for a shard may wait for their resubmission.
+    pub(crate) fn has_backlog(&self, shard: usize) -> bool {
+        match self {
+            SubmitPath::Streams(streams) => streams.has_backlog(shard),
+            SubmitPath::Bundles(bundler) => bundler.is_held(),
+        }
+    }
+
+    /// Resubmits the rejected entries for a shard. Returns false if a record of the epoch is known to be lost.
+    pub(crate) fn resubmit(&self, shard: usize, epoch: Epoch) -> bool {
+        match self {
+            SubmitPath::Streams(streams) => streams.resubmit(shard, epoch),
+            SubmitPath::Bundles(bundler) => bundler.resubmit(epoch),
+        }
+    }
+
+    pub(crate) fn for_each_port(&self, mut each: impl FnMut(&mut P)) {
+        match self {
+            SubmitPath::Streams(streams) => streams.for_each(|buffer| each(&mut buffer.port)),
+            SubmitPath::Bundles(bundler) => bundler.with_port(each),
+        }
+    }
+
+    /// Returns the streams, if each has a shard. Only such streams need notices and rings.
+    #[inline]
+    pub(crate) fn sharded(&self) -> Option<&StreamSet<P>> {
+        match self {
+            SubmitPath::Streams(streams) => Some(streams),
+            SubmitPath::Bundles(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn bundled(&self) -> Option<&Bundler<P>> {
+        match self {
+            SubmitPath::Streams(_) => None,
+            SubmitPath::Bundles(bundler) => Some(bundler),
+        }
+    }
+}
