@@ -106,7 +106,7 @@ fn measure(
     Ok((warm_kib, parts))
 }
 
-fn resident_kib(cluster: &Cluster) -> Result<Vec<u64>, CommandError> {
+pub(crate) fn resident_kib(cluster: &Cluster) -> Result<Vec<u64>, CommandError> {
     let of = |id| {
         let pid = cluster.pid(id).ok_or_else(|| CommandError(format!("node {id} has ended")))?;
         let path = format!("/proc/{pid}/status");

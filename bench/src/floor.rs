@@ -19,6 +19,8 @@ use rustix::fs::{Mode, OFlags};
 
 use plimsoll::local::program::{CommandError, Interrupt, histogram, record};
 
+use crate::arrivals::Arrivals;
+
 const WRITE_BYTES: usize = 4096;
 const FILE_BYTES: u64 = 16 << 20;
 const ALIGN_BYTES: usize = 4096;
@@ -34,8 +36,20 @@ pub(crate) fn majority(
     duration: Duration,
     interrupt: &Interrupt,
 ) -> Result<Histogram<u64>, CommandError> {
+    majority_at(within, count, None, duration, interrupt)
+}
+
+/// Like [`majority`]. With a `rate`, that many records arrive in a second, and the records that are due share a write.
+/// Their latencies count from when they were due.
+pub(crate) fn majority_at(
+    within: &Path,
+    count: usize,
+    rate: Option<u64>,
+    duration: Duration,
+    interrupt: &Interrupt,
+) -> Result<Histogram<u64>, CommandError> {
     let directory = Cluster::fresh_directory(within, "floor").map_err(CommandError::context(within.display()))?;
-    let result = time_majorities(&directory, count, duration, interrupt);
+    let result = time_majorities(&directory, count, rate, duration, interrupt);
     let _ = fs::remove_dir_all(&directory);
     result.map_err(CommandError::context(directory.display()))
 }
@@ -43,6 +57,7 @@ pub(crate) fn majority(
 fn time_majorities(
     within: &Path,
     count: usize,
+    rate: Option<u64>,
     duration: Duration,
     interrupt: &Interrupt,
 ) -> io::Result<Histogram<u64>> {
@@ -52,7 +67,11 @@ fn time_majorities(
     let (mut latencies, mut offset) = (histogram(), 0);
     let Ok(mut ring) = IoUring::new(count.next_power_of_two() as u32) else { return Ok(latencies) };
     let until = Instant::now() + duration;
+    let mut arrivals = rate.map(|rate| Arrivals::new(Instant::now(), rate));
     while Instant::now() < until && !interrupt.is_set() {
+        if let Some(arrivals) = &arrivals {
+            std::thread::sleep(arrivals.next_due().saturating_duration_since(Instant::now()));
+        }
         let begun = Instant::now();
         for file in &files {
             let write = opcode::Write::new(Fd(file.as_raw_fd()), block.bytes().as_ptr(), WRITE_BYTES as u32);
@@ -68,7 +87,7 @@ fn time_majorities(
             for completion in ring.completion() {
                 written += 1;
                 if written == count / 2 + 1 {
-                    record(&mut latencies, begun.elapsed());
+                    record_write(&mut latencies, begun, arrivals.as_mut());
                 }
                 if completion.result() != WRITE_BYTES as i32 {
                     failed = Some(completion.result());
@@ -81,6 +100,16 @@ fn time_majorities(
         offset = (offset + WRITE_BYTES as u64) % FILE_BYTES;
     }
     Ok(latencies)
+}
+
+/// Records the end of a write that began at `begun`: its latency, or the latency of each record that was due then.
+fn record_write(latencies: &mut Histogram<u64>, begun: Instant, arrivals: Option<&mut Arrivals>) {
+    let now = Instant::now();
+    let Some(arrivals) = arrivals else { return record(latencies, now - begun) };
+    while arrivals.next_due() <= begun {
+        record(latencies, now - arrivals.next_due());
+        arrivals.advance();
+    }
 }
 
 /// Writes `count` files at once, each with two writes of 1 MiB in flight. Returns the bytes per second of the slowest

@@ -4,9 +4,12 @@
 //! cargo run --release -p plimsoll-bench -- commit
 //! ```
 
+mod arrivals;
 mod catch_up;
 mod commit;
 mod engine;
+mod engine_process;
+mod event_loop;
 mod failover;
 mod flat;
 mod flood;
@@ -25,6 +28,7 @@ mod report;
 mod restart;
 mod ring;
 mod ring_load;
+mod streams;
 mod submitter;
 mod takeover;
 mod takeover_load;
@@ -63,6 +67,8 @@ enum Command {
     Watermark(watermark::Arguments),
     /// Cost of a submit through an engine's takeover, beside a ring; time from an election until the engine leads
     Takeover(takeover::Arguments),
+    /// Resident memory and failover of engines with many streams, beside one stream
+    Streams(streams::Arguments),
     /// The benchmark of Mako's replication, beside its published results
     Engine(engine::Arguments),
     /// A long run at a steady rate: memory and latency must not grow
@@ -81,13 +87,13 @@ enum Command {
     Open(open::Arguments),
     /// Commits while all nodes are restarted one after the other, as for an upgrade
     Restart(restart::Arguments),
-    /// Plimsoll, etcd and Dragonboat in turn: commit latency, commits per second and failover of three processes each
+    /// Plimsoll, etcd, Dragonboat and NuRaft in turn: latency, commits per second and failover of three processes each
     Peers(peers::Arguments),
     /// Plimsoll and Apache Kafka in turn: latency and throughput of Kafka's own producer
     Kafka(peers::kafka::Arguments),
-    /// A follower of `commit --takeover`
+    /// A node with an engine, for `commit --takeover` and `streams`
     #[command(hide = true)]
-    Node(takeover_load::NodeArguments),
+    Node(engine_process::NodeArguments),
 }
 
 fn main() -> ExitCode {
@@ -120,7 +126,8 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
     }
     match command {
         Command::Commit(arguments) => commit::run(&arguments),
-        Command::Node(arguments) => takeover_load::run_node(&arguments),
+        Command::Node(arguments) => engine_process::run(&arguments),
+        Command::Streams(arguments) => streams::run(&arguments),
         Command::Tasks(arguments) => tasks::run(&arguments),
         Command::Load(arguments) => load::run(&arguments),
         Command::Report(arguments) => report::run(&arguments),

@@ -1,53 +1,33 @@
-//! A closed loop of threads that submit through a takeover, and wait until their records are safe.
+//! The load of an engine that submits through a takeover, and waits until its records are safe.
 //!
-//! Each process has an embedded node and an engine without tables. This process leads. The other processes run this
-//! program's hidden command `node`.
+//! Each process has an embedded node and an engine without tables. This process leads.
 
 use std::collections::VecDeque;
-use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use hdrhistogram::Histogram;
-use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
-use plimsoll::local::program::{CommandError, CommandResult, LocalClusterArgs, histogram, record};
-use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::{Config, Node};
-use plimsoll::types::{Epoch, NodeId, ShardId};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use plimsoll::engine::SubmitFate;
+use plimsoll::local::Cluster;
+use plimsoll::local::program::{CommandError, histogram, record};
+use plimsoll::types::{Epoch, ShardId};
 
+use crate::engine_process::{CHECK_PERIOD, EmbeddedEngine, EnginePlan, LEADER, PATIENCE};
+use crate::event_loop::EventLoop;
 use crate::pauses;
 use crate::submitter::{CheckFn, LoadResult, LoadShape, payload};
 
-const LEADER: NodeId = NodeId(1);
-
 const WARM_UP: Duration = Duration::from_secs(1);
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The arguments with which [`Cluster`] starts a node.
-#[derive(Args, Debug)]
-pub(crate) struct NodeArguments {
-    #[arg(long)]
-    config: PathBuf,
-    #[arg(long)]
-    with_parent: bool,
-}
-
-struct EmptyEngine;
-
-impl Engine for EmptyEngine {
-    fn apply(&mut self, _: SafeRecord<'_>) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A node and its engine in this process.
-struct EmbeddedEngine {
-    takeover: Takeover,
-    _node: Node,
+/// The way in which an engine serves its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EngineStyle {
+    /// A thread for each client, which calls `submit`.
+    Threads,
+    /// A thread for each client, which owns its stream.
+    OwningThreads,
+    /// One thread for all clients.
+    EventLoop,
 }
 
 /// The leading engine, and the load that its threads make.
@@ -55,70 +35,40 @@ pub(crate) struct TakeoverLoad {
     engine: EmbeddedEngine,
     epoch: Epoch,
     shape: LoadShape,
-    /// Whether each thread owns its stream.
-    pub(crate) owns_streams: bool,
+    style: EngineStyle,
 }
 
 /// The time in which the threads count their latencies, and the signal to end.
-struct LoadPhases {
-    counts_from: Instant,
+pub(crate) struct LoadPhases {
+    pub(crate) counts_from: Instant,
     has_ended: AtomicBool,
 }
 
-impl EmbeddedEngine {
-    fn start(config: Config) -> Result<EmbeddedEngine, CommandError> {
-        let may_lead = config.node_id() == LEADER;
-        let node = Node::start(config).map_err(CommandError::new)?;
-        let mut options = node.takeover_options();
-        options.checkpoints = false;
-        options.may_lead = may_lead;
-        let takeover = Takeover::new(options).map_err(CommandError::new)?;
-        takeover.start(EmptyEngine).map_err(CommandError::new)?;
-        Ok(EmbeddedEngine { takeover, _node: node })
+impl LoadPhases {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
     }
-
-    fn check(&self) -> Result<(), CommandError> {
-        self.takeover.failure().map_or(Ok(()), |failure| Err(CommandError::new(failure)))
-    }
-}
-
-impl Drop for EmbeddedEngine {
-    fn drop(&mut self) {
-        let _ = self.takeover.stop(Duration::ZERO);
-    }
-}
-
-/// Runs a follower until it is killed or fails.
-pub(crate) fn run_node(arguments: &NodeArguments) -> Result<CommandResult, CommandError> {
-    if arguments.with_parent {
-        set_parent_process_death_signal(Some(Signal::KILL)).map_err(CommandError::context("following the parent"))?;
-    }
-    let engine = EmbeddedEngine::start(Config::load(&arguments.config).map_err(CommandError::new)?)?;
-    loop {
-        engine.check()?;
-        std::thread::sleep(CHECK_PERIOD);
-    }
-}
-
-/// Creates a cluster, and starts its followers.
-pub(crate) fn start_followers(arguments: &LocalClusterArgs, options: ClusterOptions) -> Result<Cluster, CommandError> {
-    let program = std::env::current_exe().map_err(CommandError::context("finding this program"))?;
-    let mut cluster = arguments.create("bench", options)?;
-    cluster.set_program(&program);
-    for id in cluster.ids().into_iter().filter(|id| *id != LEADER) {
-        cluster.start(id).map_err(CommandError::context("starting a cluster"))?;
-    }
-    Ok(cluster)
 }
 
 impl TakeoverLoad {
-    /// Starts the first node and its engine, and waits until that engine leads.
-    pub(crate) fn open(shape: LoadShape, cluster: &Cluster, check: CheckFn<'_>) -> Result<TakeoverLoad, CommandError> {
-        let engine = EmbeddedEngine::start(cluster.config(LEADER).clone())?;
+    /// Starts the nodes of a new cluster and their engines, and waits until the engine of this process leads. The
+    /// shards of `shape` are the streams.
+    pub(crate) fn open(
+        shape: LoadShape,
+        style: EngineStyle,
+        cluster: &mut Cluster,
+        check: CheckFn<'_>,
+    ) -> Result<TakeoverLoad, CommandError> {
+        let plan = EnginePlan::following(shape.shards.end);
+        plan.install(cluster)?;
+        for id in cluster.ids().into_iter().filter(|id| *id != LEADER) {
+            cluster.start(id).map_err(CommandError::context("starting a cluster"))?;
+        }
+        let engine = EmbeddedEngine::start(cluster.config(LEADER).clone(), &plan)?;
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
             if let Some(epoch) = engine.takeover.wait_until_leading(CHECK_PERIOD) {
-                return Ok(TakeoverLoad { engine, epoch, shape, owns_streams: false });
+                return Ok(TakeoverLoad { engine, epoch, shape, style });
             }
             engine.check()?;
             check()?;
@@ -127,32 +77,48 @@ impl TakeoverLoad {
     }
 
     /// Runs the load for this time, after a second of warm-up.
-    pub(crate) fn run(&self, duration: Duration, check: CheckFn<'_>) -> Result<LoadResult, CommandError> {
+    pub(crate) fn run(&mut self, duration: Duration, check: CheckFn<'_>) -> Result<LoadResult, CommandError> {
+        // The lead may have changed while the logs were created.
+        let epoch = self.engine.takeover.wait_until_leading(PATIENCE);
+        self.epoch = epoch.ok_or_else(|| CommandError(format!("the engine does not lead after {PATIENCE:?}")))?;
+        let load = &*self;
         let phases = &LoadPhases { counts_from: Instant::now() + WARM_UP, has_ended: AtomicBool::new(false) };
         std::thread::scope(|scope| {
-            let streams = self.shape.shards.clone().cycle().take(self.shape.clients as usize);
-            let threads: Vec<_> = streams.map(|at| scope.spawn(move || self.submit(ShardId(at), phases))).collect();
+            let count = if load.style == EngineStyle::EventLoop { 1 } else { load.shape.clients as usize };
+            let streams = load.shape.shards.clone().cycle().take(count);
+            let threads: Vec<_> = streams.map(|at| scope.spawn(move || load.serve(ShardId(at), phases))).collect();
             std::thread::sleep(WARM_UP);
             let (checked, pauses) = pauses::during(|| watch(phases.counts_from + duration, check));
             phases.has_ended.store(true, Ordering::Relaxed);
+            let mut results = Vec::new();
+            for thread in threads {
+                results.push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            }
             let seconds = phases.counts_from.elapsed().as_secs_f64();
             let mut latencies = histogram();
-            for thread in threads {
-                latencies += thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            for result in results {
+                latencies += result?;
             }
             checked.map(|()| LoadResult { latencies, pauses, seconds })
         })
     }
 
-    /// The loop of one thread. Returns its latencies.
+    fn serve(&self, stream: ShardId, phases: &LoadPhases) -> Result<Histogram<u64>, CommandError> {
+        match self.style {
+            EngineStyle::EventLoop => EventLoop::new(&self.engine.takeover, self.epoch, &self.shape, phases).run(),
+            EngineStyle::Threads | EngineStyle::OwningThreads => self.submit(stream, phases),
+        }
+    }
+
+    /// The closed loop of one thread. Returns its latencies.
     fn submit(&self, stream: ShardId, phases: &LoadPhases) -> Result<Histogram<u64>, CommandError> {
         let takeover = &self.engine.takeover;
         let payload = payload(self.shape.bytes as usize);
-        let owned = self.owns_streams.then(|| takeover.own_stream(stream));
+        let owned = (self.style == EngineStyle::OwningThreads).then(|| takeover.own_stream(stream));
         let mut owned = owned.transpose().map_err(CommandError::new)?;
         let mut latencies = histogram();
         let mut in_flight = VecDeque::new();
-        while !phases.has_ended.load(Ordering::Relaxed) {
+        while !phases.has_ended() {
             while in_flight.len() < self.shape.outstanding as usize {
                 let submitted_at = Instant::now();
                 let submitted = match &mut owned {

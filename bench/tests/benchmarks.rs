@@ -75,6 +75,48 @@ fn bench_commit_measures_a_takeover() {
 }
 
 #[test]
+fn engines_run_with_bundles_in_each_style() {
+    let _turn = turn();
+    let shape = ["commit", "--takeover", "--bundles", "3", "--clients", "3", "--no-floor", "--json", "--seconds", "1"];
+    for style in [&[][..], &["--owned"], &["--event-loop"]] {
+        let result = run(&[&shape[..], style].concat());
+        assert_figures(&result["commit_us"]);
+        assert!(result["ops_per_s"].as_f64().unwrap() > 10.0 && result["floor"].is_null(), "{result}");
+    }
+}
+
+#[test]
+fn tails_of_an_open_loop_stand_beside_the_disk_and_a_missing_peer_is_named() {
+    let _turn = turn();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll-bench"));
+    command.args(["peers", "--systems", "bundles-loop,bundles-submit,nuraft", "--tails", "64@200", "--json", "-"]);
+    command.args(["--seconds", "1", "--rounds", "1", "--log-mib", "128"]).env("NURAFT_PREFIX", "/nonexistent");
+    let output = command.output().unwrap();
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{errors}");
+    for line in ["skipped: NuRaft is not installed in /nonexistent", "skipped: bundles-submit", "bundles-loop / disk"] {
+        assert!(errors.contains(line), "{line}: {errors}");
+    }
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for system in ["bundles-loop", "disk"] {
+        let median = &report["tails"][0][system]["median"];
+        // A closed loop would commit as fast as it can.
+        assert!((1.0..=201.0).contains(&median["ops_per_s"].as_f64().unwrap()), "{report}");
+        assert!(median["commit_us"]["p999"].as_f64().unwrap() > 0.0, "{report}");
+    }
+}
+
+#[test]
+fn streams_reports_memory_and_failover_beside_one_stream() {
+    let _turn = turn();
+    let report = run(&["streams", "--kills", "1", "--json"]);
+    for count in ["one", "many"] {
+        assert!(report["resident_mib"][count].as_f64().unwrap() > 1.0, "{report}");
+        assert!(report["failover_ms"][count][0].as_f64().unwrap() > 0.0, "{report}");
+    }
+}
+
+#[test]
 fn failover_reports_each_loss_of_both_builds() {
     let _turn = turn();
     let within = TempDir::new("failover");

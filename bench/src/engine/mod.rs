@@ -14,7 +14,7 @@ mod outcomes;
 mod partition;
 mod payload;
 mod report;
-mod trial;
+pub(crate) mod trial;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -117,14 +117,15 @@ fn run_trial(
     Ok(trial)
 }
 
-fn await_segments(cluster: &Cluster, segments: u64, interrupt: &Interrupt) -> Result<(), CommandError> {
+/// Waits until each lane of each node has this many segments.
+pub(crate) fn await_segments(cluster: &Cluster, segments: u64, interrupt: &Interrupt) -> Result<(), CommandError> {
     let lanes: Vec<PathBuf> = cluster.ids().into_iter().flat_map(|id| cluster.lane_directories(id)).collect();
     let until = Instant::now() + SEGMENT_TIMEOUT * (segments as u32 * lanes.len() as u32);
     for lane in lanes {
         while count_segments(&lane)? < segments {
             interrupt.check()?;
             if Instant::now() >= until {
-                return Err(CommandError(format!("{} is not allocated in time; lower --made-ahead", lane.display())));
+                return Err(CommandError(format!("{} is not allocated in time; choose a smaller log", lane.display())));
             }
             std::thread::park_timeout(DISK_POLL_PERIOD);
         }

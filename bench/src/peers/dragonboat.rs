@@ -57,6 +57,7 @@ pub(crate) fn measure(own: &Binary, workload: &Workload, seconds: u64, directory
         command.args(["-replica", &replica.to_string(), "-addresses", &addresses.join(",")]);
         command.args(["-bytes", &workload.bytes.to_string(), "-time", &format!("{seconds}s")]);
         command.args(["-clients", &(workload.clients * workload.outstanding).to_string()]);
+        command.args(["-rate", &workload.rate.unwrap_or(0).to_string()]);
         command.arg("-dir").arg(directory.join(&name));
         Process::start(&mut command, &name, directory)
     };

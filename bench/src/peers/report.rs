@@ -7,23 +7,30 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::stats::{RunStats, Workload, median, middle};
-use super::{Arguments, RINGS, Results, System, SystemRuns, TAKEOVER, TAKEOVER_SHARED, TCP, WorkloadRuns};
+use super::{Arguments, Results, System, SystemName, SystemRuns, WorkloadRuns};
 use crate::plot;
 
 /// The workloads with a picture, and the names of the files.
-const PICTURES: [(&str, Workload); 2] = [
-    ("one-client.svg", Workload { bytes: 64, clients: 1, outstanding: 1 }),
-    ("full-load.svg", Workload { bytes: 1024, clients: 64, outstanding: 16 }),
-];
+const PICTURES: [(&str, Workload); 2] =
+    [("one-client.svg", Workload::closed(64, 1, 1)), ("full-load.svg", Workload::closed(1024, 64, 16))];
 
-/// The systems that the table compares. The clients of both are equally close to their leader.
-const PAIRS: [(&str, &str); 5] =
-    [(TCP, "etcd"), (RINGS, "dragonboat"), (TAKEOVER, "dragonboat"), (TAKEOVER, RINGS), (TAKEOVER_SHARED, RINGS)];
+/// Returns the systems with which the table compares a system. The clients of both are equally close to their leader.
+fn baselines(system: SystemName) -> &'static [SystemName] {
+    use SystemName::*;
+    match system {
+        Plimsoll => &[Etcd],
+        PlimsollRings => &[Dragonboat],
+        BundlesSubmit => &[Dragonboat, Nuraft, PlimsollRings, StreamsSubmit],
+        BundlesOwned => &[Dragonboat, Nuraft, PlimsollRings, StreamsOwned],
+        BundlesLoop => &[Dragonboat, Nuraft, PlimsollRings, StreamsLoop, Disk],
+        StreamsSubmit | StreamsOwned | StreamsShared | StreamsLoop => &[Dragonboat, Nuraft, PlimsollRings],
+        Etcd | Dragonboat | Nuraft | Disk => &[],
+    }
+}
 
-pub(super) fn progress(workload: &Workload, round: u64, rounds: u64, system: &str) {
+pub(super) fn progress(workload: &Workload, round: u64, rounds: u64, system: SystemName) {
     if std::io::stderr().is_terminal() {
-        let Workload { bytes, clients, outstanding } = workload;
-        eprintln!("{bytes} B, {clients} clients, {outstanding} outstanding, round {round} of {rounds}: {system}");
+        eprintln!("{workload}, round {round} of {rounds}: {system}");
     }
 }
 
@@ -44,8 +51,9 @@ pub(super) fn write(arguments: &Arguments, systems: &[System], results: &Results
     let Some(directory) = &arguments.plots else { return Ok(()) };
     for (name, workload) in PICTURES {
         let Some(runs) = results.workloads.iter().find(|runs| runs.workload == workload) else { continue };
-        let curve = |runs: &SystemRuns| Some((runs.name, median(&runs.rounds)?.curve_us));
-        let curves: Vec<_> = runs.systems.iter().filter_map(curve).collect();
+        let names: Vec<String> = runs.systems.iter().map(|runs| runs.name.to_string()).collect();
+        let curve = |runs: &SystemRuns| median(&runs.rounds).unwrap_or_default().curve_us;
+        let curves: Vec<_> = names.iter().map(String::as_str).zip(runs.systems.iter().map(curve)).collect();
         write_file(&directory.join(name), &plot::draw(&curves))?;
     }
     Ok(())
@@ -55,9 +63,12 @@ fn write_file(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
+fn figures(stats: &RunStats) -> [f64; 4] {
+    [stats.ops_per_s, stats.p50_us, stats.p99_us, stats.p999_us]
+}
+
 /// Returns Plimsoll's figures relative to a peer's.
 fn ratios(ours: &RunStats, theirs: &RunStats) -> [f64; 4] {
-    let figures = |stats: &RunStats| [stats.ops_per_s, stats.p50_us, stats.p99_us, stats.p999_us];
     let (ours, theirs) = (figures(ours), figures(theirs));
     std::array::from_fn(|at| ours[at] / theirs[at])
 }
@@ -81,22 +92,24 @@ fn tables(results: &Results) -> String {
 }
 
 fn table(all: &[WorkloadRuns]) -> String {
-    let mut text = format!(
-        "{:>6} {:>7} {:>11}  {:<32} {:>10} {:>10} {:>10} {:>10}\n",
-        "bytes", "clients", "outstanding", "", "ops/s", "p50 us", "p99 us", "p99.9 us"
-    );
+    let row = |workload: &str, name: &str, [ops, p50, p99, p999]: [String; 4], rounds: &str| {
+        let line = format!("{workload:<12} {name:<32} {ops:>10} {p50:>10} {p99:>10} {p999:>10}  {rounds}");
+        format!("{}\n", line.trim_end())
+    };
+    let mut text = row("workload", "", ["ops/s", "p50 us", "p99 us", "p99.9 us"].map(String::from), "ops/s by round");
     for WorkloadRuns { workload, systems } in all {
-        let head = format!("{:>6} {:>7} {:>11}", workload.bytes, workload.clients, workload.outstanding);
-        let medians: Vec<_> = systems.iter().filter_map(|runs| Some((runs.name, median(&runs.rounds)?))).collect();
-        for (name, RunStats { ops_per_s, p50_us, p99_us, p999_us, .. }) in &medians {
-            text += &format!("{head}  {name:<32} {ops_per_s:>10.0} {p50_us:>10.0} {p99_us:>10.0} {p999_us:>10.0}\n");
+        let workload = workload.to_string();
+        let medians: Vec<_> = systems.iter().filter_map(|runs| Some((runs, median(&runs.rounds)?))).collect();
+        for (runs, stats) in &medians {
+            let rounds: Vec<String> = runs.rounds.iter().map(|round| format!("{:.0}", round.ops_per_s)).collect();
+            let figures = figures(stats).map(|figure| format!("{figure:.0}"));
+            text += &row(&workload, &runs.name.to_string(), figures, &rounds.join(" "));
         }
-        let median_of = |system: &str| medians.iter().find(|(name, _)| *name == system).map(|(_, stats)| stats);
-        for (name, peer) in PAIRS {
-            let (Some(ours), Some(theirs)) = (median_of(name), median_of(peer)) else { continue };
-            let [ops, p50, p99, p999] = ratios(ours, theirs).map(|ratio| format!("{ratio:.2}x"));
-            let pair = format!("{name} / {peer}");
-            text += &format!("{head}  {pair:<32} {ops:>10} {p50:>10} {p99:>10} {p999:>10}\n");
+        for (ours, our_stats) in &medians {
+            for (theirs, their_stats) in medians.iter().filter(|(runs, _)| baselines(ours.name).contains(&runs.name)) {
+                let ratios = ratios(our_stats, their_stats).map(|ratio| format!("{ratio:.2}x"));
+                text += &row(&workload, &format!("{} / {}", ours.name, theirs.name), ratios, "");
+            }
         }
     }
     text
@@ -104,11 +117,11 @@ fn table(all: &[WorkloadRuns]) -> String {
 
 fn document(arguments: &Arguments, systems: &[System], results: &Results) -> Value {
     let versions: Map<String, Value> =
-        systems.iter().map(|system| (system.name.to_owned(), json!(system.version))).collect();
+        systems.iter().map(|system| (system.name.to_string(), json!(system.version))).collect();
     let workloads: Vec<Value> = results.workloads.iter().map(workload_json).collect();
     let tails: Vec<Value> = results.tails.iter().map(workload_json).collect();
     let failovers: Map<String, Value> =
-        results.failovers.iter().map(|(name, times)| ((*name).to_owned(), json!(times))).collect();
+        results.failovers.iter().map(|(name, times)| (name.to_string(), json!(times))).collect();
     json!({
         "versions": versions,
         "host": {
@@ -123,29 +136,30 @@ fn document(arguments: &Arguments, systems: &[System], results: &Results) -> Val
 }
 
 fn workload_json(runs: &WorkloadRuns) -> Value {
-    let Workload { bytes, clients, outstanding } = runs.workload;
-    let mut value = json!({ "bytes": bytes, "clients": clients, "outstanding": outstanding });
+    let Workload { bytes, clients, outstanding, rate } = runs.workload;
+    let mut value = json!({ "bytes": bytes, "clients": clients, "outstanding": outstanding, "rate": rate });
     for system in &runs.systems {
         let rounds: Vec<Value> = system.rounds.iter().map(RunStats::to_json).collect();
-        value[system.name] = json!({ "median": median(&system.rounds).map(|stats| stats.to_json()), "rounds": rounds, "floors": system.floors });
+        value[system.name.to_string()] = json!({ "median": median(&system.rounds).map(|stats| stats.to_json()), "rounds": rounds, "floors": system.floors });
     }
     value
 }
 
 #[cfg(test)]
 mod tests {
+    use super::SystemName::*;
     use super::*;
 
-    fn runs(name: &'static str, value: f64) -> SystemRuns {
+    fn runs(name: SystemName, value: f64) -> SystemRuns {
         let stats = RunStats { ops_per_s: value, p50_us: value, p99_us: value, p999_us: value, ..RunStats::default() };
         SystemRuns { name, rounds: vec![stats], floors: vec![] }
     }
 
     #[test]
     fn table_compares_etcd_with_tcp_clients_and_dragonboat_with_rings() {
-        let workload = Workload { bytes: 64, clients: 1, outstanding: 1 };
-        let alone = WorkloadRuns { workload, systems: vec![runs("plimsoll", 2.0)] };
-        let all = vec![runs("plimsoll", 2.0), runs(RINGS, 3.0), runs("etcd", 8.0), runs("dragonboat", 4.0)];
+        let workload = Workload::closed(64, 1, 1);
+        let alone = WorkloadRuns { workload, systems: vec![runs(Plimsoll, 2.0)] };
+        let all = vec![runs(Plimsoll, 2.0), runs(PlimsollRings, 3.0), runs(Etcd, 8.0), runs(Dragonboat, 4.0)];
         let table = table(&[alone, WorkloadRuns { workload, systems: all }]);
         assert_eq!(table.lines().count(), 1 + 1 + 4 + 2, "{table}");
         let ratios: Vec<&str> = table.lines().filter_map(|line| line.rsplit(' ').next()).collect();

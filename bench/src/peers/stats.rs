@@ -1,5 +1,6 @@
 //! The workloads of the comparison, and their results.
 
+use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,17 +15,40 @@ pub(crate) struct Workload {
     pub(crate) bytes: usize,
     pub(crate) clients: u32,
     pub(crate) outstanding: u32,
+    /// Submits per second of an open loop, which has no limit in flight. `None` in a closed loop.
+    pub(crate) rate: Option<u64>,
+}
+
+impl Workload {
+    pub(crate) const fn closed(bytes: usize, clients: u32, outstanding: u32) -> Workload {
+        Workload { bytes, clients, outstanding, rate: None }
+    }
+
+    pub(crate) const fn open(bytes: usize, rate: u64) -> Workload {
+        Workload { bytes, clients: 1, outstanding: 1, rate: Some(rate) }
+    }
 }
 
 impl FromStr for Workload {
     type Err = &'static str;
 
     fn from_str(word: &str) -> Result<Workload, Self::Err> {
-        let numbers: Result<Vec<NonZeroU32>, _> = word.split('x').map(str::parse).collect();
-        let Ok(&[bytes, clients, outstanding]) = numbers.as_deref() else {
-            return Err("give bytes, clients and submits in flight as three positive numbers, such as 1024x64x16");
-        };
-        Ok(Workload { bytes: bytes.get() as usize, clients: clients.get(), outstanding: outstanding.get() })
+        let is_open = word.contains('@');
+        let numbers: Result<Vec<NonZeroU32>, _> = word.split(if is_open { '@' } else { 'x' }).map(str::parse).collect();
+        match numbers.as_deref() {
+            Ok(&[bytes, rate]) if is_open => Ok(Workload::open(bytes.get() as usize, rate.get().into())),
+            Ok(&[bytes, clients, outstanding]) if !is_open => {
+                Ok(Workload::closed(bytes.get() as usize, clients.get(), outstanding.get()))
+            }
+            _ => Err("give bytes, clients and submits in flight, such as 1024x64x16, or bytes and a rate: 64@1000"),
+        }
+    }
+}
+
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Workload { bytes, clients, outstanding, rate } = self;
+        f.pad(&rate.map_or(format!("{bytes}x{clients}x{outstanding}"), |rate| format!("{bytes}@{rate}")))
     }
 }
 
@@ -114,9 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn workload_needs_three_positive_numbers() {
-        assert_eq!("1024x64x16".parse(), Ok(Workload { bytes: 1024, clients: 64, outstanding: 16 }));
-        for word in ["1024x64", "1024x0x16", "1024x64x16x1", "1Kx64x16"] {
+    fn workload_is_a_closed_or_an_open_loop() {
+        assert_eq!("1024x64x16".parse(), Ok(Workload::closed(1024, 64, 16)));
+        assert_eq!("64@50000".parse(), Ok(Workload::open(64, 50_000)));
+        for word in ["1024x64", "1024x0x16", "1024x64x16x1", "1Kx64x16", "64@0", "64@1@1", "64x1x1@1000"] {
             assert!(word.parse::<Workload>().is_err(), "{word}");
         }
     }

@@ -2,7 +2,10 @@ module plimsoll/bench/dragonboat
 
 go 1.22
 
-require github.com/lni/dragonboat/v4 v4.0.0-20221229082114-168790480b9e
+require (
+	github.com/lni/dragonboat/v4 v4.0.0-20221229082114-168790480b9e
+	golang.org/x/sys v0.3.0
+)
 
 require (
 	github.com/DataDog/zstd v1.4.5 // indirect
@@ -41,5 +44,4 @@ require (
 	golang.org/x/crypto v0.0.0-20210921155107-089bfa567519 // indirect
 	golang.org/x/exp v0.0.0-20200513190911-00229845015e // indirect
 	golang.org/x/net v0.0.0-20211008194852-3b03d305991f // indirect
-	golang.org/x/sys v0.3.0 // indirect
 )

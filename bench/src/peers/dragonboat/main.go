@@ -38,6 +38,7 @@ var (
 	directory   = flag.String("dir", "", "directory for the data")
 	bytes       = flag.Int("bytes", 64, "length of a record")
 	clients     = flag.Int("clients", 1, "proposals in flight")
+	rate        = flag.Int64("rate", 0, "proposals per second of an open loop, instead of -clients")
 	measureTime = flag.Duration("time", 5*time.Second, "duration of the measurement")
 	failover    = flag.Bool("failover", false, "propose while leading, until killed")
 	heartbeatMs = flag.Uint64("heartbeat-ms", 100, "interval of heartbeats")
@@ -85,11 +86,18 @@ func run() error {
 	if err := lead(host); err != nil {
 		return err
 	}
+	if *rate > 0 {
+		latencies, measured, err := loadAtRate(host)
+		if err != nil {
+			return err
+		}
+		return report(latencies, measured)
+	}
 	latencies, err := load(host)
 	if err != nil {
 		return err
 	}
-	return report(latencies)
+	return report(latencies, *measureTime)
 }
 
 // Starts the replica with tan, the faster of Dragonboat's two log stores. Both flush every commit.
@@ -203,9 +211,9 @@ func propose(host *dragonboat.NodeHost, begin, end time.Time) ([]time.Duration, 
 	}
 }
 
-func report(latencies []time.Duration) error {
+func report(latencies []time.Duration, measured time.Duration) error {
 	if len(latencies) == 0 {
-		return fmt.Errorf("nothing was committed in %v", *measureTime)
+		return fmt.Errorf("nothing was committed in %v", measured)
 	}
 	us := func(part float64) float64 {
 		return float64(latencies[int(part*float64(len(latencies)-1))]) / 1000
@@ -216,7 +224,7 @@ func report(latencies []time.Duration) error {
 		curve = append(curve, us(1-part))
 	}
 	return json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"ops_per_s": float64(len(latencies)) / measureTime.Seconds(),
+		"ops_per_s": float64(len(latencies)) / measured.Seconds(),
 		"commit_us": map[string]float64{"p50": us(0.5), "p99": us(0.99), "p999": us(0.999), "max": us(1)},
 		"curve_us":  curve,
 	})

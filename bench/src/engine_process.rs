@@ -1,0 +1,175 @@
+//! A process with an embedded node and an engine without tables. The hidden command `node` runs one.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
+use plimsoll::local::Cluster;
+use plimsoll::local::program::{CommandError, CommandResult, print_line};
+use plimsoll::node::{Config, Node};
+use plimsoll::types::{Epoch, NodeId, ShardId};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use serde_json::{Value, json};
+
+use crate::submitter::payload;
+
+/// The node whose engine leads first.
+pub(crate) const LEADER: NodeId = NodeId(1);
+
+pub(crate) const CHECK_PERIOD: Duration = Duration::from_millis(100);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The beginning of the line that an engine prints when its first round in an epoch is safe. The time follows, in
+/// nanoseconds since 1970.
+pub(crate) const SAFE_LINE: &str = "first round safe at ";
+
+/// The line that an engine prints when it has applied its first transaction.
+pub(crate) const APPLIED_LINE: &str = "first transaction applied";
+
+/// The file with the [`EnginePlan`], beside the nodes' configurations.
+const PLAN_FILE: &str = "engine.json";
+
+const ROUND_TRANSACTIONS: u32 = 64;
+const ROUND_BYTES: usize = 64;
+
+/// The arguments with which [`Cluster`] starts a node.
+#[derive(Args, Debug)]
+pub(crate) struct NodeArguments {
+    #[arg(long)]
+    config: PathBuf,
+    #[arg(long)]
+    with_parent: bool,
+}
+
+/// The task of the engines of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EnginePlan {
+    pub(crate) streams: u32,
+    /// Rounds of 64 transactions that an engine submits in each epoch that it leads. With 0, only [`LEADER`] may lead.
+    pub(crate) rounds: u64,
+    /// The number of streams over which a round is spread.
+    pub(crate) used_streams: u32,
+    /// Whether an engine owns the streams that no round uses.
+    pub(crate) owns_idle_streams: bool,
+}
+
+impl EnginePlan {
+    /// Returns the plan for engines that follow [`LEADER`], and submit nothing.
+    pub(crate) fn following(streams: u32) -> EnginePlan {
+        EnginePlan { streams, rounds: 0, used_streams: streams, owns_idle_streams: false }
+    }
+
+    /// Lets the cluster's processes run engines with this plan when they start.
+    pub(crate) fn install(&self, cluster: &mut Cluster) -> Result<(), CommandError> {
+        cluster.set_program(&std::env::current_exe().map_err(CommandError::context("finding this program"))?);
+        let plan = json!({
+            "streams": self.streams,
+            "rounds": self.rounds,
+            "used_streams": self.used_streams,
+            "owns_idle_streams": self.owns_idle_streams,
+        });
+        let path = cluster.directory().join(PLAN_FILE);
+        std::fs::write(&path, plan.to_string()).map_err(CommandError::context(path.display()))
+    }
+
+    fn load(path: &Path) -> Option<EnginePlan> {
+        let plan: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+        Some(EnginePlan {
+            streams: plan["streams"].as_u64()?.try_into().ok()?,
+            rounds: plan["rounds"].as_u64()?,
+            used_streams: plan["used_streams"].as_u64()?.try_into().ok()?,
+            owns_idle_streams: plan["owns_idle_streams"].as_bool()?,
+        })
+    }
+}
+
+struct EmptyEngine {
+    /// Whether it has yet to print [`APPLIED_LINE`].
+    must_report: bool,
+}
+
+impl Engine for EmptyEngine {
+    fn apply(&mut self, _: SafeRecord<'_>) -> io::Result<()> {
+        if self.must_report {
+            self.must_report = false;
+            print_line(APPLIED_LINE);
+        }
+        Ok(())
+    }
+}
+
+/// A node and its engine in this process.
+pub(crate) struct EmbeddedEngine {
+    pub(crate) takeover: Takeover,
+    _node: Node,
+}
+
+impl EmbeddedEngine {
+    pub(crate) fn start(config: Config, plan: &EnginePlan) -> Result<EmbeddedEngine, CommandError> {
+        let may_lead = plan.rounds > 0 || config.node_id() == LEADER;
+        let node = Node::start(config).map_err(CommandError::new)?;
+        let mut options = node.takeover_options();
+        options.streams = plan.streams;
+        options.checkpoints = false;
+        options.may_lead = may_lead;
+        options.first_leader = Some(LEADER);
+        let takeover = Takeover::new(options).map_err(CommandError::new)?;
+        takeover.start(EmptyEngine { must_report: plan.rounds > 0 }).map_err(CommandError::new)?;
+        Ok(EmbeddedEngine { takeover, _node: node })
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CommandError> {
+        self.takeover.failure().map_or(Ok(()), |failure| Err(CommandError::new(failure)))
+    }
+
+    /// Submits the plan's rounds, unless the epoch ends before.
+    fn lead(&self, epoch: Epoch, plan: &EnginePlan) {
+        let record = payload(ROUND_BYTES);
+        for round in 0..plan.rounds {
+            let mut last = Default::default();
+            for at in 0..ROUND_TRANSACTIONS {
+                let Ok(stamp) = self.takeover.submit(ShardId(at % plan.used_streams), epoch, &record) else { return };
+                last = stamp;
+            }
+            if self.takeover.wait(last, PATIENCE) != SubmitFate::Safe {
+                return;
+            }
+            if round == 0 {
+                let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                print_line(&format!("{SAFE_LINE}{}", since_1970.as_nanos()));
+            }
+        }
+    }
+}
+
+impl Drop for EmbeddedEngine {
+    fn drop(&mut self) {
+        let _ = self.takeover.stop(Duration::ZERO);
+    }
+}
+
+/// Runs a node and its engine until the process is killed or fails.
+pub(crate) fn run(arguments: &NodeArguments) -> Result<CommandResult, CommandError> {
+    if arguments.with_parent {
+        set_parent_process_death_signal(Some(Signal::KILL)).map_err(CommandError::context("following the parent"))?;
+    }
+    let path = arguments.config.with_file_name(PLAN_FILE);
+    let plan = EnginePlan::load(&path).ok_or_else(|| {
+        CommandError(format!("{} has no plan for an engine; only a benchmark can run this command", path.display()))
+    })?;
+    let engine = EmbeddedEngine::start(Config::load(&arguments.config).map_err(CommandError::new)?, &plan)?;
+    let idle = (plan.used_streams..plan.streams).filter(|_| plan.owns_idle_streams);
+    let owned: Result<Vec<_>, _> = idle.map(|stream| engine.takeover.own_stream(ShardId(stream))).collect();
+    let _owned = owned.map_err(CommandError::new)?;
+    let mut led = None;
+    loop {
+        engine.check()?;
+        match engine.takeover.wait_until_leading(CHECK_PERIOD) {
+            Some(epoch) if led.replace(epoch) != Some(epoch) => engine.lead(epoch, &plan),
+            Some(_) => std::thread::sleep(CHECK_PERIOD),
+            None => {}
+        }
+    }
+}
