@@ -179,9 +179,15 @@ impl FrameBuilder {
 
 /// Encodes a whole frame of one row without a body. Does not allocate, because any sender can trigger such replies.
 pub(super) fn encode_row(kind: FrameKind, row: &[u8; 64]) -> [u8; 96] {
+    encode_head(kind, row, 0)
+}
+
+/// Encodes the header and the table of a frame with one row, whose body follows. Does not allocate.
+pub(crate) fn encode_head(kind: FrameKind, row: &[u8; 64], body_bytes: usize) -> [u8; 96] {
+    assert!(body_bytes <= FRAME_BYTES_MAX - FRAME_HEADER_BYTES - ROW_BYTES, "{body_bytes} bytes do not fit a frame");
     let mut frame = [0; FRAME_HEADER_BYTES + ROW_BYTES];
     let (header, table) = frame.split_at_mut(FRAME_HEADER_BYTES);
-    header.copy_from_slice(&encode_header(kind, FRAME_HEADER_BYTES + ROW_BYTES, 1, row));
+    header.copy_from_slice(&encode_header(kind, FRAME_HEADER_BYTES + ROW_BYTES + body_bytes, 1, row));
     table.copy_from_slice(row);
     frame
 }

@@ -9,7 +9,7 @@ use super::rejections::RejectedSubmits;
 use crate::io::{ClientId, ClientTransport};
 use crate::types::{Access, EntryId, Index, Time, Timestamp};
 use crate::wire::client::{Outcome, Reply, Request};
-use crate::wire::frame::{FrameBuilder, FrameKind};
+use crate::wire::frame::{FrameBuilder, FrameKind, encode_head};
 
 /// Received bytes from which the longest unfinished record keeps its memory.
 const HEAD_START_BYTES: usize = 2 * crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
@@ -29,6 +29,8 @@ pub(crate) struct Clients {
     by_id: BTreeMap<ClientId, u32>,
     /// Slots with replies to send.
     dirty: Vec<u32>,
+    /// The memory of the last frame with a body. An engine's lease needs such a frame for each renewal.
+    spare_frame: Vec<u8>,
     /// All clients have been sent a go-away. No reply follows it.
     sent_go_away: bool,
     pub(crate) rejected_submits: RejectedSubmits,
@@ -267,13 +269,15 @@ impl Clients {
             return;
         }
         let reply = Reply::Records { request, next: Index::ZERO, commit: Index::ZERO, records: body };
-        let mut head = FrameBuilder::new(FrameKind::Reply);
-        head.push(&reply.encode(body.len()), body.len());
+        let mut frame = core::mem::take(&mut self.spare_frame);
+        frame.clear();
+        frame.extend_from_slice(&encode_head(FrameKind::Reply, &reply.encode(body.len()), body.len()));
+        frame.extend_from_slice(body);
         let entry = &mut self.slots[client.slot as usize];
         if entry.replies.is_empty() && entry.full_frames.is_empty() {
             self.dirty.push(client.slot);
         }
-        entry.full_frames.push([head.finish(), body].concat());
+        entry.full_frames.push(frame);
     }
 
     fn push(&mut self, slot: u32, reply: &Reply<'_>) {
@@ -324,6 +328,7 @@ impl Clients {
             let entry = &mut self.slots[slot as usize];
             for frame in entry.full_frames.drain(..) {
                 transport.send(entry.id, &[&frame]);
+                self.spare_frame = frame;
             }
             // Empty if the client has disconnected since it was answered. Its slot may belong to a new client.
             if !entry.replies.is_empty() {

@@ -52,6 +52,15 @@ impl Outbox {
         Outbox { peers, has_messages: false, pieces: Vec::with_capacity(1024), spans: Vec::with_capacity(16) }
     }
 
+    /// Lends the memory for a frame's list of pieces, until [`Outbox::return_pieces`].
+    pub(crate) fn lend_pieces<'a>(&mut self) -> Vec<&'a [u8]> {
+        core::mem::take(&mut self.pieces)
+    }
+
+    pub(crate) fn return_pieces(&mut self, pieces: Vec<&[u8]>) {
+        self.pieces = recycle(pieces);
+    }
+
     pub(crate) fn add_peer(&mut self, id: NodeId, shards: usize) {
         self.peers.push(PeerOutbox::new(id, shards));
     }

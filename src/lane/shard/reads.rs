@@ -15,7 +15,7 @@ use crate::log::OVERDUE_TICKS;
 use crate::raft::{Input, ReadId, Span};
 use crate::types::{Index, NodeId};
 use crate::wire::client::{BusyReason, Outcome, Reply, UNMATCHED_REQUEST, encode_latencies};
-use crate::wire::frame::{FrameBuilder, FrameKind};
+use crate::wire::frame::{FrameKind, encode_head};
 
 /// Reads that a shard serves in one turn, each for a different client. More of them would delay commits.
 const READS_PER_TURN: usize = 4;
@@ -327,13 +327,14 @@ fn serve_read<P: Platform>(
     let count = cx.log.count_within(shard, from, count, bytes_max.min(room));
     let next = Index(from.0 + u64::from(count));
     let body_bytes = cx.log.bytes_of(shard, from, count);
-    let mut head = FrameBuilder::new(FrameKind::Reply);
-    head.push(&Reply::Records { request, next, commit, records: &[] }.encode(body_bytes), body_bytes);
-    let mut pieces = Vec::with_capacity(16);
-    pieces.push(head.finish());
-    cx.log.pieces(shard, from, count, &mut pieces);
+    let row = Reply::Records { request, next, commit, records: &[] }.encode(body_bytes);
     if let Some(client) = cx.clients.id(client) {
+        let head = encode_head(FrameKind::Reply, &row, body_bytes);
+        let mut pieces = cx.outbox.lend_pieces();
+        pieces.push(&head);
+        cx.log.pieces(shard, from, count, &mut pieces);
         transport.send(client, &pieces);
+        cx.outbox.return_pieces(pieces);
     }
     true
 }
@@ -349,9 +350,7 @@ fn send_whole(
     let Some(client) = clients.id(client).filter(|client| transport.send_capacity(*client) > 0) else {
         return false;
     };
-    let mut head = FrameBuilder::new(FrameKind::Reply);
-    head.push(&reply.encode(body.len()), body.len());
-    transport.send(client, &[head.finish(), body]);
+    transport.send(client, &[&encode_head(FrameKind::Reply, &reply.encode(body.len()), body.len()), body]);
     true
 }
 
