@@ -159,6 +159,9 @@ mod client {
     pub(crate) mod tail;
 }
 mod compat;
+#[cfg(test)]
+#[path = "../tests/transcripts/golden.rs"]
+mod golden;
 #[cfg(all(doctest, feature = "node"))]
 #[path = "../tests/guides/mod.rs"]
 mod guides;

@@ -51,10 +51,17 @@ fn one_node(name: &str) -> Cluster {
     cluster(name, &shape)
 }
 
+thread_local! {
+    /// Whether the clusters of this thread's test have bundles.
+    static HAS_BUNDLES: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// Creates a cluster that serves the streams of engines. No node is started.
 fn with_streams(name: &str, shape: ClusterOptions) -> Cluster {
+    let name = &if HAS_BUNDLES.get() { format!("{name}-b") } else { name.to_owned() };
     let tune = |config: &mut Config| {
         config.engine.streams = true;
+        config.engine.bundles = HAS_BUNDLES.get();
         relax_timeouts(config);
     };
     let shape = ClusterOptions { chunks: 8, tune, ..shape };

@@ -17,13 +17,11 @@
 // pool.rs    spare memory
 
 mod gather;
-#[cfg(all(loom, test))]
-mod loom_tests;
 mod pace;
 mod pool;
 mod queue;
 mod quotas;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;
 
 /// The types that loom replaces.

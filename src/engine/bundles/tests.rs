@@ -1,1 +1,202 @@
+//! Threads that gather transactions, with a node that commits and a sealer. Under loom, each test tries every
+//! interleaving with up to three preemptions. Otherwise it runs on real threads, also for Miri.
+#![allow(clippy::unwrap_used)]
 
+use std::sync::Arc;
+#[cfg(not(loom))]
+use std::thread;
+
+#[cfg(loom)]
+use loom::thread;
+
+use super::*;
+use crate::engine::owned::{OwnedRing, RingEvent};
+use crate::log::bundle::Bundle;
+use crate::types::{EntryId, Term};
+use crate::wire::client::Outcome;
+
+const EPOCH: Epoch = Epoch(1);
+
+/// A node that commits on command. The bundler's lock protects it.
+#[derive(Debug, Default)]
+struct ModelPort {
+    /// The transactions of each bundle that was sent.
+    sent: Vec<Vec<(Stamp, Vec<u8>)>>,
+    committed: usize,
+    reported: usize,
+    wakes_sealer: bool,
+}
+
+#[derive(Debug)]
+enum NoRing {}
+
+impl OwnedRing for NoRing {
+    type Place = ();
+
+    fn poll(&mut self, _: impl FnMut(RingEvent<()>)) {
+        match *self {}
+    }
+
+    fn has_ended(&self) -> bool {
+        match *self {}
+    }
+
+    fn is_consumed(&self) -> bool {
+        match *self {}
+    }
+
+    fn copy(&self, (): (), _: &mut Vec<u8>) -> bool {
+        match *self {}
+    }
+
+    fn release(&mut self, (): ()) {
+        match *self {}
+    }
+}
+
+impl StreamPort for ModelPort {
+    type Ring = NoRing;
+
+    fn send(&mut self, _: ShardId, _: Stamp, _: &[u8]) -> Option<u64> {
+        unreachable!("a bundler sends only bundles")
+    }
+
+    fn send_bundle(&mut self, bundle: Bundle<'_>) -> Option<u64> {
+        self.sent.push(bundle.transactions().map(|it| (it.stamp, it.bytes.to_vec())).collect());
+        Some(self.sent.len() as u64)
+    }
+
+    fn poll(&mut self, mut each: impl FnMut(u64, Outcome)) {
+        while self.reported < self.committed {
+            self.reported += 1;
+            let id = EntryId { term: Term(1), index: Index(self.reported as u64) };
+            each(self.reported as u64, Outcome::Committed { id, timestamp: Timestamp(0) });
+        }
+    }
+
+    fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool {
+        self.wakes_sealer = is_wanted;
+        false
+    }
+
+    fn has_ended(&self) -> bool {
+        false
+    }
+}
+
+/// Returns a bundler whose bundles hold four transactions of 8 bytes. A longer transaction travels alone.
+fn bundler() -> Arc<Bundler<ModelPort>> {
+    let limit = StreamLimit { bytes: 1000, transactions: 100 };
+    let options = BundleOptions {
+        records: RecordLimits { streams: 2, log_room_bytes: 1000 },
+        bundle_bytes: 64,
+        pace: PaceOptions { few: 1, many: 2 },
+        shared_limit: limit,
+        owned_limit: limit,
+    };
+    let bundler = Bundler::new(ModelPort::default(), options);
+    bundler.open(EPOCH);
+    Arc::new(bundler)
+}
+
+#[cfg(not(loom))]
+fn model(test: impl Fn()) {
+    for _ in 0..10 {
+        test();
+    }
+}
+
+#[cfg(loom)]
+fn model(test: impl Fn() + Send + Sync + 'static) {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(3);
+    builder.check(test);
+}
+
+fn submit(bundler: &Bundler<ModelPort>, bytes: &[u8]) -> Option<(Stamp, Vec<u8>)> {
+    let submitted = bundler.submit(Submitter::AnyThread, ShardId(u32::from(bytes[0] % 2)), EPOCH, &[bytes]);
+    submitted.ok().map(|stamp| (stamp, bytes.to_vec()))
+}
+
+fn spawn_submit(
+    bundler: &Arc<Bundler<ModelPort>>,
+    bytes: &'static [u8],
+) -> thread::JoinHandle<Option<(Stamp, Vec<u8>)>> {
+    let bundler = Arc::clone(bundler);
+    thread::spawn(move || submit(&bundler, bytes))
+}
+
+/// Commits the bundles that were sent, and runs the sealer if that wakes it. Returns whether there was a bundle.
+fn commit(bundler: &Bundler<ModelPort>) -> bool {
+    let (has_committed, wakes_sealer) = bundler.with_port(|port| {
+        let has_committed = core::mem::replace(&mut port.committed, port.sent.len()) < port.sent.len();
+        (has_committed, has_committed && core::mem::take(&mut port.wakes_sealer))
+    });
+    if wakes_sealer {
+        bundler.step_as_sealer(|_| ());
+    }
+    has_committed
+}
+
+/// Checks that commits alone bring exactly these transactions to the node, with consecutive stamps.
+fn assert_sent(bundler: &Bundler<ModelPort>, submitted: impl IntoIterator<Item = Option<(Stamp, Vec<u8>)>>) {
+    let mut submitted: Vec<_> = submitted.into_iter().flatten().collect();
+    submitted.sort();
+    while commit(bundler) {}
+    assert_eq!(bundler.with_port(|port| port.sent.concat()), submitted);
+    assert!(submitted.iter().zip(CLAIM.0 + 1..).all(|((stamp, _), timestamp)| stamp.timestamp.0 == timestamp));
+}
+
+#[test]
+fn no_transaction_waits_for_a_commit_that_has_passed() {
+    model(|| {
+        let bundler = bundler();
+        let first = submit(&bundler, b"first");
+        let threads = [spawn_submit(&bundler, b"a"), spawn_submit(&bundler, b"b")];
+        commit(&bundler);
+        let others = threads.map(|thread| Some(thread.join().unwrap().unwrap()));
+        assert_sent(&bundler, others.into_iter().chain([first]));
+    });
+}
+
+#[test]
+fn full_bundles_and_long_transactions_overtake_no_stamp() {
+    model(|| {
+        let bundler = bundler();
+        let early = [b"1", b"2", b"3", b"4"].map(|bytes| submit(&bundler, bytes));
+        let threads = [spawn_submit(&bundler, b"a"), spawn_submit(&bundler, b"travels alone")];
+        let own = submit(&bundler, b"b");
+        let others = threads.map(|thread| Some(thread.join().unwrap().unwrap()));
+        assert_sent(&bundler, early.into_iter().chain(others).chain([own]));
+    });
+}
+
+#[test]
+fn closed_tenure_sends_exactly_the_accepted_transactions() {
+    model(|| {
+        let bundler = bundler();
+        let threads = [spawn_submit(&bundler, b"a"), spawn_submit(&bundler, b"b")];
+        bundler.close();
+        let last = bundler.sealed();
+        let submitted = threads.map(|thread| thread.join().unwrap());
+        assert_eq!(last.0, CLAIM.0 + submitted.iter().flatten().count() as u64);
+        assert_sent(&bundler, submitted);
+    });
+}
+
+#[test]
+fn late_thread_of_an_ended_tenure_disturbs_no_later_tenure() {
+    model(|| {
+        let bundler = bundler();
+        let late = spawn_submit(&bundler, b"late");
+        bundler.open(EPOCH.next());
+        let stamp = bundler.submit(Submitter::AnyThread, ShardId(0), EPOCH.next(), &[b"next"]).unwrap();
+        late.join().unwrap();
+        while commit(&bundler) {}
+        bundler.take_step();
+        assert_eq!(stamp, Stamp::new(EPOCH.next(), Timestamp(CLAIM.0 + 1)));
+        assert_eq!(bundler.with_port(|port| port.sent.pop()), Some(vec![(stamp, b"next".to_vec())]));
+        let is_free = bundler.quotas.of(ShardId(0)).has_room(usize::MAX / 2, bundler.options.shared_limit);
+        assert!(is_free, "the stream counts no transaction any more");
+    });
+}

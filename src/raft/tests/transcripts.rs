@@ -1,7 +1,5 @@
 //! Golden transcripts, one per rule: `tests/transcripts/*.txt` hold commands and, below each, what the cluster did.
 //!
-//! `UPDATE_TRANSCRIPTS=1 cargo test --lib transcripts` writes the current output. Review the difference.
-//!
 //! ```text
 //! cluster N             starts N fresh nodes, 1 to N
 //! boot ID 1,1,2 vote=3  restarts the node with entries of these terms on disk, in term 3
@@ -34,12 +32,11 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 use core::time::Duration;
-use std::path::{Path, PathBuf};
 use std::vec::Vec;
-use std::{fs, panic};
 
 use super::super::*;
 use super::cluster::Cluster;
+use crate::golden::{self, Scripted};
 use crate::types::NodeSet;
 
 /// The number of rules. Fewer files mean that the wrong directory was read.
@@ -47,70 +44,25 @@ const TRANSCRIPTS_MIN: usize = 40;
 
 #[test]
 fn transcripts_match_the_golden_files() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
-    let files = fs::read_dir(&directory).expect("the directory of transcripts").map(|file| file.unwrap().path());
-    let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|end| end == "txt")).collect();
-    files.sort();
-    assert!(files.len() >= TRANSCRIPTS_MIN, "{} transcripts in {}", files.len(), directory.display());
-    let update = std::env::var_os("UPDATE_TRANSCRIPTS").is_some();
-    let mut differing = Vec::new();
-    for path in files {
-        let written = fs::read_to_string(&path).unwrap();
-        let (done, commands) = replay(&written, &path);
-        assert!(commands >= 3, "{} holds {commands} commands", path.display());
-        if done == written {
-            continue;
-        }
-        if update {
-            fs::write(&path, done).unwrap();
-        } else {
-            let at = done.lines().zip(written.lines()).take_while(|(done, written)| done == written).count();
-            let line = |text: &str| text.lines().nth(at).unwrap_or("(end)").to_string();
-            differing.push(format!(
-                "{}:{}\n  written: {}\n  done:    {}",
-                path.display(),
-                at + 1,
-                line(&written),
-                line(&done)
-            ));
-        }
-    }
-    assert!(differing.is_empty(), "UPDATE_TRANSCRIPTS=1 would rewrite:\n{}", differing.join("\n"));
+    golden::check::<Cluster>("tests/transcripts", TRANSCRIPTS_MIN);
 }
 
-/// Returns the transcript with the current output of its commands, and the number of commands.
-fn replay(written: &str, path: &Path) -> (String, usize) {
-    let mut cluster = Cluster::new(1, 1);
-    let (mut done, mut commands, mut in_output) = (String::new(), 0, false);
-    for line in written.lines() {
-        if in_output {
-            in_output = !line.is_empty();
-            if in_output {
-                continue;
-            }
-        }
-        if line.is_empty() || line.starts_with('#') {
-            done += line;
-            done.push('\n');
-            continue;
-        }
-        if line == "----" {
-            in_output = true;
-            continue;
-        }
-        commands += 1;
-        cluster.trace = Some(Vec::new());
+impl Scripted for Cluster {
+    fn new() -> Cluster {
+        Cluster::new(1, 1)
+    }
+
+    fn run(&mut self, line: &str) -> Result<Vec<String>, String> {
+        self.trace = Some(Vec::new());
         let (quiet, command) = line.strip_prefix("quietly ").map_or((false, line), |command| (true, command));
-        run(&mut cluster, command).unwrap_or_else(|wrong| panic!("{}: `{line}`: {wrong}", path.display()));
-        let mut trace = cluster.trace.take().unwrap_or_default();
+        run(self, command)?;
+        let mut trace = self.trace.take().unwrap_or_default();
         if quiet {
             let printed = [" is ", " commits ", " read "];
             trace.retain(|line| printed.iter().any(|word| line.contains(word)));
         }
-        let output = if trace.is_empty() { "(nothing)".into() } else { trace.join("\n") };
-        done += &format!("{line}\n----\n{output}\n");
+        Ok(trace)
     }
-    (done, commands)
 }
 
 fn run(cluster: &mut Cluster, line: &str) -> Result<(), String> {

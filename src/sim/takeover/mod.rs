@@ -14,6 +14,8 @@ mod process;
 mod replica;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transcripts;
 
 use std::ops::Range;
 use std::time::Duration;

@@ -10,6 +10,14 @@ use super::{LONG_BYTES, small};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
+also_with_bundles!(
+    leader_and_third_copy_get_the_checkpoints_of_a_follower,
+    records_commit_while_a_pinned_view_is_written,
+    durable_tables_continue_without_a_copy_unless_they_are_too_old,
+    longest_records_of_all_streams_wait_for_checkpoints_and_commit,
+    long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream,
+);
+
 fn has_checkpoint(cluster: &Cluster, id: u32) -> bool {
     CheckpointStore::new(cluster.config(NodeId(id)).checkpoints()).newest().unwrap().is_some()
 }

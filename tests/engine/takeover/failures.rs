@@ -17,6 +17,13 @@ const CHILD_VARIABLE: &str = "PLIMSOLL_TEST_TAKEOVER_CHILD";
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
+also_with_bundles!(
+    frozen_engine_is_replaced_and_returns_as_a_follower,
+    epoch_of_a_killed_engine_ends_without_a_successor,
+    hung_apply_is_replaced,
+    silent_node_ends_the_tenure_of_its_engine,
+);
+
 /// A timeout that no test waits for.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 

@@ -27,6 +27,7 @@ pub(super) struct Digest {
 pub(super) struct Observed {
     pub(super) digest: Digest,
     pub(super) applied: Vec<Stamp>,
+    pub(super) streams: Vec<ShardId>,
     pub(super) own: u64,
     pub(super) led: Vec<Epoch>,
     pub(super) stops: Vec<StopCause>,
@@ -70,6 +71,7 @@ impl Engine for Counter {
         assert!(observed.applied.last() < Some(&record.stamp));
         assert!(observed.ends.last().is_none_or(|last| last.epoch < record.stamp.epoch));
         observed.applied.push(record.stamp);
+        observed.streams.push(record.stream);
         observed.own += u64::from(record.is_own);
         observed.digest.records += 1;
         observed.digest.crc = crc32c::crc32c_append(observed.digest.crc, record.bytes);
@@ -119,6 +121,7 @@ impl Engine for Counter {
         let mut observed = self.0.lock().unwrap();
         observed.digest = Digest { records: records.parse().unwrap(), crc: crc.parse().unwrap() };
         observed.applied.clear();
+        observed.streams.clear();
         observed.ends.clear();
         observed.loads += 1;
         Ok(())

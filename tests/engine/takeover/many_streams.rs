@@ -6,7 +6,7 @@ use crate::support::wait_for;
 use crate::*;
 
 /// Returns the number of committed entries in all shards.
-fn entries(cluster: &Cluster, shards: u32) -> u64 {
+pub(super) fn entries(cluster: &Cluster, shards: u32) -> u64 {
     let options = cluster.client_options();
     let mut client = Client::connect(options).unwrap();
     (0..shards).map(|shard| client.read_index(ShardId(shard), PATIENCE).unwrap().1.0).sum()

@@ -1,7 +1,25 @@
 //! The takeover with real nodes. The simulator tests it under faults.
 
+/// Runs tests of the calling module a second time, on clusters with bundles.
+macro_rules! also_with_bundles {
+    ($($test:ident),+ $(,)?) => {
+        mod with_bundles {
+            $(
+                #[test]
+                fn $test() {
+                    crate::HAS_BUNDLES.set(true);
+                    super::$test();
+                }
+            )+
+        }
+    };
+}
+
+mod batches;
+mod bundles;
 mod checkpoints;
 mod documented;
+mod events;
 mod failures;
 mod fixture;
 mod import;
@@ -19,6 +37,14 @@ use plimsoll::types::Stamp;
 use self::fixture::{Counter, Member, POISON, assert_equal_tables, commit, leader};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
+
+also_with_bundles!(
+    engines_take_turns_and_end_with_equal_tables,
+    late_engine_starts_from_a_peers_checkpoint,
+    full_log_delays_records_and_loses_none,
+    failed_engine_is_replaced_while_its_node_runs,
+    engine_and_node_in_separate_processes_survive_each_other,
+);
 
 /// The length of records that fill a small log quickly.
 const LONG_BYTES: usize = 400_000;

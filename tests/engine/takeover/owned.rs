@@ -12,6 +12,16 @@ use super::{LONG_BYTES, small};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
+also_with_bundles!(
+    records_of_any_length_arrive_as_written_and_an_open_room_delays_nobody,
+    mistakes_of_an_owner_are_named,
+    owners_at_different_paces_lose_nothing_through_changes_of_the_leader,
+    full_log_and_blocked_engine_delay_an_owner_and_lose_nothing,
+    owned_stream_survives_a_kill_of_its_node,
+    leader_passes_the_entries_of_other_clients_between_its_own,
+    burst_into_a_long_ring_waits_for_its_node,
+);
+
 /// Submits a record until it is safe.
 fn commit_owned(members: &[Member], stream: &mut OwnedStream, record: &[u8]) -> Stamp {
     loop {

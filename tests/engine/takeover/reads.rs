@@ -7,6 +7,11 @@ use super::fixture::{Member, commit, leader, start_with_sockets};
 use super::small;
 use crate::*;
 
+also_with_bundles!(
+    confirmed_read_sees_every_answered_record_on_every_engine,
+    engine_that_lacks_a_record_confirms_no_read,
+);
+
 /// Time for a confirmation that must not come.
 const MOMENT: Duration = Duration::from_millis(300);
 
@@ -54,7 +59,7 @@ fn engine_that_lacks_a_record_confirms_no_read() {
 }
 
 /// Whether the lanes of a node are stopped.
-fn is_stopped(pid: u32) -> bool {
+pub(super) fn is_stopped(pid: u32) -> bool {
     std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().all(|thread| {
         let stat = std::fs::read_to_string(thread.unwrap().path().join("stat")).unwrap_or_default();
         !stat.contains("(lane-") || stat.contains(") T ")
