@@ -40,8 +40,8 @@
  *  - A null pointer that is not allowed returns PLIMSOLL_NULL_ARGUMENT. Any other invalid pointer, such as a closed
  *    handle, is undefined behaviour.
  *  - One thread at a time uses a handle; it may move between threads. A second call during another returns
- *    PLIMSOLL_REENTERED. Any number of threads may use a plimsoll_node, a plimsoll_takeover or a plimsoll_waker
- *    until it is closed.
+ *    PLIMSOLL_REENTERED. Any number of threads may use a plimsoll_node, a plimsoll_takeover, a plimsoll_watch or a
+ *    plimsoll_waker until it is closed.
  *  - A function reads and writes through its pointers only until it returns, except for the room that plimsoll_reserve
  *    or plimsoll_owned_reserve returns.
  *  - A panic in the library returns PLIMSOLL_PANICKED.
@@ -348,6 +348,13 @@ typedef struct plimsoll_takeover plimsoll_takeover;
 // Wakes the thread that waits for a stream or a replica. Any number of threads may use a waker at once.
 typedef struct plimsoll_waker plimsoll_waker;
 
+// A descriptor for an event loop. It becomes readable when the fate of a record that the takeover has stamped, a
+// confirmed read, the lead, the failure or the end may have changed. Then first call plimsoll_watch_clear, and
+// afterwards ask plimsoll_takeover_wait and plimsoll_takeover_leading with a timeout of 0,
+// plimsoll_takeover_poll_read and plimsoll_takeover_ended. In that order no change is missed. Records become safe in
+// the order of their stamps, so a loop asks only for its oldest pending record.
+typedef struct plimsoll_watch plimsoll_watch;
+
 // The only writer of a shard. Its records have the numbers 1, 2, 3 and so on, over all writers that the shard ever
 // has. A reader finds a record's number in `stamp.timestamp`. A record that is repeated with its number is not
 // appended again.
@@ -416,6 +423,8 @@ typedef struct plimsoll_takeover_timeouts {
     uint32_t timeout_ms;
     // Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
     uint32_t node_wait_ms;
+    // The most records in one call of `apply_batch`, at most 1,048,576. Default: 1,024.
+    size_t batch_records;
 } plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.
@@ -436,8 +445,9 @@ typedef struct plimsoll_safe_record {
 // beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
 // failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
 // longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
-// exception or longjmp that leaves a callback ends the process. All but `apply` may be null. Callbacks submit with
-// plimsoll_takeover_try_submit, because a full log waits for `save`.
+// exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
+// with `apply_batch` of plimsoll_engine_extras. Callbacks submit with plimsoll_takeover_try_submit, because a full
+// log waits for `save`.
 typedef struct plimsoll_engine {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;
@@ -446,8 +456,8 @@ typedef struct plimsoll_engine {
     // Applies a record to the tables. All engines, the leader included, get every live record once, in the order of
     // the stamps.
     const char *(*apply)(void *context, const struct plimsoll_safe_record *record);
-    // Makes the applied records visible. Follows each batch of `apply`, before its records are reported as safe, and
-    // before any other callback.
+    // Makes the applied records visible. Follows one or more calls of `apply` or `apply_batch`, before their records
+    // are reported as safe, and before any other callback.
     const char *(*flush)(void *context, struct plimsoll_stamp through);
     // Writes the tables as files into the directory, with exactly the records applied so far. The names `manifest` and
     // `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
@@ -474,8 +484,19 @@ typedef struct plimsoll_bookmark {
     struct plimsoll_stamp stamp;
 } plimsoll_bookmark;
 
+// Consecutive safe records of one epoch, in the order of their stamps.
+typedef struct plimsoll_safe_batch {
+    // The records. Any thread may read them and their bytes until the callback returns.
+    const struct plimsoll_safe_record *records;
+    // The number of records: at least 1, and at most the option `batch_records`.
+    size_t count;
+    // False at the call. A callback that has applied none of the records may set it. These records and all later
+    // records then go to `apply`.
+    bool is_declined;
+} plimsoll_safe_batch;
+
 // Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
-// its context. Each pair may be null.
+// its context. Each pair may be null, and so may `apply_batch`.
 typedef struct plimsoll_engine_extras {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;
@@ -494,6 +515,11 @@ typedef struct plimsoll_engine_extras {
     const char *(*last_bookmark)(void *context, struct plimsoll_bookmark *bookmark);
     // Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
     const char *(*store_bookmark)(void *context, struct plimsoll_bookmark bookmark);
+    // Replaces `apply`: applies a batch, for example on several threads of the engine, and returns when all its
+    // records are applied. The tables must end as if the records had been applied in order. A batch has the records
+    // that are safe at that moment, and waits for none. The whole call has `timeout_ms`. The threads that it waits for
+    // must not wait for the takeover: this is not detected.
+    const char *(*apply_batch)(void *context, struct plimsoll_safe_batch *batch);
 } plimsoll_engine_extras;
 
 // A part of a record.
@@ -503,6 +529,13 @@ typedef struct plimsoll_part {
     // The length in bytes.
     size_t len;
 } plimsoll_part;
+
+// A read that plimsoll_takeover_begin_read has begun. It holds no resource, so it may be copied, polled any number of
+// times, or forgotten.
+typedef struct plimsoll_read_ticket {
+    // Has a meaning only for the takeover that has issued the ticket.
+    uint64_t number;
+} plimsoll_read_ticket;
 
 // Options of an attachment. Fill them with plimsoll_stream_options_init first.
 typedef struct plimsoll_stream_options {
@@ -781,7 +814,7 @@ plimsoll_status plimsoll_takeover_try_submit(const struct plimsoll_takeover *tak
                                              struct plimsoll_stamp *stamp);
 
 // Writes the fate of a submitted record. Waits for at most `timeout_us` while it is PLIMSOLL_FATE_PENDING. In a
-// callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
+// callback, a timeout other than 0 returns PLIMSOLL_REENTERED. With a timeout of 0, the call takes no lock.
 plimsoll_status plimsoll_takeover_wait(const struct plimsoll_takeover *takeover,
                                        struct plimsoll_stamp stamp,
                                        uint64_t timeout_us,
@@ -802,7 +835,7 @@ plimsoll_status plimsoll_takeover_submit_epoch(const struct plimsoll_takeover *t
 // Writes the epoch in which the engine leads. Waits for at most `timeout_us` until start_leading has returned.
 // PLIMSOLL_NOT_LEADER: the engine does not lead. In a callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
 // This is a hint: another engine may have begun to lead a moment ago. Only PLIMSOLL_FATE_SAFE and
-// plimsoll_takeover_confirm_read allow an answer to a client.
+// plimsoll_takeover_confirm_read allow an answer to a client. With a timeout of 0, the call takes no lock.
 plimsoll_status plimsoll_takeover_leading(const struct plimsoll_takeover *takeover,
                                           uint64_t timeout_us,
                                           uint32_t *epoch);
@@ -818,7 +851,7 @@ plimsoll_status plimsoll_takeover_confirm_read(const struct plimsoll_takeover *t
 // Writes the id of the node that leads shard 0, as far as this node knows; 0 if unknown.
 plimsoll_status plimsoll_takeover_leader(const struct plimsoll_takeover *takeover, uint32_t *node);
 
-// Writes the stamp up to which all live records are applied and flushed.
+// Writes the stamp up to which all live records are applied and flushed. Takes no lock.
 plimsoll_status plimsoll_takeover_applied(const struct plimsoll_takeover *takeover,
                                           struct plimsoll_stamp *stamp);
 
@@ -848,6 +881,43 @@ plimsoll_status plimsoll_takeover_stop(const struct plimsoll_takeover *takeover,
 // Stops the takeover like plimsoll_takeover_stop with a timeout of 5 s, and frees the handle; null is allowed. Only
 // with PLIMSOLL_REENTERED does the handle stay. No other thread of the engine may use it: this is not detected.
 plimsoll_status plimsoll_takeover_close(struct plimsoll_takeover *takeover);
+
+// Creates a descriptor for an event loop. Each loop needs a watch of its own. A new watch is readable. On PLIMSOLL_OK,
+// `*watch` is a new handle: free it with plimsoll_watch_close, before or after the takeover. PLIMSOLL_REFUSED_SYSTEM:
+// the system provides no descriptor.
+plimsoll_status plimsoll_takeover_watch(const struct plimsoll_takeover *takeover,
+                                        struct plimsoll_watch **watch);
+
+// Writes the watch's descriptor, for poll or epoll. It stays the same until plimsoll_watch_close. Do not close it.
+plimsoll_status plimsoll_watch_descriptor(const struct plimsoll_watch *watch,
+                                          int32_t *descriptor);
+
+// Makes the watch's descriptor unreadable until the next change. Never blocks. Reading 8 bytes from the descriptor
+// does the same.
+plimsoll_status plimsoll_watch_clear(const struct plimsoll_watch *watch);
+
+// Closes the watch's descriptor, and frees the handle; null is allowed. No other thread may use the watch: this is not
+// detected.
+plimsoll_status plimsoll_watch_close(struct plimsoll_watch *watch);
+
+// Begins to confirm a read as plimsoll_takeover_confirm_read does, and returns at once. Pass the ticket to
+// plimsoll_takeover_poll_read. Reads are confirmed in the order in which they began.
+plimsoll_status plimsoll_takeover_begin_read(const struct plimsoll_takeover *takeover,
+                                             struct plimsoll_read_ticket *ticket);
+
+// Returns at once whether a read is confirmed. On PLIMSOLL_OK, a read-only transaction that begins now is
+// linearizable, and `*applied` is the stamp up to which the records are applied. PLIMSOLL_BUSY: the read is not
+// confirmed yet, which lasts for as long as no leader with a majority answers. PLIMSOLL_ENDED: the takeover has ended.
+// PLIMSOLL_REFUSED_VERSION: the node is of an earlier release. PLIMSOLL_BAD_ARGUMENT: this takeover has not issued the
+// ticket.
+plimsoll_status plimsoll_takeover_poll_read(const struct plimsoll_takeover *takeover,
+                                            struct plimsoll_read_ticket ticket,
+                                            struct plimsoll_stamp *applied);
+
+// Writes whether the takeover has failed, or plimsoll_takeover_stop has ended it. plimsoll_takeover_check tells the
+// two apart. Takes no lock.
+plimsoll_status plimsoll_takeover_ended(const struct plimsoll_takeover *takeover,
+                                        bool *has_ended);
 
 // Gives the caller a stream for itself. On PLIMSOLL_OK, `*owned` is a new handle: free it with plimsoll_owned_close,
 // before or after the takeover. Until then, other submits to the stream return PLIMSOLL_BAD_ARGUMENT. The engine need

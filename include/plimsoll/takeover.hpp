@@ -29,6 +29,22 @@ struct NotNow {};
 /// Writes the tables as they were at `Engine::prepare_save` into a directory. Runs on another thread.
 using PinnedView = std::function<void(const std::string &directory)>;
 
+/// Consecutive safe records of one epoch, in the order of their stamps: at least one, and at most the option
+/// `batch_records`. Any thread may read them and their bytes until `Engine::apply_batch` returns.
+class SafeBatch {
+  public:
+    SafeBatch(const plimsoll_safe_record *records, size_t count) : records_(records), count_(count) {}
+
+    const plimsoll_safe_record *begin() const { return records_; }
+    const plimsoll_safe_record *end() const { return records_ + count_; }
+    size_t size() const { return count_; }
+    const plimsoll_safe_record &operator[](size_t at) const { return records_[at]; }
+
+  private:
+    const plimsoll_safe_record *records_;
+    size_t count_;
+};
+
 /// The functions that an engine supplies. One thread of the library calls them, one at a time. An exception ends the
 /// takeover, with its text as the reason, and another engine takes over.
 class Engine {
@@ -41,7 +57,7 @@ class Engine {
     /// Applies a safe record to the tables. All engines, the leader included, get the same records in the same order.
     virtual void apply(const plimsoll_safe_record &record) = 0;
 
-    /// Makes the applied records visible. Follows each batch of `apply`, before its records are reported as safe.
+    /// Makes the applied records visible. Follows `apply` or `apply_batch`, before their records are reported as safe.
     virtual void flush(plimsoll_stamp /*through*/) {}
 
     /// Writes the tables as files into `directory`, with exactly the records applied so far. May throw `NotNow`.
@@ -78,6 +94,12 @@ class Engine {
   private:
     friend class Takeover;
 
+    /// Override this to get records in batches, for example to apply them on several threads. Return when all are applied;
+    /// the tables must end as if they had been applied in order. The whole call has the takeover's `timeout_ms`, and the
+    /// takeover never calls `apply`. The default lets the library pass each record to `apply`, with that timeout for each.
+    /// It is private because an override cannot fall back on it: an override calls `apply` itself.
+    virtual void apply_batch(SafeBatch /*batch*/) { declines_batches_ = true; }
+
     plimsoll_engine callbacks() {
         plimsoll_engine table{};
         table.size_bytes = sizeof table;
@@ -99,6 +121,7 @@ class Engine {
         table.write_view = on_write_view;
         table.last_bookmark = on_last_bookmark;
         table.store_bookmark = on<plimsoll_bookmark, &Engine::store_bookmark>;
+        table.apply_batch = on_apply_batch;
         return table;
     }
 
@@ -125,6 +148,13 @@ class Engine {
 
     static const char *on_apply(void *context, const plimsoll_safe_record *record) {
         return guarded(context, [&](Engine &engine) { engine.apply(*record); });
+    }
+
+    static const char *on_apply_batch(void *context, plimsoll_safe_batch *batch) {
+        return guarded(context, [&](Engine &engine) {
+            engine.apply_batch(SafeBatch(batch->records, batch->count));
+            batch->is_declined = engine.declines_batches_;
+        });
     }
 
     /// Runs `call` like `guarded`. Returns an empty text if it throws `NotNow`.
@@ -176,6 +206,7 @@ class Engine {
     std::string error_;
     /// The text of an exception on the thread that writes a pinned view.
     std::string view_error_;
+    bool declines_batches_ = false;
 };
 
 /// The default options of a takeover.
@@ -185,7 +216,7 @@ inline plimsoll_takeover_options takeover_options() {
     return options;
 }
 
-/// The default timeouts of a takeover.
+/// The defaults of the further options of a takeover: its timeouts, and `batch_records`.
 inline plimsoll_takeover_timeouts takeover_timeouts() {
     plimsoll_takeover_timeouts timeouts{};
     timeouts.size_bytes = sizeof timeouts;
@@ -251,6 +282,31 @@ class OwnedStream {
     std::unique_ptr<plimsoll_owned_stream, plimsoll_status (*)(plimsoll_owned_stream *)> stream_;
 };
 
+/// A descriptor for an event loop. It becomes readable when a fate, a confirmed read, the lead, the failure or the end may
+/// have changed. Then first call `clear`, and afterwards ask the takeover's `fate`, `poll_read`, `leading` and `has_ended`.
+/// In that order no change is missed. `Takeover::watch` creates it. It may outlive its takeover.
+class TakeoverWatch {
+  public:
+    /// Returns the descriptor, for poll or epoll. The destructor closes it.
+    int descriptor() const {
+        int descriptor = -1;
+        check(plimsoll_watch_descriptor(get(), &descriptor));
+        return descriptor;
+    }
+
+    /// Makes the descriptor unreadable until the next change. Never blocks.
+    void clear() const { check(plimsoll_watch_clear(get())); }
+
+    plimsoll_watch *get() const { return watch_.get(); }
+
+  private:
+    friend class Takeover;
+
+    explicit TakeoverWatch(plimsoll_watch *watch) : watch_(watch, plimsoll_watch_close) {}
+
+    std::unique_ptr<plimsoll_watch, plimsoll_status (*)(plimsoll_watch *)> watch_;
+};
+
 /// Replicates an engine, and decides when it leads. Any number of threads may use it at once. The destructor stops it:
 /// destroy it before its engine and its node.
 class Takeover {
@@ -299,14 +355,16 @@ class Takeover {
 
     /// Submits the joined parts as one record, without waiting. Returns PLIMSOLL_OK, PLIMSOLL_BUSY or PLIMSOLL_NOT_LEADER.
     plimsoll_status try_submit(uint32_t stream, uint32_t epoch, std::initializer_list<std::string_view> parts, plimsoll_stamp &stamp) {
+        if (parts.size() == 1) {
+            const plimsoll_part part = part_of(*parts.begin());
+            return try_submit_parts(stream, epoch, &part, 1, stamp);
+        }
         plimsoll_part converted[PLIMSOLL_PARTS_MAX] = {};
         // The library rejects too many parts before it reads them.
         for (size_t at = 0; at < std::min<size_t>(parts.size(), PLIMSOLL_PARTS_MAX); at++) {
-            converted[at] = {reinterpret_cast<const uint8_t *>(parts.begin()[at].data()), parts.begin()[at].size()};
+            converted[at] = part_of(parts.begin()[at]);
         }
-        const plimsoll_status status = plimsoll_takeover_try_submit(get(), stream, epoch, converted, parts.size(), &stamp);
-        if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
-        return status;
+        return try_submit_parts(stream, epoch, converted, parts.size(), stamp);
     }
 
     /// Gives the caller a stream for itself. Other submits to the stream throw while the result lives.
@@ -314,6 +372,13 @@ class Takeover {
         plimsoll_owned_stream *owned = nullptr;
         check(plimsoll_takeover_own_stream(get(), stream, &owned));
         return OwnedStream(owned);
+    }
+
+    /// Creates a descriptor for an event loop. Each loop needs a watch of its own. A new watch is readable.
+    TakeoverWatch watch() const {
+        plimsoll_watch *watch = nullptr;
+        check(plimsoll_takeover_watch(get(), &watch));
+        return TakeoverWatch(watch);
     }
 
     /// Returns whether a submitted record is safe, dead or still pending.
@@ -349,6 +414,24 @@ class Takeover {
         const plimsoll_status status = plimsoll_takeover_confirm_read(get(), microseconds(timeout));
         if (status != PLIMSOLL_BUSY) check(status);
         return status == PLIMSOLL_OK;
+    }
+
+    /// Begins to confirm a read as `confirm_read` does, and returns at once. Reads are confirmed in the order in which they
+    /// began. The ticket holds no resource.
+    plimsoll_read_ticket begin_read() const {
+        plimsoll_read_ticket ticket{};
+        check(plimsoll_takeover_begin_read(get(), &ticket));
+        return ticket;
+    }
+
+    /// Returns the stamp up to which the records are applied if the read is confirmed, and nothing while it is not. Throws
+    /// if the takeover has ended, or has not issued the ticket.
+    [[nodiscard]] std::optional<plimsoll_stamp> poll_read(plimsoll_read_ticket ticket) const {
+        plimsoll_stamp applied{};
+        const plimsoll_status status = plimsoll_takeover_poll_read(get(), ticket, &applied);
+        if (status == PLIMSOLL_BUSY) return std::nullopt;
+        check(status);
+        return applied;
     }
 
     /// Returns the epoch in which the engine leads, if it does. A hint: another engine may have just begun to lead.
@@ -399,12 +482,27 @@ class Takeover {
         return status == PLIMSOLL_OK ? std::nullopt : std::make_optional<std::string>(Error(status).what());
     }
 
+    /// Returns whether the takeover has failed, or `stop` has ended it. `failure` tells the two apart.
+    bool has_ended() const {
+        bool has_ended = false;
+        check(plimsoll_takeover_ended(get(), &has_ended));
+        return has_ended;
+    }
+
     /// Stops in an orderly way. Throws if the takeover has failed, or if records are left without a fate.
     void stop(std::chrono::microseconds timeout = std::chrono::seconds(5)) { check(plimsoll_takeover_stop(get(), microseconds(timeout))); }
 
     plimsoll_takeover *get() const { return takeover_; }
 
   private:
+    static plimsoll_part part_of(std::string_view bytes) { return {reinterpret_cast<const uint8_t *>(bytes.data()), bytes.size()}; }
+
+    plimsoll_status try_submit_parts(uint32_t stream, uint32_t epoch, const plimsoll_part *parts, size_t count, plimsoll_stamp &stamp) const {
+        const plimsoll_status status = plimsoll_takeover_try_submit(get(), stream, epoch, parts, count, &stamp);
+        if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
+        return status;
+    }
+
     static uint64_t microseconds(std::chrono::microseconds timeout) {
         return timeout.count() < 0 ? 0 : static_cast<uint64_t>(timeout.count());
     }

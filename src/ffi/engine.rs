@@ -29,6 +29,33 @@ pub struct SafeRecord {
     pub is_own: bool,
 }
 
+/// Consecutive safe records of one epoch, in the order of their stamps.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+#[repr(C)]
+pub struct SafeBatch {
+    /// The records. Any thread may read them and their bytes until the callback returns.
+    pub records: *const SafeRecord,
+    /// The number of records: at least 1, and at most the option `batch_records`.
+    pub count: usize,
+    /// False at the call. A callback that has applied none of the records may set it. These records and all later
+    /// records then go to `apply`.
+    pub is_declined: bool,
+}
+
+impl From<engine::SafeRecord<'_>> for SafeRecord {
+    #[inline]
+    fn from(record: engine::SafeRecord<'_>) -> SafeRecord {
+        SafeRecord {
+            stamp: record.stamp.into(),
+            bytes: record.bytes.as_ptr(),
+            len: record.bytes.len(),
+            stream: record.stream.0,
+            is_own: record.is_own,
+        }
+    }
+}
+
 /// The reason why an engine stops leading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -54,8 +81,9 @@ pub struct Bookmark {
 /// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
 /// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
 /// longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
-/// exception or longjmp that leaves a callback ends the process. All but `apply` may be null. Callbacks submit with
-/// plimsoll_takeover_try_submit, because a full log waits for `save`.
+/// exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
+/// with `apply_batch` of plimsoll_engine_extras. Callbacks submit with plimsoll_takeover_try_submit, because a full
+/// log waits for `save`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct EngineCallbacks {
@@ -66,8 +94,8 @@ pub struct EngineCallbacks {
     /// Applies a record to the tables. All engines, the leader included, get every live record once, in the order of
     /// the stamps.
     pub apply: Option<unsafe extern "C" fn(context: *mut c_void, record: *const SafeRecord) -> *const c_char>,
-    /// Makes the applied records visible. Follows each batch of `apply`, before its records are reported as safe, and
-    /// before any other callback.
+    /// Makes the applied records visible. Follows one or more calls of `apply` or `apply_batch`, before their records
+    /// are reported as safe, and before any other callback.
     pub flush: Option<unsafe extern "C" fn(context: *mut c_void, through: Stamp) -> *const c_char>,
     /// Writes the tables as files into the directory, with exactly the records applied so far. The names `manifest` and
     /// `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
@@ -87,7 +115,7 @@ pub struct EngineCallbacks {
 }
 
 /// Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
-/// its context. Each pair may be null.
+/// its context. Each pair may be null, and so may `apply_batch`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct EngineExtras {
@@ -110,6 +138,11 @@ pub struct EngineExtras {
     pub last_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: *mut Bookmark) -> *const c_char>,
     /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
     pub store_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: Bookmark) -> *const c_char>,
+    /// Replaces `apply`: applies a batch, for example on several threads of the engine, and returns when all its
+    /// records are applied. The tables must end as if the records had been applied in order. A batch has the records
+    /// that are safe at that moment, and waits for none. The whole call has `timeout_ms`. The threads that it waits for
+    /// must not wait for the takeover: this is not detected.
+    pub apply_batch: Option<unsafe extern "C" fn(context: *mut c_void, batch: *mut SafeBatch) -> *const c_char>,
 }
 
 thread_local! {
@@ -123,12 +156,13 @@ pub(super) fn is_in_callback(takeover: usize) -> bool {
 }
 
 /// Runs the callbacks of an engine in C.
-#[derive(Clone, Copy)]
 pub(super) struct ForeignEngine {
-    pub(super) callbacks: EngineCallbacks,
-    pub(super) extras: EngineExtras,
+    callbacks: EngineCallbacks,
+    extras: EngineExtras,
     /// Address of the takeover's handle.
-    pub(super) takeover: usize,
+    takeover: usize,
+    /// Room for the longest batch. Its records are valid only during `apply_batch`.
+    batch: Vec<SafeRecord>,
 }
 
 // SAFETY: the caller of `plimsoll_takeover_start` allows calls from another thread.
@@ -138,7 +172,10 @@ type Callback<T> = Option<unsafe extern "C" fn(*mut c_void, T) -> *const c_char>
 
 /// A view that the engine has pinned. Dropping it frees the view, unless it was written.
 struct ForeignView {
-    engine: ForeignEngine,
+    context: *mut c_void,
+    extras: EngineExtras,
+    /// Address of the takeover's handle.
+    takeover: usize,
     view: *mut c_void,
 }
 
@@ -149,12 +186,18 @@ unsafe impl Send for ForeignView {}
 ///
 /// # Safety
 /// `error` is null or a NUL-terminated string.
+#[inline]
 unsafe fn result_of(error: *const c_char) -> io::Result<()> {
     if error.is_null() {
         return Ok(());
     }
     // SAFETY: the caller keeps this function's contract.
-    Err(io::Error::other(unsafe { CStr::from_ptr(error) }.to_string_lossy().into_owned()))
+    Err(error_of(unsafe { CStr::from_ptr(error) }))
+}
+
+#[cold]
+fn error_of(text: &CStr) -> io::Error {
+    io::Error::other(text.to_string_lossy().into_owned())
 }
 
 /// Takes an error without a text for "not now", and recognizes a full disk.
@@ -171,10 +214,10 @@ impl ForeignView {
     /// Writes the view into the directory unless that is null, and frees it. Does nothing the second time.
     fn finish(&mut self, directory: *const c_char) -> io::Result<()> {
         let view = core::mem::take(&mut self.view);
-        let Some(write_view) = self.engine.extras.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
-        SERVED.set(self.engine.takeover);
+        let Some(write_view) = self.extras.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
+        SERVED.set(self.takeover);
         // SAFETY: the engine registered this callback with this context, and has pinned the view for one call.
-        unsafe { result_of(write_view(self.engine.callbacks.context, view, directory)) }.map_err(postponed_if_empty)
+        unsafe { result_of(write_view(self.context, view, directory)) }.map_err(postponed_if_empty)
     }
 }
 
@@ -186,6 +229,20 @@ impl Drop for ForeignView {
 }
 
 impl ForeignEngine {
+    pub(super) fn new(callbacks: EngineCallbacks, extras: EngineExtras, takeover: usize, batch_records: usize) -> Self {
+        let batch = Vec::with_capacity(extras.apply_batch.map_or(0, |_| batch_records));
+        ForeignEngine { callbacks, extras, takeover, batch }
+    }
+
+    /// Passes a batch to `apply_batch`. Returns false if the engine has declined it.
+    fn offer(&mut self, records: &[engine::SafeRecord<'_>]) -> io::Result<bool> {
+        self.batch.clear();
+        self.batch.extend(records.iter().copied().map(SafeRecord::from));
+        let mut batch = SafeBatch { records: self.batch.as_ptr(), count: self.batch.len(), is_declined: false };
+        self.call(self.extras.apply_batch, &raw mut batch)?;
+        Ok(!batch.is_declined)
+    }
+
     /// Runs a callback, unless it is null.
     fn call<T>(&self, callback: Callback<T>, argument: T) -> io::Result<()> {
         let Some(callback) = callback else { return Ok(()) };
@@ -206,14 +263,28 @@ impl ForeignEngine {
 
 impl engine::Engine for ForeignEngine {
     fn apply(&mut self, record: engine::SafeRecord<'_>) -> io::Result<()> {
-        let record = SafeRecord {
-            stamp: record.stamp.into(),
-            bytes: record.bytes.as_ptr(),
-            len: record.bytes.len(),
-            stream: record.stream.0,
-            is_own: record.is_own,
-        };
+        let record = SafeRecord::from(record);
         self.call(self.callbacks.apply, &raw const record)
+    }
+
+    fn apply_batch(&mut self, batch: engine::SafeBatch<'_>) -> io::Result<()> {
+        const NO_APPLY: &str = "it has declined a batch, but the callback `apply` is null; set it";
+        if self.extras.apply_batch.is_some() {
+            if self.offer(&batch)? {
+                return Ok(());
+            }
+            self.extras.apply_batch = None;
+            self.batch = Vec::new();
+        }
+        let apply = self.callbacks.apply.ok_or_else(|| io::Error::other(NO_APPLY))?;
+        let context = self.callbacks.context;
+        // Once for the batch, because a shared library reaches a thread's variable through a call.
+        SERVED.set(self.takeover);
+        batch.apply_each(|record| {
+            let record = SafeRecord::from(record);
+            // SAFETY: the engine registered this callback with this context, and the record outlives the call.
+            unsafe { result_of(apply(context, &raw const record)) }
+        })
     }
 
     fn flush(&mut self, through: types::Stamp) -> io::Result<()> {
@@ -230,7 +301,8 @@ impl engine::Engine for ForeignEngine {
         if view.is_null() {
             return Ok(None);
         }
-        let mut pinned = ForeignView { engine: *self, view };
+        let mut pinned =
+            ForeignView { context: self.callbacks.context, extras: self.extras, takeover: self.takeover, view };
         let write = move |directory: &Path| pinned.finish(CString::new(directory.as_os_str().as_bytes())?.as_ptr());
         Ok(Some(engine::PinnedView::new(write)))
     }

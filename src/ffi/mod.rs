@@ -37,6 +37,7 @@ mod test_hook;
 mod tests;
 mod types;
 mod waker;
+mod watch;
 mod writer;
 
 pub use self::checkpoint::{plimsoll_checkpoint_begin, plimsoll_checkpoint_save, plimsoll_replica_resume};
@@ -45,7 +46,7 @@ pub use self::client::{
     plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_release,
     plimsoll_client_submit,
 };
-pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeRecord, StopReason};
+pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeBatch, SafeRecord, StopReason};
 pub use self::error::{
     PLIMSOLL_VERSION_MAJOR, PLIMSOLL_VERSION_MINOR, PLIMSOLL_VERSION_PATCH, plimsoll_last_error, plimsoll_status_text,
     plimsoll_version,
@@ -95,6 +96,10 @@ pub use self::types::{
     StreamStamp,
 };
 pub use self::waker::{WakerHandle, plimsoll_stream_waker, plimsoll_wake, plimsoll_waker_close};
+pub use self::watch::{
+    ReadTicket, WatchHandle, plimsoll_takeover_begin_read, plimsoll_takeover_ended, plimsoll_takeover_poll_read,
+    plimsoll_takeover_watch, plimsoll_watch_clear, plimsoll_watch_close, plimsoll_watch_descriptor,
+};
 pub use self::writer::{
     WriterHandle, plimsoll_writer_append, plimsoll_writer_close, plimsoll_writer_descriptor,
     plimsoll_writer_last_entry, plimsoll_writer_open, plimsoll_writer_poll, plimsoll_writer_submit,

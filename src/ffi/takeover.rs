@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use core::ffi::c_char;
+use core::mem::offset_of;
 use core::time::Duration;
 
 use super::Status;
@@ -22,11 +23,18 @@ pub const PLIMSOLL_PARTS_MAX: usize = 8;
 /// Time that `plimsoll_takeover_close` gives to pending records.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The sizes of plimsoll_engine_extras in the headers of earlier releases.
+const EARLIER_EXTRAS_BYTES: &[usize] = &[offset_of!(EngineExtras, apply_batch)];
+
+/// The sizes of plimsoll_takeover_timeouts in the headers of earlier releases.
+const EARLIER_TIMEOUTS_BYTES: &[usize] = &[offset_of!(TakeoverTimeouts, batch_records)];
+
 /// An engine's takeover. It replicates the engine's records, applies them at every node, saves checkpoints, and brings
 /// all leaderships to one engine that has caught up. Any number of threads may use it at once, also while they end.
 pub struct TakeoverHandle {
     pub(super) takeover: Takeover,
     has_checkpoints: bool,
+    batch_records: usize,
     generation: ForkGeneration,
 }
 
@@ -125,19 +133,40 @@ impl TakeoverHandle {
     ) -> Result<*mut TakeoverHandle, CallError> {
         if !changes.is_null() {
             // SAFETY: the caller keeps this function's contract.
-            unsafe { sized(changes, "plimsoll_takeover_options")? }.apply_to(&mut options);
+            unsafe { sized(changes, "plimsoll_takeover_options", &[])? }.apply_to(&mut options);
         }
         if !timeouts.is_null() {
             // SAFETY: as above.
-            unsafe { sized(timeouts, "plimsoll_takeover_timeouts")? }.apply_to(&mut options);
+            unsafe { sized(timeouts, "plimsoll_takeover_timeouts", EARLIER_TIMEOUTS_BYTES)? }.apply_to(&mut options);
         }
         let has_checkpoints = options.checkpoints;
+        let batch_records = options.batch_records;
         let takeover = Takeover::new(options).map_err(|error| CallError::with_message(Status::Config, &error))?;
-        Ok(Box::into_raw(Box::new(TakeoverHandle { takeover, has_checkpoints, generation: ForkGeneration::current() })))
+        let generation = ForkGeneration::current();
+        Ok(Box::into_raw(Box::new(TakeoverHandle { takeover, has_checkpoints, batch_records, generation })))
     }
 
     fn address(&self) -> usize {
         core::ptr::from_ref(self).addr()
+    }
+
+    /// Submits a record of at most [`PLIMSOLL_PARTS_MAX`] parts. Not inlined, so that a single part pays for no array.
+    ///
+    /// # Safety
+    /// The pointer of each part is null, or points to as many bytes as the part says.
+    #[inline(never)]
+    unsafe fn try_submit_parts(
+        &self,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[Part],
+    ) -> Result<types::Stamp, CallError> {
+        let mut slices: [&[u8]; PLIMSOLL_PARTS_MAX] = Default::default();
+        for (bytes, part) in slices.iter_mut().zip(parts) {
+            // SAFETY: the caller keeps this function's contract.
+            *bytes = unsafe { slice(part.bytes, part.len)? };
+        }
+        Ok(self.takeover.try_submit(stream, epoch, &slices[..parts.len()])?)
     }
 
     /// Rejects a wait on the thread that would have to end it.
@@ -150,15 +179,16 @@ impl TakeoverHandle {
     }
 }
 
-/// Borrows a structure of the caller that begins with its size.
+/// Copies a structure of the caller that begins with its size. If that is one of `earlier_sizes`, the fields that the
+/// caller's header lacks are 0.
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallError> {
+unsafe fn sized<T: Copy + Default>(structure: *const T, name: &str, earlier_sizes: &[usize]) -> Result<T, CallError> {
     check_pointer(structure)?;
     // SAFETY: neither null nor misaligned, and every such structure begins with its size.
     let size_bytes = unsafe { structure.cast::<usize>().read() };
-    if size_bytes != size_of::<T>() {
+    if size_bytes != size_of::<T>() && !earlier_sizes.contains(&size_bytes) {
         let what = format!(
             "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and use a library that is at \
              least as new as its header",
@@ -166,8 +196,10 @@ unsafe fn sized<'a, T>(structure: *const T, name: &str) -> Result<&'a T, CallErr
         );
         return Err(CallError::with_message(Status::Size, &what));
     }
-    // SAFETY: the caller guarantees as many bytes.
-    unsafe { super::barrier::structure(structure) }
+    let mut copy = T::default();
+    // SAFETY: the caller guarantees as many bytes, and they are whole fields at the start of the structure here.
+    unsafe { (&raw mut copy).cast::<u8>().copy_from(structure.cast(), size_bytes) };
+    Ok(copy)
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a
@@ -251,20 +283,20 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
     engine: *const EngineCallbacks,
     extras: *const EngineExtras,
 ) -> Status {
-    const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it";
+    const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it, or `apply_batch` of its extras";
     const NO_SAVE: &str = "the callback `save` or `load` of plimsoll_engine is null; set both, or set no_checkpoints";
     const NO_WRITE: &str = "plimsoll_engine_extras has `prepare_save` without `write_view`; set both, or neither";
     const NO_STORE: &str = "plimsoll_engine_extras has `last_bookmark` without `store_bookmark`; set both, or neither";
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, &callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine")?) };
+        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine", &[])?) };
         let extras = if extras.is_null() {
             EngineExtras::default()
         } else {
             // SAFETY: as above.
-            *unsafe { sized(extras, "plimsoll_engine_extras")? }
+            unsafe { sized(extras, "plimsoll_engine_extras", EARLIER_EXTRAS_BYTES)? }
         };
-        if callbacks.apply.is_none() {
+        if callbacks.apply.is_none() && extras.apply_batch.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
         }
         let saves = callbacks.save.is_some() || extras.prepare_save.is_some();
@@ -277,7 +309,7 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
         if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_STORE));
         }
-        Ok(handle.takeover.start(ForeignEngine { callbacks, extras, takeover: handle.address() })?)
+        Ok(handle.takeover.start(ForeignEngine::new(callbacks, extras, handle.address(), handle.batch_records))?)
     })
 }
 
@@ -320,18 +352,20 @@ pub unsafe extern "C" fn plimsoll_takeover_try_submit(
         }
         // SAFETY: the caller passes valid pointers or null.
         let (handle, parts, mut out) = unsafe { (reference(takeover)?, slice(parts, count)?, OutParam::new(stamp)?) };
-        let mut slices: [&[u8]; PLIMSOLL_PARTS_MAX] = Default::default();
-        for (bytes, part) in slices.iter_mut().zip(parts) {
+        let stamp = if let [part] = parts {
             // SAFETY: as above.
-            *bytes = unsafe { slice(part.bytes, part.len)? };
-        }
-        out.set(handle.takeover.try_submit(ShardId(stream), Epoch(epoch), &slices[..count])?.into());
+            handle.takeover.try_submit(ShardId(stream), Epoch(epoch), &[unsafe { slice(part.bytes, part.len)? }])?
+        } else {
+            // SAFETY: as above.
+            unsafe { handle.try_submit_parts(ShardId(stream), Epoch(epoch), parts)? }
+        };
+        out.set(stamp.into());
         Ok(())
     })
 }
 
 /// Writes the fate of a submitted record. Waits for at most `timeout_us` while it is PLIMSOLL_FATE_PENDING. In a
-/// callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
+/// callback, a timeout other than 0 returns PLIMSOLL_REENTERED. With a timeout of 0, the call takes no lock.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_wait(
     takeover: *const TakeoverHandle,
@@ -390,7 +424,7 @@ pub unsafe extern "C" fn plimsoll_takeover_submit_epoch(takeover: *const Takeove
 /// Writes the epoch in which the engine leads. Waits for at most `timeout_us` until start_leading has returned.
 /// PLIMSOLL_NOT_LEADER: the engine does not lead. In a callback, a timeout other than 0 returns PLIMSOLL_REENTERED.
 /// This is a hint: another engine may have begun to lead a moment ago. Only PLIMSOLL_FATE_SAFE and
-/// plimsoll_takeover_confirm_read allow an answer to a client.
+/// plimsoll_takeover_confirm_read allow an answer to a client. With a timeout of 0, the call takes no lock.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_leading(
     takeover: *const TakeoverHandle,
@@ -438,7 +472,7 @@ pub unsafe extern "C" fn plimsoll_takeover_leader(takeover: *const TakeoverHandl
     })
 }
 
-/// Writes the stamp up to which all live records are applied and flushed.
+/// Writes the stamp up to which all live records are applied and flushed. Takes no lock.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_applied(takeover: *const TakeoverHandle, stamp: *mut Stamp) -> Status {
     ffi_call(|| {

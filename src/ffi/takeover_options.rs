@@ -44,6 +44,8 @@ pub struct TakeoverTimeouts {
     pub timeout_ms: u32,
     /// Time for which plimsoll_takeover_connect waits for the node to start. Default: 10 s.
     pub node_wait_ms: u32,
+    /// The most records in one call of `apply_batch`, at most 1,048,576. Default: 1,024.
+    pub batch_records: usize,
 }
 
 impl TakeoverOptions {
@@ -80,6 +82,9 @@ impl TakeoverTimeouts {
         }
         if self.node_wait_ms != 0 {
             options.node_wait = Duration::from_millis(self.node_wait_ms.into());
+        }
+        if self.batch_records != 0 {
+            options.batch_records = self.batch_records;
         }
     }
 }

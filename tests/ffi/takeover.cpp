@@ -4,10 +4,11 @@
 //
 // CONFIG is a single node with two shards and an engine.socket. The last three are one cluster.
 
+#include "check.hpp"
+
 #include <plimsoll/takeover.hpp>
 
 #include <atomic>
-#include <cstdlib>
 #include <fstream>
 #include <functional>
 #include <iostream>
@@ -18,32 +19,6 @@
 namespace {
 
 using namespace std::chrono_literals;
-
-// Ends the process at once: other threads may still use the tables.
-void require(bool holds, const char *what, int line) {
-    if (holds) return;
-    std::cerr << __FILE__ << ':' << line << ": check failed: " << what << '\n';
-    std::_Exit(1);
-}
-
-#define CHECK(holds) require(static_cast<bool>(holds), #holds, __LINE__)
-
-// The script's timeout ends a wait that never succeeds.
-void await(const std::function<bool()> &has_happened) {
-    while (!has_happened()) std::this_thread::sleep_for(1ms);
-}
-
-bool fails_with(plimsoll_status status, const char *text, const std::function<void()> &call) {
-    try {
-        call();
-    } catch (const plimsoll::Error &error) {
-        if (error.status() == status && std::string_view(error.what()).find(text) != std::string::npos) return true;
-        std::cerr << "status " << error.status() << ": " << error.what() << '\n';
-    }
-    return false;
-}
-
-std::pair<uint32_t, uint64_t> order_of(plimsoll_stamp stamp) { return {stamp.epoch, stamp.timestamp}; }
 
 // An engine whose table is one text: each record, with its stream.
 class Journal : public plimsoll::Engine {

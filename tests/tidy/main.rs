@@ -112,6 +112,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ffi/stream.rs",
     "src/ffi/takeover.rs",
     "src/ffi/waker.rs",
+    "src/ffi/watch.rs",
     "src/ffi/writer.rs",
     "src/os/clock/tsc.rs",
     "src/disk/device/discard.rs",

@@ -80,7 +80,7 @@ impl Takeover {
     }
 
     /// Returns how the takeover has ended, if it has.
-    fn end(&self) -> Option<Result<(), TakeoverError>> {
+    pub(crate) fn end(&self) -> Option<Result<(), TakeoverError>> {
         let has_ended = self.0.state.board.has_ended();
         self.failure().map(Err).or(has_ended.then_some(Ok(())))
     }
