@@ -18,6 +18,7 @@ mod storage;
 mod tests;
 mod topology;
 mod unit;
+mod way_back;
 
 use core::fmt;
 
@@ -77,6 +78,7 @@ pub fn examine(config: Option<&Config>) -> Report {
         topology::examine(&machine, config, &mut report);
         unit::examine(&machine, config, &mut report);
         security::examine(config, &mut report);
+        way_back::examine(config, &mut report);
         report.unmet.extend(check_start(config).iter().map(ToString::to_string));
     }
     report

@@ -13,6 +13,7 @@ use super::listen::{listen, listen_for_admin};
 use super::running::RunningNode;
 use super::store::devices::ClaimedDevices;
 use super::store::identity::DataDir;
+pub(crate) use super::store::way_back::{hold_file, read_hold};
 use super::tls::credentials::SharedSecurity;
 use crate::config::Config;
 use crate::types::LaneId;
@@ -34,6 +35,7 @@ pub(crate) fn check_start(config: &Config) -> Vec<StartError> {
         config.engine.socket.as_deref().map_or(Ok(()), |path| check_socket(path, running)),
         ClaimedDevices::check(config, running),
         DataDir::check(config),
+        read_hold(config).map(drop).map_err(StartError::Config),
     ];
     results.into_iter().filter_map(Result::err).collect()
 }

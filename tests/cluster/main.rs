@@ -47,6 +47,7 @@ mod survivors;
 mod system_calls;
 mod takeover;
 mod traffic;
+mod way_back;
 mod writers;
 
 use std::path::Path;

@@ -62,7 +62,7 @@ fn key_keeps_the_way_back_open_and_its_end_is_logged() {
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     Writer::open(cluster.client_options(), ShardId(0)).unwrap();
-    assert_eq!(way_back(&cluster), json!([null, null]));
+    assert_eq!(way_back(&cluster), json!(["0.1.2", null]));
     wait_for_nodes(&cluster, "a warning", || cluster.log(ONE).contains("the way back to release 0.1.1 has ended"));
 }
 

@@ -39,6 +39,8 @@ const EXAMPLES: &[&str] = &[
     "demo --sectors 20",
     "doctor --config /etc/plimsoll/node.toml",
     "reload --config /etc/plimsoll/node.toml",
+    "way-back hold 0.1.2 --config /etc/plimsoll/node.toml",
+    "way-back unhold --config /etc/plimsoll/node.toml",
     "cert books/authority --config books/node1/node.toml --client app",
     "cert books/authority --config books/node1/node.toml --revoke app",
     "config init db1 db2 db3 --cluster books",

@@ -34,6 +34,7 @@ mod transfer;
 mod units;
 mod verify;
 mod wait;
+mod way_back;
 mod why;
 
 use std::process::ExitCode;
@@ -104,6 +105,9 @@ enum Command {
     ///
     /// The node refuses files that would cut it off. The command then exits with 1, and nothing has changed.
     Reload(reload::Arguments),
+    /// Hold the way back to an earlier release open on the node on this machine, or stop holding it
+    #[command(subcommand)]
+    WayBack(way_back::Command),
     /// Create, renew or withdraw the certificates of all nodes, an operator and clients
     ///
     /// Prints the section of the configuration that uses them. Renews a certificate that has less than 30 days left.
@@ -143,6 +147,7 @@ fn main() -> ExitCode {
         Command::Status(arguments) => status::run(&arguments),
         Command::Wait(arguments) => wait::run(&arguments),
         Command::Reload(arguments) => reload::run(&arguments),
+        Command::WayBack(command) => way_back::run(&command),
         Command::Top(arguments) => top::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Transfer(arguments) => transfer::run(&arguments),

@@ -82,7 +82,10 @@ fn as_json(overview: &Overview, shards: usize) -> String {
         overview.nodes.iter().map(|it| json!({ "node": it.node.0, "release": overview.release_of(it.node) }));
     let mut all = json!({
         "releases": releases.collect::<Vec<_>>(),
-        "way_back": { "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty() },
+        "way_back": {
+            "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty(),
+            "without_hold": way_back.without_hold.iter().map(|node| node.0).collect::<Vec<_>>(),
+        },
         "has_bundles": overview.has_bundles(),
         "verdict": overview.to_string(),
         "is_well": overview.is_well(),

@@ -31,7 +31,10 @@ pub enum WriterError {
     #[error("shard {shard} takes no writer, because an engine or a state machine uses it; choose another shard")]
     Unsuitable { shard: ShardId },
     /// A member runs a release without writers, or keeps the way back to one.
-    #[error("node {node} runs a release without writers, or has `compatible_with`; upgrade it, and remove that key")]
+    #[error(
+        "node {node} runs a release without writers, or holds the way back to one; upgrade it, and restart it after \
+         `plimsoll way-back unhold` and without `compatible_with`"
+    )]
     EarlierRelease { node: NodeId },
     /// The leader does not know the release of a member.
     #[error("node {node} has not connected since the upgrade, and may lack writers; start it, or remove it")]

@@ -158,7 +158,7 @@ impl<'a> Controller<'a> {
         let Some(node) = self.broker.outdated_member() else { return Ok(()) };
         let what = format!(
             "node {node} may run a release that cannot read this change; upgrade it, and start it once without \
-             `compatible_with`"
+             `compatible_with` and after `plimsoll way-back unhold`"
         );
         Err((ResponseError::PolicyViolation, what))
     }

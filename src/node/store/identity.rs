@@ -8,6 +8,7 @@
 //! data_dir/peers.toml      the data directories of the peers: store id and newest incarnation
 //! data_dir/history.toml    the founding of the cluster, and the newest run of each peer: see `founding.rs`
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
+//! data_dir/way-back        the earlier release that must still open the directory: see `way_back.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
 //! data_dir/closed-0000     the end of a lane's log at its last clean stop: see `closing.rs`
 //! data_dir/complete        there once every lane has made its log: from then on a lane without one has lost it

@@ -9,3 +9,4 @@ pub(super) mod identity;
 pub(super) mod reservation;
 pub(super) mod scrubber;
 pub mod verify;
+pub(super) mod way_back;

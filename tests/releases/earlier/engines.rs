@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bank::continue_bank;
 use crate::configuration::remove_later_keys;
-use crate::fixture::{Kind, TRANSACTIONS};
+use crate::fixture::{Kind, TRANSACTIONS, command, output_of};
 use crate::support::{KillOnDrop, wait_for};
-use crate::{release_directory, today};
+use crate::{release_directory, release_version, today};
 
 const NODE: NodeId = NodeId(1);
 
@@ -68,6 +68,10 @@ fn engines_of_the_release_and_of_today_continue_each_other() {
     let socket = cluster.directory().join("engine.socket");
     cluster.reconfigure(NODE, |config| config.engine.socket = Some(socket)).unwrap();
     remove_later_keys(&cluster);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    output_of(&mut command(&cluster, &format!("way-back hold {}", release_version())));
+    cluster.kill(NODE).unwrap();
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let printed = run_beside_node(&cluster, FIRST_TRANSACTIONS);

@@ -55,6 +55,12 @@ fn earlier() -> PathBuf {
     release_directory().join("debug/plimsoll")
 }
 
+/// The version of the release, such as `0.1.2`.
+fn release_version() -> String {
+    let printed = fixture::output_of(Command::new(earlier()).arg("--version"));
+    printed.split([' ', '+']).nth(1).unwrap().to_owned()
+}
+
 /// Today's command.
 fn today() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_plimsoll"))

@@ -10,12 +10,13 @@ use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
 use plimsoll::types::{NodeId, ShardId};
+use serde_json::Value;
 
-use crate::fixture::output_of;
+use crate::fixture::{command, output_of};
 use crate::ledger::Ledger;
 use crate::operator::{documented_commands, follow};
-use crate::support::{KillOnDrop, wait_for};
-use crate::{cluster, earlier, release_has, release_has_writers, today};
+use crate::support::{KillOnDrop, wait_for, wait_for_some};
+use crate::{cluster, earlier, release_has, release_has_writers, release_version, today};
 
 /// A command of the release, killed if the test fails.
 struct RunningCommand {
@@ -139,6 +140,55 @@ fn writer_is_refused_until_the_last_member_is_upgraded() {
         cluster.await_leaders().unwrap();
     }
     wait_for("a writer opens", || Writer::open(cluster.client_options(), ShardId(0)).is_ok());
+}
+
+/// Lets the release's command append the lines up to `count` as the writer of shard 1, with a node's configuration.
+fn write_through(cluster: &Cluster, node: NodeId, count: u32) {
+    let input = cluster.directory().join("lines");
+    std::fs::write(&input, (1..=count).map(|number| format!("{number}\n")).collect::<String>()).unwrap();
+    let mut append = Command::new(earlier());
+    append.args(["append", "--resume", "--shard", "1", "--timeout", "60", "--input"]).arg(input);
+    let printed = output_of(append.arg("--config").arg(cluster.config_path(node)));
+    assert!(printed.starts_with(&format!("records in shard 1: {count}, of which 1 are new")), "{printed}");
+}
+
+/// Returns the release for which today's `status` reports a hold, once all nodes answer.
+fn held_for(cluster: &Cluster) -> Value {
+    let mut status = Command::new(today());
+    status.args(["status", "--json", "--config"]).arg(cluster.config_path(NodeId(1)));
+    wait_for_some("all nodes answer", || {
+        let status: Value = serde_json::from_slice(&status.output().unwrap().stdout).ok()?;
+        (status["way_back"]["is_known"] == true).then(|| status["way_back"]["held_for"].clone())
+    })
+}
+
+#[test]
+fn hold_keeps_the_way_back_open_and_locks_out_no_program_of_the_release() {
+    if !release_has_writers() {
+        return println!("the release has no writers");
+    }
+    let small = ClusterOptions { segment_mib: 16, chunks: 8, tune: relax_timeouts, ..ClusterOptions::default() };
+    let mut cluster = cluster(&earlier(), &ClusterOptions { shards: 2, ..small });
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let mut ledger = Ledger::open(&cluster, 0);
+    assert_eq!(held_for(&cluster), Value::Null);
+    for node in cluster.ids() {
+        let mut hold = Command::new(today());
+        output_of(hold.args(["way-back", "hold", &release_version(), "--config"]).arg(cluster.config_path(node)));
+        install(&mut cluster, &mut ledger, node, today());
+        assert_eq!(held_for(&cluster), release_version());
+        write_through(&cluster, node, node.0);
+    }
+    for node in cluster.ids() {
+        install(&mut cluster, &mut ledger, node, &earlier());
+        write_through(&cluster, node, 3 + node.0);
+    }
+    load(&mut ledger, 100);
+    ledger.await_outcomes();
+    assert_eq!((ledger.unknown.len(), ledger.rejected.len()), (0, 0), "{}", cluster.all_log_tails());
+    assert!(ledger.check(&cluster, &cluster.ids()) >= 100);
+    assert_eq!(output_of(&mut command(&cluster, "read --shard 1 --timeout 60")), "1\n2\n3\n4\n5\n6\n");
 }
 
 #[test]

@@ -212,7 +212,7 @@ impl Overview {
             )
         };
         let is_held = self.facts_of(node.node).is_some_and(|facts| !facts.allows_format(REWRITTEN_LOG_VERSION));
-        let key = if is_held { ", or remove `compatible_with`, with which one entry holds the whole log" } else { "" };
+        let key = if is_held { ", or end the hold for 0.1.0, with which one entry holds the whole log" } else { "" };
         Some(format!(
             "node {} uses {} % of its log; leaders reject submits from 87 % on, or earlier in a short log. {advice}. Or \
              raise log.capacity_mib{key}",

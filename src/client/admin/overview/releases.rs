@@ -15,8 +15,10 @@ use crate::wire::client::{HealthReport, NodeFacts, Symptom, release_of_format};
 pub struct WayBack {
     /// The name of that release. `None` if no earlier release than the present one does.
     pub release: Option<&'static str>,
-    /// The release for which `compatible_with` holds new formats back on all upgraded nodes.
+    /// The release for which all upgraded nodes hold new formats back, by `plimsoll way-back` or `compatible_with`.
     pub held_for: Option<&'static str>,
+    /// The upgraded nodes that hold no format back, although another node does.
+    pub without_hold: NodeSet,
     /// The nodes that have not answered. Their data may need a later release.
     pub unknown: NodeSet,
 }
@@ -39,10 +41,16 @@ impl Overview {
     pub fn way_back(&self) -> WayBack {
         let mut needed = 0;
         let mut held = 0;
+        let mut has_hold = false;
+        let mut without_hold = NodeSet::default();
         let mut unknown = NodeSet::default();
         for node in self.nodes.iter().map(|answers| answers.node) {
             if let Some(facts) = self.facts_of(node) {
                 held = held.max(facts.format_max);
+                has_hold |= !facts.allows_format(self.formats[&node]);
+                if facts.allows_format(LOG_FORMAT_VERSION) {
+                    without_hold.insert(node);
+                }
                 needed = self.reports_of(node).map(|report| report.needed_format).fold(needed, u64::max);
             } else if let Some(format) = self.formats.get(&node) {
                 // A node of an earlier release needs no way back, but may use all formats of its release.
@@ -53,7 +61,9 @@ impl Overview {
         }
         let name =
             |format: u64| (1..LOG_FORMAT_VERSION.into()).contains(&format).then(|| release_of_format(format as u8));
-        WayBack { release: name(needed), held_for: name(held).filter(|_| held >= needed), unknown }
+        let held_for = name(held.max(needed)).filter(|_| has_hold);
+        let without_hold = if has_hold { without_hold } else { NodeSet::default() };
+        WayBack { release: name(needed), held_for, without_hold, unknown }
     }
 
     /// Returns the address of a node's page. `client` is the node's address for clients.
@@ -76,7 +86,7 @@ impl Overview {
     }
 }
 
-/// One line, as in "open to release 0.1.1; `compatible_with` keeps it open to 0.1.1".
+/// One line, as in "open to release 0.1.1; a hold keeps it open to 0.1.2".
 impl fmt::Display for WayBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(release) = self.release else { return write!(f, "closed") };
@@ -85,8 +95,10 @@ impl fmt::Display for WayBack {
             write!(f, " on the nodes that answer")?;
         }
         match self.held_for {
-            Some(held) => write!(f, "; `compatible_with` keeps it open to {held}"),
-            None => write!(f, " for now; `compatible_with` would keep it open"),
+            Some(held) => write!(f, "; a hold keeps it open to {held}"),
+            None if self.without_hold.len() == 1 => write!(f, " for now; node {} has no hold", self.without_hold),
+            None if !self.without_hold.is_empty() => write!(f, " for now; nodes {} have no hold", self.without_hold),
+            None => write!(f, " for now; `way-back hold` would keep it open"),
         }
     }
 }
