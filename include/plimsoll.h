@@ -325,9 +325,10 @@ typedef struct plimsoll_mako plimsoll_mako;
 // A node in this process.
 typedef struct plimsoll_node plimsoll_node;
 
-// The only way to submit to a stream of a takeover. A record is written once, into the ring from which the node reads
-// it, and is published without waiting for another thread. One thread at a time may use the handle. It outlives
-// changes of the leader and restarts of the node.
+// The only way to submit to a stream of a takeover. Without bundles, a record is written once, into the ring from
+// which the node reads it, and is published without waiting for another thread. With bundles, the room is the handle's
+// own memory, and publishing copies a short record into its bundle. One thread at a time may use the handle. It
+// outlives changes of the leader and restarts of the node.
 typedef struct plimsoll_owned_stream plimsoll_owned_stream;
 
 // A reader of one shard's committed records. It changes to another node when its node fails.
@@ -394,7 +395,8 @@ typedef struct plimsoll_takeover_options {
     size_t size_bytes;
     // Room in each stream for records that are not committed yet. Default: 4 MiB.
     size_t buffer_bytes;
-    // The engine uses the shards 0 to `streams` - 1. Default: all shards that Kafka does not use.
+    // The number of streams. With engine.bundles there may be up to 65,536. Without bundles, the engine uses the
+    // shards 0 to `streams` - 1. Default: the number of shards that Kafka does not use.
     uint32_t streams;
     // Id of the node whose engine leads first in a new cluster. Default: any node.
     uint32_t first_leader;
@@ -951,8 +953,9 @@ plimsoll_status plimsoll_owned_publish(struct plimsoll_owned_stream *owned,
                                        struct plimsoll_stamp *stamp);
 
 // Copies a record of 1 byte to 64 MiB into the stream, and writes its stamp, as plimsoll_takeover_submit does. `waits`
-// is as for plimsoll_owned_reserve. A record beyond plimsoll_owned_len_max has no room until the earlier records have
-// committed, and the next record has none until that record has. `bytes` must not point into a room of this stream.
+// is as for plimsoll_owned_reserve. Without bundles, a record beyond plimsoll_owned_len_max has no room until the
+// earlier records have committed, and the next record has none until that record has. `bytes` must not point into a
+// room of this stream.
 plimsoll_status plimsoll_owned_submit(struct plimsoll_owned_stream *owned,
                                       uint32_t epoch,
                                       const uint8_t *bytes,

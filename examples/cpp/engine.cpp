@@ -4,7 +4,8 @@
 //
 // Each process runs a node and the engine. The leading engine runs transactions and submits their effects. Every engine
 // applies the safe transactions to its tables. It prints the tables when all transactions are in them, and ends with its
-// standard input. BYTES pads each record, which fills the log sooner. The configuration needs engine.streams = true.
+// standard input. BYTES pads each record, which fills the log sooner. Set engine.streams = true and
+// engine.bundles = true in the configuration before the cluster's first start. The program also works without bundles.
 //
 // With --connect the process runs only the engine, as a service does. It uses the node of `plimsoll node --config CONFIG`
 // through engine.socket, and ends with SIGTERM.
@@ -76,7 +77,7 @@ class Bank : public plimsoll::Engine {
     Tables tables_;
 };
 
-// Submits the digits, padded to `bytes`. Writes them into the stream's ring, unless the record is too long for that.
+// Submits the digits, padded to `bytes`. Writes them into the stream's reserved room, unless the record is too long for that.
 std::optional<plimsoll_stamp> submit(plimsoll::OwnedStream &stream, uint32_t epoch, const std::string &digits, size_t bytes) {
     const size_t len = std::max(digits.size(), bytes);
     if (len > stream.len_max()) return stream.submit(epoch, digits + std::string(len - digits.size(), ' '));

@@ -336,14 +336,16 @@ int main(int argc, char **argv) try {
         return 0;
     }
     settings.streams = number("STREAMS", argv[8], 1, 1024);
+    plimsoll_takeover_options replication = plimsoll::takeover_options();
+    replication.streams = static_cast<uint32_t>(settings.streams);
     if (is_beside) {
-        ReplicatedDb db(argv[7], argv[1], rocksdb::Options());
+        ReplicatedDb db(argv[7], argv[1], rocksdb::Options(), replication);
         Bank(db, settings).serve();
         return 0;
     }
     plimsoll::Node node(argv[7]);
     {
-        ReplicatedDb db(node, argv[1], rocksdb::Options());
+        ReplicatedDb db(node, argv[1], rocksdb::Options(), replication);
         Bank(db, settings).serve();
     }
     node.close();

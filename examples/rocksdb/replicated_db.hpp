@@ -36,8 +36,9 @@ class ReplicatedDb : private plimsoll::Engine {
     /// `path` is the working copy of the database. Each start replaces it. `node` is a `plimsoll::Node` in this process, or
     /// the configuration file of a node in another process.
     template <typename Node>
-    ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options)
-        : path_(std::move(path)), options_(std::move(options)), takeover_(node) {
+    ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options,
+                 const plimsoll_takeover_options &replication = plimsoll::takeover_options())
+        : path_(std::move(path)), options_(std::move(options)), takeover_(node, replication) {
         options_.create_if_missing = true;
         options_.avoid_flush_during_shutdown = true;
         takeover_.start(*this);

@@ -10,9 +10,10 @@ use crate::engine::OwnedStream;
 use crate::os::fork::ForkGeneration;
 use crate::types::{Epoch, ShardId};
 
-/// The only way to submit to a stream of a takeover. A record is written once, into the ring from which the node reads
-/// it, and is published without waiting for another thread. One thread at a time may use the handle. It outlives
-/// changes of the leader and restarts of the node.
+/// The only way to submit to a stream of a takeover. Without bundles, a record is written once, into the ring from
+/// which the node reads it, and is published without waiting for another thread. With bundles, the room is the handle's
+/// own memory, and publishing copies a short record into its bundle. One thread at a time may use the handle. It
+/// outlives changes of the leader and restarts of the node.
 pub struct OwnedStreamHandle {
     cell: HandleCell<OwnerState>,
 }
@@ -115,8 +116,9 @@ pub unsafe extern "C" fn plimsoll_owned_publish(
 }
 
 /// Copies a record of 1 byte to 64 MiB into the stream, and writes its stamp, as plimsoll_takeover_submit does. `waits`
-/// is as for plimsoll_owned_reserve. A record beyond plimsoll_owned_len_max has no room until the earlier records have
-/// committed, and the next record has none until that record has. `bytes` must not point into a room of this stream.
+/// is as for plimsoll_owned_reserve. Without bundles, a record beyond plimsoll_owned_len_max has no room until the
+/// earlier records have committed, and the next record has none until that record has. `bytes` must not point into a
+/// room of this stream.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_owned_submit(
     owned: *mut OwnedStreamHandle,

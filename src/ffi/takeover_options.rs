@@ -13,7 +13,8 @@ pub struct TakeoverOptions {
     pub size_bytes: usize,
     /// Room in each stream for records that are not committed yet. Default: 4 MiB.
     pub buffer_bytes: usize,
-    /// The engine uses the shards 0 to `streams` - 1. Default: all shards that Kafka does not use.
+    /// The number of streams. With engine.bundles there may be up to 65,536. Without bundles, the engine uses the
+    /// shards 0 to `streams` - 1. Default: the number of shards that Kafka does not use.
     pub streams: u32,
     /// Id of the node whose engine leads first in a new cluster. Default: any node.
     pub first_leader: u32,

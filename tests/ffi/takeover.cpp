@@ -1,8 +1,9 @@
 // The takeover in C and C++: its calls and callbacks, their failures, and invalid arguments.
 //
-//   takeover CONFIG_WITHOUT_STREAMS CONFIG CONFIG_1 CONFIG_2 CONFIG_3
+//   takeover CONFIG_WITHOUT_STREAMS CONFIG CONFIG_1 CONFIG_2 CONFIG_3 BUNDLES
 //
-// CONFIG is a single node with two shards and an engine.socket. The last three are one cluster.
+// CONFIG is a single node with two shards and an engine.socket. The next three are one cluster. BUNDLES is
+// engine.bundles of those four.
 
 #include "check.hpp"
 
@@ -144,12 +145,12 @@ void unusable_nodes_are_rejected(const char *config_without_streams) {
     CHECK(fails_with(PLIMSOLL_CONFIG, "nowhere.toml", [] { const plimsoll::Takeover takeover("nowhere.toml"); }));
 }
 
-void invalid_options_and_engines_are_rejected(const plimsoll::Node &node) {
+void invalid_options_and_engines_are_rejected(const plimsoll::Node &node, bool has_bundles) {
     plimsoll_takeover_options options{};
     CHECK(fails_with(PLIMSOLL_SIZE, "size_bytes", [&] { const plimsoll::Takeover takeover(node, options); }));
     options = plimsoll::takeover_options();
-    options.streams = 3;
-    CHECK(fails_with(PLIMSOLL_CONFIG, "3", [&] { const plimsoll::Takeover takeover(node, options); }));
+    options.streams = has_bundles ? 65537 : 3;
+    CHECK(fails_with(PLIMSOLL_CONFIG, has_bundles ? "65537" : "3", [&] { const plimsoll::Takeover takeover(node, options); }));
 
     plimsoll_takeover *takeover = nullptr;
     CHECK(plimsoll_takeover_open(node.get(), nullptr, &takeover) == PLIMSOLL_OK);
@@ -350,12 +351,12 @@ void leadership_moves_on_request(char **configs) {
 }  // namespace
 
 int main(int argc, char **argv) try {
-    if (argc != 6) return 2;
+    if (argc != 7) return 2;
     null_pointers_are_rejected();
     unusable_nodes_are_rejected(argv[1]);
     {
         const plimsoll::Node node(argv[2]);
-        invalid_options_and_engines_are_rejected(node);
+        invalid_options_and_engines_are_rejected(node, std::string_view(argv[6]) == "true");
         const std::string text = records_are_applied_in_the_order_of_submits(node);
         CHECK(text == "1:joined,0:waits,1:first,0:last,1:pending,");
         next_engine_loads_the_checkpoint_and_fails_with_its_reason(argv[2], text);
