@@ -42,22 +42,31 @@ struct FaultStats {
     failovers: Vec<Duration>,
     repeated: u64,
     dead_records: u64,
+    parallel: u64,
     /// Processes that have continued from a checkpoint after a kill.
     resumed: u32,
     dumps: Vec<String>,
 }
 
-pub(crate) fn run(settings: &Settings, kills: u32, lanes: u16, as_json: bool) -> Result<bool, EngineError> {
+pub(crate) fn run(
+    settings: &Settings,
+    kills: u32,
+    has_bundles: bool,
+    lanes: Option<u16>,
+    as_json: bool,
+) -> Result<bool, EngineError> {
     let began = Instant::now();
     let within = settings.dir.clone().unwrap_or_else(std::env::temp_dir);
     let directory = Cluster::fresh_directory(&within, "engine").map_err(EngineError::context(within.display()))?;
+    let lanes = lanes.unwrap_or(if has_bundles { 1 } else { 2 });
     let shape = ClusterOptions {
         nodes: PROCESSES,
         lanes,
-        shards: settings.workers,
+        // With bundles, a stream is a label and needs no shard.
+        shards: if has_bundles { lanes.into() } else { settings.workers },
         segment_mib: 8,
         capacity_mib: LOG_MIB,
-        tune: |config: &mut Config| config.engine.streams = true,
+        tune: if has_bundles { use_bundles } else { use_streams },
         ..ClusterOptions::default()
     };
     // Only creates the configurations: the engine's processes embed the nodes.
@@ -71,6 +80,15 @@ pub(crate) fn run(settings: &Settings, kills: u32, lanes: u16, as_json: bool) ->
     }
     report(&stats, &findings, &wrong, began.elapsed(), as_json);
     Ok(wrong.is_empty())
+}
+
+fn use_streams(config: &mut Config) {
+    config.engine.streams = true;
+}
+
+fn use_bundles(config: &mut Config) {
+    use_streams(config);
+    config.engine.bundles = true;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,6 +230,7 @@ impl FaultStats {
     fn count(&mut self, state: &ProcessState) {
         self.repeated += state.repeated;
         self.dead_records += state.dead;
+        self.parallel += state.parallel;
     }
 }
 
@@ -256,6 +275,7 @@ fn report(stats: &FaultStats, findings: &Findings, wrong: &[String], ran: Durati
             "released": findings.released,
             "dead": findings.dead,
             "dead_records": stats.dead_records,
+            "applied_in_parallel": stats.parallel,
             "resumed": stats.resumed,
             "released_dead": findings.released_dead,
             "repeated": stats.repeated,
@@ -298,6 +318,7 @@ fn report(stats: &FaultStats, findings: &Findings, wrong: &[String], ran: Durati
         findings.crc,
         ran.as_secs_f64()
     );
+    let _ = writeln!(out, "{} records were applied in parallel, over all processes", stats.parallel);
     let _ = writeln!(out, "latency from a client's arrival to its reply, us: {latencies}");
     let _ = writeln!(out, "time from a kill to the next reply, ms: {failovers:?}");
     wrong.iter().for_each(|what| drop(writeln!(out, "WRONG: {what}")));

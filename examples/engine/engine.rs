@@ -5,13 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use plimsoll::{Engine, Epoch, SafeRecord, Stamp, StopCause, Takeover};
+use plimsoll::{Engine, Epoch, SafeBatch, SafeRecord, Stamp, StopCause, Takeover};
 
 use crate::common::lock;
+use crate::pool::ScopedPool;
 use crate::replay::ReplicaTables;
 use crate::tables::Tables;
 
 const CHECKPOINT_FILE: &str = "tables";
+
+/// A smaller batch stays on the calling thread, because waking the other threads would take longer than applying it.
+const PARALLEL_RECORDS_MIN: usize = 64;
 
 /// The time during which this process runs transactions: one epoch.
 #[derive(Debug)]
@@ -32,6 +36,8 @@ pub(crate) struct TransactionCounts {
     pub(crate) dead: AtomicU64,
     /// Answered, refused or dead.
     pub(crate) ended: AtomicU64,
+    /// Applied by several threads together.
+    pub(crate) parallel: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -54,11 +60,21 @@ pub(crate) struct SharedState {
 pub(crate) struct Bank {
     pub(crate) shared: Arc<SharedState>,
     pub(crate) accounts: u32,
+    pub(crate) pool: ScopedPool,
 }
 
 impl Engine for Bank {
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
         lock(&self.shared.safe_tables).apply(record.stamp, record.bytes).map_err(io::Error::other)
+    }
+
+    fn apply_batch(&mut self, batch: SafeBatch<'_>) -> io::Result<()> {
+        if batch.len() < PARALLEL_RECORDS_MIN {
+            return batch.iter().try_for_each(|record| self.apply(*record));
+        }
+        self.shared.counts.parallel.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        let records = batch.iter().map(|record| (record.stamp, record.bytes));
+        lock(&self.shared.safe_tables).apply_in_parallel(records, &mut self.pool).map_err(io::Error::other)
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {

@@ -7,6 +7,7 @@
 //! worker         a thread with its stream: executes, submits, replies
 //! tables         the speculative tables of the leading process: optimistic concurrency control
 //! replay         the safe tables of every process, and the format of a record
+//! pool           the threads that apply a batch of safe records together
 //! bank           SmallBank
 //! check          the final checks
 //! ```
@@ -17,6 +18,7 @@ mod common;
 mod coordinator;
 mod engine;
 mod journal;
+mod pool;
 mod process;
 mod process_group;
 mod replay;
@@ -41,9 +43,12 @@ struct Arguments {
     /// Number of times the leading process is killed
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=1000))]
     kills: u32,
-    /// Lanes of each node
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
-    lanes: u16,
+    /// Give each stream a shard of its own, instead of packing the transactions into bundles
+    #[arg(long)]
+    no_bundles: bool,
+    /// Lanes of each node; bundles use only the first [default: 1, or 2 with --no-bundles]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
+    lanes: Option<u16>,
     /// Print the result as JSON on standard output; progress goes to standard error
     #[arg(long)]
     json: bool,
@@ -56,10 +61,10 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { settings, kills, lanes, json, process, incarnation } = Arguments::parse();
+    let Arguments { settings, kills, no_bundles, lanes, json, process, incarnation } = Arguments::parse();
     let done = match process {
         Some(config) => process::run(&settings, &config, incarnation).map(|()| true),
-        None => coordinator::run(&settings, kills, lanes, json),
+        None => coordinator::run(&settings, kills, !no_bundles, lanes, json),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

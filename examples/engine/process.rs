@@ -14,7 +14,8 @@ use crate::bank::Random;
 use crate::common::{EngineError, Settings, lock};
 use crate::engine::{Bank, SharedState};
 use crate::journal::{Journal, JournalKind};
-use crate::replay::ReplicaTables;
+use crate::pool::ScopedPool;
+use crate::replay::{PARTITIONS, ReplicaTables};
 use crate::worker::{Worker, WorkerLoad};
 
 const REPORT_PERIOD: Duration = Duration::from_millis(10);
@@ -30,6 +31,7 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
     let id = config.node_id();
     let node = Node::start(config).map_err(EngineError::new)?;
     let mut options = node.takeover_options();
+    options.streams = settings.workers;
     // The takeover shares its cores with the lanes.
     options.spin = Duration::ZERO;
     let shared = Arc::new(SharedState {
@@ -43,7 +45,9 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
         quiet_workers: 0.into(),
         stop: false.into(),
     });
-    let bank = Bank { shared: Arc::clone(&shared), accounts: settings.accounts };
+    // The takeover's own thread applies one partition.
+    let pool = ScopedPool::start(PARTITIONS - 1).map_err(EngineError::context("starting a thread"))?;
+    let bank = Bank { shared: Arc::clone(&shared), accounts: settings.accounts, pool };
     shared.takeover.start(bank).map_err(EngineError::new)?;
     let mut workers = Vec::new();
     for index in 0..settings.workers {
@@ -131,6 +135,7 @@ fn state_line(shared: &SharedState, workers: usize) -> String {
         applied.timestamp.0,
         counts.repeated.load(Ordering::Relaxed),
         counts.dead.load(Ordering::Relaxed),
+        counts.parallel.load(Ordering::Relaxed),
         tenure.as_ref().map_or(0, |tenure| u64::from(tenure.epoch.0) + 1),
         tenure.as_ref().map_or(0, |tenure| tenure.served.load(Ordering::Relaxed)),
         shared.has_resumed.load(Ordering::Relaxed).into(),

@@ -20,6 +20,8 @@ pub(crate) struct ProcessState {
     pub(crate) repeated: u64,
     /// Records that the takeover has reported as dead.
     pub(crate) dead: u64,
+    /// Records that several threads have applied together.
+    pub(crate) parallel: u64,
     /// The current tenure's epoch plus 1; 0: none.
     pub(crate) tenure: u64,
     pub(crate) served: u64,
@@ -204,9 +206,18 @@ impl Drop for ProcessGroup<'_> {
 fn parse_state(numbers: &[&str]) -> Result<ProcessState, EngineError> {
     let parsed: Result<Vec<u64>, _> = numbers.iter().map(|number| number.parse()).collect();
     let wrong = || EngineError(format!("invalid state report of a process: {numbers:?}"));
-    let Ok(&[epoch, timestamp, repeated, dead, tenure, served, resumed, idle]) = parsed.as_deref() else {
+    let Ok(&[epoch, timestamp, repeated, dead, parallel, tenure, served, resumed, idle]) = parsed.as_deref() else {
         return Err(wrong());
     };
     let applied = Stamp::new(Epoch(u32::try_from(epoch).map_err(|_| wrong())?), Timestamp(timestamp));
-    Ok(ProcessState { applied, repeated, dead, tenure, served, has_resumed: resumed == 1, is_idle: idle == 1 })
+    Ok(ProcessState {
+        applied,
+        repeated,
+        dead,
+        parallel,
+        tenure,
+        served,
+        has_resumed: resumed == 1,
+        is_idle: idle == 1,
+    })
 }

@@ -2,14 +2,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Mutex;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Barrier, Mutex};
 
 use plimsoll::{Epoch, Stamp, Timestamp};
 
 use crate::bank::{
-    BalanceKey, Balances, INITIAL_BALANCE, Operation, ROW_BYTES, Random, SAVINGS, decode_row, encode_row,
+    BalanceKey, Balances, CHECKING, INITIAL_BALANCE, Operation, ROW_BYTES, Random, SAVINGS, decode_row, encode_row,
 };
-use crate::replay::{self, ReplicaTables};
+use crate::pool::ScopedPool;
+use crate::replay::{self, PARTITIONS, ReplicaTables};
 use crate::tables::{OccTransaction, Tables};
 
 const STAMP: Stamp = Stamp::new(Epoch(1), Timestamp(2));
@@ -53,6 +55,82 @@ fn invalid_and_repeated_records_are_rejected() {
     let mut tables = ReplicaTables::new(2);
     tables.apply(STAMP, &record).unwrap();
     assert!(tables.apply(STAMP, &record).unwrap_err().contains("replayed twice"));
+}
+
+fn apply_in_parallel(tables: &mut ReplicaTables, records: &[Vec<u8>], pool: &mut ScopedPool) -> Result<(), String> {
+    tables.apply_in_parallel(records.iter().map(|record| (STAMP, &record[..])), pool)
+}
+
+/// The records of a batch overwrite each other's balances. With two accounts, one partition has none.
+#[test]
+fn parallel_batches_give_the_same_tables_as_single_records() {
+    let mut pool = ScopedPool::start(PARTITIONS - 1).unwrap();
+    let mut random = Random::new(3);
+    for accounts in [2, 3, 10, 100] {
+        let mut parallel = ReplicaTables::new(accounts);
+        let mut single = ReplicaTables::new(accounts);
+        let mut last_writes = std::collections::BTreeMap::new();
+        for batch in 0..20 {
+            let mut records = vec![Vec::new(); 100];
+            for (id, record) in (batch * 100..).zip(&mut records) {
+                let writes = [SAVINGS, CHECKING, CHECKING].map(|table| {
+                    (BalanceKey { table, account: random.below(accounts.into()) as u32 }, random.next() as i64)
+                });
+                replay::encode(id, &[id as u8; ROW_BYTES], &writes, |field| record.extend(field));
+                single.apply(STAMP, record).unwrap();
+                last_writes.extend(writes);
+            }
+            apply_in_parallel(&mut parallel, &records, &mut pool).unwrap();
+            assert_eq!(parallel.dump(), single.dump());
+        }
+        assert_eq!(parallel.history().count(), 2000);
+        for (BalanceKey { table, account }, balance) in last_writes {
+            let balances = if table == SAVINGS { &parallel.savings } else { &parallel.checking };
+            assert_eq!(balances[account as usize], balance);
+        }
+    }
+}
+
+#[test]
+fn parallel_batch_reports_the_error_of_any_partition() {
+    let mut pool = ScopedPool::start(PARTITIONS - 1).unwrap();
+    for id in 0..PARTITIONS as u64 {
+        let mut record = Vec::new();
+        replay::encode(id, &[3; ROW_BYTES], &[], |field| record.extend(field));
+        let error = apply_in_parallel(&mut ReplicaTables::new(2), &[record.clone(), record], &mut pool).unwrap_err();
+        assert!(error.contains("replayed twice"), "{error}");
+    }
+    let error = apply_in_parallel(&mut ReplicaTables::new(1), &[record_with(5)], &mut pool).unwrap_err();
+    assert!(error.contains("unknown account"), "{error}");
+}
+
+#[test]
+fn pool_works_on_all_items_at_once_and_keeps_its_threads() {
+    let mut pool = ScopedPool::start(2).unwrap();
+    let all_begun = Barrier::new(3);
+    let mut rounds = [[None; 3]; 2];
+    for threads in &mut rounds {
+        pool.for_each(threads, |thread| {
+            all_begun.wait();
+            *thread = Some(std::thread::current().id());
+        });
+    }
+    assert_eq!(rounds[0], rounds[1]);
+    assert!(rounds[0].iter().all(Option::is_some) && rounds[0].contains(&Some(std::thread::current().id())));
+}
+
+#[test]
+fn panic_on_any_thread_reaches_the_caller_after_the_other_items() {
+    for failing in 0..3 {
+        let mut pool = ScopedPool::start(2).unwrap();
+        let mut items = [(0, false), (1, false), (2, false)];
+        let work = |(number, is_done): &mut (usize, bool)| {
+            assert_ne!(*number, failing, "planted");
+            *is_done = true;
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| pool.for_each(&mut items, work))).is_err());
+        assert!(items.iter().all(|(number, is_done)| *is_done == (*number != failing)), "{items:?}");
+    }
 }
 
 #[test]

@@ -93,6 +93,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// Files that may use `unsafe`. Each explains at its top why it must.
 const UNSAFE_FILES: &[&str] = &[
     "bench/src/floor.rs",
+    "examples/engine/pool.rs",
     "src/compat/names/ring.rs",
     "src/engine/bundles/gather.rs",
     "src/ffi/barrier.rs",
