@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use plimsoll::client::{Client, ClientOptions};
+use plimsoll::client::{Client, ClientOptions, ShardStatus};
 use plimsoll::local::Cluster;
 use plimsoll::raft::Role;
 use plimsoll::types::{Index, NodeId, ShardId, Term};
 
+use super::background::BackgroundWait;
 use super::load::Load;
 use super::progress::ProgressPrinter;
 use plimsoll::local::program::{CommandError, Interrupt};
@@ -32,7 +33,7 @@ enum KillState {
     /// A leader was killed, and its shard has not committed anything since.
     Leaderless { node: NodeId, shard: ShardId, term: Term, killed: Instant },
     /// The killed node has restarted and is behind.
-    CatchingUp { node: NodeId, since: Instant, goals: Vec<(ShardId, Index)>, next_poll: Instant },
+    CatchingUp { node: NodeId, wait: BackgroundWait<Duration> },
 }
 
 impl<'a> LeaderKills<'a> {
@@ -69,8 +70,8 @@ impl<'a> LeaderKills<'a> {
                     cluster.start(node).map_err(CommandError::new)?;
                     self.printer.print(&format!("restarted node {node}"));
                 }
-                let goals = load.last_indices().collect();
-                self.state = KillState::CatchingUp { node, since: Instant::now(), goals, next_poll: Instant::now() };
+                let wait = await_catch_up(cluster.client_options(), node, load.last_indices().collect())?;
+                self.state = KillState::CatchingUp { node, wait };
                 Ok(())
             }
             KillState::CatchingUp { .. } => self.poll_catch_up(),
@@ -145,23 +146,32 @@ impl<'a> LeaderKills<'a> {
     }
 
     fn poll_catch_up(&mut self) -> Result<(), CommandError> {
-        let KillState::CatchingUp { node, since, goals, next_poll } = &mut self.state else { return Ok(()) };
-        if Instant::now() < *next_poll {
-            return Ok(());
-        }
-        let caught_up = goals.iter().all(|(shard, goal)| {
-            let status = self.control.status(*node, *shard, ANSWER_TIMEOUT);
-            status.is_ok_and(|status| status.commit >= *goal && status.durable >= *goal)
-        });
-        if !caught_up {
-            *next_poll = Instant::now() + POLL_PERIOD;
-            let (node, since) = (*node, *since);
-            return check_timeout(since, || format!("node {node} did not catch up after its restart"));
-        }
-        self.printer.print(&format!("node {node} caught up in {:.3} s", since.elapsed().as_secs_f64()));
+        let KillState::CatchingUp { node, wait } = &mut self.state else { return Ok(()) };
+        let Some(time) = wait.poll()? else { return Ok(()) };
+        self.printer.print(&format!("node {node} caught up in {:.3} s", time.as_secs_f64()));
         self.state = KillState::Calm;
         Ok(())
     }
+}
+
+/// Waits until a restarted node has these entries. The result is the time that the node has taken.
+fn await_catch_up(
+    options: ClientOptions,
+    node: NodeId,
+    goals: Vec<(ShardId, Index)>,
+) -> Result<BackgroundWait<Duration>, CommandError> {
+    let since = Instant::now();
+    BackgroundWait::start(move || {
+        let mut client = Client::connect(ClientOptions { deadline: PATIENCE, ..options })?;
+        for (shard, goal) in goals {
+            let has_goal = |status: ShardStatus| status.commit >= goal && status.durable >= goal;
+            while !client.status(node, shard, ANSWER_TIMEOUT).is_ok_and(has_goal) {
+                check_timeout(since, || format!("node {node} did not catch up after its restart"))?;
+                std::thread::sleep(POLL_PERIOD);
+            }
+        }
+        Ok(since.elapsed())
+    })
 }
 
 fn keeps_quorum_without_one(cluster: &Cluster) -> bool {
@@ -170,4 +180,19 @@ fn keeps_quorum_without_one(cluster: &Cluster) -> bool {
 
 fn check_timeout(since: Instant, what: impl FnOnce() -> String) -> Result<(), CommandError> {
     if since.elapsed() < PATIENCE { Ok(()) } else { Err(CommandError(format!("{} within {PATIENCE:?}", what()))) }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn load_goes_on_while_a_restarted_node_does_not_answer() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = ClientOptions::for_cluster("demo", &[format!("1={}", silent.local_addr().unwrap())]).unwrap();
+        let mut wait = await_catch_up(options, NodeId(1), vec![(ShardId(0), Index(1))]).unwrap();
+        let _unanswered = silent.accept().unwrap();
+        assert_eq!(wait.poll().unwrap(), None);
+    }
 }

@@ -1,5 +1,6 @@
 //! `plimsoll demo`: replicates a log over three processes, kills a leader on the way, and counts lost records.
 
+mod background;
 mod check;
 mod flips;
 mod kills;
@@ -41,7 +42,7 @@ pub(crate) struct Arguments {
     /// Length of the file's records in bytes, up to 64 MiB [default: 64 to 4096, by the file's length]
     #[arg(long, value_name = "N", requires = "input", value_parser = clap::value_parser!(u64).range(1..=(RECORD_BYTES_MAX - NUMBER_BYTES) as u64))]
     record_bytes: Option<u64>,
-    /// Duration of the generated log in seconds, up to 3600; without effect on a file
+    /// Duration of the load in seconds, up to 3600; without effect on a file
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Leaders to kill during the run, up to 1000
@@ -89,12 +90,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let mut cluster = arguments.cluster.start("demo", options)?;
     printer.print(&format!("started {} nodes in {}", arguments.cluster.nodes, cluster.directory().display()));
     let outcome = run_load(arguments, &source, &printer, &mut cluster, &interrupt);
-    let report = outcome.map_err(|CommandError(what)| {
-        if interrupt.is_set() { CommandError(what) } else { CommandError(format!("{what}{}", cluster.all_log_tails())) }
-    })?;
+    let report = outcome.map_err(|error| with_log_tails(error, &cluster, &interrupt))?;
     printer.finish();
     report.print(arguments.json);
     Ok(report.result())
+}
+
+/// Adds the last output of all nodes to an error that no interrupt has caused.
+fn with_log_tails(error: CommandError, cluster: &Cluster, interrupt: &Interrupt) -> CommandError {
+    if interrupt.is_set() { error } else { CommandError(format!("{error}{}", cluster.all_log_tails())) }
 }
 
 /// The result of a run.

@@ -9,6 +9,7 @@ use plimsoll::local::program::CommandError;
 use plimsoll::{Config, Engine, NodeId, SafeRecord, Takeover};
 
 use super::table::RecordTable;
+use crate::demo::background::BackgroundWait;
 use crate::source::RecordSource;
 
 /// The state of an engine that the demo reads.
@@ -22,8 +23,9 @@ pub(super) struct EngineReport {
 
 pub(super) struct NodeEngine {
     pub(super) node: NodeId,
-    /// `None` while the node does not run.
+    /// `None` while the node does not run, or does not answer yet.
     pub(super) takeover: Option<Takeover>,
+    attaching: Option<BackgroundWait<Takeover>>,
     /// The takeover beside a killed node. Its stop must not count as time of the failover.
     orphan: Option<Takeover>,
     report: Arc<Mutex<EngineReport>>,
@@ -38,15 +40,27 @@ struct TableEngine {
 
 impl NodeEngine {
     pub(super) fn new(node: NodeId) -> NodeEngine {
-        NodeEngine { node, takeover: None, orphan: None, report: Arc::default() }
+        NodeEngine { node, takeover: None, attaching: None, orphan: None, report: Arc::default() }
     }
 
-    /// Starts an engine without a table.
-    pub(super) fn start(&mut self, config: &Config, seed: u64) -> Result<(), CommandError> {
-        self.stop();
+    /// Begins to attach to a node that is starting. [`NodeEngine::start_if_attached`] continues.
+    pub(super) fn attach(&mut self, config: &Config) -> Result<(), CommandError> {
         let mut options = config.takeover_options().map_err(CommandError::new)?;
         options.node_wait = super::PATIENCE;
-        let takeover = Takeover::new(options).map_err(CommandError::new)?;
+        let orphan = self.orphan.take();
+        self.attaching = Some(BackgroundWait::start(move || {
+            if let Some(orphan) = orphan {
+                let _ = orphan.stop(Duration::ZERO);
+            }
+            Takeover::new(options).map_err(CommandError::new)
+        })?);
+        Ok(())
+    }
+
+    /// Starts an engine without a table, if the node has answered since the last call.
+    pub(super) fn start_if_attached(&mut self, seed: u64) -> Result<(), CommandError> {
+        let Some(attaching) = &mut self.attaching else { return Ok(()) };
+        let Some(takeover) = attaching.poll()? else { return Ok(()) };
         self.report().table = RecordTable::default();
         let source = RecordSource::Generated { seed };
         let engine = TableEngine { node: self.node, source, expected: Vec::new(), report: Arc::clone(&self.report) };
@@ -98,4 +112,22 @@ impl Engine for TableEngine {
 
 fn lock(report: &Mutex<EngineReport>) -> MutexGuard<'_, EngineReport> {
     report.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn load_goes_on_while_a_restarted_node_has_no_socket_yet() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = Config::new("demo", NodeId(1), directory.path().join("data"), Vec::new());
+        config.engine.streams = true;
+        config.engine.socket = Some(directory.path().join("engine"));
+        let mut engine = NodeEngine::new(NodeId(1));
+        engine.attach(&config).unwrap();
+        engine.start_if_attached(0).unwrap();
+        assert!(engine.takeover.is_none());
+    }
 }

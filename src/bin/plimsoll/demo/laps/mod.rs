@@ -19,7 +19,7 @@ use self::load::EngineLoad;
 use self::table::RecordTable;
 use super::check::Findings;
 use super::progress::ProgressPrinter;
-use super::{Arguments, Report, seed};
+use super::{Arguments, Report, seed, with_log_tails};
 
 const SEGMENT_MIB: u64 = 8;
 
@@ -101,10 +101,7 @@ pub(super) fn run(arguments: &Arguments, laps: u32, interrupt: &Interrupt) -> Re
     };
     let outcome = demo.run(laps, interrupt);
     demo.engines.iter_mut().for_each(NodeEngine::stop);
-    outcome.map_err(|CommandError(what)| {
-        let tails = if interrupt.is_set() { String::new() } else { demo.cluster.all_log_tails() };
-        CommandError(format!("{what}{tails}"))
-    })?;
+    outcome.map_err(|error| with_log_tails(error, &demo.cluster, interrupt))?;
     let report = demo.report();
     printer.finish();
     report.print(arguments.json);
@@ -116,11 +113,12 @@ impl Demo<'_> {
         let (mut progress_at, mut last) = (Instant::now(), 0);
         let mut lap = 0;
         for engine in &mut self.engines {
-            engine.start(self.cluster.config(engine.node), self.seed)?;
+            engine.attach(self.cluster.config(engine.node))?;
         }
         loop {
             interrupt.check()?;
             self.cluster.check_running().map_err(CommandError::new)?;
+            self.engines.iter_mut().try_for_each(|engine| engine.start_if_attached(self.seed))?;
             let is_full = self.laps() >= f64::from(laps) && matches!(self.stage, DemoStage::Complete);
             if let Some(failure) = self.engines.iter().find_map(|engine| engine.takeover.as_ref()?.failure()) {
                 return Err(CommandError::new(failure));
@@ -154,7 +152,9 @@ impl Demo<'_> {
     fn change_cluster(&mut self) -> Result<(), CommandError> {
         let laps = self.laps();
         match self.stage {
-            DemoStage::StopFollower if laps >= AWAY.0 => {
+            DemoStage::StopFollower
+                if laps >= AWAY.0 && self.engines.iter().all(|engine| engine.takeover.is_some()) =>
+            {
                 let leader = self.leader();
                 let Some(follower) = self.cluster.ids().into_iter().find(|id| Some(*id) != leader) else {
                     return Ok(());
@@ -195,7 +195,8 @@ impl Demo<'_> {
     }
 
     fn is_nearly_complete(&self, node: NodeId) -> bool {
-        self.engines[node.0 as usize - 1].report().table.next() + NEARLY >= self.load.submitted
+        let engine = &self.engines[node.0 as usize - 1];
+        engine.takeover.is_some() && engine.report().table.next() + NEARLY >= self.load.submitted
     }
 
     fn kill(&mut self, id: NodeId) -> Result<Instant, CommandError> {
@@ -206,7 +207,7 @@ impl Demo<'_> {
 
     fn start(&mut self, id: NodeId) -> Result<(), CommandError> {
         self.cluster.start(id).map_err(CommandError::new)?;
-        self.engines[id.0 as usize - 1].start(self.cluster.config(id), self.seed)?;
+        self.engines[id.0 as usize - 1].attach(self.cluster.config(id))?;
         self.stage = DemoStage::CatchingUp(id);
         Ok(())
     }
