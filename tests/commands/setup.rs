@@ -9,9 +9,10 @@ use std::process::{ChildStdout, Command, Stdio};
 use plimsoll::config::load_client;
 use plimsoll::local::Cluster;
 use plimsoll::node::Config;
+use plimsoll::{Engine, SafeRecord, ShardId, SubmitFate, Takeover};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{KillOnDrop, temp_dir};
+use crate::support::{KillOnDrop, PATIENCE, temp_dir, wait_for_some};
 use crate::{NODE_1, binary, configured, json, output_texts, plimsoll, run_expecting, run_failing, small};
 
 /// A running `plimsoll local`. Its nodes end with it.
@@ -126,6 +127,75 @@ fn init_writes_files_that_need_no_edit() {
     let mut cert = plimsoll(&["cert", rack.join("elsewhere").to_str().unwrap()]);
     let output = cert.env("PLIMSOLL_CONFIG", rack.join("node2/node.toml")).output().unwrap();
     assert_eq!((output.status.code(), output_texts(&output).1.as_str()), (Some(0), ""), "nothing needs a renewal");
+}
+
+struct EngineWithoutTables;
+
+impl Engine for EngineWithoutTables {
+    fn apply(&mut self, _: SafeRecord<'_>) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Attaches an engine with more streams than the cluster has shards.
+fn attach(file: &str) -> Takeover {
+    let config = Config::load(file.trim().as_ref()).unwrap();
+    assert!(config.engine.bundles && config.first_reserved_shard() == ShardId(1));
+    let mut options = config.takeover_options().unwrap();
+    options.streams = 100;
+    let takeover = Takeover::new(options).unwrap();
+    takeover.start(EngineWithoutTables).unwrap();
+    takeover
+}
+
+#[test]
+fn engines_attach_to_a_local_cluster_with_the_printed_files() {
+    let (reserved, port) = reserve("local-engine");
+    let line = format!("exec plimsoll local bank --engine --kafka --tls --port {port}");
+    let local = Local::start(shell(reserved.directory(), &line));
+    assert!(!local.printed.contains("append"), "{}", local.printed);
+    let engines: Vec<_> = local.printed.lines().filter(|line| line.ends_with("/node.toml")).map(attach).collect();
+    assert_eq!(engines.len(), 3, "{}", local.printed);
+    wait_for_some("a transaction is safe", || {
+        let (leader, epoch) = engines.iter().find_map(|engine| Some((engine, engine.leading()?)))?;
+        let stamp = leader.submit(ShardId(99), epoch, b"a transfer").ok()?;
+        (leader.wait(stamp, PATIENCE) == SubmitFate::Safe).then_some(())
+    });
+    for engine in engines {
+        let _ = engine.stop(std::time::Duration::ZERO);
+    }
+    local.interrupt();
+}
+
+#[test]
+fn local_refuses_engines_for_a_long_path_and_for_another_cluster() {
+    let (reserved, port) = reserve("local-no-engine");
+    let long = reserved.directory().join("x".repeat(100));
+    let error = run_failing(&["local", "--engine", "--port", &port.to_string(), long.to_str().unwrap()]);
+    assert!(error.contains("give a shorter directory"), "{error}");
+    assert_eq!(fs::read_dir(&long).unwrap().count(), 0);
+    let plain = reserved.directory().join("plain").display().to_string();
+    run_expecting(0, &["config", "init", "127.0.0.1", "127.0.0.1", "127.0.0.1", "-o", &plain]);
+    assert!(run_failing(&["local", "--engine", &plain]).contains("was created without --engine"));
+}
+
+#[test]
+fn init_puts_the_socket_of_engines_where_the_units_have_a_directory() {
+    for (flags, socket) in [
+        (&["--kafka"][..], "/run/plimsoll/engine"),
+        (&["--data-dir", "/srv/log"], "/run/plimsoll/engine"),
+        (&["--data-dir", "/var/lib/plimsoll@books/"], "/run/plimsoll@books/engine"),
+        (&["--data-dir", "data"], "node2/engine.socket"),
+        (&["db1"], "node2/engine.socket"),
+    ] {
+        let rack = temp_dir();
+        let init = ["config", "init", "--engine", "-o", rack.path().to_str().unwrap(), "db1", "db2"];
+        assert!(run_expecting(0, &[&init, flags].concat()).contains("takeover_options"));
+        let config = Config::load(&rack.path().join("node2/node.toml")).unwrap();
+        assert!(config.engine.streams && config.engine.bundles, "{flags:?}");
+        assert_eq!(config.first_reserved_shard(), ShardId(1), "{flags:?}");
+        assert_eq!(config.engine.socket, Some(rack.path().join(socket)), "{flags:?}");
+    }
 }
 
 #[test]

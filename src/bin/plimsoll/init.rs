@@ -1,14 +1,14 @@
 //! `plimsoll config init`: writes the configurations and certificates of a new cluster.
 
 use std::net::Ipv6Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use plimsoll::address::Address;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
 use crate::common::shell_word;
-use crate::layout::{Layout, NodeAddresses};
+use crate::layout::{HOW_TO_ATTACH, Layout, NodeAddresses, SOCKET_IN_FOLDER};
 
 const DATA_DIR: &str = "/var/lib/plimsoll";
 
@@ -29,6 +29,9 @@ pub(crate) struct Arguments {
     /// Add a gateway for Kafka clients
     #[arg(long)]
     kafka: bool,
+    /// Make the cluster for a transaction engine: with bundles, and a socket at which the engine attaches
+    #[arg(long)]
+    engine: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
@@ -61,8 +64,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         }
         None => PathBuf::from(&cluster),
     };
-    Layout { cluster, nodes, data_dir, has_tls: true, has_kafka: arguments.kafka, is_local: false }
-        .write(&directory)?;
+    let engine_socket = arguments.engine.then(|| socket_for(&data_dir));
+    let layout =
+        Layout { cluster, nodes, data_dir, has_tls: true, has_kafka: arguments.kafka, engine_socket, is_local: false };
+    layout.write(&directory)?;
     for (id, host) in (1..).zip(&arguments.hosts) {
         print_line(&format!("{}: for {host}", shell_word(&directory.join(format!("node{id}")))));
     }
@@ -75,7 +80,30 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
          Without the package, run this in the folder:\n  plimsoll node --config node.toml\n\
          Then, on any machine:\n  plimsoll status --config {client}/client.toml"
     ));
+    if let Some(socket) = &layout.engine_socket {
+        print_engine_steps(Path::new(socket));
+    }
     Ok(CommandResult::Passed)
+}
+
+/// Returns the `engine.socket` for a data directory. Each unit of the package creates a directory below `/run`.
+fn socket_for(data_dir: &str) -> String {
+    match data_dir.strip_prefix(DATA_DIR).and_then(|rest| rest.split('/').next()) {
+        Some(instance) if instance.starts_with('@') => format!("/run/plimsoll{instance}/engine"),
+        _ if data_dir.starts_with('/') => "/run/plimsoll/engine".to_owned(),
+        _ => SOCKET_IN_FOLDER.to_owned(),
+    }
+}
+
+fn print_engine_steps(socket: &Path) {
+    print_line(&format!("\nAn engine attaches to its node with that node's node.toml as FILE:\n{HOW_TO_ATTACH}"));
+    if let Some(directory) = socket.parent().filter(|directory| directory.is_absolute()) {
+        print_line(&format!(
+            "The package's unit plimsoll-engine runs it: see docs/services.md. Without the package, create {} for the \
+             node's user.",
+            shell_word(directory)
+        ));
+    }
 }
 
 fn parse_host(host: &str) -> Result<Address, CommandError> {

@@ -23,6 +23,15 @@ use crate::common::toml_string;
 /// Shards for `append`, `kv`, state machines and engines.
 const OWN_SHARDS: u32 = 8;
 
+/// Shards of a cluster for an engine. Bundles use only shard 0, however many streams the engine has.
+const ENGINE_SHARDS: u32 = 1;
+
+/// An `engine.socket` in each node's folder.
+pub(crate) const SOCKET_IN_FOLDER: &str = "engine.socket";
+
+/// The longest path of a Unix socket.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
 /// Shards that the Kafka gateway reserves: one for its catalog, and one for each partition.
 const KAFKA_SHARDS: u32 = 24;
 
@@ -34,6 +43,8 @@ pub(crate) struct Layout {
     pub(crate) data_dir: String,
     pub(crate) has_tls: bool,
     pub(crate) has_kafka: bool,
+    /// The nodes' `engine.socket`, if the cluster is for an engine. A relative path starts at each node's folder.
+    pub(crate) engine_socket: Option<String>,
     /// Whether all nodes run on this machine, at a loopback address.
     pub(crate) is_local: bool,
 }
@@ -50,6 +61,11 @@ pub(crate) fn node_file(directory: &Path, id: u32) -> PathBuf {
     directory.join(format!("node{id}/node.toml"))
 }
 
+/// Says how an engine attaches to the node of the configuration `FILE`.
+pub(crate) const HOW_TO_ATTACH: &str = "  \
+    Rust: Takeover::new(Config::load(FILE)?.takeover_options()?)\n  \
+    C++:  plimsoll::Takeover(FILE)";
+
 impl Layout {
     /// Writes all files to `directory`, which is new or empty. Leaves none after an error.
     pub(crate) fn write(&self, directory: &Path) -> Result<(), CommandError> {
@@ -59,6 +75,7 @@ impl Layout {
                 directory.display()
             )));
         }
+        self.check_socket(directory)?;
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         created.map_err(CommandError::context(directory.display()))?;
         self.write_folders(directory).inspect_err(|_| {
@@ -66,6 +83,21 @@ impl Layout {
                 let _ = fs::remove_dir_all(entry.path());
             }
         })
+    }
+
+    fn check_socket(&self, directory: &Path) -> Result<(), CommandError> {
+        let Some(socket) = &self.engine_socket else { return Ok(()) };
+        let longest = node_file(directory, self.nodes.len() as u32).with_file_name(socket);
+        let longest = std::path::absolute(longest).map_err(CommandError::context(directory.display()))?;
+        let len_bytes = longest.as_os_str().len();
+        if len_bytes > SOCKET_PATH_BYTES_MAX {
+            return Err(CommandError(format!(
+                "the socket {} would have {len_bytes} bytes, but at most {SOCKET_PATH_BYTES_MAX} are allowed; give a \
+                 shorter directory",
+                longest.display()
+            )));
+        }
+        Ok(())
     }
 
     fn write_folders(&self, directory: &Path) -> Result<(), CommandError> {
@@ -82,6 +114,8 @@ impl Layout {
                 text += &self.roles_section(authority);
             }
             Config::from_toml(&text).map_err(CommandError::new)?;
+            // A relative socket is valid only in a file.
+            text.extend(self.engine_socket.as_deref().map(engine_section));
             write_with_credentials(&path, &text, files)?;
         }
         for (holder, role) in CLIENTS {
@@ -102,7 +136,8 @@ impl Layout {
 
     fn node_text(&self, id: u32, own: &NodeAddresses) -> String {
         let (cluster, data_dir) = (toml_string(&self.cluster), toml_string(&self.data_dir));
-        let shards = OWN_SHARDS + if self.has_kafka { KAFKA_SHARDS } else { 0 };
+        let own_shards = if self.engine_socket.is_some() { ENGINE_SHARDS } else { OWN_SHARDS };
+        let shards = own_shards + if self.has_kafka { KAFKA_SHARDS } else { 0 };
         let mut text = format!(
             "# Node {id}. docs/configuration.md explains every key. Relative paths start at this file's folder.\n\
              cluster = {cluster}\nnode = {id}\ndata_dir = {data_dir}\n\
@@ -186,6 +221,17 @@ capacity_mib = 4096
 #cores = [2]
 #busy_poll = true
 ";
+
+fn engine_section(socket: &str) -> String {
+    format!(
+        "\n# For a transaction engine: see docs/engines.md. `streams` and `bundles` are fixed at the first start.\n\
+         [engine]\nstreams = true\n\
+         # The transactions of all streams share the entries of shard 0. The engine chooses the number of streams.\n\
+         bundles = true\n\
+         # An engine in another process attaches here. The directory must exist.\nsocket = {}\n",
+        toml_string(socket)
+    )
+}
 
 fn security_section(holder: &str, authority: &Authority) -> String {
     format!(

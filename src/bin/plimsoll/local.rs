@@ -16,7 +16,7 @@ use plimsoll::types::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::{print_error, shell_word};
-use crate::layout::{Layout, NodeAddresses, node_file};
+use crate::layout::{HOW_TO_ATTACH, Layout, NodeAddresses, SOCKET_IN_FOLDER, node_file};
 use crate::places;
 
 const NODES: u16 = 3;
@@ -42,6 +42,9 @@ pub(crate) struct Arguments {
     /// Create the cluster with a gateway for Kafka clients
     #[arg(long)]
     kafka: bool,
+    /// Create the cluster for a transaction engine: with bundles, and a socket at which each engine attaches
+    #[arg(long)]
+    engine: bool,
     /// First of the 12 ports of a new cluster [default: 7200, or the next hundred that is free]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: Option<u16>,
@@ -99,6 +102,7 @@ fn new_layout(arguments: &Arguments) -> Result<Layout, CommandError> {
         data_dir: "data".to_owned(),
         has_tls: arguments.tls,
         has_kafka: arguments.kafka,
+        engine_socket: arguments.engine.then(|| SOCKET_IN_FOLDER.to_owned()),
         is_local: true,
     })
 }
@@ -118,6 +122,8 @@ fn check_flags(arguments: &Arguments, config: &Config, directory: &Path) -> Resu
         "--tls"
     } else if arguments.kafka && config.kafka.listen.is_none() {
         "--kafka"
+    } else if arguments.engine && !takes_engines(config) {
+        "--engine"
     } else if arguments.port.is_some() && arguments.port != port {
         "this --port"
     } else {
@@ -127,6 +133,10 @@ fn check_flags(arguments: &Arguments, config: &Config, directory: &Path) -> Resu
         "the cluster in {} was created without {flag}; leave the flag out, or give a new directory",
         directory.display()
     )))
+}
+
+fn takes_engines(config: &Config) -> bool {
+    config.engine.streams && config.engine.socket.is_some()
 }
 
 /// Keeps the nodes running until an interrupt. Prints the next commands once records commit.
@@ -177,12 +187,23 @@ fn announce(nodes: &[LocalNode], directory: &Path) {
     if !brokers.is_empty() {
         print_line(&format!("  Kafka: {}", brokers.join(",")));
     }
+    if takes_engines(config) {
+        print_line("Start an engine for each node, with one of these files as FILE:");
+        for node in nodes {
+            print_line(&format!("  {}", shell_word(&node.config_path)));
+        }
+        print_line(&format!("The engine attaches with:\n{HOW_TO_ATTACH}"));
+    }
     print_line("In another terminal:");
     let client = directory.join("client/client.toml");
     if places::client_file(None).ok().as_ref() != Some(&client) {
         print_line(&format!("  export PLIMSOLL_CONFIG={}", shell_word(&client)));
     }
-    print_line("  echo hello | plimsoll append\n  plimsoll read\n  plimsoll status\nCtrl-C stops the cluster.");
+    // Only engines write to streams.
+    if !config.engine.streams {
+        print_line("  echo hello | plimsoll append\n  plimsoll read");
+    }
+    print_line("  plimsoll status\nCtrl-C stops the cluster.");
 }
 
 /// Returns the address of a node's page. Each node shows the whole cluster.
