@@ -90,10 +90,16 @@ test_only() {
     "${cargo[@]}" -- "$@"
 }
 
-# check_engine: runs the example engine, whose transactions are speculative, and kills its leading process twice.
+# check_engine ARGUMENT..: runs the example engine with its speculative transactions, and kills its leading process twice.
 check_engine() {
-    cargo run --locked --quiet --example engine -- --kills 2 --rate 6000 --json >"$scratch/engine.json"
+    cargo run --locked --quiet --example engine -- --kills 2 --rate 6000 --json "$@" >"$scratch/engine.json"
     .ci/reports engine "$scratch/engine.json"
+}
+
+# check_bank PROGRAM ARGUMENT..: runs the demo of the bank, and checks its report.
+check_bank() {
+    "$1" demo --engine --json "${@:2}" >"$scratch/bank.json"
+    .ci/reports bank "$scratch/bank.json"
 }
 
 # check_demo PROGRAM ARGUMENT..: runs the demo, and checks its report.

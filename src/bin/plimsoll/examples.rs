@@ -5,6 +5,7 @@ use clap::Command;
 /// Command lines without the program's name. Each belongs to the command that its first words name.
 const EXAMPLES: &[&str] = &[
     "local --tls --kafka",
+    "local --engine bank",
     "node --config /etc/plimsoll/node.toml",
     "append --shard 0 --input records.txt",
     "append --shard 1 --input records.txt --resume",
@@ -36,6 +37,7 @@ const EXAMPLES: &[&str] = &[
     "kv list do",
     "kv watch door",
     "kv store",
+    "demo --engine",
     "demo --sectors 20",
     "doctor --config /etc/plimsoll/node.toml",
     "reload --config /etc/plimsoll/node.toml",
@@ -44,6 +46,7 @@ const EXAMPLES: &[&str] = &[
     "cert books/authority --config books/node1/node.toml --client app",
     "cert books/authority --config books/node1/node.toml --revoke app",
     "config init db1 db2 db3 --cluster books",
+    "config init db1 db2 db3 --cluster bank --engine",
     "config import-mako shard0.yml --output configs",
     "log verify /var/lib/plimsoll",
 ];

@@ -1,6 +1,7 @@
 //! `plimsoll demo`: replicates a log over three processes, kills a leader on the way, and counts lost records.
 
 mod background;
+mod bank;
 mod check;
 mod flips;
 mod kills;
@@ -36,6 +37,12 @@ use plimsoll::local::program::{
 pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: LocalClusterArgs,
+    /// Run a replicated bank with bundles, kill its leading engine under load, and audit every answered transfer
+    #[arg(long, conflicts_with_all = ["input", "flips", "sectors", "laps"])]
+    engine: bool,
+    /// Run as one process of that bank, with this configuration
+    #[arg(long, value_name = "FILE", hide = true)]
+    bank_process: Option<PathBuf>,
     /// File to replicate [default: a generated engine log]
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
@@ -70,7 +77,13 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
+    if let Some(config) = &arguments.bank_process {
+        return bank::serve(config, arguments.outstanding);
+    }
     let interrupt = Interrupt::listen()?;
+    if arguments.engine {
+        return bank::run(arguments, &interrupt);
+    }
     if let Some(laps) = arguments.laps {
         return laps::run(arguments, laps, &interrupt);
     }
