@@ -2,15 +2,15 @@
 
 mod ring;
 
-use std::fs;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::{fs, io};
 
 use plimsoll::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use plimsoll::node::Node;
 use plimsoll::wire::client::{Request, StreamRequest, SubmitRequest};
 
 use self::ring::{BUNDLE_SESSION, BundleRing, pack, packed};
-use crate::support::wait_for;
+use crate::support::{KillOnDrop, wait_for, wait_for_some};
 use crate::*;
 
 /// The sessions with which a takeover without bundles submits, in every release.
@@ -30,9 +30,15 @@ pub(crate) fn with_choice(name: &str, nodes: u32, has_bundles: bool) -> Cluster 
     cluster
 }
 
-/// Runs a command with the configuration of a node.
+/// Runs a command with the configuration of a node. Fails if it does not end, as a node that starts by mistake.
 pub(crate) fn run(cluster: &Cluster, id: NodeId, words: &[&str]) -> Output {
-    Command::new(cluster.program()).args(words).arg("--config").arg(cluster.config_path(id)).output().unwrap()
+    let mut command = Command::new(cluster.program());
+    command.args(words).arg("--config").arg(cluster.config_path(id)).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = KillOnDrop(command.spawn().unwrap());
+    let status = wait_for_some(format_args!("the end of {words:?}"), || child.try_wait().unwrap());
+    let stdout = io::read_to_string(child.stdout.take().unwrap()).unwrap().into_bytes();
+    let stderr = io::read_to_string(child.stderr.take().unwrap()).unwrap().into_bytes();
+    Output { status, stdout, stderr }
 }
 
 /// Checks that a command has ended with this code, and has printed all these parts.
@@ -85,8 +91,7 @@ fn raw_stream_is_rejected_and_the_node_says_why() {
     let mut cluster = with_choice("bundles-raw", 1, true);
     cluster.start(NODE).unwrap();
     cluster.await_leaders().unwrap();
-    let mut ring =
-        support::wait_for_some("a ring", || Attachment::connect(socket(&cluster), options(&cluster, 7)).ok());
+    let mut ring = wait_for_some("a ring", || Attachment::connect(socket(&cluster), options(&cluster, 7)).ok());
     ring.stream_request(StreamRequest::Register(SHARD)).unwrap();
     assert!(ring.wait(PATIENCE));
     let answers = ring.poll(|reply| assert!(matches!(reply, Reply::Outcome { outcome: Outcome::Forbidden, .. })));

@@ -16,6 +16,7 @@ macro_rules! also_with_bundles {
 }
 
 mod batches;
+mod bundled_nodes;
 mod bundles;
 mod checkpoints;
 mod documented;
