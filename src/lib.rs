@@ -149,6 +149,13 @@ pub mod sim;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod wire;
 
+/// The disk that stores nothing, for `bench/counts`.
+#[cfg(all(feature = "client", not(feature = "node")))]
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod disk {
+    pub mod null;
+}
+
 /// The client's state machine for the simulator, without the shell.
 #[cfg(all(feature = "sim", not(feature = "client")))]
 #[allow(unreachable_pub)]

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use super::direct_io::disk_failure;
 use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
 use crate::types::{FlushProof, WriteSequence};
 
@@ -20,7 +19,8 @@ impl NullDisk {
     }
 
     fn read_error(&self, segment: SegmentId) -> DiskError {
-        disk_failure("read", self.location_of(segment), "this disk stores nothing")
+        let cause = "this disk stores nothing".into();
+        DiskError { operation: "read".into(), location: self.location_of(segment), cause, no_space: false }
     }
 }
 

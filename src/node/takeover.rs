@@ -1,11 +1,9 @@
 //! The options for the takeover of an engine beside a node.
 
-use super::{AttachPoint, Node};
-use crate::client::ClientOptions;
+use super::Node;
 use crate::config::{Config, ConfigError, invalid};
 use crate::engine::{NodeTarget, TakeoverOptions};
 use crate::log::{Reclaim, record_bytes_max};
-use crate::types::NodeId;
 
 impl Node {
     /// Returns the options for the [takeover](crate::engine) of an engine in this process.
@@ -24,21 +22,6 @@ impl Config {
             Some(socket) => Ok(options(self, NodeTarget::Socket(socket.clone()))),
             None => Err(invalid("engine.socket", "is missing; set it, so that an engine can attach")),
         }
-    }
-}
-
-impl TakeoverOptions {
-    /// Returns the options for one stream in a lane that runs without a node. Public for `plimsoll-bench path`.
-    #[cfg_attr(not(internals), doc(hidden))]
-    pub fn for_bare_lane(attach_point: AttachPoint, node: NodeId) -> TakeoverOptions {
-        let client = ClientOptions::new(attach_point.cluster(), Vec::new());
-        TakeoverOptions::new(NodeTarget::Embedded(attach_point), node, 1, client)
-    }
-
-    /// Returns the options for a bare lane with or without bundles. Public for `plimsoll-bench path`.
-    #[cfg_attr(not(internals), doc(hidden))]
-    pub fn with_bundles(self, has_bundles: bool) -> TakeoverOptions {
-        TakeoverOptions { has_bundles, ..self }
     }
 }
 

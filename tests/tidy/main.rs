@@ -92,6 +92,8 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// Files that may use `unsafe`. Each explains at its top why it must.
 const UNSAFE_FILES: &[&str] = &[
+    "bench/counts/src/meters.rs",
+    "bench/counts/src/threads.rs",
     "bench/src/floor.rs",
     "examples/engine/pool.rs",
     "src/compat/names/ring.rs",

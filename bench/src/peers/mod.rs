@@ -1,5 +1,5 @@
-//! `plimsoll-bench peers`: compares Plimsoll with etcd, Dragonboat and NuRaft. Each workload runs in alternating rounds,
-//! with one cluster at a time. The results are medians over the rounds.
+//! `plimsoll-bench peers`: compares Plimsoll with etcd, Dragonboat and NuRaft. Each workload runs in alternating
+//! rounds, with one cluster at a time. The results are medians over the rounds.
 //!
 //! The clients of Dragonboat and NuRaft run inside their leader, so they are compared with the takeover, which also
 //! applies a record before it answers. etcd is compared with clients over TCP.

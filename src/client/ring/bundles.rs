@@ -8,6 +8,7 @@ use core::sync::atomic::Ordering;
 
 use rustix::thread::futex;
 
+use super::wait::sleep_on_word;
 use super::{Attachment, RingError};
 use crate::client::RequestId;
 use crate::log::bundle::Bundle;
@@ -64,8 +65,7 @@ impl SealerSleep {
         let word = self.ring.word();
         let value = word.load(Ordering::Relaxed);
         if matches!(value, wake::ASLEEP | UNDISTURBED) {
-            // Not `PRIVATE`: the lane may be in another process. The caller takes a step, whatever ended the sleep.
-            let _ = futex::wait(word, futex::Flags::empty(), value, None);
+            sleep_on_word(word, value, None);
         }
     }
 }

@@ -49,6 +49,8 @@ use self::attach::{AttachTarget, LaneConnection};
 use self::outstanding::OutstandingRequests;
 pub use self::replica::Replica;
 pub use self::stream::{EngineStream, StreamEvent, StreamRole};
+#[cfg_attr(not(internals), doc(hidden))]
+pub use self::wait::replace_sleep;
 pub use self::wait::{ThreadWaker, WaitResult};
 use super::RequestId;
 pub use super::tail::ReadError;

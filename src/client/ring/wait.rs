@@ -3,9 +3,9 @@
 //! Only a sleeping thread costs a system call: a lane wakes a thread only if it has marked itself as sleeping. A thread
 //! with several rings sleeps on all of them at once (`futex_waitv`).
 
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use core::time::Duration;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use rustix::io::Errno;
@@ -26,6 +26,9 @@ const WORDS_MAX: usize = 128;
 /// Maximum sleep of a thread that cannot sleep on all its rings. Either the kernel has no `futex_waitv` (before Linux
 /// 5.16), or there are more than [`WORDS_MAX`] rings.
 const POLL_PERIOD: Duration = Duration::from_millis(1);
+
+/// The function that [`replace_sleep`] has set.
+static REPLACED_SLEEP: OnceLock<fn(&AtomicU32, Option<Duration>)> = OnceLock::new();
 
 /// The reason why a wait has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,8 +160,22 @@ fn sleep(rings: &[Attachment], signal: Option<&WakeSignal>, timeout: Duration) {
 }
 
 fn sleep_on_one(end: &EngineEnd, timeout: Duration) {
-    // Not `PRIVATE`: the lane may be in another process. The caller checks again, whatever ended the sleep.
-    let _ = futex::wait(end.sleep_word(), futex::Flags::empty(), wake::ASLEEP, Some(&timespec(timeout)));
+    sleep_on_word(end.sleep_word(), wake::ASLEEP, Some(timeout));
+}
+
+/// Sleeps on a ring's futex word if it has this value. The caller checks again, whatever has ended the sleep.
+pub(super) fn sleep_on_word(word: &AtomicU32, value: u32, timeout: Option<Duration>) {
+    if let Some(sleep) = REPLACED_SLEEP.get() {
+        return sleep(word, timeout);
+    }
+    // Not `PRIVATE`: the lane may be in another process.
+    let _ = futex::wait(word, futex::Flags::empty(), value, timeout.map(timespec).as_ref());
+}
+
+/// Lets all threads of this process call `sleep` with a futex word and a timeout, instead of sleeping on one ring. Only
+/// the first call has an effect. Public for `bench/counts`, which runs the threads one at a time.
+pub fn replace_sleep(sleep: fn(&AtomicU32, Option<Duration>)) {
+    let _ = REPLACED_SLEEP.set(sleep);
 }
 
 fn sleep_on_any(rings: &[Attachment], timeout: Duration) {

@@ -166,6 +166,19 @@ impl TakeoverOptions {
         }
     }
 
+    /// Returns the options for one stream in a lane that runs without a node. Public for the benchmarks.
+    #[cfg_attr(not(internals), doc(hidden))]
+    pub fn for_bare_lane(attach_point: AttachPoint, node: NodeId) -> TakeoverOptions {
+        let client = ClientOptions::new(attach_point.cluster(), Vec::new());
+        TakeoverOptions::new(NodeTarget::Embedded(attach_point), node, 1, client)
+    }
+
+    /// Returns the options for a bare lane with or without bundles. Public for `bench/counts`.
+    #[cfg_attr(not(internals), doc(hidden))]
+    pub fn with_bundles(self, has_bundles: bool) -> TakeoverOptions {
+        TakeoverOptions { has_bundles, ..self }
+    }
+
     pub(super) fn check(&self) -> Result<(), TakeoverError> {
         let TakeoverOptions { streams, shards, patience, timeout, buffer_bytes, batch_records, .. } = self;
         let stranger = self.first_leader.filter(|first| self.client.members.iter().all(|(id, _)| id != first));
