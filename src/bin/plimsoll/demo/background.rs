@@ -25,3 +25,21 @@ impl<T: Send + 'static> BackgroundWait<T> {
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(Some)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn caller_goes_on_during_the_wait_and_gets_its_result_once() {
+        let (answer, answers) = std::sync::mpsc::channel();
+        let patience = std::time::Duration::from_secs(60);
+        let mut wait =
+            BackgroundWait::start(move || answers.recv_timeout(patience).map_err(CommandError::new)).unwrap();
+        assert_eq!(wait.poll().unwrap(), None);
+        answer.send(7).unwrap();
+        assert_eq!(std::iter::repeat_with(|| wait.poll().unwrap()).flatten().next(), Some(7));
+        assert_eq!(wait.poll().unwrap(), None);
+    }
+}
