@@ -346,6 +346,10 @@ typedef struct plimsoll_stream plimsoll_stream;
 // all leaderships to one engine that has caught up. Any number of threads may use it at once, also while they end.
 typedef struct plimsoll_takeover plimsoll_takeover;
 
+// A reader of an engine's safe transactions, in the order of their stamps. It never returns a dead transaction, and
+// changes to another node when its node fails.
+typedef struct plimsoll_transactions plimsoll_transactions;
+
 // Wakes the thread that waits for a stream or a replica. Any number of threads may use a waker at once.
 typedef struct plimsoll_waker plimsoll_waker;
 
@@ -665,6 +669,20 @@ typedef struct plimsoll_tls_files {
     // The path of the client's private key.
     const char *key;
 } plimsoll_tls_files;
+
+// A transaction that every engine of the cluster applies.
+typedef struct plimsoll_transaction {
+    // The stamp that the submit has returned.
+    struct plimsoll_stamp stamp;
+    // The transaction. Valid until the next call on its reader.
+    const uint8_t *bytes;
+    // The transaction's length in bytes.
+    size_t len;
+    // The stream to which it was submitted.
+    uint32_t stream;
+    // Always 0.
+    uint32_t reserved;
+} plimsoll_transaction;
 
 // The settings of one process in a run of the drop-in.
 typedef struct plimsoll_mako_run {
@@ -1278,6 +1296,33 @@ plimsoll_status plimsoll_reader_next(struct plimsoll_reader *reader,
 // Closes the connections and frees the handle; null is allowed. Returns PLIMSOLL_REENTERED and closes nothing if the
 // reader is in use.
 plimsoll_status plimsoll_reader_close(struct plimsoll_reader *reader);
+
+// Opens a reader of the transactions of the client's cluster, from the stamp `*from` on. With null, it begins with the
+// oldest stamp from which the log has all transactions. Asks the leaders how much is committed. On PLIMSOLL_OK,
+// `*reader` is a new handle: free it with plimsoll_transactions_close. It has connections of its own, so it may
+// outlive the client, and run on another thread. PLIMSOLL_NO_STREAMS: the cluster serves no engine.
+plimsoll_status plimsoll_transactions_open(struct plimsoll_client *client,
+                                           const struct plimsoll_stamp *from,
+                                           struct plimsoll_transactions **reader);
+
+// Waits up to `timeout_us` for the next transaction, and sets `*found`. Transactions that were safe before
+// plimsoll_transactions_open are found whatever the timeout. No error skips a transaction.
+//
+// PLIMSOLL_COMPACTED: the log no longer has all transactions that come next. `transaction->stamp` is then the stamp
+// from which it has all of them, for plimsoll_transactions_seek.
+plimsoll_status plimsoll_transactions_next(struct plimsoll_transactions *reader,
+                                           uint64_t timeout_us,
+                                           struct plimsoll_transaction *transaction,
+                                           bool *found);
+
+// Continues with the first transaction whose stamp is `*from` or later. With null, continues with the oldest stamp
+// from which the log has all transactions.
+plimsoll_status plimsoll_transactions_seek(struct plimsoll_transactions *reader,
+                                           const struct plimsoll_stamp *from);
+
+// Closes the connections and frees the handle; null is allowed. Returns PLIMSOLL_REENTERED and closes nothing if the
+// reader is in use.
+plimsoll_status plimsoll_transactions_close(struct plimsoll_transactions *reader);
 
 // Opens a writer in the client's cluster, and replaces the shard's earlier writer. From then on, the shard takes no
 // records of plain clients. On PLIMSOLL_OK, `*last` is the number of the shard's last record, or 0. `*writer` is a new

@@ -60,6 +60,7 @@ pub use self::{
     client::ring::{AttachOptions, Attachment, EngineStream, ReadError, Replica, RingError, StreamEvent},
     client::{Client, ClientError, ClientOptions, CommittedItem, CommittedRecord, Reader},
     client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome, Writer, WriterError},
+    client::{SafeTransaction, TransactionReadError, TransactionReader},
     engine::{Bookmark, ConfirmError, EngineState, PinnedView, ReadTicket, SafeBatch, TakeoverWatch},
     engine::{
         Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,

@@ -1,5 +1,5 @@
 // The client over TCP for C++17, for programs on any machine. Header only. The comments on plimsoll_client,
-// plimsoll_reader and plimsoll_writer in plimsoll.h hold here, too.
+// plimsoll_reader, plimsoll_transactions and plimsoll_writer in plimsoll.h hold here, too.
 #ifndef PLIMSOLL_CLIENT_HPP
 #define PLIMSOLL_CLIENT_HPP
 
@@ -33,6 +33,50 @@ class Reader {
     explicit Reader(plimsoll_reader *reader) : reader_(reader, plimsoll_reader_close) {}
 
     std::unique_ptr<plimsoll_reader, decltype(&plimsoll_reader_close)> reader_;
+};
+
+inline std::string_view text_of(const plimsoll_transaction &transaction) {
+    return {reinterpret_cast<const char *>(transaction.bytes), transaction.len};
+}
+
+/// The log no longer has all transactions that a reader must return next. The status is PLIMSOLL_COMPACTED.
+class TransactionsDropped : public Error {
+  public:
+    explicit TransactionsDropped(plimsoll_stamp first) : Error(PLIMSOLL_COMPACTED), first_(first) {}
+
+    /// The stamp from which the log has all transactions.
+    plimsoll_stamp first() const { return first_; }
+
+  private:
+    plimsoll_stamp first_;
+};
+
+/// An engine's safe transactions, in the order of their stamps.
+class TransactionReader {
+  public:
+    /// Returns the next transaction, or nothing if none becomes safe in time. Its bytes are valid until the next call.
+    /// Throws `TransactionsDropped` instead of skipping a transaction.
+    std::optional<plimsoll_transaction> next(std::chrono::microseconds timeout = {}) {
+        plimsoll_transaction transaction{};
+        bool found = false;
+        const plimsoll_status status =
+            plimsoll_transactions_next(get(), std::max<int64_t>(timeout.count(), 0), &transaction, &found);
+        if (status == PLIMSOLL_COMPACTED) throw TransactionsDropped(transaction.stamp);
+        check(status);
+        return found ? std::optional(transaction) : std::nullopt;
+    }
+
+    /// Continues at this stamp. Without a stamp, continues where the log has all transactions.
+    void seek(std::optional<plimsoll_stamp> from) { check(plimsoll_transactions_seek(get(), from ? &*from : nullptr)); }
+
+    plimsoll_transactions *get() const { return reader_.get(); }
+
+  private:
+    friend class Client;
+
+    explicit TransactionReader(plimsoll_transactions *reader) : reader_(reader, plimsoll_transactions_close) {}
+
+    std::unique_ptr<plimsoll_transactions, decltype(&plimsoll_transactions_close)> reader_;
 };
 
 /// The only writer of a shard. A call throws `Error` with PLIMSOLL_EPOCH_CLOSED once another writer has replaced it.
@@ -141,6 +185,14 @@ class Client {
         plimsoll_reader *reader = nullptr;
         check(plimsoll_reader_open(get(), shard, from_index, &reader));
         return Reader(reader);
+    }
+
+    /// Opens a reader of an engine's safe transactions, from this stamp on. Without a stamp, it begins where the log has
+    /// all transactions.
+    TransactionReader transactions(std::optional<plimsoll_stamp> from = std::nullopt) {
+        plimsoll_transactions *reader = nullptr;
+        check(plimsoll_transactions_open(get(), from ? &*from : nullptr, &reader));
+        return TransactionReader(reader);
     }
 
     plimsoll_client *get() const { return client_.get(); }

@@ -31,6 +31,13 @@ impl Lookout {
         self.since = None;
     }
 
+    /// Gives up the open questions, because the reader turns to another shard.
+    pub(super) fn reset(&mut self, client: &mut Client) {
+        for id in core::mem::take(self).asked.into_values() {
+            client.requests.remove(&id);
+        }
+    }
+
     /// After each `period` of silence, returns the commit indexes that nodes have reported, and asks `others` again.
     pub(super) fn poll(
         &mut self,

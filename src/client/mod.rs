@@ -73,6 +73,7 @@ pub(crate) mod submitter;
 pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod writer;
 
 use core::time::Duration;
@@ -99,6 +100,7 @@ pub(crate) use self::states::Retention;
 pub use self::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use self::submitter::Submitter;
 pub use self::submitter::writer::WriterError;
+pub use self::transactions::{SafeTransaction, TransactionReadError, TransactionReader};
 pub use self::writer::Writer;
 use crate::address::Resolver;
 #[cfg_attr(not(internals), doc(hidden))]

@@ -9,6 +9,7 @@ use super::records::{CommittedItem, CommittedRecord, Cursor};
 use super::{Client, ClientError, ClientOptions, Retention};
 use crate::client::after;
 use crate::limits::ENTRY_BYTES_MAX;
+use crate::log::record;
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::client::{BusyReason, Outcome};
 
@@ -58,6 +59,8 @@ pub struct Reader {
     gaps: u64,
     /// Whether the next record is the oldest one that a node still has.
     seeks_oldest: bool,
+    /// The length of the replies that the reader asks for.
+    read_bytes: u32,
     cursor: Cursor,
 }
 
@@ -102,6 +105,7 @@ impl Reader {
             confirmed,
             gaps: 0,
             seeks_oldest: false,
+            read_bytes: READ_BYTES,
             cursor,
         })
     }
@@ -184,6 +188,56 @@ impl Reader {
         self.cursor.position()
     }
 
+    /// Whether the cluster's shards are the streams of an engine. The records are then raw entries, which include dead
+    /// transactions and bundles. A [`TransactionReader`](super::TransactionReader) returns the safe transactions.
+    pub fn has_streams(&self) -> bool {
+        self.client.has_streams() == Some(true)
+    }
+
+    /// Returns one reply of about `bytes_max` with entries of any shard, and the index of its first entry. That index
+    /// is after `from` if the node has dropped entries that were no records. Waits and changes nodes like
+    /// [`Reader::next_record`], for a shard that is known to be committed up to `confirmed`.
+    pub(super) fn read_entries(
+        &mut self,
+        (shard, from): (ShardId, Index),
+        bytes_max: u32,
+        confirmed: Index,
+        until: Instant,
+    ) -> Result<Option<(Index, Vec<u8>)>, ClientError> {
+        if core::mem::replace(&mut self.shard, shard) != shard {
+            self.lookout.reset(&mut self.client);
+            self.commit = Index::ZERO;
+            self.confirmed = Index::ZERO;
+        }
+        self.expect(confirmed);
+        self.read_bytes = bytes_max;
+        self.cursor = Cursor::new(shard, from);
+        while self.fill(until)? {
+            let first = self.position();
+            let entries = self.cursor.take_reply();
+            match check_entries(&entries, shard, first) {
+                Ok(()) => {
+                    self.errors.clear();
+                    return Ok(Some((first, entries)));
+                }
+                Err(what) => self.switch_node(ClientError::Malformed { node: self.node(), what })?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the nodes to read from, beginning with the present node.
+    pub(super) fn nodes_in_turn(&mut self) -> Vec<NodeId> {
+        self.add_members();
+        let (earlier, later) = self.nodes.split_at(self.current);
+        [later, earlier].concat()
+    }
+
+    /// Reads from this node next, if it is one of the reader's nodes.
+    pub(super) fn turn_to(&mut self, node: NodeId) {
+        self.current = self.nodes.iter().position(|known| *known == node).unwrap_or(self.current);
+    }
+
     /// Makes the parts of stored states count as records: see [`CommittedRecord::is_state_part`].
     pub(crate) fn with_state_parts(mut self) -> Reader {
         self.cursor.has_state_parts = true;
@@ -254,7 +308,7 @@ impl Reader {
     fn fetch(&mut self, wait: Duration) -> Result<bool, ClientError> {
         let next = self.cursor.position();
         let wait = (!wait.is_zero()).then_some(wait);
-        let Some(records) = self.client.read(self.node(), self.shard, next, READ_BYTES, wait)? else {
+        let Some(records) = self.client.read(self.node(), self.shard, next, self.read_bytes, wait)? else {
             return Ok(false);
         };
         self.has_redialled = false;
@@ -331,6 +385,18 @@ impl Reader {
         let (node, shard, confirmed) = (self.node(), self.shard, self.confirmed);
         ClientError::Behind { node, shard, last: self.position().previous(), confirmed }
     }
+}
+
+/// Checks that the bytes are whole entries of the shard, in their order from `next` on.
+fn check_entries(entries: &[u8], shard: ShardId, mut next: Index) -> Result<(), String> {
+    for found in record::records(entries) {
+        let header = found.map_err(|malformed| format!("record {next}: {malformed:?}"))?.header;
+        if !header.is_entry() || header.shard != shard.0 || header.index != next.0 {
+            return Err(format!("record {} of shard {} instead of {next} of {shard}", header.index, header.shard));
+        }
+        next = next.next();
+    }
+    Ok(())
 }
 
 fn is_lost_connection(error: &ClientError) -> bool {

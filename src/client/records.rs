@@ -32,6 +32,11 @@ impl CommittedRecord<'_> {
         (self.session == record::WRITER_SESSION).then_some(self.timestamp.0)
     }
 
+    /// Whether the record is a bundle of an engine's transactions. A `TransactionReader` unpacks it.
+    pub fn is_bundle(&self) -> bool {
+        self.session == crate::log::bundle::BUNDLE_SESSION
+    }
+
     /// The record's meaning for its stream. `None` if it has no stamp, and so belongs to no stream.
     pub fn control_record(&self) -> Option<ControlRecord> {
         let stamp = Stamp::new(self.epoch, self.timestamp);
@@ -142,6 +147,13 @@ impl Cursor {
                 (self.bytes, self.at) = (Vec::new(), 0);
             }
         }
+    }
+
+    /// Takes the reply away, unchecked.
+    #[cfg(feature = "client")]
+    pub(super) fn take_reply(&mut self) -> Vec<u8> {
+        self.at = 0;
+        core::mem::take(&mut self.bytes)
     }
 
     /// Drops the rest of a damaged reply. The next read starts again with the damaged record.

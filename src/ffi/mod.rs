@@ -35,6 +35,7 @@ mod takeover_options;
 mod test_hook;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod types;
 mod waker;
 mod watch;
@@ -91,6 +92,10 @@ pub use self::takeover::{
     plimsoll_takeover_wait_for_log,
 };
 pub use self::takeover_options::{TakeoverOptions, TakeoverTimeouts};
+pub use self::transactions::{
+    Transaction, TransactionsHandle, plimsoll_transactions_close, plimsoll_transactions_next,
+    plimsoll_transactions_open, plimsoll_transactions_seek,
+};
 pub use self::types::{
     Acks, Completion, Event, EventData, EventKind, Kind, Record, ReplayedRecord, Role, Stamp, StreamOptions,
     StreamStamp,

@@ -193,6 +193,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Leadership { request, shard, .. }
         | Request::Lease { request, shard, .. }
         | Request::Declare { request, shard, .. }
+        | Request::Registry { request, shard }
         | Request::Confirm { request, shard, .. }
         | Request::Health { request, shard } => (request, shard),
     }
@@ -259,6 +260,7 @@ fn dispatch<P: Platform>(
         Request::Addresses { request, .. } => shard.report_addresses(cx, client, request),
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
+        Request::Registry { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Registry)),
         Request::Status { request, .. } => shard.report_status(cx, client, request),
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);

@@ -95,6 +95,12 @@ impl StreamPosition {
         if self.ended { Some(Epoch(EPOCH_MAX)) } else { self.ended_through }
     }
 
+    /// The last epoch whose end is in the stream's log, also after the end of the stream.
+    #[cfg(feature = "client")]
+    pub(crate) fn last_ended_epoch(&self) -> Option<Epoch> {
+        self.ended_through
+    }
+
     /// The stream's position while `open` is the open epoch. Nothing at or before this stamp will follow.
     pub fn stamp_in(&self, open: Epoch) -> Stamp {
         match self.epoch_ends.iter().find(|end| end.epoch >= open) {

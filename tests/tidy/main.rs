@@ -114,6 +114,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ffi/request.rs",
     "src/ffi/stream.rs",
     "src/ffi/takeover.rs",
+    "src/ffi/transactions.rs",
     "src/ffi/waker.rs",
     "src/ffi/watch.rs",
     "src/ffi/writer.rs",

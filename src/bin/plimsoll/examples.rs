@@ -10,6 +10,7 @@ const EXAMPLES: &[&str] = &[
     "append --shard 0 --input records.txt",
     "append --shard 1 --input records.txt --resume",
     "read --shard 0 --from 1 --follow",
+    "read --transactions --from-stamp 3/1500 --json --follow",
     "status --config client.toml",
     "status --members db1:7200 --cluster books --json",
     "wait --within 10min",

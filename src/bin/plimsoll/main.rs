@@ -61,7 +61,7 @@ enum Command {
     Node(node::Arguments),
     /// Append records from a file or standard input
     Append(append::Arguments),
-    /// Read the committed records of a shard.
+    /// Read the committed records of a shard, or an engine's safe transactions.
     ///
     /// Asks the shard's leader how much is committed. Fails without a majority of the nodes, unless --stale is given.
     Read(read::Arguments),

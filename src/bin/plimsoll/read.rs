@@ -1,11 +1,13 @@
 //! `plimsoll read`: writes the committed records of a shard to standard output.
 
+mod transactions;
+
 use std::io::{self, BufWriter, Write};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use plimsoll::client::{Client, ClientError, ClientOptions, CommittedRecord, Reader};
-use plimsoll::types::{Index, NodeId, ShardId};
+use plimsoll::types::{Index, NodeId, ShardId, Stamp};
 use serde_json::json;
 
 use crate::common::{ClusterArgs, insert_bytes, print_error};
@@ -27,6 +29,12 @@ pub(crate) struct Arguments {
     /// First index to read [default: the first that is still in the log]
     #[arg(long, value_name = "N")]
     from: Option<u64>,
+    /// Read an engine's safe transactions from all its streams, in the order of their stamps
+    #[arg(long, conflicts_with_all = ["shard", "from"])]
+    transactions: bool,
+    /// First stamp to read with --transactions [default: the first from which the log has all transactions]
+    #[arg(long, value_name = "EPOCH/TIMESTAMP", requires = "transactions", value_parser = transactions::parse_stamp)]
+    from_stamp: Option<Stamp>,
     /// Continue with records that are committed later
     #[arg(long)]
     follow: bool,
@@ -41,32 +49,35 @@ pub(crate) struct Arguments {
     json: bool,
 }
 
+impl Arguments {
+    fn format(&self) -> OutputFormat {
+        if self.json { OutputFormat::Json } else { self.output }
+    }
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum OutputFormat {
     /// Payloads without separators
     Raw,
     /// Payloads, each with a line feed
     Lines,
-    /// Index, term, timestamp, epoch, and the payload in hex
+    /// Index, term, timestamp, epoch, and the payload in hex. A transaction has its stream instead of index and term
     Hex,
     /// A JSON object on each line: index, term, timestamp, epoch, a writer's number, and `payload`, or `payload_hex` if
-    /// that is no UTF-8
+    /// that is no UTF-8. A transaction has `stream` instead of index and term
     Json,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     let options = arguments.target.options_with(arguments.node.as_slice())?;
-    let (shard, mut next) = (ShardId(arguments.shard), Index(arguments.from.unwrap_or(1)));
-    let mut reader = match arguments.node {
-        Some(node) => Reader::open(options.clone(), NodeId(node), shard, next)?,
-        None => Reader::open_any(options.clone(), shard, next)?,
-    };
-    if arguments.from.is_none() {
-        reader.seek_oldest();
-    }
     let mut out = BufWriter::with_capacity(256 << 10, io::stdout().lock());
-    let copied = copy(arguments, &mut reader, &mut next, &options, &interrupt, &mut out);
+    let copied = if arguments.transactions {
+        transactions::copy(arguments, &options, &interrupt, &mut out)
+    } else {
+        let mut next = Index(arguments.from.unwrap_or(1));
+        copy(arguments, &mut open(arguments, &options, next)?, &mut next, &options, &interrupt, &mut out)
+    };
     let flushed = out.flush();
     match copied?.and(flushed) {
         // The reader of a pipe may close it early.
@@ -76,6 +87,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         Ok(()) if interrupt.is_set() && !arguments.follow => Ok(CommandResult::Failed),
         Ok(()) => Ok(CommandResult::Passed),
     }
+}
+
+/// Opens the reader of the shard, and warns if its records are an engine's.
+fn open(arguments: &Arguments, options: &ClientOptions, from: Index) -> Result<Reader, CommandError> {
+    let shard = ShardId(arguments.shard);
+    let mut reader = match arguments.node {
+        Some(node) => Reader::open(options.clone(), NodeId(node), shard, from)?,
+        None => Reader::open_any(options.clone(), shard, from)?,
+    };
+    if arguments.from.is_none() {
+        reader.seek_oldest();
+    }
+    if reader.has_streams() {
+        print_error(
+            "warning: the cluster serves an engine, and these are raw entries: they may be dead transactions, which no \
+             engine applies, or bundles of many transactions. `plimsoll read --transactions` prints the safe ones",
+        );
+    }
+    Ok(reader)
 }
 
 /// Copies records to `out` until there are no more. `next` is the index after the last one that was written. The inner
@@ -116,7 +146,7 @@ fn copy(
         let written = match reader.next_record(wait).map_err(|error| advise(&error, *next))? {
             Some(record) => {
                 *next = record.id.index.next();
-                write(out, if arguments.json { OutputFormat::Json } else { arguments.output }, &record)
+                write(out, arguments.format(), &record)
             }
             None if std::mem::take(&mut must_warn) => {
                 let flushed = out.flush();
@@ -185,11 +215,7 @@ fn warn_of_unread(arguments: &Arguments, options: &ClientOptions, reader: &Reade
 
 fn write(out: &mut impl Write, output: OutputFormat, record: &CommittedRecord<'_>) -> io::Result<()> {
     match output {
-        OutputFormat::Raw => out.write_all(record.payload),
-        OutputFormat::Lines => {
-            out.write_all(record.payload)?;
-            out.write_all(b"\n")
-        }
+        OutputFormat::Raw | OutputFormat::Lines => {}
         OutputFormat::Json => {
             let (id, timestamp, epoch) = (record.id, record.timestamp.0, record.epoch.0);
             let mut object = json!({ "index": id.index.0, "term": id.term.0, "timestamp": timestamp, "epoch": epoch });
@@ -197,15 +223,24 @@ fn write(out: &mut impl Write, output: OutputFormat, record: &CommittedRecord<'_
                 object["number"] = number.into();
             }
             insert_bytes(&mut object, "payload", record.payload);
-            writeln!(out, "{object}")
+            return writeln!(out, "{object}");
         }
         OutputFormat::Hex => {
             let (id, timestamp, epoch) = (record.id, record.timestamp, record.epoch);
             write!(out, "{} {} {timestamp} {epoch} ", id.index, id.term)?;
-            for byte in record.payload {
-                write!(out, "{byte:02x}")?;
-            }
-            out.write_all(b"\n")
         }
     }
+    write_payload(out, output, record.payload)
+}
+
+/// Writes a payload in any format but JSON, which has it inside an object.
+fn write_payload(out: &mut impl Write, output: OutputFormat, payload: &[u8]) -> io::Result<()> {
+    if matches!(output, OutputFormat::Hex) {
+        for byte in payload {
+            write!(out, "{byte:02x}")?;
+        }
+    } else {
+        out.write_all(payload)?;
+    }
+    if matches!(output, OutputFormat::Raw) { Ok(()) } else { out.write_all(b"\n") }
 }

@@ -10,10 +10,13 @@ use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::{ClientRef, Clients, has_share};
 use crate::lane::context::engines::EngineWatch;
-use crate::limits::{APPEND_BYTES_MAX, ENTRY_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX};
+use crate::limits::{
+    APPEND_BYTES_MAX, ENTRY_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX, RECORD_ALIGN_BYTES,
+};
 use crate::log::OVERDUE_TICKS;
 use crate::raft::{Input, ReadId, Span};
 use crate::types::{Index, NodeId};
+use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{BusyReason, Outcome, Reply, UNMATCHED_REQUEST, encode_latencies};
 use crate::wire::frame::{FrameKind, encode_head};
 
@@ -57,6 +60,8 @@ pub(crate) enum ReadContent {
     Latencies,
     /// The shard's health.
     Health,
+    /// The registry of the engine's streams.
+    Registry,
 }
 
 /// A request for a read index, with its id in the protocol.
@@ -276,16 +281,14 @@ fn serve_read<P: Platform>(
     let LogRead { client, request, from, bytes_max, wait, content } = read;
     let (shard, commit) = (source.id, source.applied);
     let first = cx.log.first(shard);
+    let whole = Reply::Records { request, next: first, commit, records: &[] };
     match content {
         ReadContent::Records if source.raft.lost_commit().is_some() => {
             cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
             return true;
         }
         ReadContent::Records => {}
-        ReadContent::Base => {
-            let reply = Reply::Records { request, next: first, commit, records: &[] };
-            return send_whole(&cx.clients, client, &reply, cx.log.base(shard), transport);
-        }
+        ReadContent::Base => return send_whole(&cx.clients, client, &whole, cx.log.base(shard), transport),
         ReadContent::Addresses => {
             let list = &*cx.options.addresses;
             return send_whole(&cx.clients, client, &Reply::Addresses { request, list }, list.as_bytes(), transport);
@@ -295,9 +298,9 @@ fn serve_read<P: Platform>(
             return send_whole(&cx.clients, client, &Reply::Latencies { request, stages }, stages, transport);
         }
         ReadContent::Health => {
-            let reply = Reply::Records { request, next: first, commit, records: &[] };
-            return send_whole(&cx.clients, client, &reply, &source.health_report(cx).encode(), transport);
+            return send_whole(&cx.clients, client, &whole, &source.health_report(cx).encode(), transport);
         }
+        ReadContent::Registry => return send_registry(cx, source, read, transport),
     }
     // Entry 1 is a no-op, which an index does not tell. In an engine's stream it may stand for an imported database.
     let first_record = if cx.streams.is_some() { from } else { from.max(Index(2)) };
@@ -337,6 +340,26 @@ fn serve_read<P: Platform>(
         cx.outbox.return_pieces(pieces);
     }
     true
+}
+
+/// Answers a request for the registry if the client has room. Returns whether it did.
+#[cold]
+fn send_registry<P: Platform>(
+    cx: &mut Context<P>,
+    source: &Shard,
+    read: LogRead,
+    transport: &mut P::ClientTransport,
+) -> bool {
+    let LogRead { client, request, .. } = read;
+    let Some(streams) = cx.streams.as_ref().filter(|_| source.id == REGISTRY_SHARD) else {
+        cx.clients.answer(client, request, Outcome::Invalid);
+        return true;
+    };
+    let mut body = Vec::new();
+    streams.registry.encode(&mut body);
+    body.resize(body.len().next_multiple_of(RECORD_ALIGN_BYTES), 0);
+    let reply = Reply::Records { request, next: source.stream.scanned.next(), commit: source.applied, records: &[] };
+    send_whole(&cx.clients, client, &reply, &body, transport)
 }
 
 /// Sends a reply with its body if the client has room. Returns whether it did.

@@ -28,6 +28,7 @@ impl Request<'_> {
             | Request::SubscribeQuietly { .. }
             | Request::LaneStatus { .. }
             | Request::Base { .. }
+            | Request::Registry { .. }
             | Request::Members { .. }
             | Request::Addresses { .. }
             | Request::Latencies { .. }

@@ -7,7 +7,8 @@
 //!                              17 idle, 22 relay, 23 inbox, 24 leadership (all since wire version 4),
 //!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
-//!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare (7)
+//!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
+//!                              33 registry (both since wire version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -66,12 +67,11 @@ mod members;
 mod outcome;
 mod relay;
 mod role;
+mod rows;
 mod status;
 mod stream;
 mod submit;
 mod writer;
-
-use bytemuck::{Pod, Zeroable};
 
 pub(crate) use self::addresses::UNMATCHED_REQUEST;
 use self::addresses::check_addresses;
@@ -90,6 +90,7 @@ use self::members::{change_from_row, change_row, set_members_row};
 #[cfg(feature = "node")]
 pub(crate) use self::relay::relayed_messages;
 pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
+use self::rows::{ReplyRow, RequestRow};
 pub use self::status::ShardStatus;
 #[cfg(feature = "client")]
 pub(crate) use self::stream::BUNDLES_SINCE;
@@ -190,6 +191,10 @@ pub enum Request<'a> {
     Numbered(SubmitRequest<'a>),
     /// Declares bundles with this number of streams, and registers stream 0. Answered once that is committed.
     Declare { request: u64, shard: ShardId, streams: u32 },
+    /// Requests the present registry of the engine's streams from shard 0. The answer is [`Reply::Records`], with the
+    /// [encoded](crate::watermark::encoding) registry and zeros instead of records. The registry covers the entries
+    /// before `next`.
+    Registry { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -261,41 +266,6 @@ pub enum Reply<'a> {
     GoAway,
 }
 
-#[derive(Clone, Copy, Default, Pod, Zeroable)]
-#[repr(C)]
-struct RequestRow {
-    kind: u8,
-    flag: u8,
-    reserved: u16,
-    shard: u32,
-    request: u64,
-    position: u64,
-    session: u64,
-    serial: u64,
-    number: u32,
-    payload_crc: u32,
-    more_bytes: u32,
-    body_bytes: u32,
-    term: u64,
-}
-
-#[derive(Clone, Copy, Default, Pod, Zeroable)]
-#[repr(C)]
-struct ReplyRow {
-    kind: u8,
-    code: u8,
-    log_used: u16,
-    extent: u32,
-    request: u64,
-    term: u64,
-    index: u64,
-    stamp: u64,
-    commit: u64,
-    durable: u64,
-    shard: u32,
-    leader: u32,
-}
-
 const SUBMIT: u8 = 1;
 const READ: u8 = 2;
 const STATUS: u8 = 3;
@@ -324,6 +294,7 @@ const SHRINK: u8 = 29;
 const OPEN_WRITER: u8 = 30;
 const NUMBERED: u8 = 31;
 const DECLARE: u8 = 32;
+const REGISTRY: u8 = 33;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -393,6 +364,7 @@ impl Request<'_> {
                 RequestRow { term: after.0, ..plain(LEADERSHIP, request, shard) }
             }
             Request::Health { request, shard } => plain(HEALTH, request, shard),
+            Request::Registry { request, shard } => plain(REGISTRY, request, shard),
             Request::SubscribeQuietly { request, shard } => plain(SUBSCRIBE_QUIETLY, request, shard),
             Request::LaneStatus { request, shard } => plain(LANE_STATUS, request, shard),
             Request::Lease { request, shard, ref lease } => RequestRow { shard: shard.0, request, ..lease.row() },
@@ -477,6 +449,7 @@ fn decode_request_row<'a>(
         ADDRESSES => Request::Addresses { request, shard },
         LATENCIES => Request::Latencies { request, shard },
         HEALTH => Request::Health { request, shard },
+        REGISTRY => Request::Registry { request, shard },
         SUBSCRIBE_QUIETLY => Request::SubscribeQuietly { request, shard },
         LANE_STATUS => Request::LaneStatus { request, shard },
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },

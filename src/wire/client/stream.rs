@@ -12,7 +12,7 @@ use crate::types::{Epoch, NodeId, ShardId, Stamp, Term, Timestamp};
 use crate::wire::DecodeError;
 use crate::wire::frame::{self, check_position};
 
-/// The first wire version with bundles and their declaration.
+/// The first wire version with bundles, their declaration, and the request for the registry.
 #[cfg(feature = "client")]
 pub(crate) const BUNDLES_SINCE: u8 = 7;
 

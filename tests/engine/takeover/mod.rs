@@ -28,6 +28,7 @@ mod many_streams;
 mod owned;
 mod process;
 mod reads;
+mod transactions;
 mod users;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};
