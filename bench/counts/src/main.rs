@@ -9,6 +9,7 @@ mod table;
 mod threads;
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use self::callgrind::CountedStep;
@@ -168,12 +169,14 @@ impl Load {
             rows.push((part.to_owned(), self.counts(&steps, logs)));
         }
         rows.push(("all".to_owned(), self.counts(&steps.iter().collect::<Vec<_>>(), NODES.len())));
-        println!("{}", table::format(self.name, &rows));
+        let mut text = table::format(self.name, &rows);
         let mut functions: Vec<_> = functions.into_iter().collect();
         functions.sort_by_key(|(_, instructions)| std::cmp::Reverse(*instructions));
         for (function, instructions) in functions.into_iter().take(FUNCTIONS_SHOWN) {
-            println!("{:>10.1}  {function}", self.per_transaction(instructions));
+            text += &format!("\n{:>10.1}  {function}", self.per_transaction(instructions));
         }
+        // The reader may have left, as `head` does.
+        let _ = writeln!(std::io::stdout(), "{text}");
         Ok(())
     }
 }
