@@ -210,3 +210,39 @@ impl fmt::Debug for FateBoard {
         f.debug_list().entries(self.tenures().map(|(_, tenure)| tenure).take(4)).finish()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_never_sees_half_of_a_stamp() {
+        const STORES: u32 = if cfg!(miri) { 50 } else { 200_000 };
+        let board = FateBoard::default();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for number in 1..=STORES {
+                    board.set_applied(Stamp::new(Epoch(number), Timestamp(number.into())));
+                }
+            });
+            let mut last = Stamp::ZERO;
+            while last.epoch.0 < STORES {
+                let applied = board.applied();
+                assert!(applied.timestamp.0 == u64::from(applied.epoch.0) && applied >= last, "{applied} after {last}");
+                last = applied;
+            }
+        });
+    }
+
+    #[test]
+    fn oldest_tenure_is_forgotten() {
+        let board = FateBoard::default();
+        let fate = |epoch| board.log_fate(Stamp::new(Epoch(epoch), Timestamp(2)));
+        for tenure in 0..=TENURES_KEPT as u32 {
+            board.begin_tenure(Epoch(2 * tenure));
+        }
+        let last = 2 * TENURES_KEPT as u32;
+        assert_eq!([fate(2), fate(last)], [SubmitFate::Pending; 2]);
+        assert_eq!([fate(0), fate(3), fate(last + 1)], [SubmitFate::Unknown; 3]);
+    }
+}
