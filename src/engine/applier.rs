@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
-use super::batch::{ApplyProgress, BatchBuilder, BatchMemory, SafeRecords};
+use super::batch::{ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
 use super::fates::FateBoard;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger, lock};
@@ -270,7 +270,7 @@ impl<E: Engine> Applier<E> {
         let ledger = lock(&state.ledger);
         let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
         drop(ledger);
-        let mut batch = BatchBuilder::new(&mut self.engine, &state.progress, &mut self.batch);
+        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &mut self.batch);
         safe.pass(through, own_epoch, &mut batch)?;
         let has_applied = batch.finish(&mut self.batch)?;
         // A bookmark must keep up with the checkpoints of other engines, also over epochs without records. After a

@@ -37,7 +37,7 @@ pub(super) struct SafeRecords<'a, B: Iterator> {
 }
 
 /// Collects records, and passes them to the engine whenever it has enough.
-pub(super) struct BatchBuilder<'a, 'e, E> {
+pub(super) struct BatchCollector<'a, 'e, E> {
     engine: &'e mut E,
     progress: &'e ApplyProgress,
     records: Vec<SafeRecord<'a>>,
@@ -45,7 +45,7 @@ pub(super) struct BatchBuilder<'a, 'e, E> {
     has_passed: bool,
 }
 
-/// The memory of a [`BatchBuilder`] while it borrows no records.
+/// The memory of a [`BatchCollector`] while it borrows no records.
 #[derive(Debug)]
 pub(super) struct BatchMemory {
     records: Vec<SafeRecord<'static>>,
@@ -114,7 +114,7 @@ impl<'a, 'b: 'a, B: Iterator<Item = Bundle<'b>>> SafeRecords<'a, B> {
         &mut self,
         through: Stamp,
         own_epoch: Option<Epoch>,
-        batch: &mut BatchBuilder<'a, '_, impl Engine>,
+        batch: &mut BatchCollector<'a, '_, impl Engine>,
     ) -> Result<(), String> {
         let known = self.known;
         let (due, later) = self.merged.split_at(self.merged.partition_point(|(stamp, ..)| *stamp <= through));
@@ -143,10 +143,10 @@ impl BatchMemory {
     }
 }
 
-impl<'a, 'e, E: Engine> BatchBuilder<'a, 'e, E> {
+impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
     pub(super) fn new(engine: &'e mut E, progress: &'e ApplyProgress, memory: &mut BatchMemory) -> Self {
         let records = core::mem::take(&mut memory.records);
-        BatchBuilder { engine, progress, records, records_max: memory.records_max, has_passed: false }
+        BatchCollector { engine, progress, records, records_max: memory.records_max, has_passed: false }
     }
 
     #[inline]

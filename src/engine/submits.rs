@@ -1,7 +1,7 @@
 //! The one interface between the two ways of an engine's records and the rest of the takeover.
 
 use super::SubmitRefusal;
-use super::bundles::{Bundler, Submitter};
+use super::bundles::{Bundler, SubmittingThread};
 use super::port::StreamPort;
 use super::streams::StreamSet;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
@@ -21,7 +21,7 @@ impl<P: StreamPort> SubmitPath<P> {
     pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
         match self {
             SubmitPath::Streams(streams) => streams.submit(stream, epoch, parts),
-            SubmitPath::Bundles(bundler) => bundler.submit(Submitter::AnyThread, stream, epoch, parts),
+            SubmitPath::Bundles(bundler) => bundler.submit(SubmittingThread::AnyThread, stream, epoch, parts),
         }
     }
 

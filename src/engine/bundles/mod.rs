@@ -67,7 +67,7 @@ pub(crate) struct BundleOptions {
 
 /// The thread that submits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Submitter {
+pub(crate) enum SubmittingThread {
     AnyThread,
     Owner,
 }
@@ -163,7 +163,7 @@ impl<P: StreamPort> Bundler<P> {
     #[inline]
     pub(crate) fn submit(
         &self,
-        submitter: Submitter,
+        submitter: SubmittingThread,
         stream: ShardId,
         epoch: Epoch,
         parts: &[&[u8]],
@@ -177,7 +177,7 @@ impl<P: StreamPort> Bundler<P> {
     #[inline]
     pub(crate) fn admit(
         &self,
-        submitter: Submitter,
+        submitter: SubmittingThread,
         stream: ShardId,
         epoch: Epoch,
         len_bytes: usize,
@@ -185,11 +185,11 @@ impl<P: StreamPort> Bundler<P> {
         self.options.records.check(stream, len_bytes)?;
         let quota = self.quotas.of(stream);
         let limit = match submitter {
-            Submitter::Owner => self.options.owned_limit,
-            Submitter::AnyThread if quota.is_owned.load(Ordering::Relaxed) => {
+            SubmittingThread::Owner => self.options.owned_limit,
+            SubmittingThread::AnyThread if quota.is_owned.load(Ordering::Relaxed) => {
                 return Err(SubmitRefusal::Owned { stream });
             }
-            Submitter::AnyThread => self.options.shared_limit,
+            SubmittingThread::AnyThread => self.options.shared_limit,
         };
         let is_held = self.hints.is_held.load(Ordering::Relaxed);
         if !is_held && quota.has_room(len_bytes, limit) && self.gathering.is_open_in(epoch) {
@@ -344,7 +344,7 @@ impl<P: StreamPort> Bundler<P> {
         len_bytes: usize,
         room: &mut Option<BundleMemory>,
     ) -> Result<(), SubmitRefusal> {
-        self.admit(Submitter::Owner, stream, epoch, len_bytes)?;
+        self.admit(SubmittingThread::Owner, stream, epoch, len_bytes)?;
         if room.as_ref().is_none_or(|room| room.capacity() < len_bytes) {
             *room = Some(if self.travels_alone(len_bytes) {
                 self.memory_alone(len_bytes)

@@ -114,7 +114,7 @@ fn model(test: impl Fn() + Send + Sync + 'static) {
 }
 
 fn submit(bundler: &Bundler<ModelPort>, bytes: &[u8]) -> Option<(Stamp, Vec<u8>)> {
-    let submitted = bundler.submit(Submitter::AnyThread, ShardId(u32::from(bytes[0] % 2)), EPOCH, &[bytes]);
+    let submitted = bundler.submit(SubmittingThread::AnyThread, ShardId(u32::from(bytes[0] % 2)), EPOCH, &[bytes]);
     submitted.ok().map(|stamp| (stamp, bytes.to_vec()))
 }
 
@@ -190,7 +190,7 @@ fn late_thread_of_an_ended_tenure_disturbs_no_later_tenure() {
         let bundler = bundler();
         let late = spawn_submit(&bundler, b"late");
         bundler.open(EPOCH.next());
-        let stamp = bundler.submit(Submitter::AnyThread, ShardId(0), EPOCH.next(), &[b"next"]).unwrap();
+        let stamp = bundler.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH.next(), &[b"next"]).unwrap();
         late.join().unwrap();
         while commit(&bundler) {}
         bundler.take_step();

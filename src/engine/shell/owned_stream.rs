@@ -6,7 +6,7 @@ use super::owned_ring::RingOwner;
 use super::rings::RingPort;
 use super::{ENDED, SharedTakeover, Takeover, TakeoverError, while_busy};
 use crate::engine::SubmitRefusal;
-use crate::engine::bundles::{BundleMemory, Bundler, Submitter};
+use crate::engine::bundles::{BundleMemory, Bundler, SubmittingThread};
 use crate::engine::port::RecordLimits;
 use crate::engine::submits::SubmitPath;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
@@ -143,7 +143,7 @@ impl OwnedStream {
         let shared = &self.takeover.0;
         match &mut self.rooms {
             RoomSource::Ring(ring) => ring.submit(shared, epoch, record, self.len_max),
-            RoomSource::Private(_) => shared.bundler().submit(Submitter::Owner, self.stream, epoch, &[record]),
+            RoomSource::Private(_) => shared.bundler().submit(SubmittingThread::Owner, self.stream, epoch, &[record]),
         }
     }
 

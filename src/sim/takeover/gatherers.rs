@@ -6,7 +6,7 @@
 use super::connection::SimPort;
 use super::process::prompt_ppm;
 use crate::engine::bundles::{
-    BundleMemory, BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, Submitter,
+    BundleMemory, BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, SubmittingThread,
 };
 use crate::engine::port::RecordLimits;
 use crate::sim::environment::Environment;
@@ -86,10 +86,10 @@ impl SimGatherers {
             }
             None if is_prompt || bundler.travels_alone(bytes.len()) => {
                 let (head, tail) = bytes.split_at(bytes.len() / 2);
-                bundler.submit(Submitter::AnyThread, stream, epoch, &[head, tail]).ok()?
+                bundler.submit(SubmittingThread::AnyThread, stream, epoch, &[head, tail]).ok()?
             }
             None => {
-                bundler.admit(Submitter::AnyThread, stream, epoch, bytes.len()).ok()?;
+                bundler.admit(SubmittingThread::AnyThread, stream, epoch, bytes.len()).ok()?;
                 let transaction = bundler.stamp(stream, epoch, bytes.len()).ok()?;
                 let stamp = transaction.stamp();
                 self.preempted.push((transaction, bytes.clone()));

@@ -24,7 +24,7 @@ use super::checker::{EngineCall, RecordingEngine};
 use super::connection::SimPort;
 use crate::engine::SubmitFate;
 use crate::engine::applier::{Applier, TakeoverState};
-use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, Submitter};
+use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, SubmittingThread};
 use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
 use crate::engine::ledger::lock;
 use crate::engine::port::RecordLimits;
@@ -194,7 +194,7 @@ impl Script {
 
     fn preempt(&mut self, stream: ShardId, text: &str) -> Result<(), String> {
         let bundler = self.state.streams.bundled().ok_or("the takeover has no bundles")?;
-        bundler.admit(Submitter::AnyThread, stream, self.epoch, text.len()).unwrap();
+        bundler.admit(SubmittingThread::AnyThread, stream, self.epoch, text.len()).unwrap();
         let transaction = bundler.stamp(stream, self.epoch, text.len()).unwrap();
         self.output.push(format!("{text} gets {}", transaction.stamp()));
         self.pending.push(transaction.stamp());
