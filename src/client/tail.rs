@@ -194,8 +194,8 @@ impl ShardReader {
         !self.bundles.is_empty()
     }
 
-    /// Returns the bundles of the last poll. The caller must apply them before the next reply or checkpoint, because the
-    /// queue does not keep them.
+    /// Returns the bundles of the last poll. The caller must apply them before the next reply or checkpoint, because
+    /// the queue does not keep them.
     pub(crate) fn take_bundles(&mut self) -> impl Iterator<Item = Bundle<'_>> {
         let cursor = &self.tail.cursor;
         self.bundles.drain(..).map(|(head, found)| Bundle::trusted(head, cursor.payload(&found)))

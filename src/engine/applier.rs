@@ -188,8 +188,8 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
-    /// Applies the safe records of `replay`, and the bundles that it has passed. `read` has the last entry of each shard
-    /// that was pushed into it.
+    /// Applies the safe records of `replay`, and the bundles that it has passed. `read` has the last entry of each
+    /// shard that was pushed into it.
     pub(crate) fn apply<'a>(
         &mut self,
         replay: &mut ReplayQueue,

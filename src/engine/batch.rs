@@ -131,8 +131,8 @@ impl<'a, 'b: 'a, B: Iterator<Item = Bundle<'b>>> SafeRecords<'a, B> {
         Ok(())
     }
 
-    pub(super) fn is_empty(mut self) -> bool {
-        self.merged.is_empty() && self.bundles.next().is_none()
+    pub(super) fn is_empty(&mut self) -> bool {
+        self.merged.is_empty() && self.bundles.peek().is_none()
     }
 }
 

@@ -479,8 +479,8 @@ impl<P: StreamPort> Bundler<P> {
         self.hints.is_held.load(Ordering::Relaxed)
     }
 
-    /// Sends rejected bundles again, unless another thread takes a step. Returns false if a bundle of the epoch is known
-    /// to be lost.
+    /// Sends rejected bundles again, unless another thread takes a step. Returns false if a bundle of the epoch is
+    /// known to be lost.
     pub(crate) fn resubmit(&self, epoch: Epoch) -> bool {
         let mut sender = match self.sender.try_lock() {
             Ok(sender) => sender,
@@ -493,8 +493,8 @@ impl<P: StreamPort> Bundler<P> {
         !sender.queue.is_broken() && sender.sealed.is_some_and(|sealed| sealed.epoch == epoch)
     }
 
-    /// Takes back the bundles in `taken`, and moves the next committed bundles there for which `decide` says so. It gets
-    /// each bundle's head and its place in the log.
+    /// Takes back the bundles in `taken`, and moves the next committed bundles there for which `decide` says so. It
+    /// gets each bundle's head and its place in the log.
     pub(crate) fn take_committed(
         &self,
         taken: &mut Vec<SealedBundle>,

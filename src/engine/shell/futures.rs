@@ -61,7 +61,8 @@ impl Takeover {
     }
 
     /// Returns a future for the next value of [`Takeover::leading`] that differs from `known`. With `None`, it waits
-    /// until the engine leads. The output is an error if the takeover has failed or ended, and the value stays as it is.
+    /// until the engine leads. The output is an error if the takeover has failed or ended, and the value stays as it
+    /// is.
     pub fn when_lead_differs(
         &self,
         known: Option<Epoch>,

@@ -144,8 +144,8 @@ impl Takeover {
     /// Copies a record into a stream, and returns its stamp. Waits while the stream's buffer is full. `epoch` is the
     /// epoch in which the engine was leading when it began the transaction.
     ///
-    /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait for room or for
-    /// another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
+    /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait
+    /// for room or for another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
     /// [`Takeover::try_submit`]. [`Takeover::own_stream`] spares a thread the lock and a copy.
     ///
     /// # Errors
@@ -261,6 +261,11 @@ impl Takeover {
     /// The reason why the takeover has failed, if it has. The engine then gets no further calls.
     pub fn failure(&self) -> Option<TakeoverError> {
         self.0.failure.get().cloned()
+    }
+
+    /// Whether the takeover has failed, or [`Takeover::stop`] has ended it. The call takes no lock.
+    pub fn has_ended(&self) -> bool {
+        self.0.state.board.has_ended() || self.0.failure.get().is_some()
     }
 
     /// Stops in order: refuses submits, waits until the submitted records are safe, ends the epoch, and applies all

@@ -14,8 +14,8 @@ use crate::engine::ledger::lock;
 /// confirmed read, the lead or the failure may have changed. [`Takeover::watch`] creates it.
 ///
 /// When the descriptor is readable, first call [`TakeoverWatch::clear`], and then ask [`Takeover::fate`],
-/// [`Takeover::poll_read`], [`Takeover::leading`] and [`Takeover::failure`]. In that order no change is missed. Records
-/// become safe in the order of their stamps, so a loop asks only for its oldest pending record.
+/// [`Takeover::poll_read`], [`Takeover::leading`] and [`Takeover::has_ended`]. In that order no change is missed.
+/// Records become safe in the order of their stamps, so a loop asks only for its oldest pending record.
 pub struct TakeoverWatch {
     takeover: Takeover,
     event: Arc<OwnedFd>,
@@ -43,7 +43,8 @@ impl Takeover {
         events.push(Arc::clone(&event));
         watches.is_in_use.store(true, Ordering::Relaxed);
         drop(events);
-        // Pairs with the fence before `Watches::signal`: either the loop's first look sees a change, or it is signalled.
+        // Pairs with the fence before `Watches::signal`: either the loop's first look sees a change, or it is
+        // signalled.
         core::sync::atomic::fence(Ordering::SeqCst);
         Ok(TakeoverWatch { takeover: self.clone(), event })
     }

@@ -146,7 +146,8 @@ impl<P: StreamPort> StreamSet<P> {
         if self.uses.len() == 1 {
             return;
         }
-        // Pairs with the fence in `on_watermark`: either this thread sees the watermark, or that thread sees the record.
+        // Pairs with the fence in `on_watermark`: either this thread sees the watermark, or that thread sees the
+        // record.
         fence(Ordering::SeqCst);
         let rounds = &self.rounds;
         if rounds.safe.load(Ordering::Relaxed) >= rounds.target.load(Ordering::Relaxed) || rounds.is_incomplete() {

@@ -1,7 +1,7 @@
 //! The threads of an engine with bundles: the submitting threads, and the sealer.
 //!
-//! A thread may be preempted between its stamp and the copy of its transaction, and an owner between its reservation and
-//! its publication. The sealer runs only when the port has woken it.
+//! A thread may be preempted between its stamp and the copy of its transaction, and an owner between its reservation
+//! and its publication. The sealer runs only when the port has woken it.
 
 use super::connection::SimPort;
 use super::process::prompt_ppm;

@@ -1,4 +1,4 @@
-//! What only bundles do. The tests that `also_with_bundles` names show that all other guarantees stay.
+//! Bundles and their own rules. The tests that `also_with_bundles` names show that all other guarantees stay.
 
 use plimsoll::client::ring::Replica;
 use plimsoll::engine::{SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};

@@ -88,8 +88,10 @@ fn event_loop_learns_the_lead_fates_reads_and_the_failure() {
     assert_eq!(on_event(&watch, || takeover.poll_read(ticket)), Ok(takeover.applied()));
     assert!(is_readable(&second, Duration::ZERO), "one loop does not take the events of another");
 
+    assert!(!takeover.has_ended());
     takeover.submit(SHARD, epoch, POISON).unwrap();
-    assert!(on_event(&watch, || takeover.failure()).to_string().contains("poisoned"));
+    on_event(&watch, || takeover.has_ended().then_some(()));
+    assert!(takeover.failure().unwrap().to_string().contains("poisoned"));
     assert_eq!(takeover.poll_read(takeover.begin_read()), Some(Err(ConfirmError::Ended)));
 }
 
