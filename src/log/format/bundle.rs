@@ -245,7 +245,10 @@ mod tests {
         Stamp::new(Epoch(3), Timestamp(timestamp))
     }
 
-    fn read(last: u64, serial: u64, payload: &[u8]) -> Result<Vec<(u32, u64, &[u8])>, BundleError> {
+    /// The stream, the timestamp and the bytes of a transaction.
+    type Fields<'a> = (u32, u64, &'a [u8]);
+
+    fn read(last: u64, serial: u64, payload: &[u8]) -> Result<Vec<Fields<'_>>, BundleError> {
         let head = BundleHead::decode(stamp(last), serial)?;
         assert_eq!(head.serial(), serial);
         let transactions = Bundle::check(head, payload, 8)?.transactions();

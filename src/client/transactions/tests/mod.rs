@@ -187,7 +187,8 @@ fn record_that_loses_its_first_part_before_its_last_commits_is_reported() {
 
 #[test]
 fn invalid_bundle_fails_again_and_again() {
-    let cases: [(u64, u32, &[(u32, &[u8])], &str); 3] = [
+    type Transactions<'a> = &'a [(u32, &'a [u8])];
+    let cases: [(u64, u32, Transactions<'_>, &str); 3] = [
         (4, 2, &[(0, b"repeats"), (0, b"new")], "begins with 0/3, but the log has reached 0/3"),
         (4, 1, &[(2, b"undeclared")], "has declared 2 streams"),
         (5, 2, &[(0, b"too few")], "transaction 1 of the bundle"),
