@@ -80,10 +80,10 @@ fn open(arguments: &Arguments, options: &ClientOptions) -> Result<TransactionRea
 
 fn confirm(reader: &mut TransactionReader, options: &ClientOptions, next: Option<Stamp>) -> Result<(), CommandError> {
     reader.confirm(options.deadline).map_err(|error| {
-        let from = next.map_or_else(String::new, |next| format!(" --from-stamp {next}"));
+        let from = next.map_or_else(String::new, |next| format!("; continue with `--from-stamp {next}`"));
         CommandError(format!(
-            "no leader confirms what is committed: {error}. `plimsoll read --transactions --stale{from}` returns what \
-             one node has"
+            "no leader confirms what is committed: {error}. `plimsoll read --transactions --stale` returns what one \
+             node has{from}"
         ))
     })
 }
