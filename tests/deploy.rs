@@ -23,7 +23,8 @@ fn container_copies_every_workspace_member() {
     assert!(members.len() >= 2, "{members:?}");
     let container = read("deploy/Containerfile");
     for member in members.into_iter().chain(["src"]) {
-        let copied = container.lines().any(|line| line == format!("COPY {member} {member}"));
+        let mut directories = Path::new(member).ancestors().map(Path::display);
+        let copied = directories.any(|it| container.lines().any(|line| line == format!("COPY {it} {it}")));
         assert!(copied, "deploy/Containerfile does not copy {member}");
     }
 }
