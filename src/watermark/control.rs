@@ -10,8 +10,8 @@
 //! Register       4          0      0              0              5        the stream
 //! EpochClosed    4          0      the last live  the epoch      6        0
 //! ```
-//! Records of kind 4 have no payload. The declaration of bundles is a `Register` with flag bit 4. It registers stream 0,
-//! and its `serial` is the number of the engine's streams.
+//! Records of kind 4 have no payload. The declaration of bundles is a `Register` with flag bit 4. It registers
+//! stream 0, and its `serial` is the number of the engine's streams.
 
 use crate::limits::{EPOCH_MAX, SHARDS_MAX};
 use crate::log::record::{FLAG_MORE, RecordError, RecordHeader, RecordKind};
