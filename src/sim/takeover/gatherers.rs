@@ -41,7 +41,7 @@ pub(super) fn draw_bundler(env: &mut Environment, streams: u32) -> Bundler<SimPo
     let owned_limit = limit();
     let options = BundleOptions {
         records: RecordLimits { streams, log_room_bytes: usize::MAX },
-        bundle_bytes: random.skewed(100, 2_000) as usize,
+        bundle_bytes: random.between(100, 2_000) as usize,
         pace: PaceOptions { few, many: few + random.below(6) as usize },
         shared_limit,
         owned_limit,

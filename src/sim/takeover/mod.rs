@@ -257,7 +257,8 @@ impl SimTakeovers {
             }
             return Ok(());
         }
-        for _ in 1..env.random.skewed(1, 12) {
+        let burst_max = if env.plan.has_bundles() { 48 } else { 12 };
+        for _ in 1..env.random.skewed(1, burst_max) {
             process.submit(env, &mut self.world)?;
         }
         let mishap_ppm = if process.is_saving() { 20 * self.mishap_ppm } else { 5 * self.mishap_ppm };
