@@ -70,7 +70,7 @@ impl ClusterSettings {
         self.shards | if self.streams { SHAPE_STREAMS } else { 0 } | if self.bundles { SHAPE_BUNDLES } else { 0 }
     }
 
-    /// Returns whether a [shape](ClusterSettings::shape) is that of a cluster with bundles.
+    /// Returns whether a [shape](ClusterSettings::shape) describes a cluster with bundles.
     pub(crate) fn shape_has_bundles(shape: u32) -> bool {
         shape & SHAPE_BUNDLES != 0
     }

@@ -24,7 +24,7 @@ pub(crate) struct CountedStep {
     pub(crate) frames: u64,
     pub(crate) written_bytes: u64,
     pub(crate) log_bytes: u64,
-    /// The instructions of each function, without those of the functions that it calls.
+    /// The instructions that each function runs itself. The functions that it calls are counted apart.
     pub(crate) functions: BTreeMap<String, u64>,
 }
 

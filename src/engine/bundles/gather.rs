@@ -17,7 +17,7 @@ use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 /// The most bytes of a packed bundle for which the cursor has room.
 pub(super) const PACKED_BYTES_MAX: usize = 256 << 10;
 
-/// The alignment of a bundle's memory, which is also that of an owned stream's reservation.
+/// The alignment of a bundle's memory and of an owned stream's reservation.
 const ALIGN_BYTES: usize = 64;
 
 const WORD_BYTES: usize = TRANSACTION_HEADER_BYTES;

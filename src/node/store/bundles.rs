@@ -12,7 +12,7 @@ use crate::watermark::choice::{base_shows_bundles, entry_shows_bundles};
 /// The number of entries at the end of shard 0 that a start searches for the choice.
 const SEARCHED_ENTRIES: u64 = 1024;
 
-/// Compares the choice that `place` records with that of a configuration. The error has the reason and the remedy.
+/// Compares the choice that `place` records with a configuration's choice. The error has the reason and the remedy.
 pub(crate) fn compare(place: &str, has_bundles: bool, config: &Config) -> Result<(), String> {
     let wanted = config.engine.bundles;
     if has_bundles == wanted {

@@ -4,7 +4,7 @@ use plimsoll::local::program::CommandResult;
 
 use super::books::{Books, IdList, Transfer};
 
-/// The findings. Each count is that of the worst engine.
+/// The findings. Each count comes from the worst engine.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Audit {
     /// Answered transfers that the journal lacks.
