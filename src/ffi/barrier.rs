@@ -122,6 +122,23 @@ pub(super) unsafe fn reference<'a, T: ProcessBound>(pointer: *const T) -> Result
     Ok(handle)
 }
 
+/// Frees a handle, unless a call uses it. Has no effect for null.
+///
+/// # Safety
+/// The pointer is null, or comes from `Box::into_raw` and was not closed.
+pub(super) unsafe fn close_handle<H: ProcessBound, T>(pointer: *mut H, cell_of: fn(&H) -> &HandleCell<T>) -> Status {
+    ffi_call(|| {
+        if pointer.is_null() {
+            return Ok(());
+        }
+        // SAFETY: the caller keeps this function's contract.
+        cell_of(unsafe { reference(pointer)? }).acquire_to_close()?;
+        // SAFETY: the pointer comes from a box, no other call uses it, and the caller gives it up.
+        drop(unsafe { Box::from_raw(pointer) });
+        Ok(())
+    })
+}
+
 /// Borrows plain data of the caller.
 ///
 /// # Safety

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use super::Status;
-use super::barrier::{HandleCell, OutArray, OutParam, ProcessBound, ffi_call, path, reference, slice, structure, text};
+use super::barrier::{
+    HandleCell, OutArray, OutParam, ProcessBound, close_handle, ffi_call, path, reference, slice, structure, text,
+};
 use super::call_error::CallError;
 use super::stream::parse_acks;
 use super::types::{Completion, Stamp};
@@ -277,14 +279,6 @@ pub unsafe extern "C" fn plimsoll_client_descriptor(client: *mut ClientHandle, d
 /// PLIMSOLL_REENTERED and closes nothing if the client is in use.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_client_close(client: *mut ClientHandle) -> Status {
-    ffi_call(|| {
-        if client.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(client)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `ClientState::boxed`, no other call uses it, and the caller gives it up.
-        drop(unsafe { Box::from_raw(client) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(client, |handle| &handle.cell) }
 }

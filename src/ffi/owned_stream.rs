@@ -2,7 +2,7 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ProcessBound, ffi_call, reference, slice};
+use super::barrier::{HandleCell, OutParam, ProcessBound, close_handle, ffi_call, reference, slice};
 use super::call_error::CallError;
 use super::takeover::TakeoverHandle;
 use super::types::Stamp;
@@ -143,15 +143,6 @@ pub unsafe extern "C" fn plimsoll_owned_submit(
 /// Gives the stream back and frees the handle; null is allowed. The published records still commit.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_owned_close(owned: *mut OwnedStreamHandle) -> Status {
-    ffi_call(|| {
-        if owned.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(owned)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `plimsoll_takeover_own_stream`, no other call uses it, and the caller gives it
-        // up.
-        drop(unsafe { Box::from_raw(owned) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(owned, |handle| &handle.cell) }
 }

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ProcessBound, ffi_call, reference};
+use super::barrier::{HandleCell, OutParam, ProcessBound, close_handle, ffi_call, reference};
 use super::client::{ClientHandle, WAIT_MAX};
 use super::types::Record;
 use crate::client::Reader;
@@ -78,14 +78,6 @@ pub unsafe extern "C" fn plimsoll_reader_next(
 /// reader is in use.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_reader_close(reader: *mut ReaderHandle) -> Status {
-    ffi_call(|| {
-        if reader.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(reader)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `plimsoll_reader_open`, no other call uses it, and the caller gives it up.
-        drop(unsafe { Box::from_raw(reader) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(reader, |handle| &handle.cell) }
 }

@@ -5,7 +5,7 @@ use core::ffi::c_char;
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutArray, OutParam, ProcessBound, ffi_call, path, reference};
+use super::barrier::{HandleCell, OutArray, OutParam, ProcessBound, close_handle, ffi_call, path, reference};
 use super::call_error::CallError;
 use super::node::NodeHandle;
 use super::stream::connect_options;
@@ -196,14 +196,6 @@ pub unsafe extern "C" fn plimsoll_replica_reattach(replica: *mut ReplicaHandle) 
 /// use. After PLIMSOLL_OK the handle must not be used again.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_replica_close(replica: *mut ReplicaHandle) -> Status {
-    ffi_call(|| {
-        if replica.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(replica)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `ReplicaHandle::boxed`, no other call uses it, and the caller gives it up.
-        drop(unsafe { Box::from_raw(replica) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(replica, |handle| &handle.cell) }
 }

@@ -5,7 +5,9 @@ use core::ffi::c_char;
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ProcessBound, check_pointer, ffi_call, path, reference, slice, text};
+use super::barrier::{
+    HandleCell, OutParam, ProcessBound, check_pointer, close_handle, ffi_call, path, reference, slice, text,
+};
 use super::call_error::CallError;
 use super::events::EventQueue;
 use super::node::NodeHandle;
@@ -254,16 +256,8 @@ pub unsafe extern "C" fn plimsoll_stream_reattach(stream: *mut StreamHandle) -> 
 /// PLIMSOLL_OK the handle must not be used again.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_stream_close(stream: *mut StreamHandle) -> Status {
-    ffi_call(|| {
-        if stream.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(stream)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `new_handle`, no other call uses it, and the caller gives up ownership.
-        drop(unsafe { Box::from_raw(stream) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(stream, |handle| &handle.cell) }
 }
 
 /// Reserves room for a record of `len` bytes in the ring itself. Write the record at `*bytes`, then call

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ProcessBound, ffi_call, reference, structure};
+use super::barrier::{HandleCell, OutParam, ProcessBound, close_handle, ffi_call, reference, structure};
 use super::call_error::CallError;
 use super::client::{ClientHandle, WAIT_MAX};
 use super::types::Stamp;
@@ -143,14 +143,6 @@ pub unsafe extern "C" fn plimsoll_transactions_seek(reader: *mut TransactionsHan
 /// reader is in use.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_transactions_close(reader: *mut TransactionsHandle) -> Status {
-    ffi_call(|| {
-        if reader.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(reader)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from the opening call, no other call uses it, and the caller gives it up.
-        drop(unsafe { Box::from_raw(reader) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(reader, |handle| &handle.cell) }
 }

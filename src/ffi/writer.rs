@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use super::Status;
-use super::barrier::{HandleCell, OutParam, ProcessBound, ffi_call, reference, slice};
+use super::barrier::{HandleCell, OutParam, ProcessBound, close_handle, ffi_call, reference, slice};
 use super::call_error::CallError;
 use super::client::{ClientHandle, WAIT_MAX};
 use crate::client::{SubmitOutcome, Writer, WriterError};
@@ -155,14 +155,6 @@ pub unsafe extern "C" fn plimsoll_writer_descriptor(writer: *mut WriterHandle, d
 /// opens the shard. Returns PLIMSOLL_REENTERED and closes nothing if the writer is in use.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_writer_close(writer: *mut WriterHandle) -> Status {
-    ffi_call(|| {
-        if writer.is_null() {
-            return Ok(());
-        }
-        // SAFETY: the caller passes a live handle or null.
-        unsafe { reference(writer)? }.cell.acquire_to_close()?;
-        // SAFETY: the pointer comes from `plimsoll_writer_open`, no other call uses it, and the caller gives it up.
-        drop(unsafe { Box::from_raw(writer) });
-        Ok(())
-    })
+    // SAFETY: the caller gives up a live handle, or passes null.
+    unsafe { close_handle(writer, |handle| &handle.cell) }
 }
