@@ -81,7 +81,8 @@ pub(crate) enum BundleError {
 /// Returns the room that a transaction of this length takes in a packed bundle.
 #[inline]
 pub(crate) const fn packed_bytes(len_bytes: usize) -> usize {
-    (TRANSACTION_HEADER_BYTES + len_bytes).next_multiple_of(TRANSACTION_HEADER_BYTES)
+    // `next_multiple_of` takes three times as many instructions.
+    (len_bytes + 2 * TRANSACTION_HEADER_BYTES - 1) & !(TRANSACTION_HEADER_BYTES - 1)
 }
 
 /// Returns the header of a packed transaction.
