@@ -79,7 +79,7 @@ impl ClusterSettings {
     pub(super) fn describe_shape(shape: u32) -> impl fmt::Display {
         let shards = shape & !(SHAPE_STREAMS | SHAPE_BUNDLES);
         fmt::from_fn(move |f| match shape {
-            0 => write!(f, "those of a release without engine.bundles"),
+            0 => write!(f, "the settings of a release without engine.bundles"),
             _ if Self::shape_has_bundles(shape) => write!(f, "shards = {shards} and engine.bundles = true"),
             _ => write!(f, "shards = {shards} and engine.streams = {}", shape & SHAPE_STREAMS != 0),
         })

@@ -1,7 +1,7 @@
 //! Fixtures: archives of the files that a release has written, in `fixtures/RELEASE/KIND.tar.gz`.
 //!
 //! ```text
-//! node-1/, node-2/, ..   data directories of killed nodes; those of `Patched` and `Damaged` have stopped cleanly
+//! node-1/, node-2/, ..   data directories of killed nodes; the nodes of `Patched` and `Damaged` have stopped cleanly
 //! records-SHARD          one line for each record, as the release has read it
 //! backup/                a backup of the running cluster or of the damaged node, if the release can make one
 //! device                 image of the block device

@@ -215,7 +215,7 @@ fn use_gateway(cluster: &mut Cluster) {
     retry(cluster, |it| it.commit("audit", (&member, generation), GROUP_OFFSET, "a note")).unwrap();
 }
 
-/// Shards 1 and 2 get a writer each. The log then drops the entries of shard 2, and rewrites those of shard 1.
+/// Shards 1 and 2 get a writer each. The log then drops the entries of shard 2, and rewrites the entries of shard 1.
 fn use_writers(cluster: &Cluster) {
     let lines: String = (1..=WRITER_RECORDS).map(|number| format!("{number}\n")).collect();
     fs::write(cluster.directory().join("input"), lines).unwrap();
