@@ -194,6 +194,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Lease { request, shard, .. }
         | Request::Declare { request, shard, .. }
         | Request::Registry { request, shard }
+        | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
         | Request::Health { request, shard } => (request, shard),
     }
@@ -261,6 +262,7 @@ fn dispatch<P: Platform>(
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
         Request::Registry { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Registry)),
+        Request::DroppedRecords { .. } => cx.clients.reply_with_body(client, number, &shard.stream.dropped.encode()),
         Request::Status { request, .. } => shard.report_status(cx, client, request),
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);

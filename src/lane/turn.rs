@@ -399,6 +399,7 @@ impl<P: Platform> Lane<P> {
                 LogEvent::Dropped(id, before) => {
                     let shard = find(shards, id);
                     shard.raft.drop_through(before);
+                    shard.stream.note_drop();
                     if let Some(streams) = &cx.streams {
                         streams.on_dropped(&cx.log, shard, before.index);
                     }

@@ -9,6 +9,7 @@
 //!            count u32, then an epoch u32 and its last live timestamp u64 for each known closed epoch
 //! base       last scanned index u64, index of the last entry up to there that is no no-op u64, open epoch u32,
 //!            position; then a registry, only in the registry shard
+//! bound      index u64, stamp, 4 zeros
 //! ```
 
 use alloc::vec::Vec;
@@ -137,6 +138,28 @@ impl Registry {
             registry.last_live.insert(Epoch(from.u32()?), Timestamp(from.u64()?));
         }
         Some(registry)
+    }
+}
+
+/// A stamp that no record of a stream exceeds, up to some entry. A base lacks this bound: its position may be a promise
+/// far after the last record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RecordBound {
+    pub(crate) through: Index,
+    pub(crate) stamp: Stamp,
+}
+
+impl RecordBound {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.through.0.to_le_bytes().to_vec();
+        put_stamp(self.stamp, &mut bytes);
+        put_u32(0, &mut bytes);
+        bytes
+    }
+
+    #[cfg(feature = "client")]
+    pub(crate) fn decode(from: &mut Decoder<'_>) -> Option<RecordBound> {
+        Some(RecordBound { through: Index(from.u64()?), stamp: from.stamp()? })
     }
 }
 

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::feed::{FeedEvent, FeedRank, StreamFeed};
-use super::search::{dropped_mark, find_start, stamp_after, stamp_before};
+use super::search::{dropped_mark, find_start, has_reached, stamp_after, stamp_before};
 use super::{SafeTransaction, StreamLogs, TransactionReadError};
 use crate::client::ClientError;
 use crate::types::{Epoch, Index, ShardId, Stamp};
@@ -178,8 +178,9 @@ impl StreamMerge {
         for &stream in self.floors.keys().filter(|stream| **stream != REGISTRY_SHARD) {
             extents.insert(stream, logs.extent(stream)?);
         }
-        let mut dropped = Stamp::ZERO;
-        for (&shard, extent) in &extents {
+        let dropped_in_first = dropped_mark(logs, REGISTRY_SHARD, &extents[&REGISTRY_SHARD])?;
+        let mut dropped = dropped_in_first;
+        for (&shard, extent) in extents.iter().skip(1) {
             dropped = dropped.max(dropped_mark(logs, shard, extent)?);
         }
         if dropped > self.after && !self.seeks_oldest {
@@ -191,6 +192,11 @@ impl StreamMerge {
             // A registration that no registry has covered must be read.
             let last = if shard == REGISTRY_SHARD { extent.commit.min(covered) } else { extent.commit };
             let start = find_start(logs, shard, extent.first, last, after)?;
+            // A reader of the oldest transactions must not skip transactions that are yet to become safe.
+            let known = self.after.max(dropped_in_first);
+            if shard == REGISTRY_SHARD && after > known && !has_reached(logs, shard, extent, start, after)? {
+                return Err(TransactionReadError::Dropped { wanted: stamp_after(known), first: stamp_after(after) });
+            }
             let floor = self.floors.get(&shard).copied().unwrap_or_default();
             feeds.push(StreamFeed::new(shard, start, after.max(floor), &extent.base));
         }

@@ -45,7 +45,7 @@ pub enum TransactionReadError {
     NoStreams,
     /// The log may have dropped transactions from the stamp `wanted` on. It has all transactions from `first` on.
     #[error(
-        "the log no longer has all transactions from {wanted} on, but only from {first} on; read from there, and take \
+        "the log may have dropped transactions from {wanted} on, and has all from {first} on; read from there, and take \
          the earlier transactions from a checkpoint"
     )]
     Dropped { wanted: Stamp, first: Stamp },
@@ -148,4 +148,6 @@ struct StreamExtent {
     commit: Index,
     /// The state at some entry from the one before `first` on. The default for a whole log.
     base: StreamBase,
+    /// No dropped transaction has a later stamp. `None` if no node knows more than the base tells.
+    last_dropped: Option<Stamp>,
 }

@@ -9,8 +9,8 @@ use crate::client::inherited::check_process;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::{ClientError, Reader, Records, after};
 use crate::log::record::{self, RecordKind};
-use crate::types::{Index, NodeId, ShardId};
-use crate::watermark::encoding::Decoder;
+use crate::types::{Index, NodeId, ShardId, Stamp};
+use crate::watermark::encoding::{Decoder, RecordBound};
 use crate::watermark::epochs::Registry;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 use crate::wire::client::{BUNDLES_SINCE, Request};
@@ -84,7 +84,20 @@ impl RemoteLogs {
             self.ask(node, shard, timeout, |request| Request::Base { request, shard })?;
         let base = if next <= Index(1) { Some(StreamBase::default()) } else { decode_base(&bytes, shard) };
         let malformed = || ClientError::Malformed { node, what: format!("the base of shard {shard} is no stream's") };
-        Ok(StreamExtent { first: next.max(Index(1)), commit, base: base.ok_or_else(malformed)? })
+        let base = base.ok_or_else(malformed)?;
+        let mut extent = StreamExtent { first: next.max(Index(1)), commit, base, last_dropped: None };
+        // Stream 0 promises nothing in advance.
+        if extent.first > Index(1) && shard != REGISTRY_SHARD && self.knows_bundles(node) {
+            let answer = self.ask(node, shard, timeout, |request| Request::DroppedRecords { request, shard })?;
+            let bound = RecordBound::decode(&mut Decoder(&answer.bytes));
+            extent.last_dropped = bound.filter(|bound| bound.through.next() >= extent.first).map(|bound| bound.stamp);
+        }
+        Ok(extent)
+    }
+
+    /// Whether a node knows the requests that came with bundles. An older node would close the connection.
+    fn knows_bundles(&self, node: NodeId) -> bool {
+        self.reader.client.versions(node).is_some_and(|versions| versions.wire_max >= BUNDLES_SINCE)
     }
 
     /// Returns the nodes in the order in which they are asked.
@@ -93,6 +106,11 @@ impl RemoteLogs {
         nodes.sort_by_key(|node| self.failed.contains(node));
         nodes
     }
+}
+
+/// Orders the logs of a shard by what they may have dropped.
+fn loss_of(extent: &StreamExtent) -> (Index, Stamp) {
+    (extent.first, extent.last_dropped.unwrap_or(Stamp::MAX))
 }
 
 fn decode_base(bytes: &[u8], shard: ShardId) -> Option<StreamBase> {
@@ -107,8 +125,7 @@ impl StreamLogs for RemoteLogs {
         let timeout = self.reader.client.options.deadline;
         let mut errors = Vec::new();
         for node in self.nodes() {
-            // An older node would close the connection.
-            if self.reader.client.versions(node).is_none_or(|versions| versions.wire_max < BUNDLES_SINCE) {
+            if !self.knows_bundles(node) {
                 continue;
             }
             let answer = self.ask(node, shard, timeout, |request| Request::Registry { request, shard });
@@ -135,7 +152,7 @@ impl StreamLogs for RemoteLogs {
             match self.extent_on(node, shard, if longest.is_some() { patience } else { deadline }) {
                 Ok(extent) => {
                     self.expect(shard, extent.commit);
-                    if longest.as_ref().is_none_or(|found| extent.first < found.first) {
+                    if longest.as_ref().is_none_or(|found| loss_of(&extent) < loss_of(found)) {
                         self.reader.turn_to(node);
                         longest = Some(extent);
                     }

@@ -5,7 +5,8 @@
 //! place whose mark is at most that stamp. Above all, the ends of the epochs that it reads are still ahead.
 //!
 //! A base alone gives too high a mark for the dropped entries, because it has the stream's state at the time of the
-//! drop. So the first entry with a stamp counts, too.
+//! drop. So the first entry with a stamp counts, too. An idle stream may have dropped a promise far after its last
+//! transaction. Only a node that has seen the entries can tell that, and the mark is then lower within its epoch.
 
 use super::{StreamExtent, StreamLogs};
 use crate::client::ClientError;
@@ -62,25 +63,43 @@ pub(super) fn dropped_mark(
     shard: ShardId,
     extent: &StreamExtent,
 ) -> Result<Stamp, ClientError> {
-    let StreamExtent { first, commit, base } = extent;
+    let StreamExtent { first, commit, base, last_dropped } = extent;
     let at_most = base_mark(base);
     if *first <= Index(1) {
         return Ok(Stamp::ZERO);
     }
+    // A lower mark hides the stream's position. The base or the first entry must tell it before the epoch is cut.
+    let lower = |mark: Stamp| last_dropped.map_or(mark, |last| last.clamp(Stamp::epoch_start(mark.epoch), mark));
     let mark = |header: &RecordHeader| match ControlRecord::decode(header) {
         // The base does not count a record of which it covers only the first parts.
         _ if header.flags & FLAG_CONTINUES != 0 => mark_before(header),
         // The stream has no transaction before it opens.
         Ok(Some(ControlRecord::Open { .. })) => Some(Stamp::ZERO),
+        _ if *first > base.scanned => Some(lower(at_most)),
         // The end of this epoch is not among the dropped entries.
         Ok(Some(ControlRecord::EndOfEpoch { epoch, .. })) => {
             let last = base.position.last().clamp(Stamp::epoch_start(epoch), Stamp::epoch_start(epoch.next()));
             Some(last.min(at_most))
         }
+        Ok(Some(ControlRecord::Advance(stamp) | ControlRecord::Data(stamp))) if !header.is_bundle() => {
+            Some(lower(stamp_before(stamp).min(at_most)))
+        }
         _ => mark_before(header).map(|mark| mark.min(at_most)),
     };
     let found = probe(logs, shard, *first, base.scanned.max(*first).min(*commit), mark)?;
-    Ok(found.map_or(at_most, |(_, mark)| mark))
+    Ok(found.map_or(lower(at_most), |(_, mark)| mark))
+}
+
+/// Whether a stream has reached a stamp. `start` is the entry that [`find_start`] has returned for that stamp.
+pub(super) fn has_reached(
+    logs: &mut impl StreamLogs,
+    shard: ShardId,
+    extent: &StreamExtent,
+    start: Index,
+    stamp: Stamp,
+) -> Result<bool, ClientError> {
+    let reaches = |header: &RecordHeader| mark_before(header).filter(|mark| stamp_after(*mark) >= stamp);
+    Ok(base_mark(&extent.base) >= stamp || probe(logs, shard, start, extent.commit, reaches)?.is_some())
 }
 
 /// Returns a late entry from `first` to `last` before which a reader of the transactions after `after` needs nothing.

@@ -29,6 +29,7 @@ impl Request<'_> {
             | Request::LaneStatus { .. }
             | Request::Base { .. }
             | Request::Registry { .. }
+            | Request::DroppedRecords { .. }
             | Request::Members { .. }
             | Request::Addresses { .. }
             | Request::Latencies { .. }

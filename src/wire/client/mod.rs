@@ -195,6 +195,9 @@ pub enum Request<'a> {
     /// [encoded](crate::watermark::encoding) registry and zeros instead of records. The registry covers the entries
     /// before `next`.
     Registry { request: u64, shard: ShardId },
+    /// Requests a stamp that no dropped record of a stream exceeds. The answer is [`Reply::Records`], with an
+    /// [encoded](crate::watermark::encoding) bound instead of records.
+    DroppedRecords { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -295,6 +298,7 @@ const OPEN_WRITER: u8 = 30;
 const NUMBERED: u8 = 31;
 const DECLARE: u8 = 32;
 const REGISTRY: u8 = 33;
+const DROPPED_RECORDS: u8 = 34;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -365,6 +369,7 @@ impl Request<'_> {
             }
             Request::Health { request, shard } => plain(HEALTH, request, shard),
             Request::Registry { request, shard } => plain(REGISTRY, request, shard),
+            Request::DroppedRecords { request, shard } => plain(DROPPED_RECORDS, request, shard),
             Request::SubscribeQuietly { request, shard } => plain(SUBSCRIBE_QUIETLY, request, shard),
             Request::LaneStatus { request, shard } => plain(LANE_STATUS, request, shard),
             Request::Lease { request, shard, ref lease } => RequestRow { shard: shard.0, request, ..lease.row() },
@@ -450,6 +455,7 @@ fn decode_request_row<'a>(
         LATENCIES => Request::Latencies { request, shard },
         HEALTH => Request::Health { request, shard },
         REGISTRY => Request::Registry { request, shard },
+        DROPPED_RECORDS => Request::DroppedRecords { request, shard },
         SUBSCRIBE_QUIETLY => Request::SubscribeQuietly { request, shard },
         LANE_STATUS => Request::LaneStatus { request, shard },
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },

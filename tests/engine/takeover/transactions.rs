@@ -161,3 +161,23 @@ fn reader_reports_the_stamps_that_the_log_has_dropped() {
     let kept = wait_for_some("the oldest transactions", || drain(&mut open(cluster), digest).ok());
     assert!(kept.first().is_some_and(|oldest| *oldest >= first) && safe.ends_with(&kept), "{kept:?} from {first}");
 }
+
+#[test]
+fn idle_streams_hide_no_transactions_of_a_wrapped_log() {
+    let cluster = &with_streams("read-idle", small(1, 3));
+    let members = [Member::start(cluster, 1, |_| {})];
+    let safe = commit(&members, 0, 200, LONG_BYTES);
+    let digest = &mut Digest::default();
+    wait_for("a log that has wrapped around", || {
+        let mut reader = open(cluster);
+        reader.seek(safe[0]);
+        matches!(drain(&mut reader, digest), Err(TransactionReadError::Dropped { .. }))
+    });
+    let last = commit(&members, 0, 1, 10)[0];
+    let mut reader = open(cluster);
+    let kept = drain(&mut reader, digest).unwrap();
+    assert!(kept.split_last().is_some_and(|(newest, older)| *newest == last && safe.ends_with(older)), "{kept:?}");
+    reader.seek(last);
+    let next = commit(&members, 2, 1, 10)[0];
+    assert_eq!(drain(&mut reader, digest).unwrap(), [last, next]);
+}

@@ -150,6 +150,7 @@ impl MemoryLogs {
             15..30 if !position.is_open() && !position.has_ended() => self.open(shard),
             _ if !may_write => {}
             30..35 => self.push(shard, header(RecordKind::Data, stamp, FLAG_MORE), b"abandoned"),
+            35..42 if shard > 0 => self.control(shard, ControlRecord::Advance(at(epoch, *clock + 20))),
             35..50 => self.control(shard, ControlRecord::Advance(stamp)),
             50..60 => self.data(shard, stamp, &[b"in ", b"three parts at ", stamp.to_string().as_bytes()]),
             _ => self.data(shard, stamp, &[format!("{stamp} in {shard}").as_bytes()]),
@@ -213,7 +214,16 @@ impl StreamLogs for MemoryLogs {
 
     fn extent(&mut self, shard: ShardId) -> Result<StreamExtent, ClientError> {
         let ShardLog { entries, dropped, base } = &self.shards[shard.0 as usize];
-        Ok(StreamExtent { first: Index(*dropped as u64 + 1), commit: Index(entries.len() as u64), base: base.clone() })
+        let stamps = entries[..base.scanned.0 as usize].iter().map(|(header, _)| match ControlRecord::decode(header) {
+            Ok(Some(ControlRecord::Data(stamp))) => stamp,
+            _ => Stamp::ZERO,
+        });
+        Ok(StreamExtent {
+            first: Index(*dropped as u64 + 1),
+            commit: Index(entries.len() as u64),
+            base: base.clone(),
+            last_dropped: stamps.max().filter(|_| !self.is_old && shard.0 > 0),
+        })
     }
 
     fn read(&mut self, shard: ShardId, from: Index, bytes_max: u32) -> Result<Option<(Index, Vec<u8>)>, ClientError> {

@@ -87,7 +87,12 @@ fn random_logs_give_what_replicas_apply_from_every_stamp() {
             assert_eq!(rows, logs.safe_from(next), "seed {seed}: from {next}");
             outcomes[usize::from(next == from)] += 1;
             if next > from && !logs.is_old {
-                assert_eq!(read(&mut logs, None), Ok(rows), "seed {seed}: the oldest stamp is {next}");
+                // If the oldest stamp is still to come, an error names it.
+                let oldest = read(&mut logs, None).unwrap_or_else(|error| {
+                    assert!(matches!(error, TransactionReadError::Dropped { first, .. } if first == next), "{error}");
+                    Vec::new()
+                });
+                assert_eq!(oldest, rows, "seed {seed}: the oldest stamp is {next}");
             }
         }
     }
@@ -139,6 +144,25 @@ fn dead_records_of_forgotten_epochs_are_left_out() {
     logs.drop_through(0, 3 + 3 * 10, logs.len(0));
     assert_eq!(stamps(&mut logs, None), Ok((10..200).map(|epoch| at(epoch, 2)).collect()));
     assert_eq!(stamps(&mut logs, Some(at(9, 2))), dropped(at(9, 2), at(10, 2)));
+}
+
+#[test]
+fn dropped_promise_of_an_idle_stream_hides_no_transaction() {
+    let mut logs = MemoryLogs::with_streams(2);
+    logs.data(1, at(0, 2), &[b"dropped"]);
+    logs.control(1, ControlRecord::Advance(at(0, 1000)));
+    logs.drop_through(1, logs.len(1), logs.len(1));
+    logs.data(0, at(0, 3), &[b"kept"]);
+    assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]));
+    assert_eq!(stamps(&mut logs, Some(at(0, 2))), dropped(at(0, 2), at(0, 3)));
+
+    logs.is_old = true;
+    assert_eq!(stamps(&mut logs, None), dropped(at(0, 1), at(0, 1001)), "the promise may be a transaction");
+
+    logs.is_old = false;
+    logs.data(0, at(0, 1001), &[b"dead"]);
+    logs.close_epoch(|| false);
+    assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]), "the epoch is cut at the promise");
 }
 
 #[test]

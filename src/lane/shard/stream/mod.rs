@@ -17,7 +17,8 @@ use crate::limits::APPEND_BYTES_MAX;
 use crate::log::Log;
 use crate::log::record::{RecordHeader, RecordKind};
 use crate::raft::{Role, Span};
-use crate::types::{Epoch, Index, ShardId, Time};
+use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::watermark::encoding::RecordBound;
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, StreamBase, StreamPosition};
 
@@ -31,6 +32,10 @@ pub(crate) struct ShardStream {
     pub(crate) scanned: Index,
     /// The last scanned entry that is no no-op.
     pub(crate) last_used: Index,
+    /// No scanned record has a later stamp.
+    last_record: Stamp,
+    /// The bound on the records at the last drop. A transaction reader needs it to pass over a dropped promise.
+    pub(crate) dropped: RecordBound,
     /// Committed and scanned entries that were reported to the log.
     pub(crate) reported: Index,
     /// The position lacks the ends of earlier epochs, so it is not published before this one has opened here.
@@ -70,6 +75,11 @@ impl ShardStream {
         log.unreadable_ticks(shard, next).filter(|_| log.unreadable_header(shard, next).is_none())
     }
 
+    /// Notes that the log has dropped entries, all of which are scanned.
+    pub(crate) fn note_drop(&mut self) {
+        self.dropped = RecordBound { through: self.scanned, stamp: self.last_record };
+    }
+
     pub(crate) fn publish(&self, shard: ShardId, table: &WatermarkTable) {
         if table.open_epoch() >= self.published_from {
             table.publish(shard, &self.position);
@@ -94,6 +104,9 @@ impl ShardStream {
                 }
                 // Every node ignores an invalid control record alike.
                 if let Ok(Some(control)) = ControlRecord::decode(header) {
+                    if let ControlRecord::Data(stamp) = control {
+                        self.last_record = self.last_record.max(stamp);
+                    }
                     take(&mut self.position, &control, header);
                     moved = true;
                 }
@@ -134,6 +147,7 @@ impl Shard {
             streams.table.restore(&registry);
             streams.registry = registry;
         }
+        self.stream.last_record = position.last();
         self.stream.position = position;
         (self.stream.scanned, self.stream.last_used, self.stream.published_from) = (scanned, last_used, open_epoch);
         self.stream.publish(self.id, &streams.table);
