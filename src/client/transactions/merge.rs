@@ -178,26 +178,24 @@ impl StreamMerge {
         for &stream in self.floors.keys().filter(|stream| **stream != REGISTRY_SHARD) {
             extents.insert(stream, logs.extent(stream)?);
         }
-        let dropped_in_first = dropped_mark(logs, REGISTRY_SHARD, &extents[&REGISTRY_SHARD])?;
-        let mut dropped = dropped_in_first;
-        for (&shard, extent) in extents.iter().skip(1) {
-            dropped = dropped.max(dropped_mark(logs, shard, extent)?);
+        let mut after = self.after;
+        for (&shard, extent) in &extents {
+            after = after.max(dropped_mark(logs, shard, extent)?);
         }
-        if dropped > self.after && !self.seeks_oldest {
-            return Err(TransactionReadError::Dropped { wanted: stamp_after(self.after), first: stamp_after(dropped) });
+        let dropped = TransactionReadError::Dropped { wanted: stamp_after(self.after), first: stamp_after(after) };
+        if after > self.after && !self.seeks_oldest {
+            return Err(dropped);
         }
-        let after = self.after.max(dropped);
         let mut feeds = Vec::new();
         for (&shard, extent) in &extents {
             // A registration that no registry has covered must be read.
             let last = if shard == REGISTRY_SHARD { extent.commit.min(covered) } else { extent.commit };
             let start = find_start(logs, shard, extent.first, last, after)?;
-            // A reader of the oldest transactions must not skip transactions that are yet to become safe.
-            let known = self.after.max(dropped_in_first);
-            if shard == REGISTRY_SHARD && after > known && !has_reached(logs, shard, extent, start, after)? {
-                return Err(TransactionReadError::Dropped { wanted: stamp_after(known), first: stamp_after(after) });
-            }
             let floor = self.floors.get(&shard).copied().unwrap_or_default();
+            // A reader of the oldest transactions must not skip transactions that are yet to become safe.
+            if after > self.after.max(floor) && !has_reached(logs, shard, extent, start, after)? {
+                return Err(dropped);
+            }
             feeds.push(StreamFeed::new(shard, start, after.max(floor), &extent.base));
         }
         for feed in feeds {

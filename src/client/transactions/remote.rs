@@ -86,8 +86,7 @@ impl RemoteLogs {
         let malformed = || ClientError::Malformed { node, what: format!("the base of shard {shard} is no stream's") };
         let base = base.ok_or_else(malformed)?;
         let mut extent = StreamExtent { first: next.max(Index(1)), commit, base, last_dropped: None };
-        // Stream 0 promises nothing in advance.
-        if extent.first > Index(1) && shard != REGISTRY_SHARD && self.knows_bundles(node) {
+        if extent.first > Index(1) && self.knows_bundles(node) {
             let answer = self.ask(node, shard, timeout, |request| Request::DroppedRecords { request, shard })?;
             let bound = RecordBound::decode(&mut Decoder(&answer.bytes));
             extent.last_dropped = bound.filter(|bound| bound.through.next() >= extent.first).map(|bound| bound.stamp);

@@ -98,8 +98,14 @@ pub(super) fn has_reached(
     start: Index,
     stamp: Stamp,
 ) -> Result<bool, ClientError> {
-    let reaches = |header: &RecordHeader| mark_before(header).filter(|mark| stamp_after(*mark) >= stamp);
-    Ok(base_mark(&extent.base) >= stamp || probe(logs, shard, start, extent.commit, reaches)?.is_some())
+    if extent.base.position.has_ended() || base_mark(&extent.base) >= stamp {
+        return Ok(true);
+    }
+    let reaches = |header: &RecordHeader| match ControlRecord::decode(header) {
+        Ok(Some(ControlRecord::EndOfStream)) => Some(Stamp::MAX),
+        _ => mark_before(header).filter(|mark| stamp_after(*mark) >= stamp),
+    };
+    Ok(probe(logs, shard, start, extent.commit, reaches)?.is_some())
 }
 
 /// Returns a late entry from `first` to `last` before which a reader of the transactions after `after` needs nothing.

@@ -150,8 +150,8 @@ impl MemoryLogs {
             15..30 if !position.is_open() && !position.has_ended() => self.open(shard),
             _ if !may_write => {}
             30..35 => self.push(shard, header(RecordKind::Data, stamp, FLAG_MORE), b"abandoned"),
-            35..42 if shard > 0 => self.control(shard, ControlRecord::Advance(at(epoch, *clock + 20))),
-            35..50 => self.control(shard, ControlRecord::Advance(stamp)),
+            35..42 => self.control(shard, ControlRecord::Advance(at(epoch, *clock + 20))),
+            42..50 => self.control(shard, ControlRecord::Advance(stamp)),
             50..60 => self.data(shard, stamp, &[b"in ", b"three parts at ", stamp.to_string().as_bytes()]),
             _ => self.data(shard, stamp, &[format!("{stamp} in {shard}").as_bytes()]),
         }
@@ -222,7 +222,7 @@ impl StreamLogs for MemoryLogs {
             first: Index(*dropped as u64 + 1),
             commit: Index(entries.len() as u64),
             base: base.clone(),
-            last_dropped: stamps.max().filter(|_| !self.is_old && shard.0 > 0),
+            last_dropped: stamps.max().filter(|_| !self.is_old),
         })
     }
 

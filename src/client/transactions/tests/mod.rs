@@ -148,21 +148,35 @@ fn dead_records_of_forgotten_epochs_are_left_out() {
 
 #[test]
 fn dropped_promise_of_an_idle_stream_hides_no_transaction() {
+    for (idle, busy) in [(1, 0), (0, 1)] {
+        let mut logs = MemoryLogs::with_streams(2);
+        logs.data(idle, at(0, 2), &[b"dropped"]);
+        logs.control(idle, ControlRecord::Advance(at(0, 1000)));
+        logs.drop_through(idle, logs.len(idle), logs.len(idle));
+        logs.data(busy, at(0, 3), &[b"kept"]);
+        assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]));
+        assert_eq!(stamps(&mut logs, Some(at(0, 2))), dropped(at(0, 2), at(0, 3)));
+
+        logs.is_old = true;
+        assert_eq!(stamps(&mut logs, None), dropped(at(0, 1), at(0, 1001)), "the promise may be a transaction");
+
+        logs.is_old = false;
+        logs.data(busy, at(0, 1001), &[b"dead"]);
+        logs.close_epoch(|| false);
+        assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]), "the epoch is cut at the promise");
+    }
+}
+
+#[test]
+fn stream_that_has_ended_does_not_hold_back_a_reader_of_the_oldest_transactions() {
     let mut logs = MemoryLogs::with_streams(2);
-    logs.data(1, at(0, 2), &[b"dropped"]);
-    logs.control(1, ControlRecord::Advance(at(0, 1000)));
-    logs.drop_through(1, logs.len(1), logs.len(1));
+    logs.control(1, ControlRecord::EndOfStream);
+    logs.data(0, at(0, 2), &[b"dropped"]);
+    logs.drop_through(0, logs.len(0), logs.len(0));
     logs.data(0, at(0, 3), &[b"kept"]);
     assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]));
-    assert_eq!(stamps(&mut logs, Some(at(0, 2))), dropped(at(0, 2), at(0, 3)));
-
-    logs.is_old = true;
-    assert_eq!(stamps(&mut logs, None), dropped(at(0, 1), at(0, 1001)), "the promise may be a transaction");
-
-    logs.is_old = false;
-    logs.data(0, at(0, 1001), &[b"dead"]);
-    logs.close_epoch(|| false);
-    assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]), "the epoch is cut at the promise");
+    logs.drop_through(1, logs.len(1), logs.len(1));
+    assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]));
 }
 
 #[test]
