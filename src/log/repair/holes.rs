@@ -39,6 +39,8 @@ pub(super) struct LogHole {
     is_check: bool,
     /// Whether the check decides if a loss is made good.
     is_fallback: bool,
+    /// Whether the check copies the whole entries that it finds, because a start may not find them there.
+    is_copied: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,19 +74,29 @@ impl super::Repairs {
 }
 
 impl LogHole {
+    fn new(places: Range<LogPosition>, stage: HoleStage) -> LogHole {
+        LogHole { places, stage, is_known: false, is_check: false, is_fallback: false, is_copied: false }
+    }
+
     /// Creates a hole that a start has bridged.
     pub(super) fn bridged(places: Range<LogPosition>) -> LogHole {
-        LogHole { places, stage: HoleStage::Done, is_known: true, is_check: false, is_fallback: false }
+        LogHole { is_known: true, ..LogHole::new(places, HoleStage::Done) }
     }
 
     /// Creates the task of reading the extents in a batch.
     pub(super) fn check_of(places: Range<LogPosition>) -> LogHole {
-        LogHole { places, stage: FIRST_CHECK, is_known: true, is_check: true, is_fallback: false }
+        LogHole { is_known: true, is_check: true, ..LogHole::new(places, FIRST_CHECK) }
     }
 
     /// Creates the task of reading an extent that replaces a damaged copy. The disk may have lost it, too.
     pub(super) fn fallback_to(extent: &DiskExtent) -> LogHole {
         LogHole { is_fallback: true, ..LogHole::check_of(extent.place..extent.place.plus(1)) }
+    }
+
+    /// Creates the task of copying loose entries that replace lost entries.
+    pub(super) fn copy_of(loose: &DiskExtent) -> LogHole {
+        let places = loose.place..loose.place.plus(loose.len_bytes as usize);
+        LogHole { is_fallback: true, is_copied: true, ..LogHole::check_of(places) }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -166,7 +178,7 @@ impl<D: Disk> Log<D> {
             // The check reads no entry that is in memory.
             Some(known) if !is_recent && known.is_open() => {}
             Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
-            _ => holes.push(LogHole { places, stage, is_known: false, is_check: false, is_fallback: false }),
+            _ => holes.push(LogHole::new(places, stage)),
         }
     }
 
@@ -178,13 +190,13 @@ impl<D: Disk> Log<D> {
     /// Takes the next step at the first open hole.
     pub(super) fn continue_holes(&mut self, sink: &mut impl FnMut(LogEvent)) {
         let Some(at) = self.repairs.holes.iter().position(LogHole::is_open) else { return };
-        let LogHole { places, stage, is_known, .. } = &self.repairs.holes[at];
-        let (places, is_known) = (places.clone(), *is_known);
+        let LogHole { ref places, stage, is_known, is_copied, .. } = self.repairs.holes[at];
+        let places = places.clone();
         if u64::from(places.start.segment) < self.head.first {
             self.repairs.holes.remove(at);
             return;
         }
-        self.repairs.holes[at].stage = match *stage {
+        self.repairs.holes[at].stage = match stage {
             stage @ HoleStage::New { .. } if !matches!(self.repairs.io, RepairIo::Idle) => stage,
             HoleStage::New { is_batch: true, .. } if !self.is_recent(&places) => {
                 self.repairs.holes.remove(at);
@@ -205,7 +217,7 @@ impl<D: Disk> Log<D> {
                 stage
             }
             HoleStage::Checking { shard, after, token } => {
-                match self.check_next(&places, is_known, (shard, after), token) {
+                match self.check_next(&places, is_copied || !is_known, (shard, after), token) {
                     HoleStage::Done if !is_known => HoleStage::Restating(0),
                     stage => stage,
                 }
@@ -241,18 +253,19 @@ impl<D: Disk> Log<D> {
         self.recent.oldest_place().is_some_and(|oldest| oldest <= places.start)
     }
 
-    /// Starts to read the next extent that reaches into the hole. Returns the next stage.
+    /// Starts to read the next extent that reaches into the hole. With `copies`, the whole entries in the hole
+    /// become patches. Returns the next stage.
     fn check_next(
         &mut self,
         places: &Range<LogPosition>,
-        is_known: bool,
+        copies: bool,
         (mut shard, mut after): (usize, Option<(LogPosition, u64)>),
         token: u64,
     ) -> HoleStage {
         self.copy_left_over();
         while let Some(log) = self.shards.logs.get(shard) {
             // An unlinked shard has no extents yet.
-            if log.is_unlinked() && !is_known {
+            if log.is_unlinked() && copies {
                 return HoleStage::Checking { shard, after, token };
             }
             let unread = extents_in(log, places).filter(|extent| Some((extent.place, extent.first)) > after);
@@ -260,7 +273,7 @@ impl<D: Disk> Log<D> {
                 (shard, after) = (shard + 1, None);
                 continue;
             };
-            let hole = (!is_known).then(|| places.clone());
+            let hole = copies.then(|| places.clone());
             if self.spare_chunk.is_none() || !self.read_cache.check(&mut self.disk, &self.pool, shard, extent, hole) {
                 return HoleStage::Checking { shard, after, token };
             }
