@@ -154,12 +154,19 @@ pub const NEIGHBOURS_MAX: usize = 64;
 /// Highest valid term. Sums with it do not overflow. Messages with a higher term are dropped.
 pub const TERM_MAX: u64 = 1 << 62;
 
-/// How far a received term may be ahead of the known one. Correct ones rise by one, so no cluster reaches this. Without
-/// it, a single damaged message could use up all terms and prevent elections for good.
+/// How far a received term may be ahead of both the known term and 2^48. Without this bound, a single damaged message
+/// could use up all terms and prevent elections for good.
 pub const TERM_JUMP_MAX: u64 = 1 << 32;
 
-/// How far a received index or confirmation round may be ahead of the known one.
+/// A term that no cluster exceeds by much, and that even a new node must accept. After a hole, a node of release 0.1.2
+/// may skip to its incarnation times 2^16.
+pub(crate) const TERM_REACH: u64 = 1 << 48;
+
+/// How far a received index or confirmation round may be ahead of both the known value and 2^56.
 pub const JUMP_MAX: u64 = 1 << 40;
+
+/// An index or round that no cluster reaches, and that even a new node must accept. Ten million a second take 228 years.
+pub(crate) const INDEX_REACH: u64 = 1 << 56;
 
 /// Highest valid index. Sums with it do not overflow.
 pub const INDEX_MAX: u64 = 1 << 62;

@@ -81,13 +81,15 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
             for report in evidence.reports() {
                 verdict.blame(Problem::Rejected, report.rejected);
             }
+            verdict.blame(Problem::LacksEntries, evidence.select(|witness| witness.has(Symptom::LacksEntries)));
             let is_certain = !evidence.may_have_unseen_majority();
             verdict.note(if is_certain { Problem::NoLeader } else { Problem::NoLeaderReached }, true);
         }
     }
     assess_engines(evidence, &mut verdict);
     assess_gateways(evidence, &mut verdict);
-    let has_cause = verdict.blamed_for([Problem::Rejected, Problem::OtherDirectory, Problem::NoMember]);
+    let has_cause =
+        verdict.blamed_for([Problem::Rejected, Problem::OtherDirectory, Problem::NoMember, Problem::Recovering]);
     verdict.blame(Problem::Empty, evidence.empty().difference(has_cause));
     assess_links(evidence, &mut verdict);
     verdict
@@ -123,9 +125,12 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         (Problem::NoSpace, Symptom::NoSpace),
         (Problem::LogDamaged, Symptom::LogDamaged),
         (Problem::CheckpointDamaged, Symptom::CheckpointDamaged),
+        (Problem::LogWorn, Symptom::LogWorn),
+        (Problem::Recovering, Symptom::Suspended),
     ] {
         verdict.blame(problem, evidence.select(|witness| witness.has(symptom)));
     }
+    verdict.blame(Problem::Awaited, evidence.reports().flat_map(|report| report.awaited.iter()).collect());
     verdict.blame(Problem::LogFilling, evidence.select(|witness| witness.status.log_used_permille >= LOG_USED_NOTICE));
 }
 
@@ -242,6 +247,7 @@ fn assess_followers(
         (Problem::Rejected, report.rejected),
         (Problem::OtherDirectory, report.strangers),
         (Problem::NoMember, evidence.select(|witness| !report.members.contains(witness.node))),
+        (Problem::Recovering, verdict.blamed_for([Problem::Recovering])),
         (Problem::Empty, evidence.empty()),
         (Problem::Unheard, unheard.difference(evidence.silent)),
         (

@@ -80,7 +80,10 @@ problems! {
     Rejected NodeOutage "rejected" "is rejected by its peers, and does not count. Its log has the reason and the remedy"
     OtherDirectory NodeOutage "other_directory" "runs on another data directory than the members name, and does not count. Run `plimsoll members replace` for it"
     NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members add`; after a lost disk, with `plimsoll members replace`"
+    Recovering NodeOutage "recovering" "has started with a hole in its log, and does not count until the other nodes have told it what it has lost. If this lasts although no node is awaited, its log says what to do"
+    LacksEntries NodeOutage "lacks_entries" "may have lost entries that no voter has, and starts no election. Start all members. If that gives no leader, back up each disk, and restore the backup with the most entries"
 
+    Awaited Warning "awaited" "must answer before a node with a hole in its log goes on. Start, connect or upgrade it. If it is gone for good and is no voter, delete its [[member]] table on the waiting node, and run `plimsoll reload` there. A voter must first leave by `plimsoll members remove`, which needs a leader; without one, restore a surviving disk"
     Unreachable Warning "unreachable" "does not answer"
     OutOfReach Warning "out_of_reach" "is heard by the leader, so only this client cannot reach it. Check the address, the network and the certificates"
     Empty Warning "empty" "is empty, and does not count. If it stays so, its log says why"
@@ -91,6 +94,7 @@ problems! {
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"
     NoSpace Warning "no_space" "has no disk space for the next segment of its log. Free space on its filesystem"
     LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk"
+    LogWorn Warning "log_worn" "has used most of the segment numbers of its log, and stops at the last one. Give it an empty data directory with `plimsoll members replace`, one node after the other"
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
     NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"

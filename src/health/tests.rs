@@ -119,11 +119,34 @@ fn unused_preferred_link_is_blamed_on_the_node_that_lacks_it() {
 }
 
 #[test]
+fn node_with_a_hole_names_the_node_that_it_awaits() {
+    let mut scene = Scene::well();
+    scene.report(2).heard = set(&[3]);
+    scene.witness(1).status.last = EntryId::default();
+    scene.report(1).note(Symptom::Suspended, true);
+    scene.report(1).awaited = set(&[4]);
+    scene.expect(&[(Problem::Recovering, &[1]), (Problem::Awaited, &[4]), (Problem::NoSpare, &[])]);
+}
+
+#[test]
+fn lost_entries_are_blamed_only_without_a_leader() {
+    let mut scene = Scene::well();
+    scene.report(1).note(Symptom::LacksEntries, true);
+    scene.expect(&[]);
+    for witness in &mut scene.witnesses {
+        witness.status.role = Role::Follower;
+        witness.status.leader = None;
+    }
+    scene.expect(&[(Problem::NoLeader, &[]), (Problem::LacksEntries, &[1])]);
+}
+
+#[test]
 fn damage_and_lack_of_space_are_warnings() {
     for (symptom, problem) in [
         (Symptom::LogDamaged, Problem::LogDamaged),
         (Symptom::CheckpointDamaged, Problem::CheckpointDamaged),
         (Symptom::NoSpace, Problem::NoSpace),
+        (Symptom::LogWorn, Problem::LogWorn),
     ] {
         let mut scene = Scene::well();
         scene.report(1).note(symptom, true);

@@ -24,6 +24,12 @@ impl<P: Platform> Lane<P> {
         cx.log.expect_peers();
     }
 
+    /// Sets the peers that the configuration no longer has. No survey waits for them, unless they vote.
+    #[cfg(any(feature = "node", feature = "sim", test))]
+    pub(crate) fn set_deleted_peers(&mut self, deleted: crate::types::NodeSet) {
+        self.context.connected_peers.deleted = deleted;
+    }
+
     /// Replaces [`crate::lane::LaneOptions::addresses`], and sends the list to the clients that follow it.
     pub fn set_addresses(&mut self, list: String) {
         let cx = &mut self.context;

@@ -14,6 +14,12 @@ pub trait LaneHost {
     /// Returns the incarnation of this node's data directory at the start. It is stored outside the log.
     fn own_incarnation(&self) -> u32;
 
+    /// Returns a number that is stored outside the log, and that rises at least at each start with a shard in doubt.
+    /// Such a shard may skip to a term of 65,536 times this number.
+    fn doubtful_starts(&self) -> u64 {
+        self.own_incarnation().into()
+    }
+
     /// Returns the features of these peers.
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures;
 

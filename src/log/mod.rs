@@ -89,13 +89,14 @@ use self::read::cache::ReadCache;
 use self::read::recent_batches::RecentBatches;
 pub(crate) use self::repair::OVERDUE_TICKS;
 pub use self::repair::RepairNote;
+pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
 use self::repair::doubts::OpenDoubts;
 pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
 pub(crate) use self::shards::chain::ChainMeans;
-pub(crate) use self::shards::sketch::LogSketch;
+pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
@@ -369,6 +370,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn await_first_segment(&mut self) -> Result<(), OpenError> {
+        self.check_segment_numbers().map_err(OpenError::Disk)?;
         self.head.create_segments(&mut self.disk);
         while !self.head.has_segment() {
             let mut failed = None;
@@ -435,7 +437,10 @@ impl<D: Disk> Log<D> {
             DiskEvent::Written(proof) if proof.sequence() == INDEX_WRITE => self.indexes.written(),
             DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => return self.repair_written(sink),
             DiskEvent::Written(proof) => self.in_flight.complete(proof),
-            DiskEvent::SegmentCreated(segment) => self.head.segment_created(segment, &mut self.disk),
+            DiskEvent::SegmentCreated(segment) => {
+                self.head.segment_created(segment, &mut self.disk);
+                self.check_segment_numbers().unwrap_or_else(|error| self.fail(error));
+            }
             DiskEvent::Failed(error) => self.fail(error),
             DiskEvent::Read { token: REPAIR_READ, chunk } => return self.finish_repair_read(chunk, sink),
             DiskEvent::Read { token, mut chunk } => {

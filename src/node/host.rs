@@ -13,11 +13,13 @@ use super::store::identity::SharedPeerRecords;
 use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
+use crate::log::DoubtfulStarts;
 use crate::types::{Incarnation, NodeId, NodeSet};
 use crate::wire::features::PeerFeatures;
 
 pub(super) struct NodeHost {
     pub(super) incarnation: u32,
+    pub(super) doubtful_starts: DoubtfulStarts,
     pub(super) peers: SharedPeerRecords,
     pub(super) event_sender: Sender<LaneEvent>,
     /// Peers whose last greeting this lane has rejected. The lane's links write it.
@@ -34,6 +36,10 @@ impl LaneHost for NodeHost {
 
     fn own_incarnation(&self) -> u32 {
         self.incarnation
+    }
+
+    fn doubtful_starts(&self) -> u64 {
+        self.doubtful_starts.0
     }
 
     fn features_of(&mut self, _: &[NodeId]) -> PeerFeatures {

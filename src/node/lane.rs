@@ -24,9 +24,9 @@ use super::memory::MemoryBudget;
 use super::observe::collect;
 use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
-use super::store::closing;
 use super::store::identity::SharedPeerRecords;
 use super::store::scrubber::Scrubber;
+use super::store::{closing, doubts};
 use super::tls::credentials::SharedSecurity;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
@@ -36,7 +36,7 @@ use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
 use crate::limits::CLIENTS_MAX;
 use crate::link::tcp::{self, ConnectionSource, TcpClientTransport};
-use crate::log::{Log, LogOptions, OpenError, RecoveredShard};
+use crate::log::{DoubtfulStarts, Log, LogOptions, OpenError, RecoveredShard};
 use crate::logging::{Level, log, log_info};
 use crate::metrics::{LaneMetrics, LaneMetricsWriter};
 use crate::os::clock::LaneClock;
@@ -221,6 +221,7 @@ impl LaneBuilder {
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }
+        let doubtful_starts = doubts::count_start(&self.config.data_dir, self.lane, log.0.doubtful_term())?;
         self.check_addresses(&log.1);
         let registry = self.peer_registry();
         let link_builder = links::LinkBuilder {
@@ -238,7 +239,7 @@ impl LaneBuilder {
         tcp.state_origin_of(registry.clone());
         let (rings, attach_queue) = RingClientTransport::new(reactor.waker(), self.config.cpu.busy_poll);
         let clients = ClientMux::new(tcp, rings);
-        let host = self.host(&registry, &link);
+        let host = self.host(&registry, &link, doubtful_starts);
         let logger = self.logger(host);
         let mut lane: Lane<Production> = Lane::new(self.lane_options(), log, link, clients, clock, reactor, logger);
         self.configure(&mut lane);
@@ -265,6 +266,7 @@ impl LaneBuilder {
             super::tests::panic_if_doomed(&self.config.data_dir, self.lane);
             if let Some(before) = roster.update() {
                 self.apply_addresses(lane, &before, &roster.config);
+                lane.set_deleted_peers(roster.deleted);
                 lane.client_transport_mut().tcp.drop_withdrawn();
                 if let Some(metrics_writer) = &mut metrics_writer
                     && before.members.len() != roster.config.members.len()
@@ -331,9 +333,10 @@ impl LaneBuilder {
         })
     }
 
-    fn host(&self, registry: &LanePeerRegistry, links: &Links) -> NodeHost {
+    fn host(&self, registry: &LanePeerRegistry, links: &Links, doubtful_starts: DoubtfulStarts) -> NodeHost {
         NodeHost {
             incarnation: self.identity.incarnation.number,
+            doubtful_starts,
             peers: self.peers.clone(),
             event_sender: self.event_sender.clone(),
             rejected: Rc::clone(&registry.rejected),

@@ -1,6 +1,6 @@
 //! The members' addresses of a running node. They change when the operator loads the configuration again.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::address::Address;
 use crate::client::ClientOptions;
 use crate::config::{Config, ConfigError, Member, SecurityConfig, invalid};
 use crate::os::fork::{ForkGeneration, INHERITED};
-use crate::types::{LaneId, NodeId};
+use crate::types::{LaneId, NodeId, NodeSet};
 
 /// The configuration of the node's start, with the addresses that were loaded since.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub(crate) struct Roster {
     /// Number of changes. Every lane reads it in every turn.
     changes: CachePadded<AtomicU32>,
     config: Mutex<Arc<Config>>,
+    /// The members of `config` that the last loaded file lacks, as a [`NodeSet`].
+    deleted: AtomicU64,
     pub(super) generation: ForkGeneration,
 }
 
@@ -27,6 +29,8 @@ pub(super) struct RosterView {
     roster: Arc<Roster>,
     changes: u32,
     pub(super) config: Arc<Config>,
+    /// The members of `config` that the last loaded file lacks.
+    pub(super) deleted: NodeSet,
 }
 
 /// Gives a running node new addresses of members, from any thread.
@@ -38,7 +42,12 @@ pub struct MemberLoader {
 
 impl Roster {
     pub(super) fn new(config: Arc<Config>) -> Roster {
-        Roster { changes: CachePadded::default(), config: Mutex::new(config), generation: ForkGeneration::current() }
+        Roster {
+            changes: CachePadded::default(),
+            config: Mutex::new(config),
+            deleted: AtomicU64::new(0),
+            generation: ForkGeneration::current(),
+        }
     }
 
     /// Returns the present configuration. Waits for a lock, so lanes use a [`RosterView`].
@@ -66,7 +75,9 @@ impl Roster {
         let mut running = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         let merged = merge(&running, loaded)?;
         let changed: Vec<NodeId> = changed_members(&running, &merged).map(Member::node_id).collect();
-        if !changed.is_empty() {
+        let deleted = NodeSet::from_iter(others(&merged).map(Member::node_id))
+            .difference(others(loaded).map(Member::node_id).collect());
+        if self.deleted.swap(deleted.0, Ordering::Relaxed) != deleted.0 || !changed.is_empty() {
             *running = Arc::new(merged);
             self.changes.fetch_add(1, Ordering::Release);
         }
@@ -77,7 +88,7 @@ impl Roster {
 impl RosterView {
     /// Creates the view of a lane that starts with `config`.
     pub(super) fn new(roster: Arc<Roster>, config: Arc<Config>) -> RosterView {
-        RosterView { roster, changes: 0, config }
+        RosterView { roster, changes: 0, config, deleted: NodeSet::default() }
     }
 
     /// Takes over a change of the roster, and returns the previous configuration. Never waits.
@@ -89,13 +100,15 @@ impl RosterView {
         }
         let newest = Arc::clone(&*self.roster.config.try_lock().ok()?);
         self.changes = changes;
+        self.deleted = NodeSet(self.roster.deleted.load(Ordering::Relaxed));
         Some(std::mem::replace(&mut self.config, newest))
     }
 }
 
 impl MemberLoader {
     /// Applies the `[[member]]` and `[[dpdk.peer]]` tables of `config`. Returns the nodes that are new or have another
-    /// address. Established connections continue. Nodes that `config` lacks stay known until the next start.
+    /// address. Established connections continue. Nodes that `config` lacks stay known until the next start, but a
+    /// shard with a hole in its log no longer waits for them, unless they vote.
     ///
     /// # Errors
     /// If the tables need a restart, or belong to another node. The earlier addresses then stay in use.
@@ -190,8 +203,12 @@ mod tests {
         assert_eq!(view.update().unwrap().members.len(), 3);
         assert_eq!(view.config.members.iter().map(|member| member.id).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
         assert_eq!(view.config.members[2].peer.to_string(), "db3:7100");
+        assert_eq!(view.deleted, NodeSet::from_iter([NodeId(2)]));
         assert_eq!(roster.load(&loaded).unwrap(), []);
         assert!(view.update().is_none());
+        loaded.members.pop();
+        assert_eq!(roster.load(&loaded).unwrap(), []);
+        assert!(view.update().is_some() && view.deleted == NodeSet::from_iter([NodeId(2), NodeId(5)]));
     }
 
     #[test]

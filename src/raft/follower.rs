@@ -10,7 +10,7 @@
 use super::effects::{AppendPlan, Effects, LostCommit};
 use super::message::{Fitness, Message};
 use super::{Raft, RoleState};
-use crate::limits::JUMP_MAX;
+use crate::limits::{INDEX_REACH, JUMP_MAX};
 use crate::types::{Durable, EntryId, Index, NodeId, Term, Time};
 
 /// State that a follower keeps about its leader.
@@ -49,6 +49,11 @@ impl Follower {
     }
 }
 
+/// Returns whether a received index or round is so far ahead of the known value that it is damage or a lie.
+fn is_absurd(received: u64, known: u64) -> bool {
+    received > known.max(INDEX_REACH) + JUMP_MAX
+}
+
 impl Raft {
     /// Handles an append of the current term.
     pub(super) fn on_append(&mut self, now: Time, from: NodeId, request: AppendRequest, effects: &mut Effects) {
@@ -67,7 +72,7 @@ impl Raft {
         }
         self.reset_election_timer(now);
         let RoleState::Follower(follower) = &mut self.state else { return };
-        if request.round > follower.round + JUMP_MAX {
+        if is_absurd(request.round, follower.round) {
             // An echo of this round would make the leader ignore all later answers of this node.
             self.contradictions += 1;
             return;
@@ -113,7 +118,7 @@ impl Raft {
         if self.lost_commit.is_some() {
             return self.refuse_append(request, effects);
         }
-        if before.index <= self.commit || before.index.0 > self.log.last().index.0 + JUMP_MAX {
+        if before.index <= self.commit || is_absurd(before.index.0, self.log.last().index.0) {
             return self.refuse_append(request, effects);
         }
         follower.verified = before.index;

@@ -63,7 +63,7 @@ pub use self::replication::COMMIT_NOTICE;
 use self::replication::Leader;
 pub(crate) use self::rest::RestingFollowers;
 use self::suspicion::LostLeader;
-use crate::limits::{NODE_ID_MAX, TERM_JUMP_MAX};
+use crate::limits::{NODE_ID_MAX, TERM_JUMP_MAX, TERM_REACH};
 use crate::timing::AdaptiveTimeout;
 use crate::types::random::Random;
 use crate::types::{Durable, EntryId, Index, Members, NodeId, Term, Time, Vote};
@@ -150,6 +150,8 @@ pub struct Raft {
     abstains_until: Time,
     /// The node votes as if its log reached this entry, and starts no election before it does.
     floor: EntryId,
+    /// The last entry that may name members which this node does not know; 0 if there is none.
+    last_guess: Index,
     suspicion: Option<LostLeader>,
     state: RoleState,
     fitness: Fitness,
@@ -213,6 +215,7 @@ impl Raft {
             election_at: now,
             abstains_until: Time(0),
             floor: EntryId::default(),
+            last_guess: Index::ZERO,
             suspicion: None,
             state: RoleState::Follower(Follower::new(recovered.committed)),
             fitness: Fitness::Fit,
@@ -407,6 +410,11 @@ impl Raft {
         self.contradictions
     }
 
+    /// Returns whether a received term is damage or a lie. It would use up the terms that later elections need.
+    pub(crate) fn is_absurd_term(&self, term: Term) -> bool {
+        term.0 > self.vote.term.0.max(TERM_REACH) + TERM_JUMP_MAX
+    }
+
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
         match self.state {
             RoleState::Leader(_) => self.on_leader_tick(now, effects),
@@ -424,8 +432,7 @@ impl Raft {
         if from == self.id || !(1..=NODE_ID_MAX).contains(&from.0) || !message.is_valid() {
             return;
         }
-        if message.term().0 > self.vote.term.0 + TERM_JUMP_MAX {
-            // Such a jump is damage or a lie. It would use up the terms that later elections need.
+        if self.is_absurd_term(message.term()) {
             self.contradictions += 1;
             return;
         }

@@ -1,8 +1,10 @@
 //! A node whose disk may have lost its last entries or its last vote.
 //!
-//! Such a node gets no message until its caller knows the term and the last entry of every other voter. The node may
+//! Such a node gets no message until its caller knows the term and the last entry of every other node. The node may
 //! have voted in the highest of these terms, so it votes only in later ones. It may have acknowledged the highest of
 //! these entries, so that is its *floor*: it votes as if it had the entry, and starts no election before it has.
+//!
+//! A node also starts no election while it has only guessed an entry after its members. That entry may name others.
 
 use super::effects::Effects;
 use super::follower::Follower;
@@ -38,6 +40,16 @@ impl Raft {
 
     pub(crate) fn set_floor(&mut self, floor: EntryId) {
         self.floor = floor;
+    }
+
+    /// Sets the last entry whose content no node knows, or 0.
+    pub(crate) fn set_last_guess(&mut self, index: Index) {
+        self.last_guess = index;
+    }
+
+    /// Returns whether the node may lack entries that it has acknowledged, or that name its members.
+    pub(crate) fn lacks_entries(&self) -> bool {
+        self.is_below_floor() || self.last_guess > self.members_index
     }
 
     /// Returns the entry that a candidate's log must reach.

@@ -28,6 +28,7 @@ mod members;
 mod memory;
 mod metrics;
 mod names;
+mod old_age;
 mod operator;
 mod paused;
 mod power_cut;

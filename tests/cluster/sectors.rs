@@ -47,7 +47,7 @@ fn filled(name: &str, device: Option<&Path>) -> (Cluster, Ledger) {
 }
 
 /// Reads all acknowledged records from every node.
-fn check(cluster: &Cluster, ledger: &mut Ledger) {
+pub(crate) fn check(cluster: &Cluster, ledger: &mut Ledger) {
     ledger.await_outcomes();
     ledger.check(cluster, &cluster.ids());
 }
@@ -66,9 +66,12 @@ fn block_of(place: &Path, index: u64) -> u64 {
 }
 
 fn lose_entry(cluster: &Cluster, node: NodeId, index: u64) {
-    let place = place_of(cluster, node);
-    let file = File::options().write(true).open(&place).unwrap();
-    file.write_all_at(&[0; BLOCK], block_of(&place, index)).unwrap();
+    lose_entry_in(&place_of(cluster, node), index);
+}
+
+pub(crate) fn lose_entry_in(place: &Path, index: u64) {
+    let file = File::options().write(true).open(place).unwrap();
+    file.write_all_at(&[0; BLOCK], block_of(place, index)).unwrap();
     file.sync_all().unwrap();
 }
 
@@ -252,4 +255,36 @@ fn founder_that_has_lost_the_change_of_members_does_not_lead_alone() {
     }
     cluster.await_leaders().unwrap();
     check(&cluster, &mut ledger);
+}
+
+#[test]
+fn node_with_a_hole_waits_for_a_dead_learner_until_a_reload_deletes_its_table() {
+    fn tune(config: &mut Config) {
+        relax_timeouts(config);
+        config.members[3].role = plimsoll::config::MemberRole::Learner;
+    }
+    let options = ClusterOptions { nodes: 4, segment_mib: 8, capacity_mib: 32, tune, ..stable() };
+    let mut cluster = cluster("awaited-learner", &options);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
+    ledger.load(4, |ledger| ledger.acknowledged.len() >= RECORDS);
+    check(&cluster, &mut ledger);
+    for node in [NodeId(4), ONE] {
+        cluster.kill(node).unwrap();
+    }
+    lose_entry(&cluster, ONE, 200);
+    cluster.start(ONE).unwrap();
+    let config = cluster.config_path(ONE).to_owned();
+    let plimsoll = |word: &str| Command::new(binary()).args([word, "--config"]).arg(&config).output().unwrap();
+    wait_for_nodes(&cluster, "status names the learner, and no other node", || {
+        let status = String::from_utf8(plimsoll("status").stdout).unwrap();
+        status.contains("node 4 must answer before node 1, which has a hole in its log, goes on with shard 0")
+            && status.matches("must answer").count() == 1
+    });
+    assert!(!cluster.log(ONE).contains("the terms and votes of all shards"));
+    cluster.reconfigure(ONE, |config| config.members.truncate(3)).unwrap();
+    assert_done(&plimsoll("reload"));
+    wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
+    ledger.check(&cluster, &[ONE]);
 }

@@ -116,10 +116,14 @@ impl StreamMerge {
     }
 
     fn is_dead(&mut self, stamp: Stamp) -> bool {
-        while self.cuts.first_key_value().is_some_and(|(epoch, _)| *epoch < stamp.epoch) {
+        self.forget_cuts_before(stamp.epoch);
+        self.cuts.get(&stamp.epoch).is_some_and(|cut| stamp > *cut)
+    }
+
+    fn forget_cuts_before(&mut self, needed: Epoch) {
+        while self.cuts.first_key_value().is_some_and(|(epoch, _)| *epoch < needed) {
             self.cuts.pop_first();
         }
-        self.cuts.get(&stamp.epoch).is_some_and(|cut| stamp > *cut)
     }
 
     fn read_bytes(&self) -> u32 {
@@ -147,6 +151,7 @@ impl StreamMerge {
     fn on_event(&mut self, shard: ShardId, event: FeedEvent) {
         match event {
             FeedEvent::Cut(stamp) => {
+                self.forget_cuts_before(self.order.first().map_or(stamp, |lowest| lowest.stamp).epoch.min(stamp.epoch));
                 let cut = self.cuts.entry(stamp.epoch).or_insert(stamp);
                 *cut = stamp.min(*cut);
             }

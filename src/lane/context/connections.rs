@@ -9,6 +9,8 @@ pub(crate) struct ConnectedPeers {
     connected: NodeSet,
     /// The peers that have ever connected to this lane.
     pub(super) met: NodeSet,
+    /// The peers that the configuration no longer has.
+    pub(crate) deleted: NodeSet,
     /// Tags of the present and former connections.
     stores: StoreTags,
     /// The node's record, as of the lane's last new connection.

@@ -2,16 +2,15 @@
 //!
 //! Such a shard takes no message of the protocol. The lane asks its peers for sketches of their logs:
 //! 1. An *unlinked* shard lacks the terms of some entries. One peer that has these entries is usually enough.
-//! 2. A shard *in doubt* may have lost its last entries or its last vote. It needs the answer of every other voter,
+//! 2. A shard *in doubt* may have lost its last entries or its last vote. It needs two answers of every other node,
 //!    because any of them may still count on that vote or acknowledgement. It then follows again, with the highest
 //!    last entry as its floor (`raft/recovery.rs`).
 //! 3. The doubt ends when the log has reached the floor.
 //!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
-//! with that peer's base. If every voter lacks the last record, the shard's writer goes on without that record.
+//! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
 //!
-//! A floor comes from two rounds of answers in a row. A leader can commit an entry and lose it in a crash between the
-//! answer of another voter and its own; the second round then finds the entry at that voter.
+//! [`SurveyAnswers`] decides when the answers suffice. This file asks, answers, and carries out the decisions.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -22,10 +21,13 @@ use crate::lane::context::Context;
 use crate::lane::context::streams::LaneStreams;
 use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
-use crate::log::{ChainMeans, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, ShardDamage};
+use crate::log::{
+    ChainMeans, DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, ShardDamage,
+    SurveyAnswers, Surveyor,
+};
 use crate::raft::{InitialState, Input, Role};
 use crate::types::random::mix;
-use crate::types::{EntryId, Index, Members, NodeId, NodeSet, ShardId, Term};
+use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId};
 use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
@@ -70,16 +72,13 @@ pub(crate) struct Surveys {
 struct ShardSurvey {
     /// The number of the round. It begins at random, so that no answer to an earlier process counts.
     round: u64,
-    /// The newest answer of each peer.
-    answers: BTreeMap<NodeId, LogSketch>,
-    /// The peers that have answered in this round with a linked log.
-    answered: NodeSet,
-    /// The highest last entry of the previous round.
-    previous: Option<EntryId>,
+    answers: SurveyAnswers,
     /// The first entry that no peer has sent in time.
     overdue: Option<Index>,
     /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
     base_write: Option<u64>,
+    /// Whether a guessed entry may name the members in force.
+    has_guess: bool,
 }
 
 impl Surveys {
@@ -99,15 +98,17 @@ impl Surveys {
         shard: &Shard,
         log: &crate::log::Log<impl crate::io::Disk>,
     ) -> Option<alloc::string::String> {
-        let ShardSurvey { answers, answered, previous, .. } = self.open.get(&shard.position)?;
+        let answers = &self.open.get(&shard.position)?.answers;
         let ends: Vec<_> =
-            answers.iter().map(|(node, it)| format!("{node}: {}, linked {}", it.last, it.is_linked)).collect();
+            answers.sketches().map(|(node, it)| format!("{node}: {}, linked {}", it.last, it.is_linked)).collect();
         Some(format!(
-            "shard {}: suspended {}, unlinked {}, in doubt {}; {answered} answered, floor {previous:?}, {ends:?}",
+            "shard {}: suspended {}, unlinked {}, in doubt {}; lacks entries {}, awaits {}; {ends:?}",
             shard.id,
             shard.is_suspended,
             log.is_unlinked(shard.id),
-            log.is_in_doubt(shard.id)
+            log.is_in_doubt(shard.id),
+            shard.raft.lacks_entries(),
+            shard.awaited,
         ))
     }
 
@@ -163,12 +164,10 @@ impl Surveys {
         let Some(survey) = self.open.get_mut(&position).filter(|survey| survey.round == round) else {
             return;
         };
-        if sketch.is_linked {
-            survey.answered.insert(from);
-        } else {
-            survey.answered = survey.answered.without(from);
+        if shards[position].raft.is_absurd_term(sketch.term) {
+            return cx.observer.malformed_frame(from, &format_args!("a sketch states the term {}", sketch.term));
         }
-        survey.answers.insert(from, sketch);
+        survey.answers.add(from, cx.connected_peers.last_tag(from), sketch);
         self.advance(&mut shards[position], cx);
     }
 
@@ -201,11 +200,11 @@ impl Surveys {
         let Some((position, peer)) = self.due.pop_front() else { return true };
         let Some(survey) = self.open.get(&position) else { return true };
         let (shard, round) = (shards[position].id, survey.round);
-        let lost = survey.answers.values().filter_map(LogSketch::first_lost).chain(survey.overdue).min();
+        let lost = survey.answers.sketches().filter_map(|(_, sketch)| sketch.first_lost()).chain(survey.overdue).min();
         // These sketches must be recent: a peer may have got further entries, or dropped some.
         let from = cx.log.unlinked_from(shard).or(lost);
         let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
-        if is_recent && survey.answered.contains(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
+        if is_recent && survey.answers.has_answered(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
         }
         let is_sent = send(link, peer, RepairMessage::Survey { shard, round, from: from.unwrap_or(Index(u64::MAX)) });
@@ -227,7 +226,7 @@ impl Surveys {
             let survey = self.open(cx, position_of(shards, damage.shard).expect("a log reports its own shards"));
             survey.overdue = Some(survey.overdue.map_or(damage.first, |first| first.min(damage.first)));
         }
-        self.ticks += 1;
+        self.ticks = self.ticks.wrapping_add(1);
         let positions: Vec<usize> = self.open.keys().copied().collect();
         self.due.clear();
         for position in positions {
@@ -235,21 +234,19 @@ impl Surveys {
             self.advance(&mut shards[position], cx);
         }
         if self.ticks % REMINDER_TICKS == WARNING_TICKS {
-            self.warn_of_waiting(shards, cx);
+            Surveys::warn_of_waiting(shards, cx);
         }
     }
 
-    fn warn_of_waiting<P: Platform>(&self, shards: &[Shard], cx: &mut Context<P>) {
-        let waiting = self.open.iter().filter(|(position, _)| shards[**position].is_suspended);
-        let silent =
-            waiting.map(|(position, survey)| survey.voters(&shards[*position], cx).difference(survey.answered));
-        let (count, silent) = silent.fold((0, NodeSet::default()), |(count, all), nodes| (count + 1, all.union(nodes)));
+    fn warn_of_waiting<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
+        let waiting = shards.iter().filter(|shard| shard.is_suspended);
+        let count = waiting.clone().count();
+        let silent: NodeSet = waiting.flat_map(|shard| shard.awaited.iter()).collect();
         if !silent.is_empty() {
-            let nodes: Vec<_> = silent.iter().map(|node| format!("{node}")).collect();
             cx.observer.log_repair(&RepairNote::Waiting(format!(
-                "the log may have lost entries or votes of {count} shards. They stay out of their groups until node {} \
-             has answered, with this release or a later one",
-                nodes.join(", ")
+                "the log may have lost entries or votes of {count} shards. They stay out of their groups until node \
+                 {silent} has answered, with release 0.1.2 or a later one. If that node is gone for good, remove it from \
+                 the members, delete its [[member]] table here, and run `plimsoll reload`"
             )));
         } else if count > 0 {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
@@ -264,12 +261,18 @@ impl Surveys {
     fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(mut survey) = self.open.remove(&shard.position) else { return };
         let was_unsure = is_unsure(cx, shard) || survey.base_write.is_some();
+        survey.answers.forget_deleted(&shard.surveyor(cx));
         survey.base_write.take_if(|sequence| cx.log.is_written(*sequence));
         if cx.log.is_unlinked(shard.id) {
             survey.link(shard, cx, self.ticks);
         } else if let Some(lost) = survey.overdue {
             survey.skip_dropped(shard, cx, lost);
             survey.give_up_last_record(shard, cx);
+        }
+        if survey.has_guess {
+            let last = cx.log.review_guesses(shard.id);
+            shard.raft.set_last_guess(last);
+            survey.has_guess = last > Index::ZERO;
         }
         let is_linked = !cx.log.is_unlinked(shard.id) && survey.base_write.is_none();
         if is_linked && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
@@ -279,7 +282,8 @@ impl Surveys {
             }
         }
         let is_sure = is_linked && !is_unsure(cx, shard);
-        if !is_sure || survey.overdue.is_some() {
+        shard.awaited = if shard.is_suspended && !is_sure { survey.silent(shard, cx) } else { NodeSet::default() };
+        if !is_sure || survey.has_guess || survey.overdue.is_some() {
             self.open.insert(shard.position, survey);
         }
         if was_unsure && is_sure {
@@ -299,50 +303,22 @@ fn is_unsure<P: Platform>(cx: &Context<P>, shard: &Shard) -> bool {
 }
 
 impl ShardSurvey {
-    /// Returns the members that the newest known log names. `None` if this node joins, and knows no members yet.
-    fn members<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> Option<Members> {
-        let own = shard.sketch(cx);
-        let sketches = self.answers.values().chain([&own]).filter(|sketch| !sketch.in_force.members.all().is_empty());
-        sketches.max_by_key(|sketch| sketch.last).map(|newest| newest.in_force.members)
-    }
-
-    /// Returns whether no peer votes. No answer can then tell what the log has lost: commits await no learner.
-    fn is_alone<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
-        let has_no_other = |members: Members| members.electors().without(cx.options.node).is_empty();
-        !cx.options.peers.is_empty() && self.members(shard, cx).is_some_and(has_no_other)
-    }
-
-    /// Returns the other nodes that must answer: the voters. A node that seems to be the only voter asks all its peers,
-    /// because its hole may have held the change that added the others.
-    fn voters<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
-        let peers = cx.options.peers.iter().copied().collect();
-        let Some(members) = self.members(shard, cx) else { return peers };
-        let voters = members.electors().without(cx.options.node);
-        let learners = members.all().without(cx.options.node);
-        match voters.is_empty() {
-            true if is_unsure(cx, shard) => learners.union(peers),
-            true => learners,
-            false => voters,
-        }
-    }
-
-    /// Returns whether these peers include every voter, on the data directory that the members name.
-    fn has_all<P: Platform>(&self, peers: NodeSet, shard: &Shard, cx: &Context<P>) -> bool {
-        let members = self.members(shard, cx);
-        let is_stranger = |node| members.is_some_and(|members| !members.all().contains(node));
-        let stores = |node| self.answers.values().map(move |sketch| sketch.in_force.members.stores.of(node));
-        let is_member = |node| stores(node).any(|tag| tag == cx.connected_peers.last_tag(node));
-        self.voters(shard, cx).iter().all(|node| peers.contains(node) && (is_member(node) || is_stranger(node)))
+    /// Returns the nodes without whose answer a suspended shard cannot go on.
+    fn silent<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
+        let is_unlinked = cx.log.is_unlinked(shard.id);
+        // A peer that is unlinked itself has answered. It waits for the same nodes.
+        let unheard = self.answers.missing(&shard.surveyor(cx), |_, _| true);
+        if is_unlinked || !unheard.is_empty() { unheard } else { self.answers.silent(&shard.surveyor(cx)) }
     }
 
     /// Builds the log of an unlinked shard, if the answers suffice.
     fn link<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
-        let means = match self.has_all(self.answers.keys().copied().collect(), shard, cx) {
+        let means = match self.answers.may_guess(&shard.surveyor(cx)) {
             true => ChainMeans::All,
             false if ticks > BASE_TICKS => ChainMeans::Bases,
             false => ChainMeans::Entries,
         };
-        let peers: Vec<&LogSketch> = self.answers.values().collect();
+        let peers: Vec<&LogSketch> = self.answers.sketches().map(|(_, sketch)| sketch).collect();
         let Some(chain) = cx.log.find_chain(shard.id, &peers, means) else { return };
         let base = chain.base_of.and_then(|number| peers.get(number));
         let lacks_room = chain.last().term > shard.raft.term() && cx.log.room_for_vote().is_err();
@@ -353,6 +329,7 @@ impl ShardSurvey {
         self.base_write = base.map(|_| cx.log.newest_write());
         (shard.durable, shard.applied) = (last.get().index, before.index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
+        self.has_guess = true;
         shard.update_members(cx);
         shard.restore_stream(cx);
         shard.step(cx, Input::Tick, &[]);
@@ -361,9 +338,9 @@ impl ShardSurvey {
     /// Lets the log begin with the earliest base of a peer that has dropped the lost entry, if it has that base's
     /// entry.
     fn skip_dropped<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, lost: Index) {
-        let bases = self.answers.iter().filter_map(|(node, peer)| Some((peer.before()?, *node)));
-        let Some((before, node)) = bases.filter(|(before, _)| before.index >= lost).min() else { return };
-        let peer = &self.answers[&node];
+        let bases = self.answers.sketches().filter_map(|(node, peer)| Some((peer.before()?, node, peer)));
+        let later = bases.filter(|(before, ..)| before.index >= lost);
+        let Some((before, node, peer)) = later.min_by_key(|(before, ..)| *before) else { return };
         let is_held = shard.raft.term_at(before.index) == Some(before.term) && lost >= cx.log.first(shard.id);
         if !is_held || before.index > shard.applied.min(shard.durable) || !shard.may_begin(cx, before, peer) {
             return;
@@ -376,13 +353,12 @@ impl ShardSurvey {
         cx.observer.log_repair(&RepairNote::Repaired(what));
     }
 
-    /// Lets the search for the shard's writer pass over an entry that every voter lacks. The log could otherwise drop
+    /// Lets the search for the shard's writer pass over an entry that every node lacks. The log could otherwise drop
     /// nothing of the shard, and no leader would accept a record.
     fn give_up_last_record<P: Platform>(&self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
-        let lacks = |sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
-        let lacking = self.answers.iter().filter(|(_, sketch)| lacks(sketch)).map(|(node, _)| *node).collect();
-        if self.has_all(lacking, shard, cx) {
+        let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
+        if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
             shard.writer.give_up(lost);
             cx.observer.log_repair(&RepairNote::Failed(format!(
                 "no node has entry {lost}, the last record of shard {}. If the shard has a writer, its numbers go on \
@@ -392,42 +368,36 @@ impl ShardSurvey {
         }
     }
 
-    /// Sets the floor of a shard in doubt and begins the next round, if every voter has answered in this one.
+    /// Sets the floor of a shard in doubt and begins the next round, if every node has answered in this one.
     fn finish_round<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, surveys: &mut Surveys) {
-        if !self.has_all(self.answered, shard, cx) || shard.is_suspended && self.is_alone(shard, cx) {
-            return;
+        let end = self.answers.finish_round(&shard.surveyor(cx));
+        self.round += u64::from(end != RoundEnd::Pending);
+        match end {
+            RoundEnd::Pending => {}
+            RoundEnd::First => surveys.ask_all(cx, shard.position),
+            RoundEnd::Later { floor, term } => {
+                shard.raft.set_floor(floor);
+                if core::mem::take(&mut shard.is_suspended) {
+                    shard.raft.forgo_term(term, &mut cx.effects);
+                    shard.step(cx, Input::Tick, &[]);
+                }
+            }
         }
-        let own = shard.sketch(cx);
-        let all: Vec<&LogSketch> = self.answers.values().chain([&own]).collect();
-        let highest = self.answers.values().map(|sketch| sketch.last_reachable(&all)).max().unwrap_or_default();
-        (self.round, self.answered) = (self.round + 1, NodeSet::default());
-        let Some(previous) = self.previous.replace(highest) else {
-            return surveys.ask_all(cx, shard.position);
-        };
-        shard.raft.set_floor(previous.max(highest));
-        if shard.is_suspended {
-            let term = self.term_max(shard, cx);
-            shard.is_suspended = false;
-            shard.raft.forgo_term(term, &mut cx.effects);
-            shard.step(cx, Input::Tick, &[]);
-        }
-    }
-
-    /// Returns the highest term in which a suspended shard may have voted. Another suspended node may have taken its
-    /// lost term from this node's sketch, so that sketch then counts, too.
-    fn term_max<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> Term {
-        let own = self.answers.values().any(|sketch| sketch.is_suspended).then(|| shard.sketch(cx));
-        self.answers.values().chain(&own).map(LogSketch::term_max).max().unwrap_or_default()
     }
 }
 
 impl Shard {
+    fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
+        let peers = NodeSet::from_iter(cx.options.peers.iter().copied()).difference(cx.connected_peers.deleted);
+        Surveyor { node: cx.options.node, peers, own: self.sketch(cx) }
+    }
+
     fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
         sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
         if self.is_suspended && cx.log.is_in_doubt(self.id) {
-            sketch.suspend(cx.host().own_incarnation());
+            sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
         }
         if sketch.in_force.index == 0 {
             sketch.in_force.members = cx.options.members;

@@ -62,6 +62,8 @@ pub(super) struct Shard {
     pub(super) rest: Rest,
     /// Whether the shard takes no message of the protocol: see [`super::peers::survey`].
     pub(super) is_suspended: bool,
+    /// The nodes for whose answer a suspended shard waits.
+    pub(super) awaited: crate::types::NodeSet,
     /// Submits that wait for a quorum, ascending by index.
     pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,
     /// Submits that wait for this node's own disk, ascending by index.
@@ -117,6 +119,7 @@ impl Shard {
             raft,
             rest: Rest::default(),
             is_suspended: false,
+            awaited: Default::default(),
             awaiting_commit: VecDeque::with_capacity(1024),
             awaiting_durable: VecDeque::new(),
             durable: last.get().index,

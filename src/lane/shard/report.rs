@@ -94,6 +94,7 @@ impl Shard {
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.released(self.id).0,
+            awaited: self.awaited,
             ..HealthReport::default()
         };
         let fallback = cx.host().fallback();
@@ -122,6 +123,9 @@ impl Shard {
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory());
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
+        report.note(Symptom::LogWorn, cx.log.is_worn());
+        report.note(Symptom::Suspended, self.is_suspended);
+        report.note(Symptom::LacksEntries, !self.is_suspended && raft.lacks_entries());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         if self.position == 0 && cx.engines.has_takeover() {

@@ -215,3 +215,56 @@ fn shard_stays_suspended_until_the_base_of_a_peer_is_durable() {
     trio.lanes[2].context.log.disk_mut().eager = true;
     trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(shard));
 }
+
+/// Commits three records, and restarts these nodes without the sector of the first record.
+#[cfg(feature = "node")]
+fn trio_with_the_same_hole(nodes: &[usize]) -> Trio {
+    let mut trio = Trio::new(1, crate::types::NodeSet::default());
+    for payload in [&b"needle"[..], b"later", b"last"] {
+        trio.submit(0, payload);
+        trio.run_for(TIMEOUT);
+    }
+    for &node in nodes {
+        let mut image = trio.lanes[node].context.log.disk().image.clone();
+        image.erase_sector_with(b"needle");
+        trio.restart(node, MemDisk::with(image, 512, SEGMENT_BYTES));
+    }
+    trio
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn entry_that_every_node_has_lost_may_name_members_and_prevents_elections() {
+    let mut trio = trio_with_the_same_hole(&[0, 1, 2]);
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| !lane.is_suspended(ShardId(0))));
+    for lane in &mut trio.lanes {
+        lane.context.log.set_released(ShardId(0), Index(3));
+    }
+    trio.run_for(20 * TIMEOUT);
+    // The guesses of its peers tell a node nothing after its next start.
+    let image = trio.lanes[2].context.log.disk().image.clone();
+    trio.restart(2, MemDisk::with(image, 512, SEGMENT_BYTES));
+    trio.run_for(20 * TIMEOUT);
+    for lane in &trio.lanes {
+        assert!(!lane.is_suspended(ShardId(0)) && lane.shards[0].raft.lacks_entries());
+        assert_eq!((lane.shards[0].raft.role(), lane.shards[0].raft.before()), (Role::Follower, EntryId::default()));
+    }
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
+    let mut trio = trio_with_the_same_hole(&[2]);
+    let (voter, outsider) = (NodeId(2), NodeId(4));
+    trio.cuts = vec![(2, 1), (2, 3)];
+    trio.lanes[2].add_peer(outsider);
+    for (deleted, awaited) in [(&[][..], &[voter, outsider][..]), (&[voter, outsider], &[voter])] {
+        trio.lanes[2].set_deleted_peers(deleted.iter().copied().collect());
+        trio.run_for(10 * TIMEOUT);
+        assert!(trio.lanes[2].is_suspended(ShardId(0)));
+        assert_eq!(trio.lanes[2].shards[0].awaited, awaited.iter().copied().collect());
+    }
+    trio.cuts = vec![(2, 3)];
+    trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(ShardId(0)));
+    assert!(trio.lanes[2].shards[0].awaited.is_empty());
+}

@@ -15,6 +15,7 @@ use crate::log::shards::Shards;
 use crate::log::shards::chain::{ChainMeans, TermChain};
 use crate::log::shards::lost_runs::LostRun;
 use crate::log::shards::sketch::LogSketch;
+use crate::log::space::retention::RetentionEvent;
 use crate::log::write::head::Priority;
 use crate::log::{Log, RecoveredShard};
 use crate::types::{ClusterId, FlushProof, Index, ShardId};
@@ -52,6 +53,12 @@ impl<D: Disk> Log<D> {
     /// Returns whether the shard may have lost its last entries or its last vote.
     pub(crate) fn is_in_doubt(&self, shard: ShardId) -> bool {
         self.shards.logs[self.shards.position_of(shard)].is_in_doubt
+    }
+
+    /// Returns the highest term of a shard in doubt, if there is such a shard.
+    #[cfg(any(feature = "node", feature = "sim"))]
+    pub(crate) fn doubtful_term(&self) -> Option<crate::types::Term> {
+        self.shards.logs.iter().filter(|log| log.is_in_doubt).map(|log| log.vote.term).max()
     }
 
     /// Describes the first hole that the start has met, if the log has not made it good.
@@ -96,6 +103,8 @@ impl<D: Disk> Log<D> {
     pub(crate) fn link(&mut self, shard: ShardId, chain: &TermChain, peers: &[&LogSketch]) -> RecoveredShard {
         let position = self.shards.position_of(shard);
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
+        let own = self.shards.logs[position].sketch();
+        self.shards.logs[position].guesses = chain.guesses(&[peers, &[&own]].concat());
         self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
         self.doubts.unlinked -= 1;
         // The hole may have held the first entries of a writer, and all batches that say so.
@@ -113,6 +122,18 @@ impl<D: Disk> Log<D> {
         self.update_state_room(position);
         self.needed.count_soon();
         recovered_shard(&self.shards.logs[position], &self.doubts.proof)
+    }
+
+    /// Keeps the shard's guessed entries as long as they may name the members in force. Returns the last guessed entry,
+    /// or 0 once no guess is open.
+    pub(crate) fn review_guesses(&mut self, shard: ShardId) -> Index {
+        let position = self.shards.position_of(shard);
+        let log = &self.shards.logs[position];
+        let first = log.first_open_guess();
+        let last = first.and(log.guessed().last().map(|indexes| Index(indexes.end - 1)));
+        self.update_retention(position, RetentionEvent::Guessed(first));
+        self.needed.count_soon();
+        last.unwrap_or_default()
     }
 
     /// Starts the repair of the shard's lost extents.

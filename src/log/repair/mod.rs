@@ -11,6 +11,7 @@
 //! The log knows all its entries meanwhile, so the node votes and acknowledges as if nothing were damaged. A write
 //! changes only damaged bytes, so a crash at any point leaves no more damage than before.
 
+pub(super) mod answers;
 pub mod decay;
 pub(super) mod doubts;
 mod holes;
@@ -277,7 +278,7 @@ impl<D: Disk> Log<D> {
         let mut jobs = core::mem::take(&mut self.repairs.jobs);
         for job in &mut jobs {
             match &mut job.stage {
-                RepairStage::Done(ticks) => *ticks += 1,
+                RepairStage::Done(ticks) => *ticks = ticks.saturating_add(1),
                 RepairStage::Waiting(_) if job.wanted.iter().any(|wanted| self.is_void(&wanted.header)) => {
                     job.stage = RepairStage::Due;
                 }

@@ -258,14 +258,14 @@ impl<D: Disk> Log<D> {
         for read in reads.iter_mut().filter(|read| read.requested_from <= read.indexes.start) {
             read.requested_from = read.indexes.end;
         }
-        let is_overdue = |read: &&DamagedRead| read.ticks + 1 >= OVERDUE_TICKS || !has_peers;
+        let is_overdue = |read: &&DamagedRead| read.ticks >= OVERDUE_TICKS - 1 || !has_peers;
         let overdue: Vec<DamagedRead> = reads.iter().filter(is_overdue).cloned().collect();
         self.repairs.patching.has_overdue = !overdue.is_empty();
         for read in overdue {
             let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
             for patch in &found {
                 self.adopt_patch(read.shard, *patch);
-                self.repairs.holes.push(LogHole::fallback_to(patch));
+                self.repairs.holes.push(LogHole::copy_of(patch));
                 sink(LogEvent::Fetched);
             }
             if found.is_empty() && self.return_to_extent(&read) {

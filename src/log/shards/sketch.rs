@@ -35,19 +35,40 @@ const LACKS_LAST_RECORD: u16 = 16;
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
 
-/// Terms that one incarnation of a data directory stands for: see [`LogSketch::suspend`].
-const TERMS_PER_INCARNATION: u64 = 64 * LOST_TERMS_MAX;
+/// Terms that one start in doubt stands for. Each of 64 nodes may add its lost terms to those of another node.
+const TERMS_PER_START: u64 = 64 * LOST_TERMS_MAX;
 
-/// Maximum number of runs, and of members, in an encoded sketch. It keeps the newest.
+/// Maximum number of runs in an encoded sketch: all that its head can count. It keeps the newest.
+const RUNS_MAX: usize = u16::MAX as usize;
+
+/// Maximum number of members, and of lost runs, in an encoded sketch.
 const ROWS_MAX: usize = 4096;
+
+const _: () = assert!(
+    RUNS_MAX * size_of::<TermRun>() + ROWS_MAX * (size_of::<TermMembers>() + size_of::<LostRun>())
+        < crate::limits::FRAME_BYTES_MAX - (512 << 10),
+    "a sketch leaves room for a base in its frame"
+);
+
+/// The number of starts at which a log has left a shard in doubt. It is stored outside the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct DoubtfulStarts(pub(crate) u64);
+
+impl DoubtfulStarts {
+    /// Returns the count after another such start, at which no shard in doubt has a term above `term`. The count keeps
+    /// up with the terms, because it says nothing about terms above those that it stands for.
+    pub(crate) fn next(self, term: Term) -> DoubtfulStarts {
+        DoubtfulStarts(self.0.max(term.0 / TERMS_PER_START).saturating_add(1))
+    }
+}
 
 /// Consecutive entries of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
-pub(in crate::log) struct TermRun {
-    pub(in crate::log) term: u64,
-    pub(in crate::log) first: u64,
-    pub(in crate::log) last: u64,
+pub(crate) struct TermRun {
+    pub(crate) term: u64,
+    pub(crate) first: u64,
+    pub(crate) last: u64,
     pub(in crate::log) flags: u64,
 }
 
@@ -140,10 +161,10 @@ impl LogSketch {
     }
 
     /// States that the node may have lost a later term. That term may itself have skipped lost terms, and every disk
-    /// may have lost it. So the stated term grows with the incarnation, which no damage of the log lowers.
-    pub(crate) fn suspend(&mut self, incarnation: u32) {
+    /// may have lost it. So the stated term grows with each start in doubt.
+    pub(crate) fn suspend(&mut self, DoubtfulStarts(count): DoubtfulStarts) {
         self.is_suspended = true;
-        self.term = self.term.max(Term(u64::from(incarnation) * TERMS_PER_INCARNATION));
+        self.term = self.term.max(Term(count.saturating_mul(TERMS_PER_START).min(TERM_MAX)));
     }
 
     /// Returns the highest term in which the node may have asked for votes.
@@ -173,7 +194,7 @@ impl LogSketch {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let members = &self.members[self.members.len().saturating_sub(ROWS_MAX)..];
-        let mut runs = self.runs[self.runs.len().saturating_sub(ROWS_MAX)..].to_vec();
+        let mut runs = self.runs[self.runs.len().saturating_sub(RUNS_MAX)..].to_vec();
         if let Some(first) = runs.first_mut() {
             first.flags &= !CONTINUES;
         }
@@ -234,5 +255,34 @@ impl LogSketch {
             && self.runs.windows(2).all(|pair| !pair[1].has(CONTINUES) || continues(pair))
             && self.members.iter().all(|members| members.named.members.is_valid())
             && self.lost.iter().all(|run| run.is_within(self.last))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sketch_of_many_terms_reaches_back_to_an_early_hole() {
+        let mut sketch = LogSketch { term: Term(20_000), ..LogSketch::default() };
+        for term in 1..=20_000 {
+            sketch.push(term, term..term + 1, Index::ZERO, if term > 1 { CONTINUES } else { 0 });
+        }
+        assert_eq!(LogSketch::decode(&sketch.encode()), Some(sketch));
+    }
+
+    #[test]
+    fn each_start_in_doubt_states_a_higher_term_even_if_the_log_has_lost_the_earlier_ones() {
+        for term in [3, 1 << 20, 1 << 44].map(Term) {
+            let mut starts = DoubtfulStarts::default();
+            let mut highest = term;
+            for found in [term, term, Term(1)] {
+                starts = starts.next(found);
+                let mut sketch = LogSketch { term: found, ..LogSketch::default() };
+                sketch.suspend(starts);
+                assert!(sketch.term > highest && sketch.term.0 < term.0 + (1 << 20), "{term}: {}", sketch.term);
+                highest = sketch.term_max();
+            }
+        }
     }
 }

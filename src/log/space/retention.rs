@@ -32,6 +32,8 @@ pub(in crate::log) struct ShardRetention {
     saved: Index,
     /// Whether only a release lets this node drop entries.
     needs_release: bool,
+    /// The first entry that may name members which the node does not know. It stays, and so do all later entries.
+    open_guess: Option<Index>,
     droppable: Index,
 }
 
@@ -46,6 +48,8 @@ pub(in crate::log) enum RetentionEvent {
     Saved(Index),
     /// From now on only a release lets this node drop entries.
     Reserved,
+    /// This is now the first [guessed](crate::log::shards::guesses) entry that may name the members in force.
+    Guessed(Option<Index>),
 }
 
 impl ShardRetention {
@@ -74,6 +78,7 @@ impl ShardRetention {
                 self.needs_release = true;
                 self.droppable = self.droppable.min(self.released);
             }
+            RetentionEvent::Guessed(first) => self.open_guess = first,
         }
         let is_disposable = reclaim == Reclaim::Oldest && !self.needs_release && !self.holds_state(before);
         let has_no_data = self.last_data.max(self.expected_data) <= self.droppable.max(before);
@@ -83,7 +88,7 @@ impl ShardRetention {
 
     /// Returns the last entry that the node may drop.
     pub(in crate::log) fn droppable(&self) -> Index {
-        self.droppable
+        self.open_guess.map_or(self.droppable, |guess| self.droppable.min(guess.previous()))
     }
 
     /// Returns the last committed entry that the lane has finished with.

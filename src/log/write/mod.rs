@@ -4,6 +4,7 @@ pub(super) mod append;
 pub(super) mod head;
 pub(super) mod in_flight;
 pub(super) mod needed;
+mod numbers;
 pub(super) mod proof;
 pub(super) mod reclaim;
 #[cfg(any(feature = "node", feature = "sim"))]

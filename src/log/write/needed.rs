@@ -100,7 +100,7 @@ impl<D: Disk> Log<D> {
     }
 
     #[inline]
-    fn update_retention(&mut self, position: usize, event: RetentionEvent) {
+    pub(in crate::log) fn update_retention(&mut self, position: usize, event: RetentionEvent) {
         let log = &mut self.shards.logs[position];
         let droppable = log.retention.droppable();
         log.retention.update(event, self.head.reclaim, log.before.index);

@@ -11,9 +11,9 @@ use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::{Config, lane_directory};
 use crate::limits::LANES_MAX;
 use crate::node::error::StartError;
-use crate::node::store::closing;
 use crate::node::store::founding;
 use crate::node::store::identity::{self, COMPLETE, RESTORING};
+use crate::node::store::{closing, doubts};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, StoreId};
@@ -73,7 +73,8 @@ impl RestoredDirectory {
             }
         }
         let files = [COMPLETE, founding::FILE, founding::RESTORED_FILE].map(|name| self.path.join(name));
-        let marks = (0..LANES_MAX).map(|lane| closing::file(&self.path, LaneId(lane)));
+        let marks =
+            (0..LANES_MAX).flat_map(|lane| [closing::file, doubts::file].map(|of| of(&self.path, LaneId(lane))));
         for path in marks.chain(files).filter(|path| path.exists()) {
             fs::remove_file(path)?;
         }

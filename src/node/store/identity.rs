@@ -11,6 +11,7 @@
 //! data_dir/way-back        the earlier release that must still open the directory: see `way_back.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
 //! data_dir/closed-0000     the end of a lane's log at its last clean stop: see `closing.rs`
+//! data_dir/doubts-0000     the number of starts at which a lane was in doubt: see `doubts.rs`
 //! data_dir/complete        there once every lane has made its log: from then on a lane without one has lost it
 //! ```
 //! A node rejects a directory that belongs to another cluster or node, or has other settings, and changes nothing in

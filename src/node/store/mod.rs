@@ -3,6 +3,7 @@
 pub(super) mod bundles;
 pub(super) mod closing;
 pub(super) mod devices;
+pub(crate) mod doubts;
 pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod identity;

@@ -128,3 +128,25 @@ fn append_across_the_base_with_a_lower_term_is_dropped() {
     let effects = step(&mut raft, Time(0), from(2, message));
     assert_eq!((effects.append_plan, raft.last()), (None, entry(3, 50)));
 }
+
+#[test]
+fn new_node_follows_a_leader_of_ten_years() {
+    let (term, index, round) = (Term(1 << 45), Index(1 << 52), 1 << 46);
+    let previous = EntryId { term, index };
+    let Message::Append { released, .. } = append(previous, 0, true, 0) else { unreachable!() };
+    let base = |previous: EntryId, round| Message::Append {
+        term,
+        previous,
+        is_beginning: true,
+        entries_term: term,
+        count: 0,
+        commit: previous.index,
+        round,
+        released,
+    };
+    let mut raft = node(entry(0, 0), entry(0, 0));
+    for absurd in [base(EntryId { term, index: Index(1 << 61) }, 0), base(previous, 1 << 61)] {
+        assert_eq!(step(&mut raft, Time(0), from(2, absurd)).restart_after, None, "{absurd:?}");
+    }
+    assert_eq!(step(&mut raft, Time(0), from(2, base(previous, round))).restart_after, Some(previous));
+}

@@ -6,7 +6,7 @@ use std::vec::Vec;
 use super::super::message::{Ack, Grant};
 use super::super::*;
 use super::cluster::{Cluster, ELECTION_TIMEOUT, HEARTBEAT};
-use crate::limits::{INDEX_MAX, READ_INDEXES_WAITING_MAX, TERM_JUMP_MAX, TERM_MAX};
+use crate::limits::{INDEX_MAX, READ_INDEXES_WAITING_MAX, TERM_JUMP_MAX, TERM_MAX, TERM_REACH};
 use crate::raft::tests::entry;
 use crate::types::random::Random;
 
@@ -130,7 +130,7 @@ fn one_message_with_an_absurd_term_does_not_end_elections() {
     let mut cluster = Cluster::new(3, 5);
     cluster.run_for(ELECTION_TIMEOUT * 3);
     let before = cluster.raft(1).unwrap().term();
-    let term = Term(before.0 + TERM_JUMP_MAX + 1);
+    let term = Term(TERM_REACH + TERM_JUMP_MAX + 1);
     for message in [
         Message::VoteRejected { term },
         Message::PreVoteReply { term, granted: false },

@@ -54,6 +54,12 @@ pub(crate) enum Symptom {
     DirectoryLost = 23,
     /// The cluster has `engine.bundles`.
     HasBundles = 24,
+    /// The shard takes no part in its group, because the log has a hole.
+    Suspended = 25,
+    /// The node follows, but starts no election: a hole may have taken entries that it has not got back.
+    LacksEntries = 26,
+    /// The log has used most of its segment numbers.
+    LogWorn = 27,
 }
 
 /// Observations of one node about a shard. They contain no judgement.
@@ -98,6 +104,8 @@ pub(crate) struct HealthReport {
     /// The log format of the earliest release that opens the lane's log, and this shard's records of a gateway.
     pub(crate) needed_format: u64,
     pub(crate) node: NodeFacts,
+    /// With [`Symptom::Suspended`]: the nodes for whose answer the shard waits.
+    pub(crate) awaited: NodeSet,
 }
 
 impl HealthReport {

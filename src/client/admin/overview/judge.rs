@@ -146,6 +146,7 @@ impl Overview {
                     Problem::Unreachable => node.and_then(NodeOverview::describe_silence),
                     Problem::LogFilling => node.and_then(|node| self.describe_log_usage(node)),
                     Problem::FallbackLink => node.map(|node| self.describe_fallback(node.node)),
+                    Problem::Awaited => id.map(|awaited| self.describe_wait(awaited)),
                     Problem::CertificateExpires => node.map(NodeOverview::describe_expiry),
                     _ => Some(general),
                 };
@@ -174,6 +175,20 @@ impl Overview {
         let name = reports.next().map(|(_, report)| report.preferred_link).unwrap_or_default();
         let name: String = name.into_iter().filter(u8::is_ascii_alphanumeric).map(char::from).collect();
         format!("node {node} {}", Problem::FallbackLink.text().replacen("link", &format!("link {name}"), 1))
+    }
+
+    /// Names the shards and the nodes that wait for the answer of this node.
+    fn describe_wait(&self, awaited: NodeId) -> String {
+        let waits = self.reports.iter().filter(|(_, report)| report.awaited.contains(awaited)).map(|(key, _)| *key);
+        let nodes: NodeSet = waits.clone().map(|(node, _)| node).collect();
+        let shards: std::collections::BTreeSet<ShardId> = waits.map(|(_, shard)| shard).collect();
+        let first_shard = shards.first().copied().unwrap_or_default();
+        let shards = crate::health::Occurrence { nodes, shards: shards.len() as u32, first_shard };
+        let waiting = format!("node {nodes}, which has a hole in its log, goes on with {shards}");
+        format!(
+            "node {awaited} {}",
+            Problem::Awaited.text().replacen("a node with a hole in its log goes on", &waiting, 1)
+        )
     }
 
     /// Says how the entries of a shard go, if a node reserves it for Kafka. Only the gateway may release them.
