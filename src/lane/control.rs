@@ -25,7 +25,7 @@ impl<P: Platform> Lane<P> {
     }
 
     /// Sets the peers that the configuration no longer has. No survey waits for them, unless they vote.
-    #[cfg(any(feature = "node", feature = "sim", test))]
+    #[cfg(feature = "node")]
     pub(crate) fn set_deleted_peers(&mut self, deleted: crate::types::NodeSet) {
         self.context.connected_peers.deleted = deleted;
     }

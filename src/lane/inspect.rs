@@ -118,6 +118,18 @@ impl<P: Platform> Lane<P> {
         &self.context.log
     }
 
+    /// The protocol's state of a shard, for the checks of the simulator.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn raft(&self, shard: ShardId) -> Option<&crate::raft::Raft> {
+        Some(&self.shards[position_of(&self.shards, shard)?].raft)
+    }
+
+    /// One bit for each [`super::SurveyBranch`] that a shard has taken.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn survey_branches(&self) -> u32 {
+        self.peers.repairs.surveys.branches
+    }
+
     /// The number of requests without an answer, over all shards. For simulator and tests.
     pub fn pending_requests(&self) -> usize {
         self.shards.iter().map(|shard| shard.pending_submits() + shard.reads.len()).sum()

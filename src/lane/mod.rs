@@ -40,6 +40,8 @@ pub use self::context::drain::DrainSummary;
 pub use self::drain::DRAIN_BOUND;
 pub use self::events::{EngineEvent, Impairment};
 pub use self::host::{FixedHost, LaneHost};
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
+pub(crate) use self::peers::survey::SurveyBranch;
 pub use self::turn::{Lane, StopReason, Turn};
 use crate::identity::FoundingState;
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};

@@ -88,7 +88,7 @@ impl Plan {
             return;
         }
         let is_plain = !self.engine && !self.changes_members && !self.rots && self.stores.is_none();
-        let is_suitable = is_plain && self.misconfigured.is_none() && self.nodes == 3;
+        let is_suitable = is_plain && self.misconfigured.is_none() && self.nodes == 3 && self.is_fit_for_drills();
         let has_drill = is_suitable && random.chance(DRILLS_PPM);
         let heartbeat_bytes = if has_drill { random.between(192, 384) << 10 } else { random.between(2, 8) << 20 };
         self.bandwidth = Some(BandwidthPlan { heartbeat_bytes, queue_datagrams: random.between(24, 96), has_drill });

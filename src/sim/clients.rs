@@ -128,7 +128,7 @@ impl SimClients {
             }
         } else if env.random.chance(load.read_ppm) {
             let node = env.random.below(plan.nodes as u64) as usize;
-            let from = Index(env.random.below(env.oracle.committed_index(shard).0 + 2));
+            let from = Index(env.random.between(plan.age.last.index.0, env.oracle.committed_index(shard).0 + 1));
             let wait = env.random.chance(200_000);
             self.send_read(env, client, node, shard, from, wait);
         } else if env.random.chance(load.read_index_ppm) {
@@ -347,7 +347,7 @@ impl SimClients {
                     env.oracle.on_submit_outcome(now_ns, client, serial, ReportedOutcome::Unknown)
                 }
                 ClientOperation::Read { auditing: true, .. } => {
-                    env.oracle.fail("a replica stopped while it was read back".to_owned());
+                    env.oracle.stall("a replica stopped while it was read back".to_owned());
                 }
                 _ => {}
             }
@@ -475,7 +475,8 @@ impl SimClients {
                     self.pending_audits -= 1;
                     return self.audit(env, node, shard, first);
                 }
-                env.oracle.fail(format!("node {} rejects a read of the audit: {outcome:?}", node + 1));
+                self.pending_audits -= 1;
+                env.oracle.stall(format!("node {} rejects a read of the audit: {outcome:?}", node + 1));
             }
             return;
         };

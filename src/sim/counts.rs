@@ -33,6 +33,14 @@ pub struct RunCounts {
     pub lost_ranges: u64,
     /// Starts at which a shard had to ask its peers.
     pub surveys: u64,
+    /// Fresh votes that an aimed fault has destroyed.
+    pub lost_votes: u64,
+    /// Entries with members that an aimed fault has destroyed.
+    pub lost_members: u64,
+    /// Entries that an aimed fault has destroyed on several nodes.
+    pub shared_losses: u64,
+    /// Runs that could not promise progress, and have not passed all checks of it.
+    pub stalls: u64,
     /// Disks that were salvaged and compared.
     pub salvages: u64,
     /// Repairs that logs have written.

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::environment::{Environment, SharedEnvironment, SimEvent};
-use super::plan::DiskPlan;
+use super::plan::Plan;
 use super::rot::RotState;
 use super::sectors::SectorState;
 use super::trace::TraceEvent;
@@ -41,6 +41,26 @@ enum DiskOp {
     Create(SegmentId, Option<SegmentId>),
 }
 
+/// The bytes of a write, and their place.
+#[derive(Clone, Copy)]
+pub(super) struct PlacedBytes<'a> {
+    pub(super) sequence: u64,
+    pub(super) segment: u64,
+    pub(super) offset: usize,
+    pub(super) bytes: &'a [u8],
+}
+
+impl PlacedBytes<'_> {
+    fn of(write: &DiskWrite) -> PlacedBytes<'_> {
+        PlacedBytes {
+            sequence: write.sequence.0,
+            segment: write.segment.0,
+            offset: write.offset as usize,
+            bytes: &write.bytes,
+        }
+    }
+}
+
 /// The disk of one node. It survives the node's process.
 pub(super) struct DiskState {
     segments: BTreeMap<u64, Vec<u8>>,
@@ -72,8 +92,10 @@ pub(super) struct DiskState {
 }
 
 impl DiskState {
-    pub(super) fn new(plan: &DiskPlan) -> DiskState {
-        DiskState::empty(plan.block_bytes, plan.segment_bytes)
+    pub(super) fn new(plan: &Plan) -> DiskState {
+        let mut disk = DiskState::empty(plan.disk.block_bytes, plan.disk.segment_bytes);
+        disk.tracks_sectors = plan.loses_sectors;
+        disk
     }
 
     fn empty(block_bytes: usize, segment_bytes: u64) -> DiskState {
@@ -107,6 +129,40 @@ impl DiskState {
         copy.unsynced.clone_from(&self.unsynced);
         copy.closed = self.closed;
         copy
+    }
+
+    /// Rewrites a new log, which ends in segment 0, as if it had begun with this segment and after this write.
+    pub(super) fn move_log(&mut self, segment: u32, skipped_writes: u64) {
+        let batches = self.rot.newest();
+        let mut bytes = self.remove(SegmentId(0)).expect("a log has a segment");
+        self.remove(SegmentId(1));
+        self.sectors = SectorState::default();
+        let mut previous_crc = None;
+        for batch in batches {
+            let header: &mut [u8; BATCH_HEADER_BYTES] = bytes[batch.offset..].first_chunk_mut().expect("a batch");
+            let sequences =
+                [24, 32].map(|at| bytemuck::pod_read_unaligned::<u64>(&header[at..at + 8]) + skipped_writes);
+            header[24..40].copy_from_slice(bytemuck::bytes_of(&sequences));
+            // The first segment, the checksum of the previous header, and the segment.
+            for (at, word) in [(20, Some(segment)), (40, previous_crc), (56, Some(segment))] {
+                header[at..]
+                    .iter_mut()
+                    .zip(word.into_iter().flat_map(u32::to_le_bytes))
+                    .for_each(|(old, new)| *old = new);
+            }
+            let crc = crate::types::crc32c(&header[4..]);
+            header[..4].copy_from_slice(&crc.to_le_bytes());
+            previous_crc = Some(crc);
+            let bytes = &bytes[batch.offset..batch.end];
+            let write = PlacedBytes { sequence: sequences[0], segment: segment.into(), offset: batch.offset, bytes };
+            self.note_sectors(write);
+            self.write_at(write.segment, write.offset, bytes);
+            self.rot.finish_write(write);
+        }
+    }
+
+    pub(super) fn first_segment(&self) -> Option<u64> {
+        self.segments.keys().next().copied()
     }
 
     pub(super) fn segment_count(&self) -> u64 {
@@ -162,9 +218,9 @@ impl DiskState {
             let kept_ppm = if kept_ppm > 1_000_000 { random.between(0, 1_000_000) as u32 } else { kept_ppm };
             match op {
                 DiskOp::Write(write) => {
-                    self.note_sectors(&write);
+                    self.note_sectors(PlacedBytes::of(&write));
                     if self.tracks_sectors && write.sequence.0 < u64::MAX {
-                        self.rot.finish_write(&write);
+                        self.rot.finish_write(PlacedBytes::of(&write));
                     }
                     for at in (0..write.bytes.len()).step_by(SECTOR_BYTES) {
                         if random.chance(kept_ppm) {
@@ -218,9 +274,9 @@ impl DiskState {
     }
 
     /// Notes the records of a batch that is about to reach the disk, or may do so in a crash.
-    fn note_sectors(&mut self, write: &DiskWrite) {
-        if self.tracks_sectors && write.sequence.0 < u64::MAX - 1 {
-            let held = self.segments.get(&write.segment.0).and_then(|bytes| bytes.get(write.offset as usize..));
+    fn note_sectors(&mut self, write: PlacedBytes<'_>) {
+        if self.tracks_sectors && write.sequence < u64::MAX - 1 {
+            let held = self.segments.get(&write.segment).and_then(|bytes| bytes.get(write.offset..));
             self.sectors.note_write(write, held.unwrap_or_default());
         }
     }
@@ -292,7 +348,6 @@ impl Environment {
             && plan.rots
         {
             state.disk.rot.start_write(write);
-            state.disk.tracks_sectors = plan.loses_sectors;
         }
         state.disk.in_flight.push((number, op));
         self.record_hash(number << 8 ^ took);
@@ -350,11 +405,11 @@ impl Environment {
                 DiskEvent::SegmentDelayed { segment, error }
             }
             DiskOp::Write(write) => {
-                disk.note_sectors(&write);
+                disk.note_sectors(PlacedBytes::of(&write));
                 disk.write_at(write.segment.0, write.offset as usize, &write.bytes);
                 disk.recent_writes.push((write.segment.0, write.offset, write.bytes.len()));
                 disk.note_entry(&write);
-                disk.rot.finish_write(&write);
+                disk.rot.finish_write(PlacedBytes::of(&write));
                 DiskEvent::Written(FlushProof::by_disk(write.sequence))
             }
             DiskOp::Read(DiskRead { token, segment, offset, len_bytes, mut into }) => {

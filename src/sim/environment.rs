@@ -12,11 +12,13 @@ use super::lifelines::SimLifelines;
 use super::net::{NetEvent, SimNetwork};
 use super::oracle::Oracle;
 use super::plan::Plan;
+use super::strikes::Strike;
 use super::trace::{Trace, TraceEvent};
 use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
 use crate::io::{ClientId, LifelineEvent};
 use crate::link::datagram::DatagramSession;
+use crate::log::DoubtfulStarts;
 use crate::log::record::RecordHeader;
 use crate::types::random::{Random, mix};
 use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId};
@@ -63,6 +65,7 @@ pub(super) enum SimEvent {
     ChangeMembers,
     /// A bit flips on a disk, or a node scrubs its log.
     Rot,
+    Strike(Strike),
     AttackLeader {
         node: usize,
     },
@@ -110,6 +113,7 @@ pub(super) struct NodeState {
     pub(super) number: u32,
     /// The number when the present process started.
     pub(super) number_at_start: u32,
+    pub(super) doubtful_starts: DoubtfulStarts,
     /// The node's records of its peers' data directories.
     pub(super) registry: Rc<RefCell<PeerRecords>>,
     /// The node's knowledge of its cluster's founding.
@@ -171,6 +175,8 @@ pub(super) struct Environment {
     pub(super) calm: bool,
     /// A leader that will be isolated, and the number of frames that it may still send.
     pub(super) pending_isolation: Option<(usize, u32)>,
+    /// A shard whose leader was cut off at a step of a change, and which has not lost a vote since.
+    pub(super) pending_step: Option<ShardId>,
     /// All voters that the operator has named for a shard.
     pub(super) requested_voters: Vec<(ShardId, NodeSet)>,
     /// The bytes that clients have submitted to the quiet shard.
@@ -200,6 +206,7 @@ impl Environment {
             lifelines: Vec::new(),
             calm: false,
             pending_isolation: None,
+            pending_step: None,
             requested_voters: Vec::new(),
             quiet_bytes: 0,
             hash: mix(plan.seed),
@@ -262,8 +269,9 @@ impl NodeState {
         let mut state = NodeState {
             generation: 0,
             up: false,
-            number: 0,
-            number_at_start: 0,
+            number: plan.age.incarnation,
+            number_at_start: plan.age.incarnation,
+            doubtful_starts: DoubtfulStarts::default(),
             registry: Rc::default(),
             founding: Rc::default(),
             is_formatted_again: false,
@@ -272,8 +280,8 @@ impl NodeState {
             backup_number: None,
             excluded: plan.misconfigured == Some(node),
             unrecoverable: false,
-            clock: ClockState::new(plan.drift_ppm[node], random.below(1 << 50)),
-            disk: DiskState::new(&plan.disk),
+            clock: ClockState::new(plan.drift_ppm[node], plan.age.clock_ns + random.below(1 << 50)),
+            disk: DiskState::new(plan),
             inbox: Vec::new(),
             sessions: VecDeque::new(),
             client_inbox: Vec::new(),

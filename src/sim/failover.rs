@@ -33,6 +33,7 @@ impl Plan {
     pub(super) fn draw_failover(&mut self, bounds: &Bounds) {
         let random = &mut Random::new(self.seed ^ 0x6661_696c);
         let is_plain = !self.engine && !self.changes_members && self.misconfigured.is_none() && self.graph.is_none();
+        let is_plain = is_plain && self.is_fit_for_drills();
         let has_drill = random.chance(DRILLS_PPM) && bounds.disabled_faults != u32::MAX;
         if has_drill && is_plain && !self.rots && (3..=5).contains(&self.nodes) {
             self.has_failover_drill = true;

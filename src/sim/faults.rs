@@ -41,6 +41,10 @@ impl Simulator {
         env.record_event(node, TraceEvent::FaultInjected { fault });
         env.record_hash(0xfa << 16 | (fault as u64) << 8 | node as u64);
         env.oracle.counts.faults += 1;
+        let loses_disk = matches!(fault, Fault::BitRot | Fault::MisdirectedWrite | Fault::Rollback);
+        if loses_disk && env.plan.disk.corrupted_max > 0 && !self.may_lose_disk(env, node) {
+            return;
+        }
         if !env.inject_network_fault(fault, node) && !env.inject_machine_fault(fault, node) {
             drop(borrowed);
             self.inject_process_fault(fault, node);
@@ -205,7 +209,7 @@ impl Environment {
     }
 
     /// Injects a network fault. Returns false for other faults.
-    fn inject_network_fault(&mut self, fault: Fault, node: usize) -> bool {
+    pub(super) fn inject_network_fault(&mut self, fault: Fault, node: usize) -> bool {
         let count = self.nodes.len();
         let others = || (0..count).filter(move |&other| other != node);
         if matches!(fault, Fault::Partition | Fault::Isolate | Fault::OneWay) && self.random.chance(400_000) {

@@ -96,7 +96,8 @@ impl Environment {
         self.oracle.reset_node(node);
         self.record_event(node, TraceEvent::Stopped { why: "its disk is replaced" });
         let state = &mut self.nodes[node];
-        state.disk = DiskState::new(&self.plan.disk);
+        state.disk = DiskState::new(&self.plan);
+        state.doubtful_starts = Default::default();
         (state.registry, state.founding) = Default::default();
         (state.number, state.number_at_start) = (0, 0);
     }
@@ -106,16 +107,19 @@ impl Simulator {
     /// Checks that all sound nodes have arrived at one founding. Some runs then lose or roll back disks.
     pub(super) fn check_founding(&mut self) {
         let until_ns = self.env.borrow().now_ns + GREETING_TIMEOUTS * self.plan.election_ns + self.plan.backlog_ns();
-        if self.foundings().contains(&None) {
+        if self.foundings().contains(&None) && self.env.borrow().oracle.is_on_course() {
             self.run_until(until_ns, |simulator| !simulator.foundings().contains(&None));
         }
         let foundings = self.foundings();
-        if foundings.iter().any(|founding| founding.is_none() || *founding != foundings[0]) {
-            return self.env.borrow_mut().oracle.fail(format!("the nodes know the foundings {foundings:?}"));
+        let what = format!("the nodes know the foundings {foundings:?}");
+        if foundings.iter().flatten().min() != foundings.iter().flatten().max() {
+            return self.env.borrow_mut().oracle.fail(what);
+        } else if foundings.contains(&None) {
+            return self.env.borrow_mut().oracle.stall(what);
         }
         let random = &mut Random::new(self.plan.seed ^ 0x666f_756e);
         let is_plain = !self.plan.engine && !self.plan.changes_members && foundings.len() == self.plan.nodes;
-        if !is_plain || self.env.borrow().oracle.violation.is_some() {
+        if !is_plain || self.plan.nodes == 1 || !self.env.borrow().oracle.is_on_course() {
             return;
         }
         let node = random.below(self.plan.nodes as u64) as usize;

@@ -80,13 +80,13 @@ struct RegisterOperation {
 
 fn register_operations(oracle: &Oracle, shard: ShardId, key: u64) -> Vec<RegisterOperation> {
     // The register's values in log order.
-    let written: Vec<u64> = (1..)
-        .zip(&oracle.shards[shard.0 as usize])
-        .filter_map(|(index, entry)| {
+    let written: Vec<u64> = oracle.shards[shard.0 as usize]
+        .iter()
+        .filter_map(|(id, entry)| {
             let content = entry.content?;
             let whole = content.kind == RecordKind::Data as u8 && content.flags & (FLAG_MORE | FLAG_BUNDLE) == 0;
             let submit = whole.then(|| &oracle.submits[content.session as usize - 1][content.serial as usize])?;
-            (submit.key == key).then_some(index)
+            (submit.key == key).then_some(id.index.0)
         })
         .collect();
     let submits = oracle.submits.iter().flatten().filter(|submit| submit.shard == shard && submit.key == key);
@@ -162,8 +162,8 @@ pub(super) fn json_lines(oracle: &Oracle) -> Vec<String> {
         }
     }
     for read in &oracle.index_reads {
-        let book = &oracle.shards[read.shard.0 as usize][..read.index.0 as usize];
-        let value = book.iter().rev().find_map(|entry| {
+        let book = oracle.shards[read.shard.0 as usize].between(Index::ZERO, read.index);
+        let value = book.rev().find_map(|(_, entry)| {
             let content =
                 entry.content.filter(|content| content.kind == RecordKind::Data as u8 && content.flags == 0)?;
             let client = content.session as usize - 1;

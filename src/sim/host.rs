@@ -22,6 +22,10 @@ impl LaneHost for SimHost {
         self.env.borrow().nodes[self.node].incarnation().number
     }
 
+    fn doubtful_starts(&self) -> u64 {
+        self.env.borrow().nodes[self.node].doubtful_starts.0
+    }
+
     fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
         let env = self.env.borrow();
         let mut features = env.nodes[self.node].founding.borrow().features;

@@ -31,7 +31,7 @@ impl Simulator {
         env.schedule(env.now_ns + gap_ns, SimEvent::ChangeMembers);
     }
 
-    fn give_any_command(&mut self) {
+    pub(super) fn give_any_command(&mut self) {
         let change = self.draw_change();
         let only = self.env.borrow_mut().random.below(u64::from(self.plan.shards)) as u32;
         // The shards of a lane share its log. In a short one, shards with other members could leave them no room.
@@ -94,9 +94,11 @@ impl Simulator {
     /// Checks that every node's target is one that the operator has named. A replacement neither adds nor drops a node.
     fn check_targets(&mut self) {
         let env = &mut *self.env.borrow_mut();
+        let lanes = self.lanes.iter().zip(&env.nodes).filter(|(_, node)| !node.excluded);
+        let lanes: Vec<_> = lanes.filter_map(|(lane, _)| lane.as_ref()).collect();
         for shard in (0..self.plan.shards).map(ShardId) {
-            for target in self.lanes.iter().flatten().filter_map(|lane| Some(lane.members(shard)?.target)) {
-                let is_first = target.is_empty() || target == self.all_nodes();
+            for target in lanes.iter().filter_map(|lane| Some(lane.members(shard)?.target)) {
+                let is_first = target.is_empty() || target == (0..self.plan.voters).map(node_id).collect();
                 if !is_first && !env.requested_voters.contains(&(shard, target)) {
                     env.oracle
                         .fail(format!("shard {shard}: the voters are to be {target}, which no command has named"));
@@ -113,9 +115,13 @@ impl Simulator {
         if !(0..self.plan.shards).all(|shard| self.final_members(ShardId(shard)).is_some_and(keeps_majority)) {
             return;
         }
+        if !self.may_lose_disk(&self.env.borrow(), node) || self.env.borrow().nodes[node].disk.corrupted {
+            return;
+        }
         self.crash(node, false);
         let env = &mut *self.env.borrow_mut();
         env.empty_disk(node);
+        env.nodes[node].backup = None;
         env.nodes[node].replacements += 1;
         env.oracle.counts.replacements += 1;
     }
@@ -132,7 +138,8 @@ impl Simulator {
     fn whole_voters(&self, members: &Members) -> NodeSet {
         let env = self.env.borrow();
         let tag_of = |node| env.nodes[node_index(node)].store(node_index(node)).tag();
-        members.voters.iter().filter(|node| tag_of(*node) == members.stores.of(*node)).collect()
+        let is_whole = |node| tag_of(node) == members.stores.of(node) && !env.nodes[node_index(node)].disk.corrupted;
+        members.voters.iter().filter(|node| is_whole(*node)).collect()
     }
 
     fn all_nodes(&self) -> NodeSet {
@@ -153,7 +160,7 @@ impl Simulator {
         }
         if let Some(shard) = self.shard_with_other_members() {
             let what = format!("shard {shard}: not all nodes vote again within {RETURN_TIMEOUTS} election timeouts");
-            self.env.borrow_mut().oracle.fail(what);
+            self.env.borrow_mut().oracle.stall(what);
         }
     }
 

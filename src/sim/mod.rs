@@ -1,10 +1,12 @@
 //! The simulator: whole clusters of production lanes in one thread, with injected faults, reproducible from a seed.
 //!
-//! - [`plan`] draws the parameters of a run from its seed.
+//! - [`plan`] draws the parameters of a run from its seed. `profiles` says how features combine, `age` makes clusters
+//!   old, and `coverage` counts the combinations.
 //! - `simulator` runs the nodes in virtual time, and `phases` is the course of a run.
 //! - `net`, `datagrams`, `disk`, `clock` and `client_transport` replace the machine of a lane, and `faults` breaks
 //!   them.
-//! - `rot` flips bits on all disks, `sectors` destroys whole sectors, and both check the repair.
+//! - `rot` flips bits on all disks, `sectors` destroys whole sectors, and both check the repair. `strikes` aims
+//!   the damage.
 //! - `quiet` keeps a shard from being released, so that logs rewrite its entries.
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
 //! - `takeover` runs the production takeover, with an engine beside every node.
@@ -25,12 +27,15 @@ pub mod fuzz;
 pub mod plan;
 pub mod shrink;
 
+mod age;
 mod bandwidth;
 mod checkpoints;
 mod client_transport;
 mod clients;
 mod clock;
+mod committed;
 mod counts;
+mod coverage;
 mod datagrams;
 mod disk;
 mod engine;
@@ -46,18 +51,23 @@ mod link_drill;
 mod members;
 mod model;
 mod net;
+mod observer;
 mod oracle;
 mod path_history;
 mod phases;
+mod plan_parts;
 mod producer;
+mod profiles;
 mod progress_drill;
 mod proofs;
 mod quiet;
 mod restore;
 mod rot;
+mod salvage;
 mod sectors;
 mod simulator;
 mod stores;
+mod strikes;
 mod takeover;
 mod trace;
 mod writers;
@@ -70,6 +80,7 @@ use std::rc::Rc;
 
 pub use self::bandwidth::BandwidthPlan;
 pub use self::counts::RunCounts;
+pub use self::coverage::Coverage;
 use self::environment::SharedEnvironment;
 pub use self::plan::{Bounds, Plan};
 use self::simulator::Simulator;
@@ -85,6 +96,8 @@ pub struct Run {
     pub violation: Option<String>,
     /// Counts of events in the run.
     pub counts: RunCounts,
+    /// The features of the run, and its rare branches of recovery.
+    pub coverage: Coverage,
     /// The simulated time in nanoseconds.
     pub simulated_ns: u64,
     /// A hash over all events of the run.
@@ -121,6 +134,7 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
     Run {
         seed,
         counts: env.oracle.counts,
+        coverage: Coverage::of_run(&env.plan, env.oracle.branches),
         simulated_ns: env.now_ns,
         hash: env.hash(),
         trace: if violation.is_some() { [env.trace.lines(), states].concat() } else { Vec::new() },

@@ -178,9 +178,14 @@ impl Environment {
         if wire::heartbeat::is_heartbeat(bytes) {
             return self.record_heartbeat(from, to, bytes);
         }
+        let mut grants = Vec::new();
         self.oracle.on_frame(from, to, bytes, |shard, message| {
             self.trace.add(self.now_ns, from, TraceEvent::Sent { to: node_id(to), shard, message });
+            grants.extend(matches!(message, crate::raft::Message::VoteGranted(_)).then_some((shard, message.term())));
         });
+        for (shard, term) in grants {
+            self.aim_at_vote(shard, term, from, to);
+        }
     }
 
     /// Sends a frame or a datagram, and returns whether it is lost at once. It can be corrupted or duplicated.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::committed::CommittedLog;
 use super::counts::RunCounts;
 use super::plan::Plan;
 use crate::io::ClientId;
@@ -100,7 +101,7 @@ pub(super) struct IndexRead {
 
 /// The observed state of the whole cluster.
 pub(super) struct Oracle {
-    pub(super) shards: Vec<Vec<CommittedEntry>>,
+    pub(super) shards: Vec<CommittedLog>,
     /// The number of shards whose records are in `submits`.
     pub(super) plain_shards: u32,
     leaders: BTreeMap<(ShardId, Term), usize>,
@@ -117,20 +118,23 @@ pub(super) struct Oracle {
     /// The largest watermark that any node has reported.
     pub(super) max_watermark: Stamp,
     pub(super) counts: RunCounts,
+    /// One bit for each branch of recovery that a node has taken.
+    pub(super) branches: u32,
     pub(super) violation: Option<String>,
+    promises_progress: bool,
 }
 
 impl Oracle {
     pub(super) fn new(plan: &Plan) -> Oracle {
         let shards = plan.shards as usize;
-        let mut released =
-            vec![if plan.disk.reclaim == Reclaim::Oldest { Index(u64::MAX) } else { Index::ZERO }; shards];
+        let before = plan.age.last.index;
+        let mut released = vec![if plan.disk.reclaim == Reclaim::Oldest { Index(u64::MAX) } else { before }; shards];
         if let Some(reserved) = plan.reserved_shard() {
-            released[reserved.0 as usize] = Index::ZERO;
+            released[reserved.0 as usize] = before;
         }
         Oracle {
             plain_shards: plan.plain_shards(),
-            shards: vec![Vec::new(); shards],
+            shards: vec![CommittedLog::new(before); shards],
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
             observed: vec![vec![ObservedShard::default(); shards]; plan.nodes],
@@ -138,16 +142,37 @@ impl Oracle {
             index_reads: Vec::new(),
             last_in_order: BTreeMap::new(),
             released,
-            checkpoints: vec![vec![Index::ZERO; shards]; plan.nodes],
+            checkpoints: vec![vec![before; shards]; plan.nodes],
             max_watermark: Stamp::ZERO,
             counts: RunCounts::default(),
+            branches: 0,
             violation: None,
+            promises_progress: plan.reason_to_stall().is_none(),
         }
     }
 
     /// Records a violation, unless there was one before.
     pub(super) fn fail(&mut self, what: String) {
         self.violation.get_or_insert(what);
+    }
+
+    /// Records that the cluster has not done something in time. That is a violation if the run promises progress.
+    pub(super) fn stall(&mut self, what: String) {
+        if self.promises_progress {
+            self.fail(what);
+        } else {
+            self.counts.stalls = 1;
+        }
+    }
+
+    /// Notes that the cluster has reached a stated limit of repair, at which it stops.
+    pub(super) fn excuse_stalls(&mut self) {
+        self.promises_progress = false;
+    }
+
+    /// Returns whether the run has had neither a violation nor a stall.
+    pub(super) fn is_on_course(&self) -> bool {
+        self.violation.is_none() && self.counts.stalls == 0
     }
 
     /// Checks the messages of a frame as it is sent, and passes each to `trace`.
@@ -200,7 +225,7 @@ impl Oracle {
     pub(super) fn reset_node(&mut self, node: usize) {
         self.observed[node].fill(ObservedShard::default());
         self.votes.retain(|(_, _, voter), _| *voter != node);
-        self.checkpoints[node].fill(Index::ZERO);
+        self.checkpoints[node].fill(self.shards[0].before);
     }
 
     /// Notes that a shard of a node that has started takes no part yet. In doubt, it may lack its last entries and
@@ -218,7 +243,7 @@ impl Oracle {
             (seen.durable, seen.members, seen.announced_term) = (EntryId::default(), Index::ZERO, Term(0));
         }
         // The term of an uncommitted entry may be lost with its only copy.
-        if seen.durable.index.0 > self.shards[shard.0 as usize].len() as u64 && is_lost(seen.durable) {
+        if seen.durable.index > self.shards[shard.0 as usize].last_index() && is_lost(seen.durable) {
             seen.durable = EntryId::default();
         }
         self.counts.surveys += 1;
@@ -237,12 +262,12 @@ impl Oracle {
         term_at: impl Fn(Index) -> Option<Term>,
     ) {
         let shard = status.shard;
+        self.check_votes_are_kept(node, status);
         let seen = &mut self.observed[node][shard.0 as usize];
         let (durable, sent_term, known_members) = (seen.durable, seen.announced_term, seen.members);
         // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms. In the
         // turn in which it resumes, a later leader may also replace an entry that no node has committed.
-        let is_replaced =
-            status.last.term > durable.term && durable.index.0 > self.shards[shard.0 as usize].len() as u64;
+        let is_replaced = status.last.term > durable.term && durable.index > self.shards[shard.0 as usize].last_index();
         let is_superseded =
             seen.is_suspended && (is_replaced || term_at(before).is_some_and(|term| term > durable.term));
         (seen.commit, seen.before_first, seen.is_suspended) = (before, before, false);
@@ -255,6 +280,22 @@ impl Oracle {
             self.fail(format!("shard {shard}: node {} had sent term {sent_term}, and restarted in {term}", node + 1));
         } else if members < known_members {
             self.fail(format!("shard {shard}: node {} has lost the members of entry {known_members}", node + 1));
+        }
+    }
+
+    /// Checks that a node does not start below a term in which a candidate still counts on its vote.
+    fn check_votes_are_kept(&mut self, node: usize, status: &ShardStatus) {
+        let shard = status.shard;
+        let mut later = self.votes.range((shard, Term(status.term.0 + 1), 0)..(shard, Term(u64::MAX), 0));
+        let counts_on = |candidate: usize, term| self.observed[candidate][shard.0 as usize].announced_term == term;
+        if let Some(((_, term, _), to)) = later.find(|((_, term, voter), to)| *voter == node && counts_on(**to, *term))
+        {
+            let now = status.term;
+            self.fail(format!(
+                "shard {shard}: node {} voted for {} in term {term}, and starts in {now}",
+                node + 1,
+                to + 1
+            ));
         }
     }
 
@@ -278,9 +319,10 @@ impl Oracle {
             seen.before_first = before_first;
             let released = self.released[shard.0 as usize].max(self.checkpoints[node][shard.0 as usize]);
             let committed = &mut self.shards[shard.0 as usize];
-            let mut has_records = before_first.0 > committed.len() as u64;
+            let mut has_records = before_first > committed.last_index();
             // Entries without records need no release.
-            for entry in committed.iter_mut().take(before_first.0 as usize).skip(released.0 as usize) {
+            for index in released.min(before_first).next().0..=before_first.min(committed.last_index()).0 {
+                let Some(entry) = committed.get_mut(Index(index)) else { continue };
                 has_records |= entry.content.is_some_and(|content| content.kind == RecordKind::Data as u8);
                 entry.dropped_unseen |= entry.content.is_none();
             }
@@ -341,7 +383,7 @@ impl Oracle {
         if id.index <= self.observed[node][shard.0 as usize].before_first {
             return;
         }
-        let committed = self.shards[shard.0 as usize].get(id.index.0 as usize - 1);
+        let committed = self.shards[shard.0 as usize].get(id.index);
         if committed.is_some_and(|entry| entry.term == id.term && entry.in_term <= before.term)
             && term_at(id.index) != Some(id.term)
         {
@@ -359,23 +401,21 @@ impl Oracle {
         term_at: &impl Fn(Index) -> Option<Term>,
     ) {
         let committed = &self.shards[shard.0 as usize];
-        for (at, entry) in committed.iter().enumerate().rev() {
-            let index = Index(at as u64 + 1);
-            if index > before_first && entry.in_term < term && term_at(index) != Some(entry.term) {
-                let id = EntryId { term: entry.term, index };
-                return self.fail(format!("shard {shard}: node {} leads without the committed entry {id}", node + 1));
-            }
+        let is_lacking =
+            |(id, entry): &(EntryId, &CommittedEntry)| entry.in_term < term && term_at(id.index) != Some(id.term);
+        let lacking = committed.between(before_first, committed.last_index()).rfind(is_lacking).map(|(id, _)| id);
+        if let Some(id) = lacking {
+            self.fail(format!("shard {shard}: node {} leads without the committed entry {id}", node + 1));
         }
     }
 
     /// Checks an entry that a node reports as committed.
     pub(super) fn on_committed(&mut self, node: usize, shard: ShardId, id: EntryId, content: Option<EntryContent>) {
         let book = &mut self.shards[shard.0 as usize];
-        let at = id.index.0 as usize - 1;
-        if at > book.len() {
+        if id.index <= book.before || id.index > book.last_index().next() {
             return self.fail(format!("shard {shard}: node {} commits {id} before earlier entries", node + 1));
         }
-        if at == book.len() {
+        if id.index > book.last_index() {
             let in_term = self.observed[node][shard.0 as usize].term;
             let watermark_before = self.max_watermark;
             book.push(CommittedEntry {
@@ -387,7 +427,7 @@ impl Oracle {
             });
             self.counts.commits += 1;
         }
-        let entry = &mut book[at];
+        let entry = book.get_mut(id.index).expect("the entry has committed");
         if entry.term != id.term {
             let committed = EntryId { term: entry.term, ..id };
             return self
@@ -440,9 +480,10 @@ impl Oracle {
 
     /// Checks that a reader misses no record if it continues at `next` instead of `from`.
     pub(super) fn check_skipped(&mut self, node: usize, shard: ShardId, from: Index, next: Index) {
-        let entries = self.shards[shard.0 as usize].iter().take(next.0.saturating_sub(1) as usize);
-        let mut skipped = entries.skip(from.0.saturating_sub(1) as usize).filter_map(|entry| entry.content);
-        if skipped.any(|content| content.kind == RecordKind::Data as u8 && content.session != STATE_SESSION) {
+        let [after, last] = [from, next].map(|index| Index(index.0.saturating_sub(1)));
+        let is_record =
+            |content: EntryContent| content.kind == RecordKind::Data as u8 && content.session != STATE_SESSION;
+        if self.shards[shard.0 as usize].between(after, last).any(|(_, entry)| entry.content.is_some_and(is_record)) {
             self.fail(format!("shard {shard}: node {} lets a reader skip records from {from} to {next}", node + 1));
         }
     }
@@ -465,7 +506,7 @@ impl Oracle {
         match reported {
             ReportedOutcome::Committed(id) => {
                 self.counts.acknowledged += 1;
-                let entry = self.shards[shard.0 as usize].get(id.index.0 as usize - 1);
+                let entry = self.shards[shard.0 as usize].get(id.index);
                 let Some(entry) = entry.copied() else {
                     return self.fail(format!("{name}: is acknowledged as {id}, which no node has committed"));
                 };
@@ -504,6 +545,6 @@ impl Oracle {
     }
 
     pub(super) fn committed_index(&self, shard: ShardId) -> Index {
-        Index(self.shards[shard.0 as usize].len() as u64)
+        self.shards[shard.0 as usize].last_index()
     }
 }

@@ -38,6 +38,10 @@ impl Simulator {
         self.run_faults();
         if self.plan.graph.is_some() {
             self.check_graph_liveness();
+        } else if self.plan.reason_to_stall().is_some() {
+            self.heal(&Vec::from_iter(0..self.plan.nodes));
+            self.resume_checkpoints();
+            self.await_served();
         } else {
             let members = self.choose_members();
             self.heal(&members);
@@ -53,7 +57,7 @@ impl Simulator {
         self.check_restore();
         self.check_idle_log();
         // A leader may have handed over meanwhile, for a disk that was slow.
-        if self.plan.engine && self.is_settled().is_err() {
+        if self.plan.engine && self.env.borrow().oracle.is_on_course() && self.is_settled().is_err() {
             self.await_settled();
             self.audit();
         }
@@ -69,6 +73,13 @@ impl Simulator {
         if let Err(why) = self.engine.check(env) {
             env.oracle.fail(why);
         }
+    }
+
+    /// Gives a cluster that need not recover some time under load, in which the last faults can show their effects.
+    fn await_served(&mut self) {
+        let until_ns = self.env.borrow().now_ns + LIVENESS_TIMEOUTS / 2 * self.plan.election_ns;
+        self.run_until(until_ns, |_| false);
+        self.check_stores();
     }
 
     /// Injects faults up to the horizon.
@@ -101,7 +112,7 @@ impl Simulator {
     /// In half of the runs, one other node receives no requests to take over leadership, but all other messages.
     fn drop_transfers_to_another(&mut self, leader: usize) {
         let random = &mut Random::new(self.plan.seed ^ 0x6465_6166);
-        if random.chance(500_000) {
+        if self.plan.voters > 2 && random.chance(500_000) {
             let other = (leader + random.between(1, self.plan.nodes as u64 - 1) as usize) % self.plan.nodes;
             self.env.borrow_mut().net.drop_transfers_to(other);
         }
@@ -113,9 +124,9 @@ impl Simulator {
         if self.plan.changes_members || self.plan.rots || self.plan.stores.is_some() {
             return (0..self.plan.nodes).collect();
         }
-        let majority = self.plan.nodes / 2 + 1;
+        let majority = self.plan.voters / 2 + 1;
         let sound = |node: &usize| !env.nodes[*node].disk.corrupted && !env.nodes[*node].unrecoverable;
-        let mut members: Vec<usize> = (0..self.plan.nodes).filter(sound).collect();
+        let mut members: Vec<usize> = (0..self.plan.voters).filter(sound).collect();
         if members.len() < majority {
             env.oracle.fail("corrupted disks are not a minority".to_owned());
         }
@@ -183,7 +194,7 @@ impl Simulator {
         let env = &mut *self.env.borrow_mut();
         if let (false, ClientMode::Probe { members, served, .. }) = (done, &self.clients.mode) {
             let members: Vec<usize> = members.iter().map(|node| node + 1).collect();
-            env.oracle.fail(format!(
+            env.oracle.stall(format!(
                 "the connected majority {members:?} does not serve within {LIVENESS_TIMEOUTS} election timeouts; shards \
                  served: {served:b}"
             ));
@@ -205,7 +216,7 @@ impl Simulator {
         let until_ns = self.env.borrow().now_ns + bound_ns;
         let done = self.run_until(until_ns, |simulator| drains(simulator).is_none());
         if let (false, Some((node, shard))) = (done, drains(self)) {
-            self.env.borrow_mut().oracle.fail(format!(
+            self.env.borrow_mut().oracle.stall(format!(
                 "shard {shard}: node {} drains within a connected majority and still leads after {bound_ns} ns",
                 node + 1
             ));
@@ -277,14 +288,16 @@ impl Simulator {
 
     fn await_settled(&mut self) {
         let now_ns = self.env.borrow().now_ns;
-        let until_ns = now_ns + SETTLE_TIMEOUTS * self.plan.election_ns + 20 * SECOND;
+        let settle_ns = SETTLE_TIMEOUTS * self.plan.election_ns;
+        let until_ns =
+            now_ns + if self.plan.reason_to_stall().is_some() { settle_ns / 3 } else { settle_ns + 20 * SECOND };
         let mut turns = 0_u32;
         let done = self.run_until(until_ns, |simulator| {
             turns += 1;
             turns.is_multiple_of(64) && simulator.is_settled().is_ok()
         });
         if !done && let Err(why) = self.is_settled() {
-            self.env.borrow_mut().oracle.fail(why);
+            self.env.borrow_mut().oracle.stall(why);
         }
     }
 
@@ -349,7 +362,7 @@ impl Simulator {
 
     /// Checks that a restored cluster keeps plain records out, and lets a new writer continue the numbers.
     fn check_restore(&mut self) {
-        if !self.plan.ends_with_restore() || self.env.borrow().oracle.violation.is_some() {
+        if !self.plan.ends_with_restore() || !self.env.borrow().oracle.is_on_course() {
             return;
         }
         self.restore_cluster();
@@ -375,7 +388,7 @@ impl Simulator {
         let unread = self.unread();
         let env = &mut *self.env.borrow_mut();
         if unread > 0 {
-            env.oracle.fail(format!("{unread} committed entries are on no replica"));
+            env.oracle.stall(format!("{unread} committed entries are on no replica"));
         }
     }
 
@@ -386,12 +399,11 @@ impl Simulator {
         let dropped = |shard| {
             let lanes = self.lanes.iter().zip(&env.nodes).filter(|(_, node)| !node.disk.corrupted);
             let before = lanes.filter_map(|(lane, _)| lane.as_ref()?.before(shard));
-            before.map(|before| before.index.0).min().unwrap_or(0) as usize
+            before.map(|before| before.index).min().unwrap_or_default()
         };
         let shards = (0..self.plan.shards).map(ShardId).zip(&oracle.shards);
-        shards
-            .map(|(shard, entries)| entries.iter().skip(dropped(shard)).filter(|it| it.content.is_none()).count())
-            .sum()
+        let entries = shards.flat_map(|(shard, log)| log.between(dropped(shard), log.last_index()));
+        entries.filter(|(_, entry)| entry.content.is_none()).count()
     }
 
     fn read_back(&mut self) {
@@ -409,13 +421,14 @@ impl Simulator {
                 }
             }
         }
-        let until_ns = self.env.borrow().now_ns + 60 * SECOND;
+        let is_on_course = self.env.borrow().oracle.is_on_course();
+        let until_ns = self.env.borrow().now_ns + if is_on_course { 60 * SECOND } else { self.plan.election_ns };
         self.run_until(until_ns, |simulator| simulator.clients.pending_audits == 0);
         // A new leader may have been elected meanwhile, which ends the epoch of its streams on every node.
         self.run_until(until_ns, |simulator| simulator.is_settled().is_ok());
         let env = &mut *self.env.borrow_mut();
         if self.clients.pending_audits > 0 {
-            env.oracle.fail("reading back a replica takes more than a minute".to_owned());
+            env.oracle.stall("reading back a replica takes more than a minute".to_owned());
         }
     }
 }

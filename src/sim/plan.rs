@@ -1,9 +1,11 @@
 //! The parameters of a run, all drawn from its seed before it starts: sizes, timeouts, load and fault rates.
 
-use std::time::Duration;
-
-use crate::limits::BATCH_BYTES_MAX;
+use super::age::ClusterAge;
+use super::net::node_id;
+pub use super::plan_parts::{DatagramPlan, DiskPlan, LoadPlan, NetPlan};
+use super::profiles::{ClusterSize, RunProfile};
 use crate::log::Reclaim;
+use crate::types::Members;
 use crate::types::random::Random;
 use crate::wire::seal::DATAGRAM_OVERHEAD_BYTES;
 
@@ -140,9 +142,9 @@ pub struct Plan {
     pub misconfigured: Option<usize>,
     /// Whether an operator changes the members.
     pub changes_members: bool,
-    /// Whether bits flip on all disks, and must be repaired.
+    /// Whether all disks get damage, which must be repaired.
     pub rots: bool,
-    /// Whether these disks lose whole sectors instead of bits.
+    /// Whether these disks lose whole sectors.
     pub loses_sectors: bool,
     /// A bit mask of the faults that happen, by [`Fault`].
     pub faults: u32,
@@ -166,110 +168,23 @@ pub struct Plan {
     pub bandwidth: Option<super::BandwidthPlan>,
     /// The writers, if the run has any.
     pub writers: Option<super::WritersPlan>,
-}
-
-/// The network without injected faults. Shares are in parts per million.
-#[derive(Clone, Debug)]
-pub struct NetPlan {
-    /// The maximum loss of a directed link. Each link draws its own.
-    pub loss_ppm_max: u32,
-    /// The share of frames that arrive twice.
-    pub duplicate_ppm: u32,
-    /// The share of frames that are delayed by up to ten times the maximum delay, and so overtaken.
-    pub straggle_ppm: u32,
-    /// The share of frames with a flipped bit.
-    pub corrupt_ppm: u32,
-    /// The minimum delay.
-    pub delay_min_ns: u64,
-    /// The maximum delay.
-    pub delay_max_ns: u64,
-    /// Whether the frames of a link arrive in order, as over TCP.
-    pub ordered: bool,
-    /// Parameters of datagrams. If set, the faults above happen to datagrams, not to frames.
-    pub datagrams: Option<DatagramPlan>,
-}
-
-/// A network of datagrams.
-#[derive(Clone, Copy, Debug)]
-pub struct DatagramPlan {
-    /// The longest datagram that a node sends.
-    pub bytes_max: usize,
-    /// The longest datagram that arrives.
-    pub path_bytes: usize,
-    /// Datagrams of one peer that a node buffers. More are lost.
-    pub window: usize,
-    /// A peer that is silent for this long counts as disconnected.
-    pub peer_timeout: Duration,
-    /// The longest pause between attempts to connect.
-    pub redial_max: Duration,
-    /// Whether datagrams are neither lost, duplicated nor reordered while a path works.
-    pub reliable: bool,
-    /// Whether nodes agree on keys and seal their datagrams.
-    pub sealed: bool,
-}
-
-/// The disks without injected faults.
-#[derive(Clone, Debug)]
-pub struct DiskPlan {
-    /// The logical block size.
-    pub block_bytes: usize,
-    /// The size of a log's segments.
-    pub segment_bytes: u64,
-    /// The maximum number of segments of a log that drops entries. `None` if logs drop nothing.
-    pub segments_max: Option<u64>,
-    /// Which entries such a log drops.
-    pub reclaim: Reclaim,
-    /// The minimum duration of a write.
-    pub write_min_ns: u64,
-    /// The maximum duration of a write.
-    pub write_max_ns: u64,
-    /// The share of operations that take a hundred times as long, in parts per million.
-    pub spike_ppm: u32,
-    /// The parts per million of a write in flight that survive a crash. Above a million, each crash draws its own.
-    pub crash_kept_ppm: u32,
-    /// The number of replicas whose disks may be corrupted. Always a minority.
-    pub corrupted_max: usize,
-    /// The share of turns that first evict all durable entries from memory, in parts per million.
-    pub evict_ppm: u32,
-}
-
-/// The load of the clients. Shares are in parts per million.
-#[derive(Clone, Debug)]
-pub struct LoadPlan {
-    /// The number of clients.
-    pub clients: usize,
-    /// The mean time between two requests of one client.
-    pub think_ns: u64,
-    /// The maximum number of pending requests of one client.
-    pub outstanding_max: usize,
-    /// The maximum size of a record, except for large ones.
-    pub bytes_max: u64,
-    /// The share of submits that need several parts.
-    pub large_ppm: u32,
-    /// The share of requests that all go to shard 0. The other shards are quiet then, and their logs often empty.
-    pub busy_shard_ppm: u32,
-    /// The bytes that clients submit to the last shard, if nobody releases it.
-    pub quiet_bytes: Option<u64>,
-    /// The share of requests that read the log.
-    pub read_ppm: u32,
-    /// The share of linearizable reads.
-    pub read_index_ppm: u32,
-    /// The share of submits that are answered before a quorum has them.
-    pub weak_acks_ppm: u32,
-    /// The time after which a client gives up a request.
-    pub patience_ns: u64,
+    pub(super) profile: RunProfile,
+    /// The number of first nodes that vote in the new cluster. The other nodes are learners.
+    pub(super) voters: usize,
+    /// Whether the disks that rot have flipped bits in their batches.
+    pub(super) flips_bits: bool,
+    pub(super) age: ClusterAge,
 }
 
 impl Plan {
     /// Draws the parameters of a run from `seed`, within `bounds`.
     pub fn draw(seed: u64, bounds: &Bounds) -> Plan {
         let random = &mut Random::new(seed ^ 0x706c_616e);
-        let nodes = *random.pick(&[3, 3, 3, 5, 5, 7]);
-        let nodes = bounds.nodes.unwrap_or(nodes);
+        let ClusterSize { voters, learners } = ClusterSize::draw(seed, *random.pick(&[3, 3, 3, 5, 5, 7]), bounds);
+        let nodes = voters + learners;
         let election_ns = random.between(100, 400) * MS;
         let heartbeat_ns = election_ns / random.between(3, 8);
         let horizon_ns = random.between(40, 140) * election_ns;
-        let horizon_ns = bounds.horizon_ns.map_or(horizon_ns, |most| most.min(horizon_ns));
         let together = random.chance(500_000);
         let start = |random: &mut Random| {
             if together { random.below(5 * MS) } else { random.below(10 * election_ns) }
@@ -289,7 +204,7 @@ impl Plan {
             turn_ns: random.between(1, 20) * US,
             drift_ppm,
             net: NetPlan::draw(random, election_ns),
-            disk: DiskPlan::draw(random, nodes),
+            disk: DiskPlan::draw(random, voters),
             load: LoadPlan::draw(random, election_ns),
             engine: false,
             misconfigured: None,
@@ -307,6 +222,10 @@ impl Plan {
             stores: None,
             bandwidth: None,
             writers: None,
+            profile: RunProfile::draw(seed, bounds),
+            voters,
+            flips_bits: false,
+            age: ClusterAge::draw(seed),
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
@@ -324,14 +243,19 @@ impl Plan {
             plan.disk.evict_ppm = *random.pick(&[1_000, 10_000, 100_000]);
         }
         let random = &mut Random::new(seed ^ 0x756e_6571);
+        if plan.aims_at_damage() && random.chance(700_000) {
+            // A lost replica soon stops all recoveries of its run.
+            plan.disk.corrupted_max = 0;
+        }
         if plan.disk.corrupted_max > 0 && bounds.graph.is_none() && random.chance(150_000) {
-            plan.misconfigured = Some(random.below(plan.nodes as u64) as usize);
+            plan.misconfigured = Some(random.below(plan.voters as u64) as usize);
         }
         plan.draw_laps();
         plan.draw_idle_shards();
         plan.draw_sealing();
         plan.draw_changes(bounds);
         plan.draw_rot(bounds);
+        plan.draw_small_segments();
         plan.draw_failover(bounds);
         plan.draw_quiet_shard();
         plan.draw_stores(bounds);
@@ -387,13 +311,13 @@ impl Plan {
         }
     }
 
-    /// Lets an operator change the members in some runs. No replica is lost in them, because any few may be needed.
+    /// Lets an operator change the members in some runs. Progress then needs every replica, because any few may vote.
     fn draw_changes(&mut self, bounds: &Bounds) {
         let may_change = self.graph.is_none() && bounds.disabled_faults != u32::MAX;
-        if may_change && Random::new(self.seed ^ 0x6d65_6d62).chance(250_000) {
+        let runs_ppm = if self.mixes() { 500_000 } else { 250_000 };
+        if may_change && Random::new(self.seed ^ 0x6d65_6d62).chance(runs_ppm) {
             self.changes_members = true;
-            self.misconfigured = None;
-            self.disk.corrupted_max = 0;
+            self.spare_replicas();
             if self.disk.segments_max.is_some() {
                 // A commit may wait for a single node, which fills the log like missing releases: see `draw_laps`.
                 self.load.bytes_max = self.load.bytes_max.min(100_000);
@@ -401,16 +325,28 @@ impl Plan {
         }
     }
 
-    /// Lets bits flip on all disks in some runs. No replica is lost in them, because any may have the only whole copy.
+    /// Damages all disks in some runs. Progress then needs every replica, because any may have the only whole copy. A
+    /// node without peers does not start with such damage.
     fn draw_rot(&mut self, bounds: &Bounds) {
         let random = &mut Random::new(self.seed ^ 0x0072_6f74);
         let is_allowed = self.graph.is_none() && bounds.disabled_faults & (1 << Fault::BitRot as u8) == 0;
-        if is_allowed && !self.changes_members && random.chance(300_000) {
+        let can_progress = !self.changes_members && self.voters == self.nodes && self.voters > 2;
+        let is_drawn = random.chance(300_000) || self.aims_at_damage();
+        if is_allowed && is_drawn && self.nodes > 1 && (can_progress || self.mixes()) {
             self.rots = true;
+            self.spare_replicas();
+            self.disk.evict_ppm = *random.pick(&[0, 1_000, 10_000, 100_000]);
+            let may_lose_sectors = self.mixes() || !self.has_older_release();
+            self.loses_sectors = may_lose_sectors && random.chance(700_000) || self.aims_at_damage();
+            self.flips_bits = !self.loses_sectors || self.mixes() && random.chance(200_000);
+        }
+    }
+
+    /// Lets no replica get lost, if the run is to promise progress.
+    pub(super) fn spare_replicas(&mut self) {
+        if !self.mixes() {
             self.misconfigured = None;
             self.disk.corrupted_max = 0;
-            self.disk.evict_ppm = *random.pick(&[0, 1_000, 10_000, 100_000]);
-            self.loses_sectors = self.nodes > 1 && !self.has_older_release() && random.chance(700_000);
         }
     }
 
@@ -437,8 +373,15 @@ impl Plan {
 
     /// The members that a node's configuration names.
     pub fn members_of(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
-        let missing = (self.misconfigured == Some(node)).then(|| (node + 1) % self.nodes);
+        let missing = (self.misconfigured == Some(node)).then(|| (node + 1) % self.voters);
         (0..self.nodes).filter(move |&member| Some(member) != missing)
+    }
+
+    /// The members with which a node takes the cluster to begin.
+    pub(super) fn first_members(&self, node: usize) -> Members {
+        let (voters, learners): (Vec<usize>, Vec<usize>) = self.members_of(node).partition(|it| *it < self.voters);
+        let learners = learners.into_iter().map(node_id).collect();
+        Members { learners, ..Members::of_voters(voters.into_iter().map(node_id)) }
     }
 
     /// Isolates one leader after the other, each with entries that few nodes have. This is figure 8 of the Raft paper,
@@ -451,6 +394,7 @@ impl Plan {
         // With few nodes an isolated one is soon needed again.
         if bounds.nodes.is_none() && self.nodes > 5 {
             self.nodes = 5;
+            self.voters = self.voters.min(5);
             self.start_ns.truncate(5);
             self.drift_ppm.truncate(5);
             self.disk.corrupted_max = self.disk.corrupted_max.min(2);
@@ -462,6 +406,7 @@ impl Plan {
 
     fn apply_bounds(&mut self, bounds: &Bounds) {
         self.faults &= !bounds.disabled_faults;
+        self.horizon_ns = bounds.horizon_ns.map_or(self.horizon_ns, |most| most.min(self.horizon_ns));
         self.load.clients = bounds.clients_max.map_or(self.load.clients, |most| self.load.clients.min(most));
         if bounds.calm_network || bounds.graph.is_some() {
             let net = &mut self.net;
@@ -488,99 +433,6 @@ fn draw_faults(random: &mut Random) -> u32 {
         0 => 1 << Fault::Heal as u8,
         1..=3 => all,
         _ => (random.draw() as u32 | random.draw() as u32) & all | 1 << Fault::Heal as u8,
-    }
-}
-
-impl NetPlan {
-    fn draw(random: &mut Random, election_ns: u64) -> NetPlan {
-        let loses = random.chance(500_000);
-        let delay_min_ns = random.between(10, 200) * US;
-        let delay_max_ns = delay_min_ns + random.skewed(10 * US, election_ns / 8);
-        NetPlan {
-            loss_ppm_max: if loses { random.skewed(1_000, 300_000) as u32 } else { 0 },
-            duplicate_ppm: if random.chance(400_000) { random.skewed(100, 100_000) as u32 } else { 0 },
-            straggle_ppm: if random.chance(400_000) { random.skewed(100, 50_000) as u32 } else { 0 },
-            corrupt_ppm: if random.chance(150_000) { random.skewed(100, 10_000) as u32 } else { 0 },
-            delay_min_ns,
-            delay_max_ns,
-            ordered: random.chance(400_000),
-            datagrams: None,
-        }
-    }
-}
-
-/// Lengths in bytes of the datagrams in runs with long records.
-const LONG_DATAGRAMS: [usize; 2] = [4096, 8972];
-
-impl DatagramPlan {
-    /// Replaces short datagrams by long ones.
-    fn lengthen(&mut self, random: &mut Random) {
-        if self.bytes_max < LONG_DATAGRAMS[0] {
-            let is_narrow = self.path_bytes < self.bytes_max;
-            self.bytes_max = *random.pick(&LONG_DATAGRAMS);
-            self.path_bytes =
-                if is_narrow { random.between(1200, self.bytes_max as u64) as usize } else { self.bytes_max };
-        }
-    }
-
-    pub(super) fn draw(random: &mut Random, election_ns: u64, large: bool) -> DatagramPlan {
-        // Records of megabytes in fragments of half a kilobyte would only cost time.
-        let bytes_max = *random.pick(if large { &LONG_DATAGRAMS[..] } else { &[548, 576, 1200, 1472, 4096, 8972] });
-        let narrow = random.chance(200_000);
-        let narrowest = if bytes_max > 1200 { 1200 } else { 512 };
-        DatagramPlan {
-            bytes_max,
-            path_bytes: if narrow { random.between(narrowest, bytes_max as u64) as usize } else { bytes_max },
-            window: *random.pick(&[32, 64, 256, 1024]),
-            peer_timeout: Duration::from_nanos(random.between(4, 20) * election_ns),
-            redial_max: Duration::from_nanos(election_ns.min(200 * MS)),
-            reliable: !narrow && random.chance(250_000),
-            sealed: false,
-        }
-    }
-}
-
-impl DiskPlan {
-    fn draw(random: &mut Random, nodes: usize) -> DiskPlan {
-        let write_min_ns = random.between(5, 500) * US;
-        let minority = (nodes as u64 - 1) / 2;
-        DiskPlan {
-            block_bytes: *random.pick(&[512, 512, 4096]),
-            // The smallest size that fits the largest batch. Logs then have many segments, and open quickly.
-            segment_bytes: BATCH_BYTES_MAX as u64 * *random.pick(&[1, 1, 1, 2]),
-            segments_max: None,
-            reclaim: Reclaim::Saved,
-            write_min_ns,
-            write_max_ns: write_min_ns + random.skewed(1, 20_000) * US,
-            spike_ppm: if random.chance(300_000) { random.skewed(100, 20_000) as u32 } else { 0 },
-            crash_kept_ppm: *random.pick(&[0, 500_000, 1_000_000, 2_000_000, 2_000_000]),
-            corrupted_max: if random.chance(400_000) {
-                random.between(1, minority.max(1)).min(minority) as usize
-            } else {
-                0
-            },
-            evict_ppm: 0,
-        }
-    }
-}
-
-impl LoadPlan {
-    fn draw(random: &mut Random, election_ns: u64) -> LoadPlan {
-        let clients = random.between(1, 5);
-        LoadPlan {
-            clients: clients as usize,
-            // A few hundred requests per second at most, over all clients.
-            think_ns: clients * random.between(10, 60) * MS,
-            outstanding_max: random.skewed(1, 16) as usize,
-            bytes_max: random.skewed(24, 4_000),
-            large_ppm: if random.chance(60_000) { 3_000 } else { 0 },
-            busy_shard_ppm: 0,
-            quiet_bytes: None,
-            read_ppm: random.between(0, 100_000) as u32,
-            read_index_ppm: random.between(0, 300_000) as u32,
-            weak_acks_ppm: if random.chance(300_000) { 200_000 } else { 0 },
-            patience_ns: random.between(2, 20) * election_ns,
-        }
     }
 }
 

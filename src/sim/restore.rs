@@ -13,8 +13,8 @@ use crate::io::Parker;
 use crate::log::Log;
 use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
+use crate::types::ShardId;
 use crate::types::random::Random;
-use crate::types::{Members, ShardId};
 
 /// The share of the suitable runs that end with a restore, in parts per million.
 const RUNS_PPM: u32 = 700_000;
@@ -39,7 +39,7 @@ impl Parker for RestoreParker {
 impl Plan {
     /// Whether the run's last writer opens a restored cluster.
     pub(super) fn ends_with_restore(&self) -> bool {
-        let is_plain = !self.changes_members && !self.rots && !self.needs_checkpoints() && self.misconfigured.is_none();
+        let is_plain = self.misconfigured.is_none() && (!self.changes_members && !self.rots || self.mixes());
         self.writers.is_some() && is_plain && Random::new(self.seed ^ 0x7265_7374).chance(RUNS_PPM)
     }
 }
@@ -103,7 +103,7 @@ impl Simulator {
     fn restore_all(&mut self, backup: &SimBackup) -> Result<(), RestoreFailure> {
         let mut old_disks = Vec::new();
         for node in &mut self.env.borrow_mut().nodes {
-            old_disks.push(std::mem::replace(&mut node.disk, DiskState::new(&self.plan.disk)));
+            old_disks.push(std::mem::replace(&mut node.disk, DiskState::new(&self.plan)));
         }
         let restored = (0..self.plan.nodes).try_for_each(|node| self.restore(node, backup));
         let env = &mut *self.env.borrow_mut();
@@ -117,7 +117,7 @@ impl Simulator {
         restored
     }
 
-    fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<(), RestoreFailure> {
+    pub(super) fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<(), RestoreFailure> {
         let options = self.log_options(node);
         let shards = options.shards.clone();
         self.env.borrow_mut().nodes[node].disk.set_opening(true);
@@ -125,7 +125,10 @@ impl Simulator {
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         let (log, _) = opened.map_err(|error| error.to_string())?;
         let parker = RestoreParker { env: self.env.clone(), node };
-        let members = Members::of_voters(self.plan.members_of(node).map(node_id));
+        let mut members = self.plan.first_members(node);
+        for (member, state) in self.env.borrow().nodes.iter().enumerate() {
+            members.stores.set(node_id(member), state.store(member).tag());
+        }
         RestoredLog { log, parker, members }
             .fill(&shards, |shard| {
                 let ShardCopy { before, state, pieces } = &backup[&shard];

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::disk::SimDisk;
+use super::disk::{PlacedBytes, SimDisk};
 use super::environment::{Environment, SimEvent};
 use super::proofs::POOL;
 use super::simulator::Simulator;
@@ -66,8 +66,8 @@ impl RotState {
         self.batches.retain(|batch| batch.sequence <= last);
     }
 
-    pub(super) fn finish_write(&mut self, write: &DiskWrite) {
-        let (sequence, segment, offset) = (write.sequence.0, write.segment.0, write.offset as usize);
+    pub(super) fn finish_write(&mut self, write: PlacedBytes<'_>) {
+        let PlacedBytes { sequence, segment, offset, .. } = write;
         if sequence == u64::MAX {
             self.indexes.push((segment, offset));
         } else if sequence < u64::MAX - 1 {
@@ -115,7 +115,13 @@ impl Environment {
         self.flips(node).next().is_some() || disk.has_losses() || disk.has_refused_end()
     }
 
-    fn is_damaged(&self, node: usize, entry: (ShardId, EntryId)) -> bool {
+    /// Returns whether a batch at these offsets of a segment has ever had a flipped bit.
+    pub(super) fn has_flip_in(&self, node: usize, segment: u64, offsets: &Range<usize>) -> bool {
+        let mut batches = self.nodes[node].disk.rot.flips.iter().map(|flip| flip.batch);
+        batches.any(|batch| batch.segment == segment && batch.offset < offsets.end && offsets.start < batch.end)
+    }
+
+    pub(super) fn is_damaged(&self, node: usize, entry: (ShardId, EntryId)) -> bool {
         self.flips(node).any(|flip| flip.entry == Some(entry))
     }
 
@@ -157,6 +163,8 @@ impl Simulator {
         env.schedule(at_ns, SimEvent::Rot);
         let node = env.random.below(self.plan.nodes as u64) as usize;
         match env.random.below(10) {
+            // The damage of such a disk is not tracked.
+            _ if env.nodes[node].disk.corrupted => {}
             0 => flip_index(&mut env, node),
             1 => {
                 if env.random.chance(300_000) {
@@ -172,6 +180,7 @@ impl Simulator {
                 drop(env);
                 self.check_salvage(node);
             }
+            3..6 if self.plan.flips_bits => self.flip(&mut env, node),
             _ if self.plan.loses_sectors => self.lose_sectors(&mut env, node),
             _ => self.flip(&mut env, node),
         }
@@ -184,7 +193,8 @@ impl Simulator {
         let disk = &env.nodes[node].disk;
         let is_taken =
             env.flips(node).any(is_same_part) || !env.nodes[node].up && disk.rot.flips.iter().any(is_same_part);
-        if is_taken || flip.entry.is_some_and(|entry| !self.may_damage(env, node, entry)) {
+        let is_in_hole = disk.sectors.has_loss_in(&(flip.batch.segment, flip.batch.offset..flip.batch.end));
+        if is_taken || is_in_hole || flip.entry.is_some_and(|entry| !self.may_damage(env, node, entry)) {
             return;
         }
         let mask = 1 << env.random.below(8);
@@ -200,7 +210,10 @@ impl Simulator {
     fn may_damage(&self, env: &Environment, node: usize, entry: (ShardId, EntryId)) -> bool {
         if entry.1.index <= env.oracle.committed_index(entry.0) {
             let mut others = (0..self.plan.nodes).filter(|other| *other != node);
-            return others.any(|other| self.holds(other, entry) && !env.is_damaged(other, entry));
+            return others.any(|other| self.has_whole(env, other, (entry.0, Some(entry.1))));
+        }
+        if self.plan.loses_sectors {
+            return self.may_lose(env, node, (entry.0, Some(entry.1)));
         }
         env.nodes.iter().flat_map(|state| &state.disk.rot.flips).all(|flip| flip.entry != Some(entry))
     }
@@ -258,8 +271,9 @@ impl Simulator {
 
     /// Scrubs all logs. Checks that every flipped bit is then restored, and that no log lacks anything.
     pub(super) fn check_repairs(&mut self) {
-        let nodes = 0..self.plan.nodes;
-        if !self.plan.rots || self.env.borrow().oracle.violation.is_some() {
+        let sound = (0..self.plan.nodes).filter(|node| !self.env.borrow().nodes[*node].disk.corrupted);
+        let nodes = Vec::from_iter(sound).into_iter();
+        if !self.plan.rots || !self.env.borrow().oracle.is_on_course() {
             return;
         }
         nodes.clone().for_each(|node| self.scrub(node));
@@ -285,7 +299,7 @@ impl Simulator {
             let end = report.map(|report| report.end);
             let is_whole = matches!(end, Ok(LogEnd::Clean | LogEnd::Torn { .. }));
             if let Some(what) = self.remaining_damage(node).or_else(|| (!is_whole).then(|| format!("{end:?}"))) {
-                self.env.borrow_mut().oracle.fail(format!("the log of node {} does not end whole: {what}", node + 1));
+                self.env.borrow_mut().oracle.stall(format!("the log of node {} does not end whole: {what}", node + 1));
             }
         }
     }

@@ -7,19 +7,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::disk::{DiskState, SimDisk};
-use super::environment::Environment;
-use super::oracle::EntryContent;
-use super::proofs::POOL;
+use super::disk::{DiskState, PlacedBytes};
+use super::environment::{Environment, SimEvent};
 use super::rot::WrittenBatch;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
-use crate::io::DiskWrite;
 use crate::io::unreadable::{self, SECTOR_BYTES};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::record::{self, RecordKind};
-use crate::log::salvage::{SalvagedEntry, SalvagedLog};
-use crate::types::{EntryId, Index, ShardId};
+use crate::types::{EntryId, ShardId, Term};
 
 /// Maximum length of the lost end of a log. A log does not open if the disk refuses its last 1 MiB.
 const LOST_END_BYTES_MAX: usize = 512 << 10;
@@ -39,7 +35,18 @@ pub(super) struct SectorState {
     copies: BTreeMap<StoredItem, Vec<(u64, DiskRange)>>,
     /// Sectors as they were before their last write, unless they were zero.
     earlier: BTreeMap<(u64, usize), Vec<u8>>,
+    /// The segment and the offset of each shard's first vote in each term.
+    votes: BTreeMap<(ShardId, Term), (u64, usize)>,
     losses: Vec<LostRange>,
+}
+
+/// The part of a log that an aimed fault destroys, from the batch with its aim on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LostPart {
+    /// Some proven batches.
+    Batches,
+    /// All batches, as if the node had stopped cleanly right after them.
+    End,
 }
 
 struct LostRange {
@@ -51,8 +58,8 @@ struct LostRange {
 
 impl SectorState {
     /// Notes a batch that is about to replace `held`, which begins at its place.
-    pub(super) fn note_write(&mut self, write: &DiskWrite, held: &[u8]) {
-        let (segment, offset, batch) = (write.segment.0, write.offset as usize, &write.bytes[..]);
+    pub(super) fn note_write(&mut self, write: PlacedBytes<'_>, held: &[u8]) {
+        let PlacedBytes { sequence, segment, offset, bytes: batch } = write;
         let sectors = held.chunks_exact(SECTOR_BYTES).take(batch.len().min(4 * BLOCK_BYTES_MAX) / SECTOR_BYTES);
         self.earlier.extend(sectors.enumerate().map(|(at, old)| ((segment, offset + at * SECTOR_BYTES), old.to_vec())));
         self.forget(&(segment, offset..offset + batch.len()));
@@ -60,11 +67,13 @@ impl SectorState {
         self.losses.retain(|loss| (loss.place.0, loss.place.1.end) <= (segment, offset));
         let mut at = size_of::<record::RecordHeader>();
         while let Ok((header, span_bytes)) = record::decode_header(&batch[at..]) {
-            if header.kind() != Some(RecordKind::Vote) {
+            if header.kind() == Some(RecordKind::Vote) {
+                self.votes.entry((ShardId(header.shard), Term(header.term))).or_insert((segment, offset + at));
+            } else {
                 let item = (ShardId(header.shard), header.is_entry().then(|| header.id()));
                 self.records.insert((segment, offset + at), (item, offset + at + span_bytes));
                 let copies = self.copies.entry(item).or_default();
-                copies.push((write.sequence.0, (segment, offset + at..offset + at + span_bytes)));
+                copies.push((sequence, (segment, offset + at..offset + at + span_bytes)));
                 copies.sort_by_key(|(sequence, _)| *sequence);
             }
             at += span_bytes;
@@ -95,6 +104,20 @@ impl SectorState {
         self.forget(&(segment, 0..usize::MAX));
         self.earlier.retain(|(other, _), _| *other != segment);
         self.losses.retain(|loss| loss.place.0 != segment);
+    }
+
+    /// Returns the segment and the offset of a shard's first vote in a term.
+    pub(super) fn first_vote(&self, shard: ShardId, term: Term) -> Option<(u64, usize)> {
+        self.votes.get(&(shard, term)).copied()
+    }
+
+    /// Returns the segment and the offset of an item's newest record.
+    pub(super) fn place_of(&self, item: StoredItem) -> Option<(u64, usize)> {
+        self.copies.get(&item)?.last().map(|(_, (segment, offsets))| (*segment, offsets.start))
+    }
+
+    pub(super) fn has_loss_in(&self, place: &DiskRange) -> bool {
+        self.losses.iter().any(|loss| overlap(&loss.place, place))
     }
 
     fn items_in(&self, (segment, offsets): &DiskRange) -> Vec<StoredItem> {
@@ -153,13 +176,70 @@ impl Environment {
         let proven_end = (last.offset + last.len_bytes).next_multiple_of(SECTOR_BYTES);
         let limit = if last.segment == batch.segment { proven_end } else { self.plan.disk.segment_bytes as usize };
         let place = (batch.segment, begin..limit.min(begin + count * unit));
+        self.is_undamaged_near(node, &place).then_some(place)
+    }
+
+    /// Returns whether these sectors are some, and the proven batches in them have no other damage.
+    fn is_undamaged_near(&self, node: usize, place: &DiskRange) -> bool {
+        let disk = &self.nodes[node].disk;
         let span = |batch: &WrittenBatch| (batch.segment, batch.offset..batch.offset + batch.len_bytes);
         let hit: Vec<DiskRange> =
-            proven.iter().map(span).filter(|span| overlap(span, &place)).chain([place.clone()]).collect();
+            disk.rot.proven().iter().map(span).filter(|span| overlap(span, place)).chain([place.clone()]).collect();
         // A power loss can undo a repair that a crash has interrupted, so a node that is down counts all its damage.
         let counts = |loss: &&LostRange| !self.nodes[node].up || disk.read(&loss.place) != loss.original;
         let near = disk.sectors.losses.iter().filter(|loss| hit.iter().any(|span| overlap(span, &loss.place)));
-        (near.filter(counts).count() == 0 && !place.1.is_empty()).then_some(place)
+        near.filter(counts).count() == 0 && !place.1.is_empty() && !self.has_flip_in(node, place.0, &place.1)
+    }
+
+    /// Returns the last `count` batches of a log, if their loss would leave the other damage a proof.
+    fn end_of_log(&self, node: usize, count: usize) -> Option<DiskRange> {
+        let disk = &self.nodes[node].disk;
+        let batches = disk.rot.newest();
+        let &[first, .., last] = batches.get(batches.len().saturating_sub(count + 1)..)? else { return None };
+        let place = (last.segment, first.end..last.end);
+        // Earlier damage in the segment may need one of these batches as its proof.
+        let is_sound = !disk.sectors.has_loss_in(&(last.segment, 0..usize::MAX))
+            && !self.has_flip_in(node, last.segment, &(0..usize::MAX));
+        (is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_END_BYTES_MAX).then_some(place)
+    }
+
+    /// Returns the sectors of a part of a log that begins with the batch at this place.
+    fn draw_part(&mut self, node: usize, (segment, offset): (u64, usize), part: LostPart) -> Option<DiskRange> {
+        let rot = &self.nodes[node].disk.rot;
+        let batches = if part == LostPart::End { rot.newest() } else { rot.proven() };
+        let mut lost: Vec<_> =
+            batches.into_iter().filter(|batch| batch.segment == segment && batch.end > offset).collect();
+        if part == LostPart::End {
+            return self.end_of_log(node, lost.len());
+        }
+        lost.sort_by_key(|batch| batch.sequence);
+        lost.truncate(self.random.skewed(1, 32) as usize);
+        let place = (segment, lost.first()?.offset..lost.last()?.end);
+        self.is_undamaged_near(node, &place).then_some(place)
+    }
+
+    fn destroy(&mut self, node: usize, place: DiskRange) {
+        let (with, bytes) = self.draw_content(node, &place);
+        let disk = &mut self.nodes[node].disk;
+        let items = disk.sectors.items_in(&place);
+        let original = disk.read(&place);
+        disk.write_at(place.0, place.1.start, &bytes);
+        let event = TraceEvent::SectorsLost { segment: place.0, offset: place.1.start, len_bytes: bytes.len(), with };
+        disk.sectors.losses.push(LostRange { place, original, items });
+        self.oracle.counts.lost_ranges += 1;
+        self.record_event(node, event);
+    }
+
+    fn destroy_end(&mut self, node: usize, place: DiskRange) {
+        let disk = &self.nodes[node].disk;
+        let kept = disk.rot.newest().into_iter().rfind(|batch| batch.end <= place.1.start);
+        // A log does not open if its first sector is refused, and these batches were its only proofs.
+        let kept = kept.filter(|batch| Some(batch.segment) == disk.first_segment());
+        self.destroy(node, place);
+        let disk = &mut self.nodes[node].disk;
+        if let Some(batch) = kept.filter(|_| disk.has_losses()) {
+            disk.rot.cut_off(batch.sequence);
+        }
     }
 
     /// Draws the content that replaces these sectors, and its name.
@@ -199,54 +279,80 @@ impl Environment {
 impl Simulator {
     /// Damages some sectors of a node's disk, unless they have the last copy of something.
     pub(super) fn lose_sectors(&self, env: &mut Environment, node: usize) {
-        if let Some(place) = env.draw_sectors(node) {
-            self.lose_range(env, node, place);
+        if let Some(place) = env.draw_sectors(node).filter(|place| self.may_lose_range(env, node, place)) {
+            env.destroy(node, place);
         }
     }
 
     /// Damages the last batches of a node that has stopped cleanly, together with their proof.
     pub(super) fn lose_end(&self, env: &mut Environment, node: usize) {
-        let disk = &env.nodes[node].disk;
-        let batches = disk.rot.newest();
         // One of a segment's first batches lets the oldest segment go.
-        let count = if env.random.chance(500_000) { batches.len() } else { env.random.between(1, 6) as usize };
-        let Some(&[first, .., last]) = batches.get(batches.len().saturating_sub(count + 1)..) else { return };
-        let place = (last.segment, first.end..last.end);
-        // Earlier damage in the segment may need one of these batches as its proof.
-        let is_sound = disk.sectors.losses.iter().all(|loss| loss.place.0 != last.segment);
-        if is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_END_BYTES_MAX {
-            self.lose_range(env, node, place);
-            let disk = &mut env.nodes[node].disk;
-            // A log does not open if its first sector is refused, and these batches were its only proofs.
-            if last.segment == 0 && disk.has_losses() {
-                disk.rot.cut_off(first.sequence);
-            }
+        let count = if env.random.chance(500_000) { usize::MAX - 1 } else { env.random.between(1, 6) as usize };
+        if let Some(place) = env.end_of_log(node, count).filter(|place| self.may_lose_range(env, node, place)) {
+            env.destroy_end(node, place);
         }
     }
 
-    fn lose_range(&self, env: &mut Environment, node: usize, place: DiskRange) {
-        let items = env.nodes[node].disk.sectors.items_in(&place);
-        if !items.iter().all(|item| self.may_lose(env, node, *item)) {
-            return;
+    /// Restarts a node whose writes are durable, without a part of its log. Does nothing if that part has the last copy
+    /// of something. Returns whether it did.
+    pub(super) fn restart_without(&mut self, node: usize, first: (u64, usize), part: LostPart) -> bool {
+        let shared = self.env.clone();
+        let mut env = shared.borrow_mut();
+        let is_quiet = !env.nodes[node].disk.is_busy() && !env.nodes[node].disk.corrupted;
+        let Some(lane) = self.lanes[node].as_ref().filter(|lane| is_quiet && lane.log().is_flushed()) else {
+            return false;
+        };
+        // A mark leaves out the last batch, which is the proof of a clean stop.
+        let mark = crate::log::ClosingMark { sequence: lane.durable_write(), ..lane.closing_mark() };
+        let place = env.draw_part(node, first, part).filter(|place| self.may_lose_range(&env, node, place));
+        let Some(place) = place else { return false };
+        drop(env);
+        self.kill_without_restart(node);
+        let env = &mut *shared.borrow_mut();
+        if part == LostPart::End {
+            env.nodes[node].disk.closed = mark;
+            env.destroy_end(node, place);
+        } else {
+            env.destroy(node, place);
         }
-        let (with, bytes) = env.draw_content(node, &place);
-        let disk = &mut env.nodes[node].disk;
-        let original = disk.read(&place);
-        disk.write_at(place.0, place.1.start, &bytes);
-        let event = TraceEvent::SectorsLost { segment: place.0, offset: place.1.start, len_bytes: bytes.len(), with };
-        disk.sectors.losses.push(LostRange { place, original, items });
-        env.oracle.counts.lost_ranges += 1;
-        env.record_event(node, event);
+        let at_ns = env.now_ns + env.random.skewed(1, self.plan.election_ns);
+        env.schedule(at_ns, SimEvent::Start { node });
+        true
+    }
+
+    /// Returns whether a node has guessed entries, and so starts no election, while another node may need its earlier
+    /// entries. Their shard may then get no leader.
+    pub(super) fn is_blocked_by_guess(&self) -> bool {
+        (0..self.plan.shards).map(ShardId).any(|shard| {
+            let lacking = self.lanes.iter().flatten().filter(|lane| !lane.is_suspended(shard));
+            let lacking = Vec::from_iter(lacking.filter_map(|lane| lane.raft(shard)).filter(|it| it.lacks_entries()));
+            lacking.len() > 1 && lacking.iter().any(|raft| !raft.is_below_floor())
+        })
+    }
+
+    fn may_lose_range(&self, env: &Environment, node: usize, place: &DiskRange) -> bool {
+        let disk = &env.nodes[node].disk;
+        !disk.corrupted && disk.sectors.items_in(place).iter().all(|item| self.may_lose(env, node, *item))
+    }
+
+    /// Returns whether every committed entry keeps a whole copy, or a base, if this node's disk is lost.
+    pub(super) fn may_lose_disk(&self, env: &Environment, node: usize) -> bool {
+        let mut shards = (0..).map(ShardId).zip(&env.oracle.shards);
+        !self.plan.rots
+            || shards.all(|(shard, log)| log.iter().all(|(id, _)| self.is_kept_elsewhere(env, node, (shard, id))))
+    }
+
+    fn is_kept_elsewhere(&self, env: &Environment, node: usize, (shard, id): (ShardId, EntryId)) -> bool {
+        let mut others = (0..self.plan.nodes).filter(|other| *other != node);
+        others.any(|other| self.has_base_for(env, other, (shard, id)) || self.has_whole(env, other, (shard, Some(id))))
     }
 
     /// Returns whether an item is dropped, or keeps a whole copy without this node's. One node of three or more may
     /// lose the only copies of uncommitted entries: the others then elect a leader without them.
-    fn may_lose(&self, env: &Environment, node: usize, item: StoredItem) -> bool {
+    pub(super) fn may_lose(&self, env: &Environment, node: usize, item: StoredItem) -> bool {
         let (shard, id) = item;
         let mut others = (0..self.plan.nodes).filter(|other| *other != node);
-        let is_uncommitted = |id: EntryId| {
-            env.oracle.shards[shard.0 as usize].get(id.index.0 as usize - 1).is_none_or(|entry| entry.term != id.term)
-        };
+        let is_uncommitted = |id: EntryId| !env.oracle.shards[shard.0 as usize].contains(id);
         if id.is_none() && self.is_last_base(env, node, shard) {
             return false;
         }
@@ -269,65 +375,25 @@ impl Simulator {
 
     /// Returns whether a node's base may be all that is left of a committed entry.
     fn is_last_base(&self, env: &Environment, node: usize, shard: ShardId) -> bool {
-        let entries = (1..).map(Index).zip(&env.oracle.shards[shard.0 as usize]);
-        entries.map(|(index, entry)| EntryId { term: entry.term, index }).any(|id| {
-            let item = (shard, Some(id));
-            let mut others = (0..self.plan.nodes).filter(|other| *other != node);
-            !others.any(|other| self.has_base_for(env, other, (shard, id)) || self.has_whole(env, other, item))
-                && env.nodes[node].disk.is_whole(item, u64::MAX) != Some(true)
+        let first = Some(env.plan.age.last).filter(|_| env.plan.age.is_old());
+        let mut ids = env.oracle.shards[shard.0 as usize].iter().map(|(id, _)| id).chain(first);
+        ids.any(|id| {
+            !self.is_kept_elsewhere(env, node, (shard, id))
+                && env.nodes[node].disk.is_whole((shard, Some(id)), u64::MAX) != Some(true)
         })
     }
 
-    fn has_whole(&self, env: &Environment, node: usize, (shard, id): StoredItem) -> bool {
-        let Some(lane) = self.lanes[node].as_ref().filter(|lane| !lane.is_suspended(shard)) else { return false };
-        let is_whole = env.nodes[node].disk.is_whole((shard, id), lane.durable_write());
+    pub(super) fn has_whole(&self, env: &Environment, node: usize, (shard, id): StoredItem) -> bool {
+        let disk = &env.nodes[node].disk;
+        let lane = self.lanes[node].as_ref().filter(|lane| !lane.is_suspended(shard) && !disk.corrupted);
+        let Some(lane) = lane else { return false };
+        let is_whole = disk.is_whole((shard, id), lane.durable_write());
         match id {
-            Some(id) => is_whole == Some(true) && self.holds(node, (shard, id)),
-            None => is_whole != Some(false),
-        }
-    }
-
-    /// Salvages a node's disk alone. Checks that it gives back only committed entries as such, and all that are whole.
-    pub(super) fn check_salvage(&mut self, node: usize) {
-        let disk = SimDisk { env: self.env.clone(), node };
-        let closed = self.env.borrow().nodes[node].disk.closed;
-        let mut found = BTreeMap::new();
-        let salvaged =
-            POOL.with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node), closed)).and_then(|mut log| {
-                log.each_entry(|shard, entry| {
-                    if let SalvagedEntry::Whole(header, _) = entry {
-                        found.insert((shard, header.id().index), *header);
-                    }
-                    Ok(())
-                })?;
-                Ok(log.shards().collect::<Vec<_>>())
-            });
-        let env = &mut *self.env.borrow_mut();
-        env.oracle.counts.salvages += 1;
-        let shards = match salvaged {
-            Ok(shards) => shards,
-            Err(what) => return env.oracle.fail(format!("the disk of node {} cannot be salvaged: {what}", node + 1)),
-        };
-        for salvaged in shards {
-            let shard = salvaged.shard;
-            for (index, entry) in
-                (1..).map(Index).zip(&env.oracle.shards[shard.0 as usize]).skip(salvaged.before.index.0 as usize)
-            {
-                let id = EntryId { term: entry.term, index };
-                let is_equal = |header: &record::RecordHeader| {
-                    header.id() == id && entry.content.is_none_or(|content| content == EntryContent::of(header))
-                };
-                let is_certain =
-                    index <= salvaged.committed && salvaged.uncertain.iter().all(|it| !it.contains(&index.0));
-                let what = match found.get(&(shard, index)) {
-                    Some(header) if is_certain && !is_equal(header) => "changes",
-                    // After a guess, the salvage may follow entries that a hole has replaced. It then names the others
-                    // as lost.
-                    None if salvaged.uncertain.is_empty() && self.has_whole(env, node, (shard, Some(id))) => "lacks",
-                    _ => continue,
-                };
-                return env.oracle.fail(format!("shard {shard}: the salvage of node {} {what} entry {id}", node + 1));
+            Some(id) => {
+                let has_record = is_whole == Some(true) || !self.plan.loses_sectors;
+                has_record && self.holds(node, (shard, id)) && !env.is_damaged(node, (shard, id))
             }
+            None => is_whole != Some(false),
         }
     }
 }

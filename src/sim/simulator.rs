@@ -13,20 +13,21 @@ use super::engine::SimEngine;
 use super::environment::{Environment, SharedEnvironment, SimEvent, TemporaryFault};
 use super::host::SimHost;
 use super::net::{NetEvent, SimLink, node_id, node_index};
+use super::observer::SimObserver;
 use super::oracle::EntryContent;
 use super::plan::Plan;
 use super::producer::SimProducer;
 use super::stores::SimStores;
+use super::strikes::Strike;
 use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
 use super::writers::SimWriters;
 use crate::io::pool::BufferPool;
 use crate::io::{Parker, PeerTransport};
-use crate::lane::{EngineEvent, Lane, LaneHost, LaneOptions, Observer, StopReason};
+use crate::lane::{Lane, LaneOptions, StopReason, SurveyBranch};
 use crate::log::record::RecordKind;
-use crate::log::{self, Log, OpenError, RepairNote};
-use crate::raft::effects::LostCommit;
-use crate::raft::{COMMIT_NOTICE, LostEntries, Role, RoleChange};
+use crate::log::{self, Log, OpenError};
+use crate::raft::COMMIT_NOTICE;
 use crate::types::random::mix;
 use crate::types::{ClusterId, EntryId, Incarnation, Index, LaneId, Members, ShardId};
 use crate::watermark::StreamBase;
@@ -53,79 +54,6 @@ impl Parker for SimParker {
     fn submit_io(&mut self) {}
     fn park(&mut self, _timeout: Duration) {
         unreachable!("the simulator runs the turns")
-    }
-}
-
-/// Records a lane's events, and schedules attacks on new leaders.
-pub(super) struct SimObserver {
-    env: SharedEnvironment,
-    node: usize,
-    host: SimHost,
-}
-
-impl Observer for SimObserver {
-    fn host(&self) -> &dyn LaneHost {
-        &self.host
-    }
-
-    fn host_mut(&mut self) -> &mut dyn LaneHost {
-        &mut self.host
-    }
-
-    fn role_changed(&mut self, shard: ShardId, change: RoleChange) {
-        let mut env = self.env.borrow_mut();
-        env.record_event(self.node, TraceEvent::RoleChanged { shard, change });
-        if change.role != Role::Leader || env.calm {
-            return;
-        }
-        let (leader_fault_ppm, leader_isolation_ppm) = (env.plan.leader_fault_ppm, env.plan.leader_isolation_ppm);
-        if leader_isolation_ppm > 0 && env.random.chance(leader_isolation_ppm) {
-            env.isolate_soon(self.node);
-        }
-        if env.random.chance(leader_fault_ppm) {
-            // Between the leader's first append and its first commit.
-            let after_ns = env.plan.net.delay_max_ns + env.plan.disk.write_max_ns;
-            let at_ns = env.now_ns + env.random.skewed(1, 3 * after_ns);
-            env.schedule(at_ns, SimEvent::AttackLeader { node: self.node });
-        }
-    }
-
-    fn engine_event(&mut self, event: EngineEvent) {
-        let mut env = self.env.borrow_mut();
-        env.oracle.counts.passes += u64::from(matches!(event, EngineEvent::LeadPassed(..)));
-        env.record_event(self.node, TraceEvent::Engine { event });
-    }
-
-    fn follower_lost_entries(&mut self, shard: ShardId, lost: LostEntries) {
-        let mut env = self.env.borrow_mut();
-        if !env.plan.rots && !env.nodes[node_index(lost.follower)].disk.corrupted {
-            env.oracle.fail(format!("shard {shard}: node {} blames a sound disk: {lost:?}", self.node + 1));
-        }
-    }
-
-    fn committed_entries_lost(&mut self, shard: ShardId, loss: LostCommit) {
-        self.env.borrow_mut().oracle.fail(format!("shard {shard}: node {} reports {loss:?}", self.node + 1));
-    }
-
-    fn log_repair(&mut self, note: &RepairNote) {
-        let mut env = self.env.borrow_mut();
-        if env.trace.is_verbose() {
-            println!("node {}: {note:?}", self.node + 1);
-        }
-        env.oracle.counts.repairs += u64::from(matches!(note, RepairNote::Repaired(_)));
-        if let RepairNote::Failed(what) = note
-            && !env.nodes[self.node].disk.corrupted
-        {
-            env.oracle.fail(format!("node {}: {what}", self.node + 1));
-        }
-    }
-
-    fn malformed_frame(&mut self, peer: crate::types::NodeId, what: &dyn core::fmt::Display) {
-        let mut env = self.env.borrow_mut();
-        if env.plan.net.corrupt_ppm == 0 {
-            let (node, peer) = (self.node + 1, node_index(peer) + 1);
-            env.oracle.fail(format!("node {node} received a malformed frame of node {peer}: {what}"));
-        }
     }
 }
 
@@ -175,6 +103,9 @@ impl Simulator {
         if plan.rots {
             env.schedule(5 * plan.election_ns, SimEvent::Rot);
         }
+        if plan.aims_at_damage() && plan.loses_sectors {
+            env.schedule(6 * plan.election_ns, SimEvent::Strike(Strike::Lag));
+        }
         let pools = POOLS.with_borrow_mut(|pools| {
             while pools.len() < plan.nodes {
                 pools.push(BufferPool::new(POOL_CHUNKS));
@@ -184,7 +115,21 @@ impl Simulator {
         let lanes = plan.start_ns.iter().map(|_| None).collect();
         let watermark_tables = vec![None; plan.nodes];
         let env = Rc::new(RefCell::new(env));
-        Simulator { env, clients, engine, producer, takeovers, stores, writers, watermark_tables, lanes, pools, plan }
+        let mut simulator = Simulator {
+            env,
+            clients,
+            engine,
+            producer,
+            takeovers,
+            stores,
+            writers,
+            watermark_tables,
+            lanes,
+            pools,
+            plan,
+        };
+        simulator.age_disks();
+        simulator
     }
 
     /// Processes events up to `until_ns`, until `done` returns true, or until a violation. Returns whether `done` did.
@@ -222,6 +167,7 @@ impl Simulator {
             SimEvent::Fault => self.inject_next_fault(),
             SimEvent::ChangeMembers => self.change_members(),
             SimEvent::Rot => self.rot(),
+            SimEvent::Strike(strike) => self.strike(strike),
             SimEvent::AttackLeader { node } => self.attack_new_leader(node),
             SimEvent::Start { node } => self.start(node),
             SimEvent::Checkpoint { node } => self.checkpoint(node),
@@ -324,6 +270,10 @@ impl Simulator {
                 env.oracle.on_committed(node, shard, EntryId { term, index }, content);
             }
         }
+        env.oracle.branches |= lane.survey_branches();
+        if env.calm && env.oracle.branches >> SurveyBranch::Guessed as u8 & 1 == 1 && self.is_blocked_by_guess() {
+            env.oracle.excuse_stalls();
+        }
         if let Some(table) = &self.watermark_tables[node] {
             self.engine.observe(env, node, Some(table));
         }
@@ -387,11 +337,15 @@ impl Simulator {
         drop(env);
 
         let disk = SimDisk { env: self.env.clone(), node };
-        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), true, closed);
+        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), self.plan.nodes > 1, closed);
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
             Ok(mut opened) => {
                 self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.durable_write());
+                if let Some(term) = opened.0.doubtful_term() {
+                    let starts = &mut self.env.borrow_mut().nodes[node].doubtful_starts;
+                    *starts = starts.next(term);
+                }
                 if node == 0 && self.plan.stores.as_ref().is_some_and(|stores| stores.has_earlier_indexes) {
                     opened.0.write_earlier_indexes();
                 }
@@ -439,7 +393,7 @@ impl Simulator {
         let options = LaneOptions {
             node: node_id(node),
             members: match store_tag {
-                0 => Members::of_voters(plan.members_of(node).map(node_id)),
+                0 => plan.first_members(node),
                 _ => Members::default(),
             },
             store_tag,
@@ -555,6 +509,7 @@ fn dispatch(env: &mut Environment, clients: &mut SimClients, engine: &mut SimEng
         | SimEvent::Fault
         | SimEvent::ChangeMembers
         | SimEvent::Rot
+        | SimEvent::Strike(_)
         | SimEvent::AttackLeader { .. }
         | SimEvent::Start { .. }
         | SimEvent::Checkpoint { .. } => {

@@ -14,12 +14,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use plimsoll::sim::explore::{self, Exploration};
-use plimsoll::sim::{Bounds, Plan, Run, RunCounts, RunOptions, run, shrink};
+use plimsoll::sim::{Bounds, Coverage, Plan, Run, RunCounts, RunOptions, run, shrink};
 use plimsoll::types::random::mix;
 use watchdog::Watchdog;
 
 /// Number of seeds between two lines about the progress of a series.
 const PROGRESS_SEEDS: u64 = 5000;
+
+/// Number of seeds from which on a series must have had each pair of features, and each branch of recovery.
+const COVERED_SEEDS: u64 = 8000;
 
 /// Runs simulated clusters with injected faults
 #[derive(Parser)]
@@ -54,6 +57,12 @@ struct Arguments {
     /// Runs only the seeds whose disks lose sectors
     #[arg(long)]
     sectors: bool,
+    /// Runs only the seeds that aim their faults at recovery
+    #[arg(long)]
+    damage: bool,
+    /// Prints how many runs had each pair of features, and each rare branch of recovery
+    #[arg(long)]
+    coverage: bool,
     /// Runs only the seeds with narrow links
     #[arg(long)]
     narrow: bool,
@@ -105,6 +114,7 @@ struct Totals {
     violations: u64,
     simulated_ns: u64,
     counts: RunCounts,
+    coverage: Coverage,
     hash: u64,
 }
 
@@ -127,6 +137,10 @@ impl Totals {
         all.flips += one.flips;
         all.lost_ranges += one.lost_ranges;
         all.surveys += one.surveys;
+        all.lost_votes += one.lost_votes;
+        all.lost_members += one.lost_members;
+        all.shared_losses += one.shared_losses;
+        all.stalls += one.stalls;
         all.salvages += one.salvages;
         all.repairs += one.repairs;
         all.changes += one.changes;
@@ -161,6 +175,7 @@ impl Totals {
         all.replaced_writers += one.replaced_writers;
         all.writer_crashes += one.writer_crashes;
         all.numbered_records += one.numbered_records;
+        self.coverage.add(&run.coverage);
         self.hash = mix(self.hash ^ run.hash);
     }
 
@@ -219,6 +234,10 @@ impl Totals {
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
         let of_engines = of_engines.into_iter().filter(|_| self.seeds >= 100);
         let of_short_logs = of_short_logs.into_iter().filter(|_| self.seeds >= 1000);
+        let gaps = self.coverage.gaps();
+        if self.seeds >= COVERED_SEEDS && !gaps.is_empty() {
+            return Some(format!("too little activity: no run had {}", gaps.join(", or ")));
+        }
         let poor = rates.chain(of_engines).chain(of_short_logs).find(|(_, found, least)| found < least)?;
         Some(format!("too little activity: {} {} in {seconds} simulated seconds", poor.1, poor.0))
     }
@@ -241,7 +260,8 @@ impl Totals {
         } = self.counts;
         let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
         let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
-        let RunCounts { lost_ranges, surveys, salvages, .. } = self.counts;
+        let RunCounts { lost_ranges, surveys, salvages, lost_votes, lost_members, shared_losses, stalls, .. } =
+            self.counts;
         let RunCounts { opened_writers, replaced_writers, writer_crashes, numbered_records, restores, .. } =
             self.counts;
         let simulated_s = self.simulated_ns as f64 / 1e9;
@@ -261,6 +281,7 @@ impl Totals {
                 "states": states, "abandoned_states": abandoned_states,
                 "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
                 "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
+                "lost_votes": lost_votes, "lost_members": lost_members, "shared_losses": shared_losses, "stalls": stalls,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
                 "opened_writers": opened_writers, "replaced_writers": replaced_writers,
                 "writer_crashes": writer_crashes, "numbered_records": numbered_records, "restores": restores,
@@ -278,6 +299,8 @@ impl Totals {
                  logs dropped entries {drops} times and began again {restarts} times, \
                  {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
                  {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
+                 aimed faults took {lost_votes} votes, {lost_members} entries with members, {shared_losses} entries on \
+                 several nodes; {stalls} runs without a promise of progress stalled; \
                  {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
                  {contested_parts} contested parts, {shrinks} deletions in full logs; \
                  {opened_writers} writers, {replaced_writers} replaced, {writer_crashes} crashed in doubt, \
@@ -362,6 +385,7 @@ fn sweep(arguments: &Arguments) -> bool {
     let seeds = seeds.filter(|seed| !arguments.bundles || Plan::draw(*seed, &arguments.bounds).has_bundles());
     let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
     let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
+    let seeds = seeds.filter(|seed| !arguments.damage || Plan::draw(*seed, &arguments.bounds).aims_at_damage());
     let seeds = seeds.filter(|seed| !arguments.narrow || Plan::draw(*seed, &arguments.bounds).bandwidth.is_some());
     let seeds = seeds.filter(|seed| !arguments.writers || Plan::draw(*seed, &arguments.bounds).writers.is_some());
     let run_seed = |seed| run(seed, &arguments.bounds, options);
@@ -377,10 +401,14 @@ fn sweep(arguments: &Arguments) -> bool {
         if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     totals.print(arguments.json, begin.elapsed());
+    for line in totals.coverage.lines().iter().filter(|_| arguments.coverage) {
+        println!("{line}");
+    }
     let is_selection = arguments.takeovers
         || arguments.bundles
         || arguments.stores
         || arguments.sectors
+        || arguments.damage
         || arguments.narrow
         || arguments.writers;
     let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !is_selection);

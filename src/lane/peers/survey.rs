@@ -52,6 +52,44 @@ const REFRESH_TICKS: u32 = 8;
 /// Ticks without a copy after which a sketch names an uncommitted entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
 
+/// A rare course of a survey. The simulator checks that its runs take each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SurveyBranch {
+    /// An unlinked shard begins with the base of a peer.
+    LinkedWithBase,
+    /// An unlinked shard guesses entries that no node has.
+    Guessed,
+    /// A suspended shard waits only for nodes without a vote.
+    NonVoterAwaited,
+    /// A suspended shard has all answers, and still cannot go on.
+    AnswersInsufficient,
+    /// A shard in doubt resumes with a floor above its log.
+    BelowFloor,
+    /// A floor is cut before an entry without a copy.
+    FloorLowered,
+    /// A shard resumes with the answer of another node in doubt, and so skips terms.
+    TermsSkipped,
+    /// A running shard begins with the base of a peer, which has dropped a lost entry.
+    SkippedToBase,
+    /// A writer goes on without its last record.
+    LastRecordGivenUp,
+}
+
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
+impl SurveyBranch {
+    pub(crate) const ALL: [SurveyBranch; 9] = [
+        SurveyBranch::LinkedWithBase,
+        SurveyBranch::Guessed,
+        SurveyBranch::NonVoterAwaited,
+        SurveyBranch::AnswersInsufficient,
+        SurveyBranch::BelowFloor,
+        SurveyBranch::FloorLowered,
+        SurveyBranch::TermsSkipped,
+        SurveyBranch::SkippedToBase,
+        SurveyBranch::LastRecordGivenUp,
+    ];
+}
+
 /// The surveys of a lane, and the questions of its peers.
 #[derive(Default)]
 pub(crate) struct Surveys {
@@ -64,6 +102,8 @@ pub(crate) struct Surveys {
     ticks: u32,
     /// Number of shards that are unlinked or in doubt.
     unsure: usize,
+    /// One bit for each [`SurveyBranch`] that a shard has taken.
+    pub(in crate::lane) branches: u32,
     /// Questions of peers: the peer, the shard, the round, and the first entry of interest.
     questions: VecDeque<(NodeId, ShardId, u64, Index)>,
 }
@@ -79,6 +119,8 @@ struct ShardSurvey {
     base_write: Option<u64>,
     /// Whether a guessed entry may name the members in force.
     has_guess: bool,
+    /// One bit for each [`SurveyBranch`] that the shard has taken.
+    branches: u32,
 }
 
 impl Surveys {
@@ -273,6 +315,7 @@ impl Surveys {
             let last = cx.log.review_guesses(shard.id);
             shard.raft.set_last_guess(last);
             survey.has_guess = last > Index::ZERO;
+            survey.note(SurveyBranch::Guessed, survey.has_guess);
         }
         let is_linked = !cx.log.is_unlinked(shard.id) && survey.base_write.is_none();
         if is_linked && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
@@ -283,6 +326,12 @@ impl Surveys {
         }
         let is_sure = is_linked && !is_unsure(cx, shard);
         shard.awaited = if shard.is_suspended && !is_sure { survey.silent(shard, cx) } else { NodeSet::default() };
+        if shard.is_suspended && self.ticks > WARNING_TICKS {
+            let has_no_voter = shard.awaited.intersection(shard.raft.members().electors()).is_empty();
+            survey.note(SurveyBranch::NonVoterAwaited, has_no_voter && !shard.awaited.is_empty());
+            survey.note(SurveyBranch::AnswersInsufficient, shard.awaited.is_empty());
+        }
+        self.branches |= survey.branches;
         if !is_sure || survey.has_guess || survey.overdue.is_some() {
             self.open.insert(shard.position, survey);
         }
@@ -303,6 +352,10 @@ fn is_unsure<P: Platform>(cx: &Context<P>, shard: &Shard) -> bool {
 }
 
 impl ShardSurvey {
+    fn note(&mut self, branch: SurveyBranch, is_taken: bool) {
+        self.branches |= u32::from(is_taken) << branch as u8;
+    }
+
     /// Returns the nodes without whose answer a suspended shard cannot go on.
     fn silent<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
         let is_unlinked = cx.log.is_unlinked(shard.id);
@@ -330,6 +383,7 @@ impl ShardSurvey {
         (shard.durable, shard.applied) = (last.get().index, before.index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
         self.has_guess = true;
+        self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
         shard.update_members(cx);
         shard.restore_stream(cx);
         shard.step(cx, Input::Tick, &[]);
@@ -349,17 +403,19 @@ impl ShardSurvey {
         shard.raft.drop_through(before);
         shard.restore_stream(cx);
         self.overdue = None;
+        self.note(SurveyBranch::SkippedToBase, true);
         let what = format!("shard {}: it now begins after entry {}, as on node {node}", shard.id, before.index);
         cx.observer.log_repair(&RepairNote::Repaired(what));
     }
 
     /// Lets the search for the shard's writer pass over an entry that every node lacks. The log could otherwise drop
     /// nothing of the shard, and no leader would accept a record.
-    fn give_up_last_record<P: Platform>(&self, shard: &mut Shard, cx: &mut Context<P>) {
+    fn give_up_last_record<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
         let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
         if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
             shard.writer.give_up(lost);
+            self.note(SurveyBranch::LastRecordGivenUp, true);
             cx.observer.log_repair(&RepairNote::Failed(format!(
                 "no node has entry {lost}, the last record of shard {}. If the shard has a writer, its numbers go on \
                  after the record before",
@@ -377,7 +433,12 @@ impl ShardSurvey {
             RoundEnd::First => surveys.ask_all(cx, shard.position),
             RoundEnd::Later { floor, term } => {
                 shard.raft.set_floor(floor);
+                self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
+                let is_lowered = self.answers.sketches().any(|(_, sketch)| sketch.last > floor);
+                self.note(SurveyBranch::FloorLowered, is_lowered);
                 if core::mem::take(&mut shard.is_suspended) {
+                    let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
+                    self.note(SurveyBranch::TermsSkipped, is_shared);
                     shard.raft.forgo_term(term, &mut cx.effects);
                     shard.step(cx, Input::Tick, &[]);
                 }

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::sim::age::ClusterAge;
 use crate::sim::environment::Environment;
 use crate::types::random::Random;
-use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Timestamp};
+use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 use crate::watermark::replay::{ENTRY_OVERHEAD_BYTES, ReplayQueue};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, EpochState, StreamPosition, Visibility};
@@ -88,7 +89,8 @@ impl EngineChecker {
     /// Checks all reports against the committed logs.
     pub(super) fn check(&self, env: &mut Environment) -> Result<(), String> {
         let logs = committed_logs(env)?;
-        let truth = check_overtaken(&logs)?;
+        let first_replica = env.plan.age.replica(0);
+        let truth = check_overtaken(&logs, first_replica.epochs().clone())?;
         self.check_positions(&logs)?;
         for (&epoch, &reported) in &self.max_watermarks {
             if truth.registry().last_live(epoch).is_some_and(|last| reported > last) {
@@ -104,10 +106,10 @@ impl EngineChecker {
             env.nodes[*node].up && !env.nodes[*node].disk.corrupted && **reported != truth.watermark()
         }) {
             let (node, all) = (node + 1, truth.watermark());
-            return Err(format!("node {node} stops at the watermark {reported}, instead of {all}"));
+            env.oracle.stall(format!("node {node} stops at the watermark {reported}, instead of {all}"));
         }
-        let first = replay_in_random_order(&logs, truth.watermark(), 0, &mut env.random)?;
-        let second = replay_in_random_order(&logs, truth.watermark(), 3, &mut env.random)?;
+        let first = replay_in_random_order((&logs, &env.plan.age), truth.watermark(), 0, &mut env.random)?;
+        let second = replay_in_random_order((&logs, &env.plan.age), truth.watermark(), 3, &mut env.random)?;
         if first != second {
             return Err("two replicas replay different entries".to_owned());
         }
@@ -116,7 +118,7 @@ impl EngineChecker {
         let counts = &mut env.oracle.counts;
         counts.replayed += first.iter().map(|stream| stream.len() as u64).sum::<u64>();
         counts.dead += dead;
-        counts.epochs += u64::from(truth.registry().open_epoch().0);
+        counts.epochs += u64::from(truth.registry().open_epoch().0 - env.plan.age.epoch.0);
         Ok(())
     }
 
@@ -157,8 +159,7 @@ impl EngineChecker {
 }
 
 /// Checks that no entry was committed at or before a watermark reported earlier. Returns the state of the streams.
-fn check_overtaken(logs: &[StreamLog]) -> Result<EpochState, String> {
-    let mut truth = EpochState::default();
+fn check_overtaken(logs: &[StreamLog], mut truth: EpochState) -> Result<EpochState, String> {
     for (stream, log) in (0..).map(ShardId).zip(logs) {
         for (record, published) in log {
             let counts = truth.apply(stream, record);
@@ -204,8 +205,7 @@ fn committed_logs(env: &Environment) -> Result<Vec<StreamLog>, String> {
     let mut logs = Vec::new();
     for (shard, entries) in (0..).map(ShardId).zip(&env.oracle.shards) {
         let mut log = StreamLog::new();
-        for (index, entry) in (1..).map(Index).zip(entries) {
-            let id = EntryId { term: entry.term, index };
+        for (id, entry) in entries.iter() {
             let header = env.written.get(&(shard, id)).ok_or(format!("shard {shard}: no disk has had {id}"))?;
             let record = ControlRecord::decode(header).ok().flatten();
             log.extend(record.map(|record| (record, entry.watermark_before)));
@@ -226,10 +226,10 @@ struct RandomReplica<'a> {
 }
 
 impl<'a> RandomReplica<'a> {
-    fn new(logs: &'a [StreamLog], random: &mut Random) -> RandomReplica<'a> {
+    fn new(logs: &'a [StreamLog], age: &ClusterAge, random: &mut Random) -> RandomReplica<'a> {
         let bytes_max = *random.pick(&[3, 3, 40, 10_000]) * (RECORD_BYTES + ENTRY_OVERHEAD_BYTES);
         let (read, replayed) = (vec![0; logs.len()], vec![Vec::new(); logs.len()]);
-        RandomReplica { logs, replay: ReplayQueue::new(bytes_max), read, replayed, bytes_max }
+        RandomReplica { logs, replay: age.replica(bytes_max), read, replayed, bytes_max }
     }
 
     /// Reads and replays until it has read `records` in all, or can read no more. Now and then it continues from its
@@ -290,15 +290,15 @@ impl<'a> RandomReplica<'a> {
 /// Replays the streams as a [`RandomReplica`] that is merged with `merges` others on its way. Ends when it has read all
 /// it can and its watermark is `last`.
 fn replay_in_random_order(
-    logs: &[StreamLog],
+    (logs, age): (&[StreamLog], &ClusterAge),
     last: Stamp,
     merges: usize,
     random: &mut Random,
 ) -> Result<Vec<Vec<Stamp>>, String> {
     let records: usize = logs.iter().map(Vec::len).sum();
-    let mut replica = RandomReplica::new(logs, random);
+    let mut replica = RandomReplica::new(logs, age, random);
     for merge in 1..=merges {
-        let mut other = RandomReplica::new(logs, random);
+        let mut other = RandomReplica::new(logs, age, random);
         other.read_until(records * merge / (merges + 1), random)?;
         replica.read_until(records * merge / (merges + 1), random)?;
         replica = replica.merge(other);

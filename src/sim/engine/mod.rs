@@ -66,6 +66,7 @@ impl SimEngine {
                 pending: None,
                 next_request: 1,
             });
+            threads.last_mut().expect("it was just added").state.advance_clock(plan.age.timestamp);
             let at_ns = env.random.below(plan.load.think_ns);
             env.schedule(at_ns, SimEvent::Client { client });
         }

@@ -25,8 +25,8 @@ use super::trace::TraceEvent;
 use crate::lane::Lane;
 use crate::log::Reclaim;
 use crate::log::record::STATE_SESSION;
+use crate::types::ShardId;
 use crate::types::random::Random;
-use crate::types::{Index, ShardId};
 
 /// The share of the runs without an engine or a drill that have stores, in parts per million.
 const RUNS_PPM: u32 = 280_000;
@@ -52,10 +52,11 @@ pub struct StoresPlan {
 }
 
 impl Plan {
-    /// Gives some runs stores. All their nodes keep their disks, because a full log may need any majority.
+    /// Gives some runs stores. Progress needs all their replicas, because a full log may need any majority.
     pub(super) fn draw_stores(&mut self, bounds: &Bounds) {
         let random = &mut Random::new(self.seed ^ 0x7374_6f72);
-        let is_plain = !self.engine && !self.changes_members && !self.rots && self.misconfigured.is_none();
+        let is_plain = !self.changes_members && !self.rots && self.misconfigured.is_none() && self.voters == self.nodes;
+        let is_plain = !self.engine && !self.has_small_segments() && (is_plain || self.mixes());
         let has_drill = self.has_failover_drill || self.has_link_drill;
         let is_bounded = bounds.graph.is_some() || bounds.disabled_faults == u32::MAX || self.nodes > 5;
         if !is_plain || has_drill || is_bounded || !random.chance(RUNS_PPM) {
@@ -71,12 +72,12 @@ impl Plan {
             has_earlier_indexes: random.chance(400_000),
         });
         self.shards = 1 + stores + 1;
-        self.net.datagrams = None;
+        self.net.datagrams = self.net.datagrams.filter(|_| self.mixes());
         self.net.loss_ppm_max = self.net.loss_ppm_max.min(20_000);
         self.disk.segment_bytes = crate::limits::BATCH_BYTES_MAX as u64;
         self.disk.segments_max = Some(random.between(4, 6));
         self.disk.reclaim = *random.pick(&[Reclaim::Saved, Reclaim::Oldest]);
-        self.disk.corrupted_max = 0;
+        self.spare_replicas();
         self.load.bytes_max = random.between(20_000, 100_000);
         self.load.large_ppm = 0;
         self.load.quiet_bytes = None;
@@ -84,7 +85,7 @@ impl Plan {
 
     /// The number of shards that are no store, not reserved, and not for writers. They come first.
     pub(super) fn plain_shards(&self) -> u32 {
-        self.shards - self.stores.as_ref().map_or(self.writers.is_some().into(), |plan| plan.stores + 1)
+        self.shards - u32::from(self.writers.is_some()) - self.stores.as_ref().map_or(0, |plan| plan.stores + 1)
     }
 
     /// The shard that is reserved for a gateway.
@@ -115,7 +116,7 @@ impl SimStores {
         let plan = env.plan.clone();
         let (Some(stores), Some(reserved)) = (&plan.stores, plan.reserved_shard()) else { return SimStores::default() };
         let mut roles = vec![(reserved, Rc::default(), ProcessRole::Gateway)];
-        for shard in (plan.plain_shards()..reserved.0).map(ShardId) {
+        for shard in (reserved.0 - stores.stores..reserved.0).map(ShardId) {
             let ledger: Rc<StoreLedger> = Rc::default();
             roles.push((shard, Rc::clone(&ledger), ProcessRole::Operator));
             roles.extend((0..stores.writers).map(|writer| (shard, Rc::clone(&ledger), ProcessRole::Writer(writer))));
@@ -196,7 +197,7 @@ impl Simulator {
         let env = &mut *self.env.borrow_mut();
         if let Some(ProcessSlot { process, .. }) = self.stores.slots.iter().find(|slot| !slot.has_ended) {
             let error = process.ledger.last_error.borrow();
-            env.oracle.fail(format!("shard {}: it takes no writes after the faults: {error}", process.shard));
+            env.oracle.stall(format!("shard {}: it takes no writes after the faults: {error}", process.shard));
         }
     }
 }
@@ -208,12 +209,12 @@ impl Environment {
         for shard in (self.plan.plain_shards()..self.plan.shards).map(ShardId).filter(|shard| !log.holds_state(*shard))
         {
             let first = log.released(shard).next().max(log.first(shard));
-            let entries = (1..).map(Index).zip(&self.oracle.shards[shard.0 as usize]);
-            let mut held =
-                entries.filter(|(index, entry)| *index >= first && lane.term_at(shard, *index) == Some(entry.term));
-            if let Some((index, _)) =
-                held.find(|(_, entry)| entry.content.is_some_and(|it| it.session == STATE_SESSION))
-            {
+            let committed = &self.oracle.shards[shard.0 as usize];
+            let state = committed.between(first.previous(), committed.last_index()).find_map(|(id, entry)| {
+                let is_state = entry.content.is_some_and(|it| it.session == STATE_SESSION);
+                (is_state && lane.term_at(shard, id.index) == Some(id.term)).then_some(id.index)
+            });
+            if let Some(index) = state {
                 return self
                     .oracle
                     .fail(format!("shard {shard}: node {} forgets the state at entry {index}", node + 1));

@@ -29,7 +29,7 @@ pub(super) enum LastMishap {
 impl LastMishap {
     pub(super) fn draw(plan: &Plan, random: &mut Random) -> LastMishap {
         use LastMishap::{Freeze, Hang, Kill, KillAll, Restart, Stop};
-        if plan.changes_members {
+        if plan.changes_members || plan.voters == 1 {
             // A single voter may be left.
             *random.pick(&[Restart, KillAll])
         } else if plan.has_older_release() {

@@ -34,7 +34,6 @@ use crate::engine::ledger::lock;
 use crate::log::Reclaim;
 use crate::types::random::Random;
 use crate::types::{Index, Stamp};
-use crate::watermark::replay::ReplayQueue;
 
 /// The share of runs with an engine in which that engine uses the takeover, in parts per million.
 const RUNS_PPM: u32 = 400_000;
@@ -145,7 +144,7 @@ impl SimTakeovers {
             tick: Duration::from_nanos(plan.election_ns / TICKS_PER_ELECTION),
         };
         let mut checkpoints = SavedCheckpoints::default();
-        checkpoints.insert(vec![Index::ZERO; plan.shards as usize], SavedTables::new(0, &ReplayQueue::new(0)));
+        checkpoints.insert(vec![plan.age.last.index; plan.shards as usize], SavedTables::new(0, &plan.age.replica(0)));
         let rejected_ppm = *random.pick(&[0, 10_000, 100_000]);
         SimTakeovers {
             processes: (0..nodes).map(|_| None).collect(),
@@ -315,7 +314,9 @@ impl SimTakeovers {
     }
 
     pub(super) fn check(&self, env: &mut Environment) {
-        if let Err(why) = self.world.checker.check() {
+        if env.oracle.is_on_course()
+            && let Err(why) = self.world.checker.check()
+        {
             env.oracle.fail(why);
         }
     }

@@ -10,7 +10,7 @@ use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, WRITER_SESSION, 
 use crate::sim::environment::Environment;
 use crate::sim::oracle::{EntryContent, Oracle};
 use crate::sim::plan::Plan;
-use crate::types::{Epoch, ShardId};
+use crate::types::{EntryId, Epoch, ShardId};
 
 #[derive(Default)]
 pub(super) struct WriterChecker {
@@ -62,7 +62,7 @@ impl WriterChecker {
         let mut generation = 0;
         let mut last = 0;
         let mut unknown = 0;
-        for (index, entry) in (1..).zip(&oracle.shards[shard.0 as usize]) {
+        for (EntryId { index, .. }, entry) in oracle.shards[shard.0 as usize].iter() {
             unknown += u64::from(entry.content.is_none());
             let Some(content) = entry.content.filter(|content| content.kind == RecordKind::Data as u8) else {
                 continue;

@@ -47,7 +47,8 @@ impl Plan {
         let random = &mut Random::new(self.seed ^ 0x7772_6974);
         let has_drill = self.has_failover_drill || self.has_link_drill || self.bandwidth.is_some_and(|it| it.has_drill);
         let is_bounded = bounds.graph.is_some() || bounds.disabled_faults == u32::MAX;
-        if self.engine || self.stores.is_some() || has_drill || is_bounded || !random.chance(RUNS_PPM) {
+        if self.engine || self.stores.is_some() && !self.mixes() || has_drill || is_bounded || !random.chance(RUNS_PPM)
+        {
             return;
         }
         self.shards += 1;
@@ -67,7 +68,7 @@ impl Plan {
 
     /// The shard of the writers.
     pub(super) fn writer_shard(&self) -> Option<ShardId> {
-        self.writers.map(|_| ShardId(self.shards - 1))
+        self.writers.map(|_| ShardId(self.plain_shards()))
     }
 }
 

@@ -1,0 +1,58 @@
+//! The committed entries of a shard, as the oracle knows them.
+
+use super::oracle::CommittedEntry;
+use crate::types::{EntryId, Index};
+
+/// The entries that have committed during a run.
+#[derive(Clone, Debug)]
+pub(super) struct CommittedLog {
+    /// The last entry before the run. All nodes have dropped it.
+    pub(super) before: Index,
+    entries: Vec<CommittedEntry>,
+}
+
+impl CommittedLog {
+    pub(super) fn new(before: Index) -> CommittedLog {
+        CommittedLog { before, entries: Vec::new() }
+    }
+
+    pub(super) fn last_index(&self) -> Index {
+        Index(self.before.0 + self.entries.len() as u64)
+    }
+
+    pub(super) fn push(&mut self, entry: CommittedEntry) {
+        self.entries.push(entry);
+    }
+
+    pub(super) fn get(&self, index: Index) -> Option<&CommittedEntry> {
+        self.entries.get(index.0.checked_sub(self.before.0 + 1)? as usize)
+    }
+
+    pub(super) fn get_mut(&mut self, index: Index) -> Option<&mut CommittedEntry> {
+        self.entries.get_mut(index.0.checked_sub(self.before.0 + 1)? as usize)
+    }
+
+    /// Returns whether this entry has committed, during the run or before.
+    pub(super) fn contains(&self, id: EntryId) -> bool {
+        id.index <= self.before || self.get(id.index).is_some_and(|entry| entry.term == id.term)
+    }
+
+    /// Returns all entries with their ids.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (EntryId, &CommittedEntry)> + Clone {
+        self.between(Index::ZERO, self.last_index())
+    }
+
+    /// Returns the entries after `after` and up to `last`, with their ids.
+    pub(super) fn between(
+        &self,
+        after: Index,
+        last: Index,
+    ) -> impl DoubleEndedIterator<Item = (EntryId, &CommittedEntry)> + Clone {
+        let places =
+            after.max(self.before).0 - self.before.0..last.clamp(self.before, self.last_index()).0 - self.before.0;
+        places.map(|at| {
+            let entry = &self.entries[at as usize];
+            (EntryId { term: entry.term, index: Index(self.before.0 + at + 1) }, entry)
+        })
+    }
+}
