@@ -19,7 +19,9 @@ impl Plan {
     /// Whether a node states wire version 3. In some runs without bundles, one node does.
     pub(super) fn is_older_release(&self, node: usize) -> bool {
         let random = &mut Random::new(self.seed ^ 0x6f6c_6465);
-        random.chance(150_000) && random.below(self.nodes as u64) == node as u64 && !self.has_bundles()
+        // Such a node answers no survey, which ends all recoveries of its run.
+        let runs_ppm = if self.aims_at_damage() { 40_000 } else { 150_000 };
+        random.chance(runs_ppm) && random.below(self.nodes as u64) == node as u64 && !self.has_bundles()
     }
 
     /// Whether any node is of an older release.

@@ -79,6 +79,10 @@ impl Plan {
         if self.aims_at_damage() {
             self.horizon_ns /= 2;
             self.shards = self.shards.min(3);
+            // The aimed faults need a cluster that commits in between.
+            self.fault_gap_ns *= *random.pick(&[1, 2, 8]);
+            self.net.loss_ppm_max = self.net.loss_ppm_max.min(30_000);
+            self.start_ns.iter_mut().for_each(|start_ns| *start_ns /= 4);
             self.faults |= 1 << Fault::Kill as u8 | 1 << Fault::Drain as u8;
         }
     }
@@ -95,7 +99,6 @@ impl Plan {
             (self.loses_sectors && self.has_older_release(), "a node of an earlier release answers no survey"),
             (self.changes_members && loses_replicas, "a few voters may need the lost replica"),
             (self.stores.is_some() && !has_plain_stores, "a full log may need every node, and a fast link"),
-            (self.has_small_segments(), "the room that a log reserves is made for larger segments"),
         ];
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::disk::{PlacedBytes, SimDisk};
 use super::environment::{Environment, SimEvent};
 use super::proofs::POOL;
+use super::sectors::LostPart;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::io::DiskWrite;
@@ -94,10 +95,15 @@ impl RotState {
 
     /// Returns the batches with a proof that no crash can take.
     pub(super) fn proven(&self) -> Vec<WrittenBatch> {
-        let durable = self.batches.iter().map(|batch| batch.durable).max().unwrap_or(0);
-        let proofs = self.batches.iter().filter(|batch| batch.sequence <= durable);
-        let proven = proofs.map(|batch| batch.durable).max().unwrap_or(0);
-        self.batches.iter().copied().filter(|batch| batch.sequence <= proven).collect()
+        self.proven_through(u64::MAX)
+    }
+
+    /// Like [`RotState::proven`], if the log loses its batches after the sequence `last`.
+    pub(super) fn proven_through(&self, last: u64) -> Vec<WrittenBatch> {
+        let through = |last: u64| self.batches.iter().filter(move |batch| batch.sequence <= last);
+        let durable = through(last).map(|batch| batch.durable).max().unwrap_or(0);
+        let proven = through(durable).map(|batch| batch.durable).max().unwrap_or(0);
+        through(proven).copied().collect()
     }
 }
 
@@ -193,8 +199,12 @@ impl Simulator {
         let disk = &env.nodes[node].disk;
         let is_taken =
             env.flips(node).any(is_same_part) || !env.nodes[node].up && disk.rot.flips.iter().any(is_same_part);
-        let is_in_hole = disk.sectors.has_loss_in(&(flip.batch.segment, flip.batch.offset..flip.batch.end));
-        if is_taken || is_in_hole || flip.entry.is_some_and(|entry| !self.may_damage(env, node, entry)) {
+        let batch = (flip.batch.segment, flip.batch.offset..flip.batch.end);
+        let is_allowed = match self.plan.loses_sectors {
+            true => !disk.sectors.has_loss_in(&batch) && self.may_lose_range(env, node, &batch, LostPart::Batches),
+            false => flip.entry.is_none_or(|entry| self.may_damage(env, node, entry)),
+        };
+        if is_taken || !is_allowed {
             return;
         }
         let mask = 1 << env.random.below(8);
@@ -211,9 +221,6 @@ impl Simulator {
         if entry.1.index <= env.oracle.committed_index(entry.0) {
             let mut others = (0..self.plan.nodes).filter(|other| *other != node);
             return others.any(|other| self.has_whole(env, other, (entry.0, Some(entry.1))));
-        }
-        if self.plan.loses_sectors {
-            return self.may_lose(env, node, (entry.0, Some(entry.1)));
         }
         env.nodes.iter().flat_map(|state| &state.disk.rot.flips).all(|flip| flip.entry != Some(entry))
     }
@@ -318,7 +325,9 @@ impl Simulator {
     }
 
     fn remaining_damage(&self, node: usize) -> Option<String> {
-        let flip = self.env.borrow().flips(node).next().map(|flip| format!("{flip:?}"));
+        // A flipped bit stays if its batch has become a part of a hole.
+        let flip =
+            self.env.borrow().flips(node).next().filter(|_| !self.plan.loses_sectors).map(|it| format!("{it:?}"));
         let is_reported = self.lanes[node].as_ref().is_some_and(|lane| lane.log_metrics().is_damaged);
         flip.or_else(|| is_reported.then(|| "it reports damage".to_owned()))
     }

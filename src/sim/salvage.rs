@@ -42,14 +42,11 @@ impl Simulator {
                 };
                 let is_certain =
                     index <= salvaged.committed && salvaged.uncertain.iter().all(|it| !it.contains(&index.0));
-                let place = env.nodes[node].disk.sectors.place_of((shard, Some(id)));
-                let is_flipped = place.is_some_and(|(segment, at)| env.has_flip_in(node, segment, &(at..at + 1)));
-                let is_whole = !is_flipped && self.has_whole(env, node, (shard, Some(id)));
                 let what = match found.get(&(shard, index)) {
                     Some(header) if is_certain && !is_equal(header) => "changes",
                     // After a guess, the salvage may follow entries that a hole has replaced. It then names the others
                     // as lost.
-                    None if salvaged.uncertain.is_empty() && is_whole => "lacks",
+                    None if salvaged.uncertain.is_empty() && self.has_whole(env, node, (shard, Some(id))) => "lacks",
                     _ => continue,
                 };
                 fault.get_or_insert(format!("shard {shard}: the salvage of node {} {what} entry {id}", node + 1));

@@ -197,9 +197,11 @@ impl Environment {
         let batches = disk.rot.newest();
         let &[first, .., last] = batches.get(batches.len().saturating_sub(count + 1)..)? else { return None };
         let place = (last.segment, first.end..last.end);
-        // Earlier damage in the segment may need one of these batches as its proof.
-        let is_sound = !disk.sectors.has_loss_in(&(last.segment, 0..usize::MAX))
-            && !self.has_flip_in(node, last.segment, &(0..usize::MAX));
+        // Earlier damage may need one of these batches as its proof.
+        let proven = disk.rot.proven_through(first.sequence).into_iter().filter(|batch| batch.segment == last.segment);
+        let unproven = proven.map(|batch| batch.end).max().unwrap_or(0)..usize::MAX;
+        let is_sound =
+            !self.has_flip_in(node, last.segment, &unproven) && !disk.sectors.has_loss_in(&(last.segment, unproven));
         (is_sound && !disk.rot.proven().is_empty() && place.1.len() <= LOST_END_BYTES_MAX).then_some(place)
     }
 
@@ -279,7 +281,9 @@ impl Environment {
 impl Simulator {
     /// Damages some sectors of a node's disk, unless they have the last copy of something.
     pub(super) fn lose_sectors(&self, env: &mut Environment, node: usize) {
-        if let Some(place) = env.draw_sectors(node).filter(|place| self.may_lose_range(env, node, place)) {
+        if let Some(place) =
+            env.draw_sectors(node).filter(|place| self.may_lose_range(env, node, place, LostPart::Batches))
+        {
             env.destroy(node, place);
         }
     }
@@ -288,7 +292,9 @@ impl Simulator {
     pub(super) fn lose_end(&self, env: &mut Environment, node: usize) {
         // One of a segment's first batches lets the oldest segment go.
         let count = if env.random.chance(500_000) { usize::MAX - 1 } else { env.random.between(1, 6) as usize };
-        if let Some(place) = env.end_of_log(node, count).filter(|place| self.may_lose_range(env, node, place)) {
+        if let Some(place) =
+            env.end_of_log(node, count).filter(|place| self.may_lose_range(env, node, place, LostPart::End))
+        {
             env.destroy_end(node, place);
         }
     }
@@ -304,7 +310,7 @@ impl Simulator {
         };
         // A mark leaves out the last batch, which is the proof of a clean stop.
         let mark = crate::log::ClosingMark { sequence: lane.durable_write(), ..lane.closing_mark() };
-        let place = env.draw_part(node, first, part).filter(|place| self.may_lose_range(&env, node, place));
+        let place = env.draw_part(node, first, part).filter(|place| self.may_lose_range(&env, node, place, part));
         let Some(place) = place else { return false };
         drop(env);
         self.kill_without_restart(node);
@@ -330,9 +336,11 @@ impl Simulator {
         })
     }
 
-    fn may_lose_range(&self, env: &Environment, node: usize, place: &DiskRange) -> bool {
+    pub(super) fn may_lose_range(&self, env: &Environment, node: usize, place: &DiskRange, part: LostPart) -> bool {
         let disk = &env.nodes[node].disk;
-        !disk.corrupted && disk.sectors.items_in(place).iter().all(|item| self.may_lose(env, node, *item))
+        // A hole with the only copy of an entry leads to a guess, which soon stops a cluster with many holes.
+        let may_guess = part == LostPart::End || !self.plan.aims_at_damage() || self.plan.seed.is_multiple_of(4);
+        !disk.corrupted && disk.sectors.items_in(place).iter().all(|item| self.may_lose(env, node, *item, may_guess))
     }
 
     /// Returns whether every committed entry keeps a whole copy, or a base, if this node's disk is lost.
@@ -347,9 +355,9 @@ impl Simulator {
         others.any(|other| self.has_base_for(env, other, (shard, id)) || self.has_whole(env, other, (shard, Some(id))))
     }
 
-    /// Returns whether an item is dropped, or keeps a whole copy without this node's. One node of three or more may
-    /// lose the only copies of uncommitted entries: the others then elect a leader without them.
-    pub(super) fn may_lose(&self, env: &Environment, node: usize, item: StoredItem) -> bool {
+    /// Returns whether an item is dropped, or keeps a whole copy without this node's. With `may_be_last`, one node
+    /// of three or more may lose the only copies of uncommitted entries: the others elect a leader without them.
+    fn may_lose(&self, env: &Environment, node: usize, item: StoredItem, may_be_last: bool) -> bool {
         let (shard, id) = item;
         let mut others = (0..self.plan.nodes).filter(|other| *other != node);
         let is_uncommitted = |id: EntryId| !env.oracle.shards[shard.0 as usize].contains(id);
@@ -365,7 +373,7 @@ impl Simulator {
             let mut items = env.nodes[other].disk.sectors.losses.iter().flat_map(|loss| &loss.items);
             items.any(|(of, id)| *of == shard && id.is_some_and(is_uncommitted))
         };
-        id.is_some_and(is_uncommitted) && self.plan.nodes >= 3 && !others.any(has_lost_uncommitted)
+        may_be_last && id.is_some_and(is_uncommitted) && self.plan.nodes >= 3 && !others.any(has_lost_uncommitted)
     }
 
     /// Returns whether a node has dropped an entry, and the base that says so is whole.
@@ -387,6 +395,11 @@ impl Simulator {
         let disk = &env.nodes[node].disk;
         let lane = self.lanes[node].as_ref().filter(|lane| !lane.is_suspended(shard) && !disk.corrupted);
         let Some(lane) = lane else { return false };
+        // A batch with a flipped bit becomes a part of a hole beside it.
+        let is_flipped = |(segment, at)| env.has_flip_in(node, segment, &(at..at + 1));
+        if disk.sectors.place_of((shard, id)).is_some_and(is_flipped) {
+            return false;
+        }
         let is_whole = disk.is_whole((shard, id), lane.durable_write());
         match id {
             Some(id) => {
