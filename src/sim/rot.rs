@@ -304,7 +304,9 @@ impl Simulator {
             let options = self.log_options(node);
             let report = POOL.with(|pool| verify(&mut SimDisk { env: self.env.clone(), node }, pool, &options));
             let end = report.map(|report| report.end);
-            let is_whole = matches!(end, Ok(LogEnd::Clean | LogEnd::Torn { .. }));
+            // A running node leaves a flipped bit within a hole to its next start.
+            let has_flip = self.plan.loses_sectors && self.env.borrow().flips(node).next().is_some();
+            let is_whole = has_flip || matches!(end, Ok(LogEnd::Clean | LogEnd::Torn { .. }));
             if let Some(what) = self.remaining_damage(node).or_else(|| (!is_whole).then(|| format!("{end:?}"))) {
                 self.env.borrow_mut().oracle.stall(format!("the log of node {} does not end whole: {what}", node + 1));
             }

@@ -93,9 +93,13 @@ impl<D: Disk> Log<D> {
         log.is_unlinked().then_some(log.newest_base.index)
     }
 
-    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
+    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice. The base is
+    /// never guessed: it holds members and a state that nothing could replace.
     pub(crate) fn find_chain(&self, shard: ShardId, peers: &[&LogSketch], means: ChainMeans) -> Option<TermChain> {
-        self.shards.find_chain(self.shards.position_of(shard), peers, means)
+        let position = self.shards.position_of(shard);
+        let has_base =
+            |chain: &TermChain| chain.base_of.is_some() || chain.before == self.shards.logs[position].newest_base;
+        self.shards.find_chain(position, peers, means).filter(has_base)
     }
 
     /// Builds the log of an unlinked shard, and returns its state. If the chain begins with a peer's base, the caller
