@@ -175,8 +175,6 @@ pub(super) struct Environment {
     pub(super) calm: bool,
     /// A leader that will be isolated, and the number of frames that it may still send.
     pub(super) pending_isolation: Option<(usize, u32)>,
-    /// A shard whose leader was cut off at a step of a change, and which has not lost a vote since.
-    pub(super) pending_step: Option<ShardId>,
     /// All voters that the operator has named for a shard.
     pub(super) requested_voters: Vec<(ShardId, NodeSet)>,
     /// The bytes that clients have submitted to the quiet shard.
@@ -206,7 +204,6 @@ impl Environment {
             lifelines: Vec::new(),
             calm: false,
             pending_isolation: None,
-            pending_step: None,
             requested_voters: Vec::new(),
             quiet_bytes: 0,
             hash: mix(plan.seed),

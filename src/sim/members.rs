@@ -17,7 +17,9 @@ impl Simulator {
     pub(super) fn change_members(&mut self) {
         self.check_targets();
         if !self.env.borrow().calm {
-            if self.env.borrow_mut().random.chance(400_000) {
+            // A lost disk ends all recoveries that wait for it.
+            let loss_ppm = if self.plan.aims_at_damage() { 30_000 } else { 400_000 };
+            if self.env.borrow_mut().random.chance(loss_ppm) {
                 self.lose_disk();
             }
             self.give_any_command();
@@ -27,7 +29,7 @@ impl Simulator {
             return;
         }
         let env = &mut *self.env.borrow_mut();
-        let gap_ns = env.random.skewed(1, 10 * self.plan.election_ns);
+        let gap_ns = env.random.skewed(1, if self.plan.aims_at_damage() { 4 } else { 10 } * self.plan.election_ns);
         env.schedule(env.now_ns + gap_ns, SimEvent::ChangeMembers);
     }
 
@@ -49,7 +51,24 @@ impl Simulator {
         }
     }
 
+    /// Draws a command that gives one voter's place to another node. The others can finish it without their leader.
+    fn draw_swap(&self) -> Option<MemberChange> {
+        let env = &mut *self.env.borrow_mut();
+        let Members { voters, learners, .. } =
+            *self.lanes[env.oracle.leader(ShardId(0))?].as_ref()?.members(ShardId(0))?;
+        let [leaving, joining] = [voters, self.all_nodes().difference(voters)].map(|nodes| {
+            let place = env.random.below(nodes.len().max(1) as u64) as usize;
+            NodeSet::from_iter(nodes.iter().nth(place))
+        });
+        let voters = voters.difference(leaving).union(joining);
+        (!joining.is_empty()).then_some(MemberChange::Set { voters, learners: learners.difference(joining) })
+    }
+
     fn draw_change(&mut self) -> MemberChange {
+        let swaps = self.plan.aims_at_damage() && self.env.borrow_mut().random.chance(500_000);
+        if let Some(swap) = swaps.then(|| self.draw_swap()).flatten() {
+            return swap;
+        }
         let random = &mut self.env.borrow_mut().random;
         if random.chance(300_000) {
             return MemberChange::Replace(node_id(random.below(self.plan.nodes as u64) as usize));

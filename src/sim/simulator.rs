@@ -98,7 +98,7 @@ impl Simulator {
             env.schedule(plan.election_ns, SimEvent::Checkpoint { node });
         }
         if plan.changes_members {
-            env.schedule(10 * plan.election_ns, SimEvent::ChangeMembers);
+            env.schedule(if plan.aims_at_damage() { 3 } else { 10 } * plan.election_ns, SimEvent::ChangeMembers);
         }
         if plan.rots {
             env.schedule(5 * plan.election_ns, SimEvent::Rot);

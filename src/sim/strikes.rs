@@ -16,11 +16,12 @@ use super::trace::TraceEvent;
 use crate::log::record::RecordKind;
 use crate::types::{Index, ShardId, Term};
 
-/// The share of granted votes that are lost, in parts per million.
-const VOTES_PPM: u32 = 150_000;
+/// The share of granted votes that are lost, in parts per million. A vote is always lost if some node's members omit its
+/// candidate.
+const VOTES_PPM: u32 = 100_000;
 
 /// The share of the steps of a change at which the leader is cut off, in parts per million.
-const STEPS_PPM: u32 = 200_000;
+const STEPS_PPM: u32 = 300_000;
 
 /// An aimed fault, or its preparation.
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +47,7 @@ pub(super) enum Strike {
 impl Environment {
     /// Notes that a node has sent its vote.
     pub(super) fn aim_at_vote(&mut self, shard: ShardId, term: Term, voter: usize, candidate: usize) {
-        let ppm = if self.pending_step == Some(shard) { 4 * VOTES_PPM } else { VOTES_PPM };
-        if self.plan.aims_at_damage() && !self.calm && self.random.chance(ppm) {
-            self.pending_step = None;
+        if self.plan.aims_at_damage() && !self.calm {
             self.schedule(self.now_ns, SimEvent::Strike(Strike::Vote { shard, term, voter, candidate }));
         }
     }
@@ -57,7 +56,6 @@ impl Environment {
     pub(super) fn aim_at_members(&mut self, shard: ShardId, node: usize) {
         let leads = self.nodes[node].up && self.oracle.leader(shard) == Some(node);
         if self.plan.aims_at_damage() && !self.calm && leads && self.random.chance(STEPS_PPM) {
-            self.pending_step = Some(shard);
             self.cut_off_alone(node);
         }
     }
@@ -76,16 +74,21 @@ impl Simulator {
             return;
         }
         match strike {
-            Strike::Vote { shard, term, voter, candidate } => {
-                let place = self.env.borrow().nodes[voter].disk.sectors.first_vote(shard, term);
-                if place.is_some_and(|place| self.restart_without(voter, place, LostPart::End)) {
-                    self.env.borrow_mut().oracle.counts.lost_votes += 1;
-                    self.keep_away(candidate);
-                }
-            }
+            Strike::Vote { shard, term, voter, candidate } => self.strike_vote(shard, term, voter, candidate),
             Strike::Heal => self.inject_fault(Fault::Heal, 0),
             Strike::Lag => self.let_node_lag(),
             Strike::Entry { shard, after, lagging } => self.strike_entry(shard, after, lagging),
+        }
+    }
+
+    fn strike_vote(&mut self, shard: ShardId, term: Term, voter: usize, candidate: usize) {
+        let mut voters = self.lanes.iter().flatten().filter_map(|lane| Some(lane.members(shard)?.electors()));
+        let is_omitted = voters.any(|voters| !voters.is_empty() && !voters.contains(node_id(candidate)));
+        let is_aimed = is_omitted || self.env.borrow_mut().random.chance(VOTES_PPM);
+        let place = self.env.borrow().nodes[voter].disk.sectors.first_vote(shard, term).filter(|_| is_aimed);
+        if place.is_some_and(|place| self.restart_without(voter, place, LostPart::End)) {
+            self.env.borrow_mut().oracle.counts.lost_votes += 1;
+            self.keep_away(candidate);
         }
     }
 
