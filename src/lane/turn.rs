@@ -479,6 +479,9 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, idle: &mut IdleW
     let next_heartbeat = heartbeats::run(shards, cx, link);
     let mut from = 0;
     while let Some(at) = cx.timers.next_due(from, cx.now) {
+        if shards[at].raft.last().index == crate::types::Index::ZERO {
+            super::peers::founding::hold_back_only_voter(shards, at, cx);
+        }
         shards[at].step(cx, Input::Tick, &[]);
         shards[at].continue_change(cx);
         shards[at].balance_leadership(cx);

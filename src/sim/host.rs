@@ -56,7 +56,12 @@ impl LaneHost for SimHost {
     }
 
     fn allows_founding(&mut self) -> bool {
-        self.env.borrow().nodes[self.node].founding.borrow().may_found()
+        let env = self.env.borrow();
+        let state = &env.nodes[self.node];
+        let founding = state.founding.borrow();
+        // A real node gives its peers two seconds to show that the cluster exists.
+        let has_waited = !state.is_formatted_again || env.plan.voters > 1 || founding.has_heard_all();
+        founding.may_found() && has_waited
     }
 
     fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool {

@@ -309,3 +309,24 @@ fn status_names_a_directory_that_has_vanished() {
         "node_outage"
     );
 }
+
+#[test]
+fn only_voter_with_an_empty_directory_founds_no_cluster_beside_its_learner() {
+    fn tune(config: &mut plimsoll::node::Config) {
+        config.members[1].role = plimsoll::config::MemberRole::Learner;
+    }
+    let voter = NodeId(1);
+    let mut cluster = cluster("only-voter", &plimsoll::local::ClusterOptions { nodes: 2, tune, ..crate::small() });
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    let mut ledger = crate::ledger::Ledger::with_lengths(&cluster, 0, |_| 100);
+    ledger.load(1, |ledger| !ledger.acknowledged.is_empty());
+    crate::sectors::check(&cluster, &mut ledger);
+    cluster.kill(voter).unwrap();
+    std::fs::remove_dir_all(&cluster.config(voter).data_dir).unwrap();
+    let earlier_bytes = cluster.log(voter).len();
+    cluster.start(voter).unwrap();
+    let said = |words: &str| cluster.log(voter)[earlier_bytes..].contains(words);
+    crate::wait_for_nodes(&cluster, "the voter decides", || said("founds no cluster") || said("leads term"));
+    assert!(!said("leads term"), "{}", cluster.log_tail(voter));
+}

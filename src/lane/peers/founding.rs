@@ -129,6 +129,16 @@ pub(crate) fn is_barred<P: Platform>(shards: &[Shard], cx: &mut Context<P>, mess
     is_for_empty_log && !has_entries(shards) && !cx.host_mut().allows_founding()
 }
 
+/// Keeps the only voter of an empty shard from founding a second cluster beside its learners. Its election needs no
+/// message, so [`is_barred`] would never stop it.
+#[cold]
+pub(crate) fn hold_back_only_voter<P: Platform>(shards: &mut [Shard], at: usize, cx: &mut Context<P>) {
+    let is_alone = shards[at].raft.members().is_only_elector(cx.options.node) && !cx.options.peers.is_empty();
+    if is_alone && !has_entries(shards) && !cx.host_mut().allows_founding() {
+        shards[at].raft.abstain_until(cx.now.plus(cx.options.heartbeat));
+    }
+}
+
 fn has_entries(shards: &[Shard]) -> bool {
     shards.iter().any(|shard| shard.raft.last().index > Index::ZERO)
 }

@@ -377,6 +377,20 @@ mod tests {
     }
 
     #[test]
+    fn each_frame_completes_once_while_the_numbers_wrap() {
+        let mut assembly = Reassembly { newest: u32::MAX - 4, ..Reassembly::new() };
+        let frames = [u32::MAX - 3, u32::MAX, 1, u32::MAX - 1, 0, 2];
+        for is_new in [true, false] {
+            for frame in frames {
+                let cut = Fragmentation { frame, frame_bytes: 512, fragment_bytes: 256 };
+                take(&mut assembly, Time(0), cut, 0);
+                let is_complete = matches!(take(&mut assembly, Time(0), cut, 1), FragmentOutcome::Complete(_));
+                assert_eq!(is_complete, is_new, "frame {frame}");
+            }
+        }
+    }
+
+    #[test]
     fn nacks_name_exactly_the_missing_fragments() {
         let cut = Fragmentation { frame: 0, frame_bytes: 300 * 256 - 1, fragment_bytes: 256 };
         for missing in [&[0][..], &[63, 64], &[0, 1, 127, 299], &[130, 255, 256, 298]] {
