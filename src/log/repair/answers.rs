@@ -111,9 +111,11 @@ impl SurveyAnswers {
     /// Ends the round of a linked shard in doubt, if every awaited node has answered in it.
     ///
     /// A suspended node that may have been the only voter never ends a round. It may have committed entries that no
-    /// other node has ever had.
+    /// other node has ever had. That includes the only outgoing voter: it can have sent the joint step, lost that step
+    /// in a crash, and led alone again.
     pub(crate) fn finish_round(&mut self, surveyor: &Surveyor) -> RoundEnd {
-        let is_alone = self.members(surveyor).voters == NodeSet::from_iter([surveyor.node]);
+        let Members { voters, outgoing, .. } = self.members(surveyor);
+        let is_alone = [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node]));
         if !self.silent(surveyor).is_empty() || is_alone && surveyor.own.is_suspended {
             return RoundEnd::Pending;
         }
@@ -132,5 +134,30 @@ impl SurveyAnswers {
         let others = self.sketches().map(|(_, sketch)| sketch);
         let own = others.clone().any(|sketch| sketch.is_suspended).then_some(&surveyor.own);
         others.chain(own).map(LogSketch::term_max).max().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::DoubtfulStarts;
+    use crate::types::Index;
+
+    #[test]
+    fn only_outgoing_voter_ends_no_round() {
+        let alone = Members::of_voters([NodeId(1)]);
+        let mut own = LogSketch::default();
+        own.in_force.members = alone;
+        own.suspend(DoubtfulStarts(1));
+        let surveyor = Surveyor { node: NodeId(1), peers: NodeSet::from_iter([NodeId(2)]), own };
+
+        let mut peer = LogSketch::default();
+        peer.in_force.members = Members { target: [1, 2].map(NodeId).into_iter().collect(), ..alone }.next_step();
+        peer.last = EntryId { term: Term(1), index: Index(3) };
+        peer.is_linked = true;
+        let mut answers = SurveyAnswers::default();
+        answers.add(NodeId(2), 0, peer);
+        assert!(answers.silent(&surveyor).is_empty());
+        assert_eq!(answers.finish_round(&surveyor), RoundEnd::Pending);
     }
 }
