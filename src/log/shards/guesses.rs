@@ -34,13 +34,20 @@ impl TermRun {
 }
 
 impl LogSketch {
-    /// Removes these entries from the sketch of a linked log.
+    /// Removes these entries from the sketch of a linked log. The entry after a guess still names its predecessor, as
+    /// its header does. A peer could otherwise take a replaced entry for that predecessor, and notice no guess.
     pub(in crate::log) fn leave_out(&mut self, guessed: &[Range<u64>]) {
-        for run in core::mem::take(&mut self.runs) {
+        let whole = core::mem::take(&mut self.runs);
+        for run in &whole {
             for indexes in subtract(run.indexes(), guessed.to_vec()) {
                 let mut part = run.with_indexes(indexes);
                 if self.runs.last().is_none_or(|previous| previous.last + 1 != part.first) {
                     part.flags &= !CONTINUES;
+                    let index = part.first - 1;
+                    if let Some(guess) = whole.iter().find(|guess| guess.indexes().contains(&index)) {
+                        self.runs.push(TermRun::of(guess.id_at(index), NAMED));
+                        self.runs.push(TermRun::of(part.id_at(part.first), NAMED | CONTINUES));
+                    }
                 }
                 self.runs.push(part);
             }
@@ -65,5 +72,29 @@ impl ShardLog {
     pub(in crate::log) fn first_open_guess(&self) -> Option<Index> {
         let named = self.members.at(self.committed).map_or(0, |named| named.index);
         self.guessed().into_iter().map(|indexes| indexes.start).find(|first| *first > named).map(Index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::chain::{ChainMeans, ChainSearch};
+    use super::*;
+    use crate::types::{EntryId, Term};
+
+    #[test]
+    fn replaced_entry_does_not_hide_the_guess_of_a_peer() {
+        let mut guesser = LogSketch { term: Term(2), ..LogSketch::default() };
+        guesser.push(1, 1..2, Index::ZERO, 0);
+        guesser.push(2, 2..5, Index::ZERO, CONTINUES);
+        guesser.leave_out(core::slice::from_ref(&(2..3)));
+        assert_eq!(LogSketch::decode(&guesser.encode()).as_ref(), Some(&guesser));
+        let mut stale = LogSketch::default();
+        stale.push(1, 1..3, Index::ZERO, 0);
+
+        let sketches = &[&guesser, &stale];
+        let before = EntryId::default();
+        let search = ChainSearch { sketches, before, committed: Index::ZERO, lost_max: 9, means: ChainMeans::All };
+        let chain = search.ending_with(EntryId { term: Term(2), index: Index(4) }).expect("the search may guess");
+        assert_eq!(chain.guesses(sketches), [TermRun { term: 2, first: 2, last: 2, flags: 0 }]);
     }
 }
