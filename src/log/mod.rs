@@ -96,6 +96,8 @@ pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
 pub(crate) use self::shards::chain::ChainMeans;
+#[cfg(feature = "sim")]
+pub(crate) use self::shards::chain::ChainSearch;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;

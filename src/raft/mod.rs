@@ -24,6 +24,7 @@
 
 pub mod effects;
 pub mod message;
+pub(crate) mod quorum;
 
 mod backlog;
 mod blocked;
@@ -35,7 +36,6 @@ mod followers;
 mod local_log;
 mod membership;
 mod progress;
-mod quorum;
 mod read_index;
 mod recovery;
 mod replication;

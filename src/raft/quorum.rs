@@ -7,7 +7,7 @@ use crate::types::{Members, NodeId, NodeSet};
 /// Returns the highest value that a quorum has reached: a majority of the voters, and during a change also of the
 /// previous ones. The leader applies it to durable indices (commit), to echoed rounds (reads) and to times of last
 /// contact (check-quorum).
-pub(super) fn reached_by_quorum<T: Copy + Ord + Default>(members: &Members, value_of: impl Fn(NodeId) -> T) -> T {
+pub(crate) fn reached_by_quorum<T: Copy + Ord + Default>(members: &Members, value_of: impl Fn(NodeId) -> T) -> T {
     let reached = reached_by_majority(members.voters.iter().map(&value_of));
     if members.outgoing.is_empty() {
         return reached;
@@ -35,7 +35,7 @@ fn reached_by_majority<T: Copy + Ord + Default>(values: impl IntoIterator<Item =
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum VoteResult {
+pub(crate) enum VoteResult {
     Won,
     Lost,
     Pending,
@@ -43,14 +43,14 @@ pub(super) enum VoteResult {
 
 /// The replies in one election. Only a voter's first reply counts.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Votes {
+pub(crate) struct Votes {
     granted: NodeSet,
     rejected: NodeSet,
 }
 
 impl Votes {
     /// Records the reply of a node. It counts if the node is a voter.
-    pub(super) fn record(&mut self, voter: NodeId, granted: bool) {
+    pub(crate) fn record(&mut self, voter: NodeId, granted: bool) {
         if self.is_pending(voter) {
             if granted { self.granted.insert(voter) } else { self.rejected.insert(voter) }
         }
@@ -73,7 +73,7 @@ impl Votes {
     }
 
     /// Returns the result. During a change, both sets of voters must grant.
-    pub(super) fn result(&self, members: &Members) -> VoteResult {
+    pub(crate) fn result(&self, members: &Members) -> VoteResult {
         let of_new = self.result_in(members.voters);
         if members.outgoing.is_empty() {
             return of_new;

@@ -25,6 +25,7 @@
 pub mod explore;
 pub mod fuzz;
 pub mod plan;
+pub mod recovery_model;
 pub mod shrink;
 
 mod age;

@@ -3,6 +3,7 @@
 #![recursion_limit = "256"]
 
 mod fuzz;
+mod model;
 mod series;
 mod watchdog;
 
@@ -84,6 +85,8 @@ struct Arguments {
     /// Explores every course of this number of steps in a small cluster
     #[arg(long, value_name = "STEPS")]
     explore: Option<u32>,
+    #[command(flatten)]
+    model: model::ModelArguments,
     /// Fuzzes a target of tests/fuzz/targets, such as wire or log, or all of them; corpus: tests/corpus
     #[arg(long, value_name = "TARGET")]
     fuzz: Option<String>,
@@ -322,6 +325,7 @@ fn main() -> ExitCode {
         Some(seed) => replay(seed, &arguments),
         None if arguments.graphs => graphs(arguments.json),
         None if arguments.explore.is_some() => explore(arguments.explore.unwrap_or_default()),
+        None if arguments.model.is_given() => arguments.model.run(),
         None => sweep(&arguments),
     };
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -69,6 +69,12 @@ impl SurveyAnswers {
         self.answered.contains(peer)
     }
 
+    /// Returns the highest last entry of the previous round, by which the model of recovery tells states apart.
+    #[cfg(feature = "sim")]
+    pub(crate) fn previous_round(&self) -> Option<EntryId> {
+        self.previous
+    }
+
     fn with_own<'a>(&'a self, surveyor: &'a Surveyor) -> impl Iterator<Item = &'a LogSketch> + Clone {
         self.sketches().map(|(_, sketch)| sketch).chain([&surveyor.own])
     }

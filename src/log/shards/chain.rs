@@ -51,28 +51,28 @@ impl TermChain {
         id == self.before || self.runs.iter().any(|run| run.contains(id))
     }
 
-    pub(in crate::log) fn id_at(&self, index: Index) -> Option<EntryId> {
+    pub(crate) fn id_at(&self, index: Index) -> Option<EntryId> {
         self.runs.iter().find(|run| run.indexes().contains(&index.0)).map(|run| run.id_at(index.0))
     }
 }
 
 /// The inputs of a search.
 #[derive(Clone, Copy)]
-pub(in crate::log) struct ChainSearch<'a> {
+pub(crate) struct ChainSearch<'a> {
     /// The sketches of this node and its peers.
-    pub(in crate::log) sketches: &'a [&'a LogSketch],
+    pub(crate) sketches: &'a [&'a LogSketch],
     /// This node's base.
-    pub(in crate::log) before: EntryId,
+    pub(crate) before: EntryId,
     /// An index that is committed in this node's log.
-    pub(in crate::log) committed: Index,
+    pub(crate) committed: Index,
     /// Maximum number of entries that the holes can have taken. Any more were dropped, and their base is lost.
-    pub(in crate::log) lost_max: u64,
-    pub(in crate::log) means: ChainMeans,
+    pub(crate) lost_max: u64,
+    pub(crate) means: ChainMeans,
 }
 
 impl ChainSearch<'_> {
     /// Returns the chain that ends with this entry, if the sketches and the means suffice.
-    pub(in crate::log) fn ending_with(&self, last: EntryId) -> Option<TermChain> {
+    pub(crate) fn ending_with(&self, last: EntryId) -> Option<TermChain> {
         let mut chain = TermChain {
             before: self.before,
             base_of: None,

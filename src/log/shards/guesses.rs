@@ -36,7 +36,7 @@ impl TermRun {
 impl LogSketch {
     /// Removes these entries from the sketch of a linked log. The entry after a guess still names its predecessor, as
     /// its header does. A peer could otherwise take a replaced entry for that predecessor, and notice no guess.
-    pub(in crate::log) fn leave_out(&mut self, guessed: &[Range<u64>]) {
+    pub(crate) fn leave_out(&mut self, guessed: &[Range<u64>]) {
         let whole = core::mem::take(&mut self.runs);
         for run in &whole {
             for indexes in subtract(run.indexes(), guessed.to_vec()) {

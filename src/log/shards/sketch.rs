@@ -258,6 +258,25 @@ impl LogSketch {
     }
 }
 
+/// Builds the sketches of the model of recovery, whose logs have no bytes.
+#[cfg(feature = "sim")]
+impl LogSketch {
+    /// Adds an entry. `continues` says whether the entry before it was added last.
+    pub(crate) fn add_entry(&mut self, id: EntryId, committed: Index, continues: bool) {
+        self.push(id.term.0, id.index.0..id.index.next().0, committed, if continues { CONTINUES } else { 0 });
+    }
+
+    /// Adds the fact that the header of an entry names the entry before it.
+    pub(crate) fn add_predecessor(&mut self, previous: EntryId, id: EntryId) {
+        self.runs.extend([TermRun::of(previous, NAMED), TermRun::of(id, NAMED | CONTINUES)]);
+    }
+
+    /// Adds an unreadable entry that no peer has sent for long.
+    pub(crate) fn add_lost(&mut self, previous: Term, EntryId { term, index }: EntryId) {
+        self.lost.push(LostRun { previous_term: previous.0, term: term.0, first: index.0, last: index.0 });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

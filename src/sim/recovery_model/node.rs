@@ -1,0 +1,226 @@
+//! One node: its disk, its starts, and its decisions in elections. A production [`Raft`] takes each decision.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::entries::EntryList;
+use super::setting::{ModelSetting, NODES_MAX, RecoveryRule};
+use super::survey::ModelSurvey;
+use crate::log::DoubtfulStarts;
+use crate::raft::quorum::{VoteResult, Votes, reached_by_quorum};
+use crate::raft::{Effects, InitialState, Input, Message, Raft, RaftOptions, Role};
+use crate::types::{Durable, EntryId, FlushProof, Index, Members, NodeId, NodeSet, Term, Time, Vote, WriteSequence};
+
+/// A time at which every election timeout has passed.
+const MUCH_LATER: Time = Time(1 << 40);
+
+/// The content of a node's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct ModelDisk {
+    pub(super) term: u32,
+    /// The candidate that has the node's vote in that term, or 0.
+    pub(super) candidate: u8,
+    pub(super) commit: u8,
+    pub(super) log: EntryList,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum ModelRole {
+    #[default]
+    Follower,
+    /// Whether each node has granted its vote.
+    Candidate([bool; NODES_MAX]),
+    /// The last index that each node has acknowledged.
+    Leader([u8; NODES_MAX]),
+}
+
+#[derive(Clone, Default, Hash)]
+pub(super) struct RecoveringNode {
+    pub(super) id: u8,
+    pub(super) disk: ModelDisk,
+    /// The disk before the writes that a loss takes.
+    pub(super) mark: Option<ModelDisk>,
+    pub(super) role: ModelRole,
+    /// The number of a leader's last entries whose write has not ended.
+    pub(super) unflushed: u8,
+    pub(super) starts: DoubtfulStarts,
+    pub(super) is_in_doubt: bool,
+    pub(super) is_unlinked: bool,
+    pub(super) is_suspended: bool,
+    pub(super) floor: EntryId,
+    pub(super) survey: Option<Rc<ModelSurvey>>,
+}
+
+impl RecoveringNode {
+    pub(super) fn node_id(&self) -> NodeId {
+        NodeId(self.id.into())
+    }
+
+    pub(super) fn members<'a>(&self, setting: &'a ModelSetting) -> &'a Members {
+        &setting.members[self.disk.log.members_position()]
+    }
+
+    pub(super) fn durable(&self) -> u8 {
+        self.disk.log.len() - self.unflushed
+    }
+
+    /// Returns a production follower with this node's vote, log and members.
+    fn raft(&self, setting: &ModelSetting) -> Raft {
+        let ModelDisk { term, candidate, commit, log } = &self.disk;
+        let proof = FlushProof::by_disk(WriteSequence(1));
+        let vote =
+            Vote { term: Term((*term).into()), candidate: (*candidate > 0).then(|| NodeId((*candidate).into())) };
+        let firsts = log.indexes().filter(|index| log.term_at(*index) != log.term_at(index - 1));
+        let recovered = InitialState {
+            vote: Durable::covered_by(&proof, vote),
+            before: EntryId::default(),
+            committed: Index((*commit).into()),
+            last: Durable::covered_by(&proof, log.last()),
+            terms: firsts.map(|index| log.id_at(index)).collect(),
+        };
+        let options = RaftOptions {
+            id: self.node_id(),
+            members: setting.members[0],
+            store_tag: 0,
+            election_timeout: Duration::from_millis(3),
+            heartbeat: Duration::from_millis(1),
+            commit_notice: Duration::ZERO,
+            seed: 0,
+        };
+        let mut raft = Raft::new(options, recovered, Time(0));
+        raft.set_members(Time(0), Index(log.members_index().into()), *self.members(setting));
+        raft
+    }
+
+    /// Returns whether the node begins an election at its timeout.
+    pub(super) fn would_campaign(&self, setting: &ModelSetting) -> bool {
+        let mut raft = self.raft(setting);
+        if setting.has(RecoveryRule::FloorInCampaigns) {
+            raft.set_floor(self.floor);
+        }
+        if setting.has(RecoveryRule::GuessInCampaigns) {
+            let log = &self.disk.log;
+            let last_guess = log.indexes().rfind(|index| log.at(*index).is_guessed());
+            raft.set_last_guess(Index(last_guess.unwrap_or(0).into()));
+        }
+        raft.step(MUCH_LATER, Input::Tick, &mut Effects::default());
+        raft.role() != Role::Follower
+    }
+
+    /// Handles the request of a candidate whose term is not behind. Returns whether the node grants its vote.
+    pub(super) fn vote_on(&mut self, candidate: &RecoveringNode, setting: &ModelSetting) -> bool {
+        let mut raft = self.raft(setting);
+        if setting.has(RecoveryRule::FloorInVoting) {
+            raft.set_floor(self.floor);
+        }
+        let term = Term(candidate.disk.term.into());
+        let message = Message::RequestVote { term, last: candidate.disk.log.last(), transfer: false };
+        let mut effects = Effects::default();
+        raft.step(Time(0), Input::Peer { from: candidate.node_id(), message }, &mut effects);
+        self.write_vote(&effects);
+        self.disk.candidate == candidate.id
+    }
+
+    /// Enters the highest term in which the node may have voted.
+    pub(super) fn forgo_term(&mut self, term: Term, setting: &ModelSetting) {
+        let mut effects = Effects::default();
+        self.raft(setting).forgo_term(term, &mut effects);
+        if let Some(vote) = effects.vote.as_mut().filter(|_| !setting.has(RecoveryRule::ForgoneVote)) {
+            vote.candidate = None;
+        }
+        self.write_vote(&effects);
+    }
+
+    fn write_vote(&mut self, effects: &Effects) {
+        let Some(vote) = effects.vote else { return };
+        self.follow(u32::try_from(vote.term.0).expect("a course has few starts"));
+        self.disk.candidate = vote.candidate.map_or(0, |candidate| candidate.0 as u8);
+    }
+
+    /// Becomes a follower, in this term unless it is behind.
+    pub(super) fn follow(&mut self, term: u32) {
+        if term > self.disk.term {
+            self.disk.term = term;
+            self.disk.candidate = 0;
+        }
+        self.role = ModelRole::Follower;
+        self.unflushed = 0;
+    }
+
+    pub(super) fn has_won(&self, setting: &ModelSetting) -> bool {
+        let ModelRole::Candidate(granted) = self.role else { return false };
+        let mut votes = Votes::default();
+        for voter in setting.nodes.iter().filter(|voter| granted[voter.0 as usize - 1]) {
+            votes.record(voter, true);
+        }
+        votes.result(self.members(setting)) == VoteResult::Won
+    }
+
+    /// As leader, returns the new commit index if the acknowledgements raise it.
+    pub(super) fn next_commit(&self, setting: &ModelSetting) -> Option<u8> {
+        let ModelRole::Leader(mut matched) = self.role else { return None };
+        matched[usize::from(self.id) - 1] = self.durable();
+        let reached = reached_by_quorum(self.members(setting), |node| matched[node.0 as usize - 1]);
+        (reached > self.disk.commit && self.disk.log.term_at(reached) == self.disk.term).then_some(reached)
+    }
+
+    /// As leader, returns whether the next step of the plan is due.
+    pub(super) fn may_change(&self, setting: &ModelSetting) -> bool {
+        let ModelDisk { term, commit, log, .. } = &self.disk;
+        let members = self.members(setting);
+        let has_committed_step = *commit >= log.members_index() && log.term_at(*commit) == *term;
+        let is_leaving = members.outgoing != NodeSet::default() && !members.voters.contains(self.node_id());
+        has_committed_step && !is_leaving && log.members_position() + 1 < setting.members.len()
+    }
+
+    /// As leader, appends an entry.
+    pub(super) fn append(&mut self, members: u8, setting: &ModelSetting) {
+        self.disk.log.append(self.disk.term, members);
+        self.unflushed += u8::from(setting.flushes_late);
+    }
+
+    /// Loses the votes since the mark, and unless `keeps_entries` also the entries.
+    pub(super) fn lose(&mut self, keeps_entries: bool, setting: &ModelSetting) {
+        let mark = self.mark.expect("a loss follows a mark");
+        self.disk.log.truncate_after(self.durable());
+        self.unflushed = 0;
+        self.disk = ModelDisk { log: if keeps_entries { self.disk.log } else { mark.log }, ..mark };
+        // No vote names the last entry of a log in doubt.
+        let log = &mut self.disk.log;
+        log.truncate_after(log.indexes().rfind(|index| log.at(*index).is_readable()).unwrap_or(0));
+        self.is_in_doubt = true;
+        self.restart(setting);
+    }
+
+    /// Loses these entries. The next entry or a later vote tells that they are missing.
+    pub(super) fn make_hole(&mut self, first: u8, last: u8, setting: &ModelSetting) {
+        for index in first..=last {
+            let term = self.disk.log.term_at(index);
+            self.disk.log.destroy(index);
+            if let Some(mark) = self.mark.as_mut().filter(|mark| mark.log.term_at(index) == term) {
+                mark.log.destroy(index);
+            }
+        }
+        self.restart(setting);
+    }
+
+    /// Ends the process, and starts another one on its disk.
+    pub(super) fn restart(&mut self, setting: &ModelSetting) {
+        self.disk.log.truncate_after(self.durable());
+        for index in self.disk.log.indexes() {
+            if !self.disk.log.at(index).is_readable() {
+                self.disk.log.destroy(index);
+            }
+        }
+        self.follow(self.disk.log.term_at(self.disk.log.len()));
+        self.disk.commit = if setting.shares_commits { self.disk.commit.min(self.disk.log.len()) } else { 0 };
+        if self.is_in_doubt {
+            self.starts = self.starts.next(Term(self.disk.term.into()));
+        }
+        self.is_unlinked = !self.disk.log.is_whole();
+        self.is_suspended = self.is_unlinked || self.is_in_doubt;
+        self.floor = EntryId::default();
+        self.survey = self.is_suspended.then(Rc::default);
+        self.advance(setting);
+    }
+}

@@ -1,0 +1,132 @@
+//! The promises that a course has made so far, and the assumption under which the nodes must keep them.
+
+use super::entries::{EntryList, ModelEntry};
+use super::node::RecoveringNode;
+use super::setting::ModelSetting;
+use crate::types::{EntryId, Index, Term};
+
+/// A broken promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BrokenPromise {
+    /// Two different entries with one id need this violation first, so they need no check of their own.
+    #[error("two leaders in a term")]
+    TwoLeaders,
+    #[error("two entries at one committed index")]
+    TwoEntries,
+    #[error("a leader lacks a committed entry")]
+    LostCommit,
+}
+
+#[derive(Clone, Copy, Hash)]
+struct PromisedEntry {
+    term: u32,
+    /// The term of the leader that has first committed the entry.
+    committed_in: u32,
+    /// Whether that leader was the only voter.
+    is_lone: bool,
+    /// Whether this entry or a later one is a *gap*: it has lost its last copy, and is not the last committed entry.
+    is_void: bool,
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct CoursePromises {
+    /// The terms that have had a leader, ascending.
+    led: Vec<u32>,
+    committed: Vec<PromisedEntry>,
+}
+
+impl CoursePromises {
+    /// Returns the promises of a cluster whose first leader has committed this log on all nodes.
+    pub(super) fn new(log: &EntryList) -> CoursePromises {
+        let entry = PromisedEntry { term: 1, committed_in: 1, is_lone: false, is_void: false };
+        CoursePromises { led: vec![1], committed: vec![entry; log.len().into()] }
+    }
+
+    fn entries(&self) -> impl DoubleEndedIterator<Item = (u8, &PromisedEntry)> + Clone {
+        self.committed.iter().enumerate().map(|(at, entry)| (at as u8 + 1, entry))
+    }
+
+    pub(super) fn has_gap(&self) -> bool {
+        self.committed.iter().any(|entry| entry.is_void)
+    }
+
+    pub(super) fn last_committed(&self) -> EntryId {
+        let term = self.committed.last().map_or(0, |entry| entry.term);
+        EntryId { term: Term(term.into()), index: Index(self.committed.len() as u64) }
+    }
+
+    pub(super) fn on_win(&mut self, leader: &RecoveringNode) -> Result<(), BrokenPromise> {
+        let term = leader.disk.term;
+        let Err(at) = self.led.binary_search(&term) else { return Err(BrokenPromise::TwoLeaders) };
+        self.led.insert(at, term);
+        let mut earlier = self.entries().filter(|(_, entry)| entry.committed_in <= term);
+        let is_complete = earlier.all(|(index, entry)| entry.is_in(&leader.disk.log, index));
+        if is_complete { Ok(()) } else { Err(BrokenPromise::LostCommit) }
+    }
+
+    pub(super) fn on_commit(&mut self, leader: &RecoveringNode, setting: &ModelSetting) -> Result<(), BrokenPromise> {
+        let log = &leader.disk.log;
+        if !self.entries().take(leader.disk.commit.into()).all(|(index, entry)| entry.is_in(log, index)) {
+            return Err(BrokenPromise::TwoEntries);
+        }
+        let is_lone = leader.members(setting).is_only_elector(leader.node_id());
+        for index in self.committed.len() as u8 + 1..=leader.disk.commit {
+            let term = log.term_at(index);
+            self.committed.push(PromisedEntry { term, committed_in: leader.disk.term, is_lone, is_void: false });
+        }
+        Ok(())
+    }
+
+    /// Checks that a log can read only committed entries before a committed entry. Readers get these entries.
+    pub(super) fn check_log(&self, log: &EntryList) -> Result<(), BrokenPromise> {
+        let mut earlier = self.entries().rev().skip_while(|(index, entry)| log.term_at(*index) != entry.term);
+        let differs = earlier.any(|(index, entry)| log.at(index).is_readable() && !entry.is_in(log, index));
+        if differs { Err(BrokenPromise::TwoEntries) } else { Ok(()) }
+    }
+
+    /// Returns whether a leader's term is above the stated terms of all nodes. Its leader has then lost a term that it
+    /// has reached by the count of another node.
+    pub(super) fn has_lost_skip(&self, nodes: &[RecoveringNode]) -> bool {
+        self.led.last().is_some_and(|led| nodes.iter().all(|node| node.stated_term() < Term((*led).into())))
+    }
+
+    /// Returns whether a log lacks the identity of a committed entry in its hole, although a node has a copy.
+    pub(super) fn has_missed_copy(&self, log: &EntryList, nodes: &[RecoveringNode]) -> bool {
+        self.entries().any(|(index, entry)| {
+            let is_wrong = |held: &ModelEntry| held.is_guessed() || !held.is_readable() && held.term != entry.term;
+            log.get(index).is_some_and(is_wrong) && entry.has_copy(nodes, index)
+        })
+    }
+
+    /// Notes the committed entries that have lost their last copy. Returns whether the assumption still holds.
+    ///
+    /// Some node must be able to read each committed entry. There are two exceptions. An only voter may lose the last
+    /// entries that it has committed alone. A setting may allow gaps before an entry with a copy.
+    pub(super) fn note_losses(&mut self, nodes: &[RecoveringNode], setting: &ModelSetting) -> bool {
+        let last = self.committed.len();
+        let mut has_later_copy = false;
+        let mut has_gap = false;
+        for (at, entry) in self.committed.iter_mut().enumerate().rev() {
+            let has_copy = entry.has_copy(nodes, at as u8 + 1);
+            let may_vanish = if has_later_copy { setting.allows_gaps } else { entry.is_lone };
+            if !has_copy && !may_vanish {
+                return false;
+            }
+            has_later_copy |= has_copy;
+            has_gap |= !has_copy && at + 1 < last;
+            entry.is_void |= has_gap && !setting.is_exact;
+        }
+        true
+    }
+}
+
+impl PromisedEntry {
+    fn has_copy(&self, nodes: &[RecoveringNode], index: u8) -> bool {
+        nodes.iter().any(|node| index <= node.durable() && node.disk.log.has_copy(index, self.term))
+    }
+
+    /// Returns whether a log holds this entry, or a guess in its place. Up to a gap, any entry may stand in its place.
+    fn is_in(&self, log: &EntryList, index: u8) -> bool {
+        log.get(index).is_some_and(|entry| entry.term == self.term || entry.is_guessed() || self.is_void)
+    }
+}

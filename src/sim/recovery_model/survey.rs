@@ -1,0 +1,224 @@
+//! The survey of a node that has started with a hole. This file mirrors `lane/peers/survey.rs`: it builds the sketches,
+//! and carries out the decisions of the production code.
+
+use std::hash::{Hash, Hasher};
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::entries::{EntryKnowledge, EntryList, ModelEntry};
+use super::node::{ModelDisk, ModelRole, RecoveringNode};
+use super::setting::{ModelSetting, NODES_MAX, RecoveryRule};
+use crate::log::{ChainMeans, ChainSearch, DoubtfulStarts, LogSketch, NamedMembers, RoundEnd, SurveyAnswers, Surveyor};
+use crate::types::{EntryId, Index, NodeId, NodeSet, Term};
+
+/// The facts from which a node builds its sketch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct SketchSource {
+    disk: ModelDisk,
+    is_linked: bool,
+    is_leader: bool,
+    /// The count of a node that is suspended and in doubt.
+    starts: Option<DoubtfulStarts>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct ModelSurvey {
+    answers: SurveyAnswers,
+    /// The source of each sketch in the answers.
+    sources: [Option<SketchSource>; NODES_MAX],
+    /// The number of starts of peers since the first answer, up to 2. Only the model's assumptions read it.
+    starts_of_peers: u8,
+}
+
+impl Hash for ModelSurvey {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.sources.hash(hasher);
+        self.starts_of_peers.hash(hasher);
+        self.answers.previous_round().hash(hasher);
+        for (peer, _) in self.answers.sketches() {
+            self.answers.has_answered(peer).hash(hasher);
+        }
+    }
+}
+
+impl SketchSource {
+    /// Mirrors `ShardLog::sketch` and `Shard::sketch`.
+    fn sketch(&self, setting: &ModelSetting) -> LogSketch {
+        let log = &self.disk.log;
+        let mut sketch = LogSketch::default();
+        sketch.term = Term(self.disk.term.into());
+        sketch.last = log.last();
+        sketch.is_linked = self.is_linked;
+        sketch.is_leader = self.is_leader;
+        let members = setting.members[log.members_position()];
+        sketch.in_force = NamedMembers { index: log.members_index().into(), members };
+        if self.is_linked {
+            self.add_linked(&mut sketch, setting);
+        } else {
+            self.add_fragments(&mut sketch);
+        }
+        if let Some(starts) = self.starts {
+            let is_stored = setting.has(RecoveryRule::CountedStarts);
+            sketch.suspend(if is_stored { starts } else { DoubtfulStarts::default().next(sketch.term) });
+        }
+        sketch
+    }
+
+    fn add_linked(&self, sketch: &mut LogSketch, setting: &ModelSetting) {
+        let ModelDisk { log, commit, .. } = &self.disk;
+        let mut guessed: Vec<Range<u64>> = Vec::new();
+        for index in log.indexes() {
+            let id = log.id_at(index);
+            sketch.add_entry(id, Index((*commit).into()), index > 1);
+            guessed.extend(log.at(index).is_guessed().then_some(id.index.0..id.index.next().0));
+            if setting.states_losses && index > *commit && !log.at(index).is_readable() {
+                sketch.add_lost(log.id_at(index - 1).term, id);
+            }
+        }
+        if !guessed.is_empty() && setting.has(RecoveryRule::PrivateGuess) {
+            sketch.leave_out(&guessed);
+        }
+    }
+
+    fn add_fragments(&self, sketch: &mut LogSketch) {
+        let ModelDisk { log, commit, .. } = &self.disk;
+        let is_readable = |index: &u8| log.get(*index).is_some_and(ModelEntry::is_readable);
+        for index in log.indexes().skip_while(is_readable).filter(is_readable) {
+            let entry = log.at(index);
+            if !is_readable(&(index - 1)) || entry.previous_term != entry.term {
+                let previous = EntryId { term: Term(entry.previous_term.into()), index: Index((index - 1).into()) };
+                sketch.add_predecessor(previous, log.id_at(index));
+            }
+        }
+        for index in log.indexes().filter(is_readable) {
+            sketch.add_entry(log.id_at(index), Index((*commit).into()), is_readable(&(index - 1)));
+        }
+    }
+}
+
+impl RecoveringNode {
+    pub(super) fn sketch_source(&self) -> SketchSource {
+        SketchSource {
+            disk: ModelDisk { candidate: 0, ..self.disk },
+            is_linked: !self.is_unlinked,
+            is_leader: matches!(self.role, ModelRole::Leader(_)),
+            starts: (self.is_suspended && self.is_in_doubt).then_some(self.starts),
+        }
+    }
+
+    /// Returns the highest term that the node states under all rules.
+    pub(super) fn stated_term(&self) -> Term {
+        let mut sketch = LogSketch::default();
+        sketch.term = Term(self.disk.term.into());
+        if let Some(starts) = self.sketch_source().starts {
+            sketch.suspend(starts);
+        }
+        sketch.term_max()
+    }
+
+    pub(super) fn starts_of_peers(&self) -> u8 {
+        self.survey.as_ref().map_or(0, |survey| survey.starts_of_peers)
+    }
+
+    pub(super) fn note_start_of_peer(&mut self) {
+        let begun = self.survey.as_mut().filter(|survey| survey.sources.iter().any(Option::is_some));
+        if let Some(survey) = begun.filter(|survey| survey.starts_of_peers < 2) {
+            Rc::make_mut(survey).starts_of_peers += 1;
+        }
+    }
+
+    /// Returns whether an answer of this peer would change the node's survey.
+    pub(super) fn awaits_news(&self, peer: &RecoveringNode) -> bool {
+        let Some(survey) = &self.survey else { return false };
+        let is_due = !peer.is_unlinked && !survey.answers.has_answered(peer.node_id());
+        is_due || survey.sources[usize::from(peer.id) - 1] != Some(peer.sketch_source())
+    }
+
+    pub(super) fn on_answer(&mut self, peer: u8, mut source: SketchSource, setting: &ModelSetting) {
+        let survey = Rc::make_mut(self.survey.as_mut().expect("the node has asked"));
+        survey.sources[usize::from(peer) - 1] = Some(source);
+        source.starts.take_if(|_| !setting.has(RecoveryRule::SkippedTerms));
+        survey.answers.add(NodeId(peer.into()), 0, source.sketch(setting));
+        self.advance(setting);
+    }
+
+    /// Takes the steps of the survey that its answers allow. The doubt ends as early as the product can end it.
+    pub(super) fn advance(&mut self, setting: &ModelSetting) {
+        let Some(mut survey) = self.survey.take() else { return };
+        if self.is_unlinked {
+            self.link(&survey, setting);
+        }
+        if !self.is_unlinked && self.is_in_doubt {
+            self.finish_round(&mut Rc::make_mut(&mut survey).answers, setting);
+            self.is_in_doubt = self.is_suspended || self.disk.log.last() < self.floor;
+        }
+        if self.is_unlinked || self.is_in_doubt {
+            self.survey = Some(survey);
+        } else {
+            self.is_suspended = false;
+            self.floor = EntryId::default();
+        }
+    }
+
+    /// Returns the node as it asks its peers. Without the rule `awaits_all`, it knows no peers but the learners.
+    fn surveyor(&self, awaits_all: RecoveryRule, setting: &ModelSetting) -> Surveyor {
+        let known = if setting.has(awaits_all) { setting.nodes } else { setting.learners };
+        let ignored = if setting.has(RecoveryRule::Learners) { NodeSet::default() } else { setting.learners };
+        let peers = known.difference(ignored).without(self.node_id());
+        Surveyor { node: self.node_id(), peers, own: self.sketch_source().sketch(setting) }
+    }
+
+    /// Builds the log of an unlinked node, if the answers suffice.
+    fn link(&mut self, survey: &ModelSurvey, setting: &ModelSetting) {
+        let surveyor = self.surveyor(RecoveryRule::PeersBeforeGuess, setting);
+        let means = if survey.answers.may_guess(&surveyor) { ChainMeans::All } else { ChainMeans::Entries };
+        let peers = survey.answers.sketches().map(|(_, sketch)| sketch);
+        let sketches: Vec<&LogSketch> = peers.chain([&surveyor.own]).collect();
+        let committed = Index(self.disk.commit.into());
+        let search = ChainSearch { sketches: &sketches, before: EntryId::default(), committed, lost_max: 100, means };
+        let Some(chain) = search.ending_with(self.disk.log.last()) else { return };
+        let guesses = chain.guesses(&sketches);
+        let mut log = EntryList::default();
+        for index in self.disk.log.indexes() {
+            let id = chain.id_at(Index(index.into())).expect("the chain begins at index 1");
+            let term = id.term.0 as u32;
+            let unknown = ModelEntry { term, knowledge: EntryKnowledge::Guessed, ..ModelEntry::default() };
+            log.push(if self.disk.log.has_copy(index, term) {
+                *self.disk.log.at(index)
+            } else if guesses.iter().any(|run| (run.first..=run.last).contains(&id.index.0)) {
+                unknown
+            } else {
+                let logs = survey.sources.iter().flatten().map(|source| &source.disk.log);
+                let members = logs.filter(|log| log.term_at(index) == term).map(|log| log.at(index).members).max();
+                ModelEntry { members: members.unwrap_or(0), knowledge: EntryKnowledge::Lost, ..unknown }
+            });
+        }
+        self.disk.log = log;
+        self.is_unlinked = false;
+    }
+
+    /// Sets the floor and begins the next round, if every awaited node has answered in this one.
+    fn finish_round(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
+        let mut surveyor = self.surveyor(RecoveryRule::PeersBeforeFloor, setting);
+        if !setting.has(RecoveryRule::OwnTerm) {
+            surveyor.own.term = Term(0);
+        }
+        if !setting.has(RecoveryRule::OnlyVoter) {
+            surveyor.own.term = surveyor.own.term_max();
+            surveyor.own.is_suspended = false;
+        }
+        let mut end = answers.finish_round(&surveyor);
+        if end == RoundEnd::First && !setting.has(RecoveryRule::SecondRound) {
+            for (peer, sketch) in answers.clone().sketches() {
+                answers.add(peer, 0, sketch.clone());
+            }
+            end = answers.finish_round(&surveyor);
+        }
+        if let RoundEnd::Later { floor, term } = end {
+            self.floor = floor;
+            if std::mem::take(&mut self.is_suspended) {
+                self.forgo_term(term, setting);
+            }
+        }
+    }
+}
