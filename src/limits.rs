@@ -165,7 +165,8 @@ pub(crate) const TERM_REACH: u64 = 1 << 48;
 /// How far a received index or confirmation round may be ahead of both the known value and 2^56.
 pub const JUMP_MAX: u64 = 1 << 40;
 
-/// An index or round that no cluster reaches, and that even a new node must accept. Ten million a second take 228 years.
+/// An index or round that no cluster reaches, and that even a new node must accept. Ten million a
+/// second take 228 years.
 pub(crate) const INDEX_REACH: u64 = 1 << 56;
 
 /// Highest valid index. Sums with it do not overflow.

@@ -96,7 +96,7 @@ pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 use self::shards::Shards;
 pub(crate) use self::shards::chain::ChainMeans;
-#[cfg(feature = "sim")]
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::shards::chain::ChainSearch;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::space::needed::NeededBytes;

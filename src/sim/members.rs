@@ -137,6 +137,10 @@ impl Simulator {
         if !self.may_lose_disk(&self.env.borrow(), node) || self.env.borrow().nodes[node].disk.corrupted {
             return;
         }
+        // An empty directory knows no incarnation, so it would accept an older copy of a peer's directory.
+        if self.env.borrow().nodes.iter().any(|node| node.backup_number.is_some()) {
+            return;
+        }
         self.crash(node, false);
         let env = &mut *self.env.borrow_mut();
         env.empty_disk(node);

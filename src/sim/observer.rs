@@ -32,7 +32,8 @@ impl Observer for SimObserver {
         if change.role != Role::Leader || env.calm {
             return;
         }
-        let (leader_fault_ppm, leader_isolation_ppm) = (env.plan.leader_fault_ppm, env.plan.leader_isolation_ppm);
+        let leader_fault_ppm = env.plan.leader_fault_ppm;
+        let leader_isolation_ppm = env.plan.leader_isolation_ppm;
         if leader_isolation_ppm > 0 && env.random.chance(leader_isolation_ppm) {
             env.isolate_soon(self.node);
         }
@@ -81,7 +82,8 @@ impl Observer for SimObserver {
     fn malformed_frame(&mut self, peer: crate::types::NodeId, what: &dyn core::fmt::Display) {
         let mut env = self.env.borrow_mut();
         if env.plan.net.corrupt_ppm == 0 {
-            let (node, peer) = (self.node + 1, node_index(peer) + 1);
+            let node = self.node + 1;
+            let peer = node_index(peer) + 1;
             env.oracle.fail(format!("node {node} received a malformed frame of node {peer}: {what}"));
         }
     }

@@ -16,8 +16,8 @@ use super::trace::TraceEvent;
 use crate::log::record::RecordKind;
 use crate::types::{Index, ShardId, Term};
 
-/// The share of granted votes that are lost, in parts per million. A vote is always lost if some node's members omit its
-/// candidate.
+/// The share of granted votes that are lost, in parts per million. A vote is always lost if some node's members omit
+/// its candidate.
 const VOTES_PPM: u32 = 100_000;
 
 /// The share of the steps of a change at which the leader is cut off, in parts per million.

@@ -168,7 +168,7 @@ const COMMENT_COLUMNS_MAX: usize = 120;
 /// Functions that create a promise of durability, and the beginnings of the paths that may call them.
 const MINTS: &[(&str, &[&str])] = &[
     ("FlushProof::by_disk", &["src/disk/", "src/sim/"]),
-    ("Durable::covered_by", &["src/log/", "src/sim/model.rs"]),
+    ("Durable::covered_by", &["src/log/", "src/sim/model.rs", "src/sim/recovery_model/node.rs"]),
     ("Ack::received", &["src/wire/peer.rs", "src/sim/fuzz/"]),
     ("Grant::received", &["src/wire/peer.rs", "src/sim/fuzz/"]),
 ];

@@ -70,7 +70,7 @@ impl SurveyAnswers {
     }
 
     /// Returns the highest last entry of the previous round, by which the model of recovery tells states apart.
-    #[cfg(feature = "sim")]
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
     pub(crate) fn previous_round(&self) -> Option<EntryId> {
         self.previous
     }

@@ -259,7 +259,7 @@ impl LogSketch {
 }
 
 /// Builds the sketches of the model of recovery, whose logs have no bytes.
-#[cfg(feature = "sim")]
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
 impl LogSketch {
     /// Adds an entry. `continues` says whether the entry before it was added last.
     pub(crate) fn add_entry(&mut self, id: EntryId, committed: Index, continues: bool) {
