@@ -112,7 +112,11 @@ fn paused_nodes_keep_their_leader_and_replace_a_dead_one() {
 /// Runs until entries have committed. Returns the leader of shard 0.
 fn run_until_committed(simulator: &mut Simulator) -> usize {
     let until_ns = 100 * simulator.plan.election_ns;
-    let has_begun = |simulator: &mut Simulator| simulator.env.borrow().oracle.committed_index(ShardId(0)) > Index(20);
+    let first = simulator.plan.age.last.index;
+    let has_begun = |simulator: &mut Simulator| {
+        let oracle = &simulator.env.borrow().oracle;
+        oracle.leader(ShardId(0)).is_some() && oracle.committed_index(ShardId(0)) > Index(first.0 + 20)
+    };
     assert!(simulator.run_until(until_ns, has_begun), "{:?}", simulator.env.borrow().oracle.violation);
     simulator.env.borrow().oracle.leader(ShardId(0)).unwrap()
 }

@@ -83,8 +83,8 @@ fn log_is_damaged_until_it_has_read_the_place_that_it_falls_back_on() {
     }
 }
 
-/// The disk has written a block three sectors too early. The third entry then survives only in the padding of the
-/// batch before the hole, where a start does not look for it.
+/// The disk has written a sector too early, and has lost its batch. The third entry then survives only in the padding
+/// of the batch before the hole, where a start does not look for it.
 #[test]
 fn loose_entry_that_no_peer_has_survives_a_restart() {
     let pool = BufferPool::new(12);
@@ -94,20 +94,21 @@ fn loose_entry_that_no_peer_has_survives_a_restart() {
     }
     append_durably(&mut log, SHARD.0, 1, b"short");
     append_durably(&mut log, SHARD.0, 1, &[7; 1464]);
+    append(&mut log, 4, 1, &[7; 512]);
     append_durably(&mut log, SHARD.0, 1, PAYLOAD);
     for _ in 0..3 {
         append_durably(&mut log, SHARD.0, 1, b"short");
     }
     log.evict_durable();
     let segment = log.disk_mut().image.0.get_mut(&0).unwrap();
-    let batch = segment.windows(PAYLOAD.len()).position(|bytes| bytes == PAYLOAD).unwrap() / 512 * 512;
-    segment.copy_within(batch..batch + 512, batch - 512);
-    segment[batch..batch + 512].fill(0);
+    let sector = segment.windows(PAYLOAD.len()).position(|bytes| bytes == PAYLOAD).unwrap() / 512 * 512;
+    segment.copy_within(sector..sector + 512, sector - 1024);
+    segment[sector - 512..sector + 512].fill(0);
     for _ in 0..3 {
         super::holes::scrub_and_repair(&mut log, &Image::default());
     }
     assert!(!log.is_unreadable(SHARD, Index(3)));
 
-    let report = verify(&mut MemDisk::with(close(log), 512, SEGMENT_BYTES), &pool, &options()).unwrap();
-    assert!(!format!("{:?}", report.end).contains("to 3 of shard 1 are lost"), "{:?}", report.end);
+    let log = super::repair::open_with_peers(close(log), &pool).unwrap().0;
+    assert!(!log.is_unlinked(SHARD) && !log.is_unreadable(SHARD, Index(3)));
 }
