@@ -19,6 +19,7 @@ pub mod device;
 mod direct_io;
 mod files;
 pub(crate) mod geometry;
+mod journal;
 pub(crate) mod lane_write;
 mod medium;
 #[doc(hidden)]
@@ -43,12 +44,14 @@ pub(crate) use self::direct_io::read_what_is_left;
 pub use self::files::segment_path;
 pub(crate) use self::files::{FIRST_SEGMENT_DESCRIPTOR, parse_segment_name};
 use self::geometry::DeviceGeometry;
+use self::journal::JournalWriter;
+pub(crate) use self::journal::{JournalFiles, remove_journal};
 pub use self::medium::OPEN_SEGMENTS_MAX;
 use self::medium::{Medium, OpenSegment};
 use self::segment_worker::SegmentOrder;
 use self::uring::UringDriver;
 use crate::io::pool::BufferPool;
-use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
+use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, SegmentId, SegmentSource};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::os::affinity;
 use crate::os::reactor::{Reactor, ReactorKind};
@@ -145,6 +148,7 @@ pub struct FileDisk {
     /// Requests in flight that wait for their segment to be opened.
     waiting: Vec<DiskRequest>,
     notes: Vec<String>,
+    journal: Option<JournalWriter>,
 }
 
 /// Passes requests to the system and returns their results.
@@ -194,7 +198,21 @@ impl FileDisk {
         let place = common.medium.location_of(SegmentId(0));
         let mut driver = Driver::new(backend, &place, reactor, pool, common.medium.geometry(), &mut notes)?;
         driver.set_block(common.medium.block_bytes());
-        Ok(FileDisk { driver, common, writes_in_flight: 0, reads_in_flight: 0, waiting: Vec::new(), notes })
+        Ok(FileDisk {
+            driver,
+            common,
+            writes_in_flight: 0,
+            reads_in_flight: 0,
+            waiting: Vec::new(),
+            notes,
+            journal: None,
+        })
+    }
+
+    /// Lets the disk write the log's journal to these files.
+    pub(crate) fn keep_journal(&mut self, files: JournalFiles, reactor: &Reactor) -> Result<(), DiskError> {
+        self.journal = Some(JournalWriter::new(files, reactor.waker())?);
+        Ok(())
     }
 
     /// Returns a reader of the same segments, for another thread.
@@ -368,7 +386,16 @@ impl Disk for FileDisk {
         self.common.discard_segment(segment);
     }
 
+    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
+        self.journal.as_mut().expect("the disk keeps a journal").start(offset, bytes);
+    }
+
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
+        match self.journal.as_mut().and_then(JournalWriter::next_result) {
+            Some(Ok(())) => self.common.push_event(DiskEvent::Written(FlushProof::by_disk(JOURNAL_WRITE))),
+            Some(Err(error)) => self.common.fail(error),
+            None => {}
+        }
         while self.writes_in_flight + self.reads_in_flight > 0
             && let Some(done) = self.driver.next_completed()
         {

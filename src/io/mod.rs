@@ -117,6 +117,9 @@ pub trait SegmentSource {
     fn read_blocking(&mut self, segment: SegmentId, offset: u64, into: &mut [u8]) -> Result<(), DiskError>;
 }
 
+/// Sequence with which a disk reports a write of the journal. No batch reaches it.
+pub(crate) const JOURNAL_WRITE: WriteSequence = WriteSequence(u64::MAX - 2);
+
 /// Disk with one lane's log. The lane owns it and polls it. It reads in a blocking way only at start-up.
 pub trait Disk: SegmentSource {
     /// Blocks until everything that [`SegmentSource::read_blocking`] can see is on stable storage. For start-up: the
@@ -142,6 +145,13 @@ pub trait Disk: SegmentSource {
     /// waiting for space, the disk makes that segment from this one. Otherwise it frees the space, and reports nothing.
     fn discard_segment(&mut self, segment: SegmentId) {
         unreachable!("this disk cannot discard segment {}", segment.0);
+    }
+
+    /// Starts to write the same bytes to both copies of the log's journal, one copy after the other. One such write is
+    /// in flight at a time, and it is reported with the sequence `JOURNAL_WRITE`. Only a node's logs keep a journal.
+    #[doc(hidden)]
+    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
+        unreachable!("this disk has no journal for {} bytes at {offset}", bytes.len());
     }
 
     /// Reports finished operations to `sink` and returns their number. Never blocks.

@@ -40,7 +40,7 @@
 //! are written again at the head first: see `log/write/rewrite.rs`.
 //!
 //! *Damage.* A damaged batch gets its bytes back in place, or its entries are appended again: see
-//! `log/repair/mod.rs`.
+//! `log/repair/mod.rs`. Votes, terms and members also stand outside the log: see `log/journal/mod.rs`.
 //!
 //! # Memory
 //! The newest batches stay in the chunks in which they were built, in at most half of the pool. Followers that keep up
@@ -54,8 +54,10 @@
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
 mod format;
+mod identity;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 mod invariants;
+mod journal;
 mod metrics;
 mod open;
 mod read;
@@ -69,7 +71,6 @@ pub(crate) mod tests;
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use self::format::batch;
 pub(crate) use self::format::bundle;
@@ -78,6 +79,8 @@ use self::format::index::{INDEX_WRITE, IndexQueue};
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
+pub(crate) use self::identity::LogIdentity;
+use self::journal::LogJournal;
 pub use self::metrics::{LogMetrics, LogUsage};
 pub use self::open::error::OpenError;
 pub use self::open::gap::Gap;
@@ -115,7 +118,7 @@ use self::write::rewrite::Rewrites;
 pub(crate) use self::write::room::record_bytes_max;
 use self::write::window::WriteWindow;
 use crate::io::pool::{BufferPool, Chunk};
-use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full};
+use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full, JOURNAL_WRITE};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::types::{ClusterId, Durable, EntryId, Index, LaneId, NodeId, ShardId, Vote};
 
@@ -225,46 +228,6 @@ pub struct NewEntry {
     pub payload_crc: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogIdentity {
-    cluster: u64,
-    node: u32,
-    lane: u16,
-    /// Known once a batch of a circular log was found.
-    log_id: Option<u32>,
-}
-
-impl LogOptions {
-    fn identity(&self) -> LogIdentity {
-        LogIdentity { cluster: self.cluster.0, node: self.node.0, lane: self.lane.0, log_id: None }
-    }
-}
-
-impl LogIdentity {
-    /// Returns whether a batch belongs to this log. The cluster of a circular log stands in its bases.
-    fn owns(&self, header: &batch::BatchHeader) -> bool {
-        let is_cluster = header.log_id().is_some() || header.owner == self.cluster;
-        is_cluster && (header.node, header.lane) == (self.node, self.lane)
-    }
-
-    /// Returns whether a batch has the id of this log, or one of them has no id.
-    fn has_id_of(&self, header: &batch::BatchHeader) -> bool {
-        header.log_id().zip(self.log_id).is_none_or(|(found, own)| found == own)
-    }
-
-    /// Returns the owner of another log's batch.
-    fn of(&self, header: &batch::BatchHeader) -> LogIdentity {
-        let cluster = if header.log_id().is_some() { self.cluster } else { header.owner };
-        LogIdentity { cluster, node: header.node, lane: header.lane, log_id: None }
-    }
-}
-
-impl fmt::Display for LogIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster {}, node {}, lane {}", self.cluster, self.node, self.lane)
-    }
-}
-
 /// One lane's log over its disk.
 #[derive(Debug)]
 pub struct Log<D> {
@@ -293,6 +256,7 @@ pub struct Log<D> {
     indexes: IndexQueue,
     repairs: Repairs,
     doubts: OpenDoubts,
+    journal: LogJournal,
     events: alloc::collections::VecDeque<DiskEvent>,
     health: Health,
     torn: Option<String>,
@@ -340,6 +304,7 @@ impl<D: Disk> Log<D> {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
+            journal: LogJournal::default(),
             patched_segment: recovered.shards.patched_segment(),
             shards: recovered.shards,
             needed: NeededBytes::new(&head.lengths()),
@@ -438,6 +403,7 @@ impl<D: Disk> Log<D> {
         match event {
             DiskEvent::Written(proof) if proof.sequence() == INDEX_WRITE => self.indexes.written(),
             DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => return self.repair_written(sink),
+            DiskEvent::Written(proof) if proof.sequence() == JOURNAL_WRITE => self.journal_written(),
             DiskEvent::Written(proof) => self.in_flight.complete(proof),
             DiskEvent::SegmentCreated(segment) => {
                 self.head.segment_created(segment, &mut self.disk);
@@ -463,7 +429,9 @@ impl<D: Disk> Log<D> {
     }
 
     fn resume_writes(&mut self) {
-        while let Some(write) = self.retry_queue.pop_front_if(|_| !self.repairs.is_clearing()) {
+        let may_start =
+            |write: &mut DiskWrite| !self.repairs.is_clearing() && !self.journal.holds_back(write.sequence.0);
+        while let Some(write) = self.retry_queue.pop_front_if(may_start) {
             if let Err(Full(write)) = self.disk.write(write) {
                 self.retry_queue.push_front(write);
                 return;

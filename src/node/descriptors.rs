@@ -13,8 +13,8 @@ use crate::link::tcp::HANDSHAKES_MAX;
 use crate::logging::{Level, log};
 use crate::metrics;
 
-/// Descriptors of one lane besides its log and its connections: reactor, wakers, listeners, locks.
-const DESCRIPTORS_PER_LANE: u64 = 16;
+/// Descriptors of one lane besides its log and its connections: reactor, wakers, listeners, locks, journal.
+const DESCRIPTORS_PER_LANE: u64 = 18;
 
 /// Descriptors of a node besides its lanes: standard streams, wakers, data directory, files that are read once.
 const DESCRIPTORS_PER_NODE: u64 = 32;

@@ -218,6 +218,10 @@ impl LaneBuilder {
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
         super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
         super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
+        let (files, copies) = disk::JournalFiles::open(super::store::journal::files(&self.config.data_dir, self.lane))
+            .map_err(|error| log_failed(OpenError::Disk(error)))?;
+        log.0.disk_mut().keep_journal(files, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
+        log.0.open_journal(copies.each_ref().map(Vec::as_slice), &mut log.1);
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }

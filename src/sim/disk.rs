@@ -6,11 +6,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::environment::{Environment, SharedEnvironment, SimEvent};
+use super::journal::JournalCopies;
 use super::plan::Plan;
 use super::rot::RotState;
 use super::sectors::SectorState;
 use super::trace::TraceEvent;
-use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, SegmentId, SegmentSource};
+use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, SegmentId, SegmentSource};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::log::{ClosingMark, record};
 use crate::types::random::Random;
@@ -39,6 +40,8 @@ enum DiskOp {
     Read(DiskRead),
     /// Creates a segment, perhaps from an old one.
     Create(SegmentId, Option<SegmentId>),
+    /// Writes bytes at an offset of both copies of the journal.
+    Journal(usize, Vec<u8>),
 }
 
 /// The bytes of a write, and their place.
@@ -82,6 +85,7 @@ pub(super) struct DiskState {
     pub(super) corrupted: bool,
     /// The mark of the last clean stop.
     pub(super) closed: ClosingMark,
+    pub(super) journal: JournalCopies,
     pub(super) rot: RotState,
     pub(super) sectors: SectorState,
     tracks_sectors: bool,
@@ -113,6 +117,7 @@ impl DiskState {
             no_space_next: false,
             corrupted: false,
             closed: ClosingMark::default(),
+            journal: JournalCopies::default(),
             rot: RotState::default(),
             sectors: SectorState::default(),
             tracks_sectors: false,
@@ -128,6 +133,7 @@ impl DiskState {
         self.segments.iter().for_each(|(&segment, bytes)| copy.write_at(segment, 0, bytes));
         copy.unsynced.clone_from(&self.unsynced);
         copy.closed = self.closed;
+        copy.journal = self.journal.clone();
         copy
     }
 
@@ -233,6 +239,7 @@ impl DiskState {
                     }
                 }
                 DiskOp::Create(segment, old) if random.chance(kept_ppm) => self.create(segment, old),
+                DiskOp::Journal(offset, bytes) => self.journal.tear(offset, &bytes, random),
                 DiskOp::Create(..) | DiskOp::Read(_) => {}
             }
         }
@@ -393,7 +400,7 @@ impl Environment {
         let Ok(place) = disk.in_flight.binary_search_by_key(&number, |&(number, _)| number) else { return };
         let (_, op) = disk.in_flight.remove(place);
         let event = match op {
-            DiskOp::Write(_) | DiskOp::Read(_) if core::mem::take(&mut disk.fail_next_op) => {
+            DiskOp::Write(_) | DiskOp::Read(_) | DiskOp::Journal(..) if core::mem::take(&mut disk.fail_next_op) => {
                 // Some of it may reach the disk, as in a crash.
                 disk.in_flight.push((u64::MAX, op));
                 DiskEvent::Failed(failure("write or read", "Input/output error", false))
@@ -415,6 +422,10 @@ impl Environment {
             DiskOp::Read(DiskRead { token, segment, offset, len_bytes, mut into }) => {
                 disk.read_into(segment.0, offset, into.spare_mut(0..len_bytes));
                 DiskEvent::Read { token, chunk: into }
+            }
+            DiskOp::Journal(offset, bytes) => {
+                disk.journal.write(offset, &bytes);
+                DiskEvent::Written(FlushProof::by_disk(JOURNAL_WRITE))
             }
             DiskOp::Create(segment, old) => {
                 disk.create(segment, old);
@@ -513,6 +524,10 @@ impl Disk for SimDisk {
             drop(env);
             self.start(DiskOp::Create(segment, old));
         }
+    }
+
+    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
+        self.start(DiskOp::Journal(offset as usize, bytes));
     }
 
     fn can_discard(&self) -> bool {

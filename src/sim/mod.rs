@@ -47,6 +47,7 @@ mod founding;
 mod heartbeats;
 mod history;
 mod host;
+mod journal;
 mod lifelines;
 mod link_drill;
 mod members;

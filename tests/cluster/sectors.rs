@@ -135,6 +135,23 @@ fn crashed_nodes_with_a_lost_sector_each_all_end_whole() {
 }
 
 #[test]
+fn one_copy_of_the_journal_keeps_the_votes_and_only_nodes_without_any_skip_terms() {
+    for (lost_copies, skips) in [(&["a"][..], false), (&["a", "b"], true)] {
+        let (mut cluster, mut ledger) = filled(&format!("lost-journals-{}", lost_copies.len()), None);
+        // The nodes keep the removed files open until they are killed.
+        for node in cluster.ids() {
+            for copy in lost_copies {
+                std::fs::remove_file(cluster.config(node).data_dir.join(format!("journal-0000-{copy}"))).unwrap();
+            }
+        }
+        crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+        stop_cleanly(&mut cluster, ONE);
+        let term = verify_directory(&cluster.config(ONE).data_dir).unwrap()[0].1.shards[0].vote.term;
+        assert_eq!(term.0 > 1 << 16, skips, "term {term} without the copies {lost_copies:?}");
+    }
+}
+
+#[test]
 fn new_member_gets_all_entries_from_two_nodes_with_a_lost_sector_each() {
     let (mut cluster, mut ledger) = filled("lost-at-replace", None);
     let new = NodeId(3);

@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("wire",            &["raft::Message", "raft::message", "raft::Role"]),
     ("identity",        &["wire"]),
     ("security",        &["os::text_file", "wire"]),
-    ("disk",            &["io", "os::affinity", "os::flock", "os::reactor", "os::spin"]),
+    ("disk",            &["io", "logging", "os::affinity", "os::flock", "os::reactor", "os::spin"]),
     ("link",            &["address", "identity", "io", "logging", "os::affinity", "os::pci", "os::reactor", "wire"]),
     ("link::datagram",  &["identity", "io", "wire"]),
     ("ring",            &[]),

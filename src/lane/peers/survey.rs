@@ -7,6 +7,9 @@
 //!    last entry as its floor (`raft/recovery.rs`).
 //! 3. The doubt ends when the log has reached the floor.
 //!
+//! The log's journal has the shard's vote, and the terms that no peer has. Only a shard without a journal takes them
+//! from the answers, and guesses.
+//!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
 //! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
 //!
@@ -73,11 +76,15 @@ pub(crate) enum SurveyBranch {
     SkippedToBase,
     /// A writer goes on without its last record.
     LastRecordGivenUp,
+    /// A shard in doubt resumes with the vote in its journal.
+    VoteFromJournal,
+    /// An unlinked shard takes the terms of entries that no node has from its journal.
+    TermsFromJournal,
 }
 
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 impl SurveyBranch {
-    pub(crate) const ALL: [SurveyBranch; 9] = [
+    pub(crate) const ALL: [SurveyBranch; 11] = [
         SurveyBranch::LinkedWithBase,
         SurveyBranch::Guessed,
         SurveyBranch::NonVoterAwaited,
@@ -87,6 +94,8 @@ impl SurveyBranch {
         SurveyBranch::TermsSkipped,
         SurveyBranch::SkippedToBase,
         SurveyBranch::LastRecordGivenUp,
+        SurveyBranch::VoteFromJournal,
+        SurveyBranch::TermsFromJournal,
     ];
 }
 
@@ -367,6 +376,7 @@ impl ShardSurvey {
     /// Builds the log of an unlinked shard, if the answers suffice.
     fn link<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
         let means = match self.answers.may_guess(&shard.surveyor(cx)) {
+            true if cx.log.is_journaled(shard.id) => ChainMeans::Loose,
             true => ChainMeans::All,
             false if ticks > BASE_TICKS => ChainMeans::Bases,
             false => ChainMeans::Entries,
@@ -378,11 +388,14 @@ impl ShardSurvey {
         if lacks_room || base.is_some_and(|peer| !shard.may_begin(cx, chain.before, peer)) {
             return;
         }
+        let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
+        let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
         let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
         self.base_write = base.map(|_| cx.log.newest_write());
         (shard.durable, shard.applied) = (last.get().index, before.index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
         self.has_guess = true;
+        self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
         self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
         shard.update_members(cx);
         shard.restore_stream(cx);
@@ -437,9 +450,13 @@ impl ShardSurvey {
                 let is_lowered = self.answers.sketches().any(|(_, sketch)| sketch.last > floor);
                 self.note(SurveyBranch::FloorLowered, is_lowered);
                 if core::mem::take(&mut shard.is_suspended) {
-                    let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
-                    self.note(SurveyBranch::TermsSkipped, is_shared);
-                    shard.raft.forgo_term(term, &mut cx.effects);
+                    if cx.log.is_journaled(shard.id) {
+                        self.note(SurveyBranch::VoteFromJournal, true);
+                    } else {
+                        let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
+                        self.note(SurveyBranch::TermsSkipped, is_shared);
+                        shard.raft.forgo_term(term, &mut cx.effects);
+                    }
                     shard.step(cx, Input::Tick, &[]);
                 }
             }
@@ -458,7 +475,8 @@ impl Shard {
         sketch.is_leader = self.raft.role() == Role::Leader;
         sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
         if self.is_suspended && cx.log.is_in_doubt(self.id) {
-            sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
+            let starts = if cx.log.is_journaled(self.id) { 0 } else { cx.host().doubtful_starts() };
+            sketch.suspend(DoubtfulStarts(starts));
         }
         if sketch.in_force.index == 0 {
             sketch.in_force.members = cx.options.members;

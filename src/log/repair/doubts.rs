@@ -99,7 +99,12 @@ impl<D: Disk> Log<D> {
         let position = self.shards.position_of(shard);
         let has_base =
             |chain: &TermChain| chain.base_of.is_some() || chain.before == self.shards.logs[position].newest_base;
-        self.shards.find_chain(position, peers, means).filter(has_base)
+        let find = |sketches: &[&LogSketch]| self.shards.find_chain(position, sketches, means).filter(has_base);
+        // The journal comes last, because only peers know whether the lost entries have a copy, and what they held.
+        find(peers).or_else(|| {
+            let journal = self.journal_sketch(position).filter(|_| means == ChainMeans::Loose)?;
+            find(&[peers, &[&journal]].concat())
+        })
     }
 
     /// Builds the log of an unlinked shard, and returns its state. If the chain begins with a peer's base, the caller
@@ -108,7 +113,9 @@ impl<D: Disk> Log<D> {
         let position = self.shards.position_of(shard);
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
         let own = self.shards.logs[position].sketch();
-        self.shards.logs[position].guesses = chain.guesses(&[peers, &[&own]].concat());
+        let journal = self.journal_sketch(position).unwrap_or_default();
+        let peers = &[peers, &[&journal]].concat();
+        self.shards.logs[position].guesses = chain.guesses(&[peers.as_slice(), &[&own]].concat());
         self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
         self.doubts.unlinked -= 1;
         // The hole may have held the first entries of a writer, and all batches that say so.
@@ -117,14 +124,20 @@ impl<D: Disk> Log<D> {
         }
         self.shards.is_restarted = false;
         self.indexes.note_restarted(self.head.sequence);
-        let log = &self.shards.logs[position];
         if has_new_base {
+            self.journal_jump(position);
+            let log = &self.shards.logs[position];
             let state = log.base_state().to_vec();
             self.append_base(position, &state, if log.last == log.before { Priority::High } else { Priority::Copy });
         }
         self.note_lost_entries(position);
         self.update_state_room(position);
         self.needed.count_soon();
+        self.recovered_shard(position)
+    }
+
+    /// Returns the state of a shard that holds only what the start has read.
+    pub(in crate::log) fn recovered_shard(&self, position: usize) -> RecoveredShard {
         recovered_shard(&self.shards.logs[position], &self.doubts.proof)
     }
 
@@ -154,6 +167,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn end_doubt(&mut self, shard: ShardId) {
         let position = self.shards.position_of(shard);
         self.doubts.in_doubt -= usize::from(core::mem::take(&mut self.shards.logs[position].is_in_doubt));
+        self.cover_shard(position);
         self.append_vote_again(position, Priority::High);
     }
 

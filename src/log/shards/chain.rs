@@ -6,9 +6,9 @@
 //! - any sketch has that index with the same term, because one leader has then appended both, or
 //! - that index is committed, and a sketch has a committed entry there.
 //!
-//! Only when no further sketch can come does the search guess. It then goes on with the highest entry that is left. It
-//! fails if two logs have different entries right before a whole no-op that names none, because either may be the
-//! committed one. Only releases up to 89933f13 write such no-ops.
+//! Only a shard without a journal guesses, and only when no further sketch can come. The search then goes on with the
+//! highest entry that is left. It fails if two logs have different entries right before a whole no-op that names none,
+//! because either may be the committed one. Only releases up to 89933f13 write such no-ops.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -23,7 +23,9 @@ pub(crate) enum ChainMeans {
     Entries,
     /// Also the base of a peer that has dropped the missing entries.
     Bases,
-    /// Also loose entries and guesses.
+    /// Also loose entries. A shard with a journal needs no more.
+    Loose,
+    /// Also guesses.
     All,
 }
 
@@ -111,7 +113,7 @@ impl ChainSearch<'_> {
     }
 
     fn may_use(&self, run: &TermRun) -> bool {
-        !run.has(LOOSE) || self.means == ChainMeans::All
+        !run.has(LOOSE) || self.means >= ChainMeans::Loose
     }
 
     fn entry_before(&self, id: EntryId) -> Option<EntryId> {

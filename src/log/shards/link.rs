@@ -50,7 +50,7 @@ impl Shards {
     /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
     ///
     /// A shard in doubt may have its last entries only as loose entries or patches, and they may be their last copies.
-    /// The chain then ends with the highest of them that needs no guess. That takes all means.
+    /// The chain then ends with the highest of them that needs no guess. That takes all answers.
     pub(in crate::log) fn find_chain(
         &self,
         position: usize,
@@ -79,7 +79,7 @@ impl Shards {
 
         let others = log.patches.extents.iter().chain(&log.patches.loose).map(DiskExtent::last);
         let mut later: Vec<EntryId> = others.filter(|id| log.is_in_doubt && *id > firm.last()).collect();
-        if !later.is_empty() && means != ChainMeans::All {
+        if !later.is_empty() && means < ChainMeans::Loose {
             return None;
         }
         // A leader may yet append other entries in the place of entries that it does not have.

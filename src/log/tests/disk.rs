@@ -53,6 +53,12 @@ pub(crate) struct MemDisk {
     pub(crate) operations: u64,
     /// Bytes that were read blocking, to open a log.
     pub(crate) read_bytes: u64,
+    /// The content of each copy of the journal.
+    pub(crate) journal: Vec<u8>,
+    /// The offset and the bytes of the journal's write in flight.
+    pub(crate) journal_write: Option<(u64, Vec<u8>)>,
+    /// Whether a poll finishes that write.
+    pub(crate) writes_journal: bool,
 }
 
 impl MemDisk {
@@ -76,6 +82,9 @@ impl MemDisk {
             writes_max: 64,
             operations: 0,
             read_bytes: 0,
+            journal: Vec::new(),
+            journal_write: None,
+            writes_journal: true,
         }
     }
 
@@ -183,6 +192,10 @@ impl Disk for MemDisk {
         self.preparing.push_back((segment, old));
     }
 
+    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
+        assert!(self.journal_write.replace((offset, bytes)).is_none());
+    }
+
     fn can_discard(&self) -> bool {
         true
     }
@@ -197,6 +210,12 @@ impl Disk for MemDisk {
     }
 
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
+        if let Some((offset, bytes)) = self.journal_write.take_if(|_| self.writes_journal) {
+            let end = offset as usize + bytes.len();
+            self.journal.resize(self.journal.len().max(end), 0);
+            self.journal[offset as usize..end].copy_from_slice(&bytes);
+            self.events.push_back(DiskEvent::Written(FlushProof::by_disk(crate::io::JOURNAL_WRITE)));
+        }
         while self.eager && !self.writes.is_empty() {
             self.finish(0);
         }

@@ -7,6 +7,7 @@ pub(crate) mod disk;
 mod format;
 mod holes;
 mod indexes;
+mod journal;
 mod laps;
 mod missing;
 mod model;

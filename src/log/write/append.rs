@@ -128,6 +128,7 @@ impl<D: Disk> Log<D> {
         };
         record::encode_header(header, self.batch_bytes_mut(place, span_bytes));
         let shard = self.shards.position_of(entry.shard);
+        self.journal_entry(shard, entry.id);
         self.shards.append(shard, entry.id, place, span_bytes as u32);
         self.note_appended(shard, &header);
         match entry.kind {
@@ -176,6 +177,7 @@ impl<D: Disk> Log<D> {
             let span_bytes = record::span_bytes(header.len_bytes as usize);
             assert!(at + span_bytes <= records.len(), "the records are whole");
             let place = begin.plus(at);
+            self.journal_entry(position, header.id());
             self.shards.append(position, header.id(), place, span_bytes as u32);
             self.note_appended(position, &header);
             match header.kind() {
@@ -212,6 +214,7 @@ impl<D: Disk> Log<D> {
         }
         self.shards.logs[position].restart_after(before);
         self.shards.logs[position].members.set_beginning(before.index, content.members);
+        self.journal_jump(position);
         self.update_state_room(position);
         self.append_base(position, content.state, Priority::High);
         if self.open_batch.is_some() {
@@ -235,6 +238,7 @@ impl<D: Disk> Log<D> {
         let mut payload = [0; MEMBERS_BYTES];
         payload.copy_from_slice(record::payload_mut(record, MEMBERS_BYTES));
         self.shards.logs[position].members.push(index, &payload);
+        self.journal_members(position);
     }
 
     /// Appends the shard's base: a new one with high priority, or a copy. A copy also voids truncated entries.
@@ -274,6 +278,7 @@ impl<D: Disk> Log<D> {
 
     /// Encodes a shard's vote, and the index up to which its log is committed.
     fn encode_vote(&mut self, position: usize, place: LogPosition) {
+        self.journal_vote(position);
         let log = &mut self.shards.logs[position];
         (log.vote_segment, log.noted_commit) = (place.segment, log.committed);
         let header = log.vote_record();
@@ -475,9 +480,12 @@ impl<D: Disk> Log<D> {
         });
     }
 
-    /// Gives a write to the disk, after those that the disk rejected before.
+    /// Gives a write to the disk, after those that the disk rejected before, and after its facts are in the journal.
     fn start_write(&mut self, write: DiskWrite) {
-        if !self.retry_queue.is_empty() || self.repairs.is_clearing() {
+        if self.journal.holds_back(write.sequence.0) {
+            self.write_journal();
+            self.retry_queue.push_back(write);
+        } else if !self.retry_queue.is_empty() || self.repairs.is_clearing() {
             self.retry_queue.push_back(write);
         } else if let Err(Full(write)) = self.disk.write(write) {
             self.retry_queue.push_back(write);

@@ -12,6 +12,7 @@
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
 //! data_dir/closed-0000     the end of a lane's log at its last clean stop: see `closing.rs`
 //! data_dir/doubts-0000     the number of starts at which a lane was in doubt: see `doubts.rs`
+//! data_dir/journal-0000-a  the votes, terms and members of a lane's log, and again in `-b`: see `journal.rs`
 //! data_dir/complete        there once every lane has made its log: from then on a lane without one has lost it
 //! ```
 //! A node rejects a directory that belongs to another cluster or node, or has other settings, and changes nothing in
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{damaged, hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::SharedFounding;
+use super::journal;
 use crate::checkpoint::CheckpointStore;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
@@ -201,6 +203,7 @@ impl DataDir {
         let settings = cluster_settings(config, &first_voters);
         let restored = (identity.backup != 0).then(|| settings.restored_from(identity.backup).checksum());
         let founding = SharedFounding::load(config, restored, &mut peers)?;
+        journal::remove_stale(&path, config.lanes)?;
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
         let peers =
@@ -393,7 +396,7 @@ fn read_peers(path: &Path) -> Result<PeerRecords, StartError> {
 
 /// Increments the number of the directory, durably, and returns it. Overwrites the digits in place, so that a node with
 /// a full filesystem can start.
-fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
+pub(super) fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
     let file = path.join("incarnation");
     let failed = |error| StartError::data_dir(&file, "cannot increment the number of the directory", error);
     let text = if_exists(fs::read_to_string(&file)).map_err(failed)?.unwrap_or_else(|| "0".to_owned());
@@ -406,7 +409,7 @@ fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
         fs::remove_file(path.join(OLDER_COPY)).map_err(failed)?;
     }
     let number = before.checked_add(step).ok_or_else(|| failed(io::Error::other("the number is at its maximum")))?;
-    let text = format!("{number:010}\n");
+    let text = format!("{}{number:010}\n", journal::MARK);
     if before == 0 {
         durable_file::replace(&path.join("incarnation"), text.as_bytes()).map_err(failed)?;
     } else {

@@ -67,7 +67,7 @@ fn each_opening_raises_the_incarnation() {
     let directory = temp_dir();
     let path = directory.path();
     assert_eq!((increment_incarnation(path, 1).unwrap(), increment_incarnation(path, 1).unwrap()), (1, 2));
-    assert_eq!(fs::read_to_string(path.join("incarnation")).unwrap(), "0000000002\n");
+    assert_eq!(fs::read_to_string(path.join("incarnation")).unwrap(), "+0000000002\n");
     fs::write(path.join(OLDER_COPY), "").unwrap();
     assert_eq!(increment_incarnation(path, 1).unwrap(), 2, "starts of an older copy do not count");
     fs::remove_file(path.join(OLDER_COPY)).unwrap();

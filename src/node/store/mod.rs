@@ -7,6 +7,7 @@ pub(crate) mod doubts;
 pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod identity;
+pub(crate) mod journal;
 pub(super) mod reservation;
 pub(super) mod scrubber;
 pub mod verify;

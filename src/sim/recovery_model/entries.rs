@@ -26,6 +26,8 @@ pub(super) struct ModelEntry {
     pub(super) previous_term: u32,
     /// The position of the members that it names, in the setting. 0 if it names none.
     pub(super) members: u8,
+    /// The same position in the node's journal, which a hole does not take.
+    pub(super) journaled_members: u8,
     pub(super) knowledge: EntryKnowledge,
 }
 
@@ -88,7 +90,8 @@ impl EntryList {
     /// Appends a new entry of a leader.
     pub(super) fn append(&mut self, term: u32, members: u8) {
         let previous_term = self.term_at(self.len);
-        self.push(ModelEntry { term, previous_term, members, knowledge: EntryKnowledge::Readable });
+        let knowledge = EntryKnowledge::Readable;
+        self.push(ModelEntry { term, previous_term, members, journaled_members: members, knowledge });
     }
 
     pub(super) fn truncate_after(&mut self, index: u8) {
@@ -96,10 +99,10 @@ impl EntryList {
         self.entries[usize::from(self.len)..].fill(ModelEntry::default());
     }
 
-    /// Makes an entry unreadable, and forgets what the node has known of it.
+    /// Makes an entry unreadable, and forgets what the node's log has said of it.
     pub(super) fn destroy(&mut self, index: u8) {
         let entry = self.at_mut(index);
-        *entry = ModelEntry { term: entry.term, knowledge: EntryKnowledge::Lost, ..ModelEntry::default() };
+        *entry = ModelEntry { previous_term: 0, members: 0, knowledge: EntryKnowledge::Lost, ..*entry };
     }
 
     pub(super) fn is_whole(&self) -> bool {

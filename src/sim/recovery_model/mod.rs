@@ -26,7 +26,7 @@ mod tests;
 use self::setting::ModelSetting;
 
 /// The settings of which the usual check visits every state.
-const SMALL_SETTINGS: [&str; 8] = [
+const SMALL_SETTINGS: [&str; 10] = [
     "123 elections=1 records=1 marks=1 losses=1",
     "123 elections=2 marks=1 losses=1",
     "123 elections=1 marks=2 losses=2",
@@ -35,6 +35,8 @@ const SMALL_SETTINGS: [&str; 8] = [
     "123,12 done=1 elections=1 marks=1 losses=1",
     "12,1 elections=2 marks=1 losses=1 holes=1 gaps",
     "1,12 elections=2 crashes=1 marks=1 losses=1 late-flush",
+    "123 elections=2 marks=2 losses=2 journals=123",
+    "123 elections=1 records=1 holes=2 gaps exact journals=123",
 ];
 
 /// The plans of the random courses. Each plan runs with and without a learner.
@@ -46,6 +48,9 @@ const BUDGETS: [&str; 3] = [
     "elections=3 records=1 crashes=1 marks=2 losses=2",
     "elections=3 records=3 crashes=1 holes=3",
 ];
+
+/// The nodes with a journal in the random courses: none, some, and all. With all, two limits fall.
+const JOURNALS: [&str; 3] = ["", " journals=135", " journals=123456 exact lost-skips"];
 
 /// The searches to run.
 #[derive(Clone, Debug, Default)]
@@ -173,7 +178,10 @@ fn variants(plan: &str) -> Result<Vec<ModelSetting>, ModelError> {
         for copies in ["", " lost-runs", " gaps"] {
             for timing in ["", " late-flush", " commits", " late-flush commits"] {
                 for budget in BUDGETS {
-                    settings.push(ModelSetting::parse(&format!("{plan} done={done} {budget}{timing}{copies}"))?);
+                    for journals in JOURNALS {
+                        let text = format!("{plan} done={done} {budget}{timing}{copies}{journals}");
+                        settings.push(ModelSetting::parse(&text)?);
+                    }
                 }
             }
         }
@@ -185,7 +193,7 @@ fn variants(plan: &str) -> Result<Vec<ModelSetting>, ModelError> {
 fn require_activity(title: &str, setting: &ModelSetting, counts: ModelCounts) -> Result<ModelCounts, ModelError> {
     let events = [
         ("doubt", setting.budget.losses > 0 && counts.doubts == 0),
-        ("guess", setting.budget.holes > 0 && counts.guesses == 0),
+        ("guess", setting.budget.holes > 0 && setting.journals.is_empty() && counts.guesses == 0),
         ("commit after a loss", counts.commits == 0),
     ];
     match events.into_iter().find(|(_, is_missing)| *is_missing) {

@@ -60,6 +60,10 @@ impl RecoveringNode {
         &setting.members[self.disk.log.members_position()]
     }
 
+    pub(super) fn has_journal(&self, setting: &ModelSetting) -> bool {
+        setting.journals.contains(self.node_id())
+    }
+
     pub(super) fn durable(&self) -> u8 {
         self.disk.log.len() - self.unflushed
     }
@@ -179,9 +183,13 @@ impl RecoveringNode {
         self.unflushed += u8::from(setting.flushes_late);
     }
 
-    /// Loses the votes since the mark, and unless `keeps_entries` also the entries.
+    /// Loses the votes since the mark unless a journal has them, and the entries unless `keeps_entries`.
     pub(super) fn lose(&mut self, keeps_entries: bool, setting: &ModelSetting) {
-        let mark = self.mark.expect("a loss follows a mark");
+        let mut mark = self.mark.expect("a loss follows a mark");
+        if self.has_journal(setting) {
+            mark.term = self.disk.term;
+            mark.candidate = self.disk.candidate;
+        }
         self.disk.log.truncate_after(self.durable());
         self.unflushed = 0;
         self.disk = ModelDisk { log: if keeps_entries { self.disk.log } else { mark.log }, ..mark };
@@ -214,7 +222,7 @@ impl RecoveringNode {
         }
         self.follow(self.disk.log.term_at(self.disk.log.len()));
         self.disk.commit = if setting.shares_commits { self.disk.commit.min(self.disk.log.len()) } else { 0 };
-        if self.is_in_doubt {
+        if self.is_in_doubt && !self.has_journal(setting) {
             self.starts = self.starts.next(Term(self.disk.term.into()));
         }
         self.is_unlinked = !self.disk.log.is_whole();

@@ -175,6 +175,15 @@ impl RecordedCourse {
     }
 }
 
+/// Returns the courses that a journal on each node makes safe: all in which a node guesses a vote, a term or members.
+#[cfg(test)]
+pub(super) fn mended_by_journals() -> impl Iterator<Item = &'static RecordedCourse> {
+    let all = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS);
+    all.filter(|course| {
+        require_safety(&format!("{} {} journals=123456", course.setting, course.word), course.steps).is_ok()
+    })
+}
+
 pub(super) fn replay_all() -> Result<ModelCounts, ModelError> {
     let removals = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS).map(RecordedCourse::check);
     let details = DETAILS.into_iter().map(|(setting, steps)| require_safety(setting, steps));

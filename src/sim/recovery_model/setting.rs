@@ -64,6 +64,8 @@ pub(super) struct ModelSetting {
     pub(super) members: Vec<Members>,
     pub(super) nodes: NodeSet,
     pub(super) learners: NodeSet,
+    /// The nodes whose journal keeps their vote, and the terms and members of their entries.
+    pub(super) journals: NodeSet,
     /// The number of entries with members that all nodes have at the start.
     pub(super) done: u8,
     pub(super) budget: StepBudget,
@@ -101,8 +103,7 @@ impl ModelSetting {
 
     fn read_plan(&mut self, plan: &str) -> Option<()> {
         for word in plan.split(',') {
-            let ids = word.chars().map(|digit| digit.to_digit(10).filter(|id| (1..=NODES_MAX as u32).contains(id)));
-            let target: NodeSet = ids.map(|id| id.map(NodeId)).collect::<Option<_>>()?;
+            let target = read_nodes(word)?;
             self.nodes = self.nodes.union((1..=target.iter().last()?.0).map(NodeId).collect());
             match self.members.last() {
                 None => self.members.push(Members::of_voters(target.iter())),
@@ -132,6 +133,7 @@ impl ModelSetting {
         };
         match key {
             "without" => self.removed = Some(RULES.iter().find(|(_, name)| *name == value)?.0),
+            "journals" => self.journals = read_nodes(value)?,
             "learners" => self.add_learners(value.parse().ok()?)?,
             "done" => self.done = value.parse().ok().filter(|done| self.can_begin_after(*done))?,
             "elections" => self.budget.elections = value.parse().ok()?,
@@ -164,6 +166,12 @@ impl ModelSetting {
     pub(super) fn has(&self, rule: RecoveryRule) -> bool {
         self.removed != Some(rule)
     }
+}
+
+/// Reads a set of nodes, with one digit for each node.
+fn read_nodes(word: &str) -> Option<NodeSet> {
+    let ids = word.chars().map(|digit| digit.to_digit(10).filter(|id| (1..=NODES_MAX as u32).contains(id)));
+    ids.map(|id| id.map(NodeId)).collect()
 }
 
 impl fmt::Display for ModelSetting {

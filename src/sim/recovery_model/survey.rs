@@ -171,12 +171,21 @@ impl RecoveringNode {
     /// Builds the log of an unlinked node, if the answers suffice.
     fn link(&mut self, survey: &ModelSurvey, setting: &ModelSetting) {
         let surveyor = self.surveyor(RecoveryRule::PeersBeforeGuess, setting);
-        let means = if survey.answers.may_guess(&surveyor) { ChainMeans::All } else { ChainMeans::Entries };
+        let means = match survey.answers.may_guess(&surveyor) {
+            true if self.has_journal(setting) => ChainMeans::Loose,
+            true => ChainMeans::All,
+            false => ChainMeans::Entries,
+        };
         let peers = survey.answers.sketches().map(|(_, sketch)| sketch);
         let sketches: Vec<&LogSketch> = peers.chain([&surveyor.own]).collect();
         let committed = Index(self.disk.commit.into());
         let search = ChainSearch { sketches: &sketches, before: EntryId::default(), committed, lost_max: 100, means };
-        let Some(chain) = search.ending_with(self.disk.log.last()) else { return };
+        let Some(chain) = search.ending_with(self.disk.log.last()) else {
+            if means == ChainMeans::Loose {
+                self.link_by_journal();
+            }
+            return;
+        };
         let guesses = chain.guesses(&sketches);
         let mut log = EntryList::default();
         for index in self.disk.log.indexes() {
@@ -190,10 +199,22 @@ impl RecoveringNode {
             } else {
                 let logs = survey.sources.iter().flatten().map(|source| &source.disk.log);
                 let members = logs.filter(|log| log.term_at(index) == term).map(|log| log.at(index).members).max();
-                ModelEntry { members: members.unwrap_or(0), knowledge: EntryKnowledge::Lost, ..unknown }
+                let journaled_members =
+                    if self.has_journal(setting) { self.disk.log.at(index).journaled_members } else { 0 };
+                let members = members.unwrap_or(0).max(journaled_members);
+                ModelEntry { members, journaled_members: members, knowledge: EntryKnowledge::Lost, ..unknown }
             });
         }
         self.disk.log = log;
+        self.is_unlinked = false;
+    }
+
+    /// Builds the log of an unlinked node from its journal, which has the true term and members of each entry.
+    fn link_by_journal(&mut self) {
+        for index in self.disk.log.indexes() {
+            let entry = self.disk.log.at_mut(index);
+            entry.members = entry.journaled_members;
+        }
         self.is_unlinked = false;
     }
 
@@ -216,7 +237,7 @@ impl RecoveringNode {
         }
         if let RoundEnd::Later { floor, term } = end {
             self.floor = floor;
-            if std::mem::take(&mut self.is_suspended) {
+            if std::mem::take(&mut self.is_suspended) && !self.has_journal(setting) {
                 self.forgo_term(term, setting);
             }
         }

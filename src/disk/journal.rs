@@ -1,0 +1,190 @@
+//! The two files of a log's journal, and the thread that writes them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::JoinHandle;
+
+use super::direct_io::disk_error;
+use super::spawn_thread;
+use crate::io::DiskError;
+use crate::limits::BLOCK_BYTES_MAX;
+use crate::logging::{Level, log};
+use crate::os::reactor::Waker;
+
+/// Minimum length of a copy. It takes about 60 writes between two snapshots.
+const COPY_BYTES_MIN: usize = 256 << 10;
+
+/// The open copies of a journal. There are none after they were removed.
+#[derive(Debug)]
+pub(crate) struct JournalFiles {
+    paths: [PathBuf; 2],
+    files: Vec<File>,
+}
+
+impl JournalFiles {
+    /// Opens both copies, and creates a missing copy. Returns their durable contents, with zeros for unreadable blocks.
+    pub(crate) fn open(paths: [PathBuf; 2]) -> Result<(JournalFiles, [Vec<u8>; 2]), DiskError> {
+        let mut journal = JournalFiles { paths, files: Vec::new() };
+        let mut contents = [Vec::new(), Vec::new()];
+        for (path, content) in journal.paths.clone().iter().zip(&mut contents) {
+            match open_copy(path) {
+                Ok((file, bytes)) => {
+                    journal.files.push(file);
+                    *content = bytes;
+                }
+                Err(error) => {
+                    journal.give_up(disk_error("open the journal", path.display(), error))?;
+                    return Ok((journal, Default::default()));
+                }
+            }
+        }
+        Ok((journal, contents))
+    }
+
+    /// Writes one copy after the other, durably.
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let failure = self.files.iter().zip(&self.paths).find_map(|(file, path)| {
+            let error = file.write_all_at(bytes, offset).and_then(|()| file.sync_data()).err()?;
+            Some(disk_error("write the journal", path.display(), error))
+        });
+        failure.map_or(Ok(()), |error| self.give_up(error))
+    }
+
+    /// Removes both copies, so that no start trusts a journal that lacks a write. Returns `cause` if that fails.
+    fn give_up(&mut self, cause: DiskError) -> Result<(), DiskError> {
+        self.files.clear();
+        if remove_journal(&self.paths).is_err() {
+            return Err(cause);
+        }
+        let effect = "The node goes on without this journal, so a start with a hole in the log depends on all peers";
+        log(Level::Warning, format_args!("{cause}. {effect}. Mend the cause, and restart the node"));
+        Ok(())
+    }
+}
+
+fn open_copy(path: &Path) -> io::Result<(File, Vec<u8>)> {
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    let len_bytes = file.metadata()?.len() as usize;
+    // The last write of a killed process may be readable, and still not durable.
+    if len_bytes > 0 {
+        file.sync_data()?;
+    } else {
+        sync_directory_of(path)?;
+    }
+    let mut bytes = vec![0; len_bytes.max(COPY_BYTES_MIN)];
+    for (offset, block) in (0..).step_by(BLOCK_BYTES_MAX).zip(bytes[..len_bytes].chunks_mut(BLOCK_BYTES_MAX)) {
+        if file.read_exact_at(block, offset).is_err() {
+            block.fill(0);
+        }
+    }
+    Ok((file, bytes))
+}
+
+/// Removes the copies of a journal durably, if there are any.
+pub(crate) fn remove_journal(paths: &[PathBuf; 2]) -> io::Result<()> {
+    for path in paths {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    sync_directory_of(&paths[0])
+}
+
+fn sync_directory_of(path: &Path) -> io::Result<()> {
+    File::open(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Thread that writes a journal, because a flush of a file sleeps.
+#[derive(Debug)]
+pub(super) struct JournalWriter {
+    /// Takes the offset and the bytes of each write. `None` when the thread must end.
+    writes: Option<Sender<(u64, Vec<u8>)>>,
+    results: Receiver<Result<(), DiskError>>,
+    is_writing: bool,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl JournalWriter {
+    pub(super) fn new(mut files: JournalFiles, waker: Waker) -> Result<JournalWriter, DiskError> {
+        let (writes, receiver) = channel::<(u64, Vec<u8>)>();
+        let (finished, results) = channel();
+        let place = files.paths[0].display().to_string();
+        let thread = spawn_thread("plimsoll-vote", &place, move || {
+            for (offset, bytes) in receiver {
+                // Fails if the disk is being dropped.
+                let _ = finished.send(files.write(offset, &bytes));
+                waker.wake();
+            }
+        })?;
+        Ok(JournalWriter { writes: Some(writes), results, is_writing: false, thread: Some(thread) })
+    }
+
+    pub(super) fn start(&mut self, offset: u64, bytes: Vec<u8>) {
+        assert!(!std::mem::replace(&mut self.is_writing, true), "a journal has one write in flight");
+        let writes = self.writes.as_ref().expect("the channel is open until the writer is dropped");
+        writes.send((offset, bytes)).expect("the thread runs until the writer is dropped");
+    }
+
+    /// Returns the result of the write in flight, once it has ended.
+    #[inline]
+    pub(super) fn next_result(&mut self) -> Option<Result<(), DiskError>> {
+        if !self.is_writing {
+            return None;
+        }
+        let result = self.results.try_recv().ok()?;
+        self.is_writing = false;
+        Some(result)
+    }
+}
+
+impl Drop for JournalWriter {
+    fn drop(&mut self) {
+        self.writes = None;
+        if let Some(thread) = self.thread.take() {
+            // If the thread panicked, it has already printed the message.
+            let _ = thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::support::temp_dir;
+
+    #[test]
+    fn both_copies_get_each_write() {
+        let directory = temp_dir();
+        let paths = ["a", "b"].map(|name| directory.path().join(name));
+        let (mut files, contents) = JournalFiles::open(paths.clone()).unwrap();
+        assert_eq!(contents, [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]]);
+        files.write(4096, b"vote").unwrap();
+        let (_, contents) = JournalFiles::open(paths).unwrap();
+        assert!(contents.iter().all(|content| content[4096..].starts_with(b"vote")));
+    }
+
+    #[test]
+    fn journal_that_misses_a_write_is_removed_or_fails() {
+        let directory = temp_dir();
+        let paths = ["a", "b"].map(|name| directory.path().join(name));
+        let with_unwritable_copy = || {
+            let (mut files, _) = JournalFiles::open(paths.clone()).unwrap();
+            files.files[1] = File::open(&paths[1]).unwrap();
+            files
+        };
+        let mut files = with_unwritable_copy();
+        files.write(0, b"first").unwrap();
+        files.write(0, b"second").unwrap();
+        assert!(paths.iter().all(|path| !path.exists()));
+
+        let mut files = with_unwritable_copy();
+        fs::remove_file(&paths[0]).unwrap();
+        fs::create_dir(&paths[0]).unwrap();
+        assert!(files.write(0, b"first").unwrap_err().location.ends_with("/b"));
+    }
+}

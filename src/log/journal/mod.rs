@@ -1,0 +1,222 @@
+//! The *journal* of a log: each shard's vote, the beginnings of its terms, and its members, in two copies outside the
+//! log. A hole in the log then takes no vote, and no entry whose identity is unknown. `docs/recovery.md` argues why.
+//!
+//! The journal has one rule: it is written first. A batch with a new vote, a new term or members reaches the disk only
+//! after both copies have that fact. Other batches need no write of the journal.
+//!
+//! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard with a hole
+//! and without a journal asks its peers and guesses, and stays uncovered meanwhile.
+
+mod facts;
+mod frames;
+
+use alloc::vec::Vec;
+
+use self::facts::{JournalFact, ShardFacts};
+use self::frames::{FRAME_ALIGNMENT, FrameKind};
+use super::shards::sketch::{LogSketch, TermMembers};
+use super::shards::{ShardLog, Shards};
+use super::write::head::Priority;
+use super::{Log, LogIdentity, RecoveredShard};
+use crate::io::Disk;
+use crate::types::{EntryId, ShardId, Vote};
+
+/// A copy has room for at least this many times its snapshot, so that snapshots are rare.
+const SNAPSHOTS_PER_COPY: usize = 4;
+
+/// The facts of a log's journal, and the progress of their writes.
+#[derive(Debug, Default)]
+pub(super) struct LogJournal {
+    /// The facts of each covered shard, by its position. Empty if the log keeps no journal.
+    shards: Vec<Option<ShardFacts>>,
+    /// The encoded facts whose write has not begun.
+    pending: Vec<u8>,
+    /// Whether the next write must be a snapshot.
+    is_snapshot_due: bool,
+    /// The first batch that waits for a write which has not begun.
+    pending_for: Option<u64>,
+    /// The first batch that waits for the write in flight.
+    writing_for: Option<u64>,
+    /// The number of the newest frame.
+    number: u64,
+    /// The offset of the next frame in each copy.
+    offset: usize,
+    /// The length of each copy.
+    len_bytes: usize,
+}
+
+impl LogJournal {
+    /// Returns whether the batch with this sequence must wait for the journal.
+    #[inline]
+    pub(super) fn holds_back(&self, sequence: u64) -> bool {
+        self.writing_for.or(self.pending_for).is_some_and(|first| first <= sequence)
+    }
+
+    /// Returns the offset and the bytes of the next write, if one is due and none is in flight.
+    fn next_write(&mut self, shards: &Shards, owner: &LogIdentity) -> Option<(u64, Vec<u8>)> {
+        if self.writing_for.is_some() {
+            return None;
+        }
+        self.writing_for = Some(self.pending_for.take()?);
+        self.number += 1;
+        let addition = frames::encode(owner, self.number, FrameKind::Addition, &core::mem::take(&mut self.pending));
+        let offset = self.offset;
+        if !core::mem::take(&mut self.is_snapshot_due) && offset + addition.len() <= self.len_bytes {
+            self.offset += addition.len();
+            return Some((offset as u64, addition));
+        }
+        let mut snapshot = frames::encode(owner, self.number, FrameKind::Snapshot, &self.snapshot(shards));
+        self.offset = snapshot.len();
+        self.len_bytes = self.len_bytes.max(SNAPSHOTS_PER_COPY * snapshot.len()).next_multiple_of(FRAME_ALIGNMENT);
+        // The zeros erase all earlier frames, and reserve the space for the later frames.
+        snapshot.resize(self.len_bytes, 0);
+        Some((0, snapshot))
+    }
+
+    /// Forgets the dropped entries, and encodes all other facts.
+    fn snapshot(&mut self, shards: &Shards) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (facts, log) in self.shards.iter_mut().zip(&shards.logs) {
+            let Some(facts) = facts else { continue };
+            facts.apply(JournalFact::Base(log.before));
+            for fact in facts.all() {
+                fact.encode(log.shard, &mut bytes);
+            }
+        }
+        bytes
+    }
+
+    /// Replays the facts that the copies hold. Covers no shard if they are incomplete, or older than the log.
+    fn replay(&mut self, mut bytes: &[u8], shards: &Shards) {
+        while let Some((shard, fact)) = JournalFact::decode(&mut bytes) {
+            if let Ok(position) = shards.logs.binary_search_by_key(&shard, |log| log.shard) {
+                self.shards[position].get_or_insert_default().apply(fact);
+            }
+        }
+        let order = |vote: Vote| (vote.term, vote.candidate.is_some());
+        let is_older = |(facts, log): (&Option<ShardFacts>, &ShardLog)| {
+            facts.as_ref().is_some_and(|facts| order(facts.vote) < order(log.vote))
+        };
+        if !bytes.is_empty() || self.shards.iter().zip(&shards.logs).any(is_older) {
+            self.shards.fill(None);
+        }
+    }
+}
+
+impl<D: Disk> Log<D> {
+    /// Lets a log that has just opened keep a journal through [`Disk::write_journal`]. `copies` are the present contents
+    /// of both copies. They must be durable, and empty or zeroed if the log was written without them since.
+    ///
+    /// Gives each covered shard in `recovered` the term of the journal.
+    #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
+    pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) {
+        let (number, facts) = frames::read(&self.head.identity, copies);
+        let len_bytes = copies[0].len().max(copies[1].len());
+        self.journal = LogJournal { number, len_bytes, ..LogJournal::default() };
+        self.journal.shards.resize(self.shards.logs.len(), None);
+        self.journal.replay(&facts.unwrap_or_default(), &self.shards);
+        for (position, shard) in recovered.iter_mut().enumerate() {
+            if self.restore_vote(position) {
+                *shard = self.recovered_shard(position);
+            }
+            self.cover_shard(position);
+        }
+        // A snapshot also renews a damaged copy.
+        self.request_snapshot();
+    }
+
+    /// Enters the journal's term if the log lacks the journal's vote. Returns whether it did.
+    ///
+    /// A crash may have left that vote in one copy only. The node therefore does not grant it again, and votes for
+    /// itself instead.
+    fn restore_vote(&mut self, position: usize) -> bool {
+        let log = &mut self.shards.logs[position];
+        let Some(facts) = self.journal.shards[position].as_ref().filter(|facts| facts.vote != log.vote) else {
+            return false;
+        };
+        let own = crate::types::NodeId(self.head.identity.node);
+        log.vote = Vote { term: facts.vote.term, candidate: facts.vote.candidate.map(|_| own) };
+        // Earlier releases read only the log.
+        if self.room_for_vote().is_ok() {
+            self.append_vote_again(position, Priority::High);
+        }
+        true
+    }
+
+    /// Begins to cover a shard, if the log knows everything about it.
+    pub(super) fn cover_shard(&mut self, position: usize) {
+        let log = &self.shards.logs[position];
+        let is_known = !log.is_unlinked() && !log.is_in_doubt && log.guesses.is_empty();
+        if let Some(facts) = self.journal.shards.get_mut(position).filter(|facts| is_known && facts.is_none()) {
+            *facts = Some(ShardFacts::of(log));
+            self.journal.is_snapshot_due = true;
+            self.journal.pending_for.get_or_insert(self.head.sequence + 1);
+        }
+    }
+
+    fn request_snapshot(&mut self) {
+        self.journal.is_snapshot_due = true;
+        self.journal.pending_for.get_or_insert(self.head.sequence + 1);
+        self.write_journal();
+    }
+
+    /// Returns whether the journal covers the shard, so that no hole has taken its vote.
+    pub(crate) fn is_journaled(&self, shard: ShardId) -> bool {
+        self.journal.shards.get(self.shards.position_of(shard)).is_some_and(Option::is_some)
+    }
+
+    /// Describes the terms and members that the journal knows of a covered shard.
+    pub(super) fn journal_sketch(&self, position: usize) -> Option<LogSketch> {
+        self.journal.shards.get(position)?.as_ref().map(ShardFacts::sketch)
+    }
+
+    /// Notes the shard's present vote.
+    pub(super) fn journal_vote(&mut self, position: usize) {
+        self.add_fact(position, JournalFact::Vote(self.shards.logs[position].vote));
+    }
+
+    /// Notes an entry that is about to follow the shard's last entry, if a term begins with it.
+    #[inline]
+    pub(super) fn journal_entry(&mut self, position: usize, first: EntryId) {
+        let previous = self.shards.logs[position].last.term;
+        if first.term != previous {
+            self.add_fact(position, JournalFact::TermStart { first, previous });
+        }
+    }
+
+    /// Notes the members that the shard's last entry names.
+    pub(super) fn journal_members(&mut self, position: usize) {
+        let log = &self.shards.logs[position];
+        let named = log.members.last().expect("the last entry names members");
+        self.add_fact(position, JournalFact::Members(TermMembers { term: log.last.term.0, named }));
+    }
+
+    /// Notes that the shard's log has jumped to a peer's base. The journal has not seen the entries before that base.
+    pub(super) fn journal_jump(&mut self, position: usize) {
+        self.add_fact(position, JournalFact::Base(self.shards.logs[position].before));
+    }
+
+    #[cold]
+    fn add_fact(&mut self, position: usize, fact: JournalFact) {
+        let Some(Some(facts)) = self.journal.shards.get_mut(position) else { return };
+        if facts.apply(fact) {
+            fact.encode(self.shards.logs[position].shard, &mut self.journal.pending);
+            self.journal.pending_for.get_or_insert(self.head.sequence + 1);
+        }
+    }
+
+    /// Starts to write the new facts, unless a write of the journal is in flight.
+    #[cold]
+    pub(super) fn write_journal(&mut self) {
+        if let Some((offset, bytes)) = self.journal.next_write(&self.shards, &self.head.identity) {
+            self.disk.write_journal(offset, bytes);
+        }
+    }
+
+    /// Notes that both copies have the write in flight.
+    #[cold]
+    pub(super) fn journal_written(&mut self) {
+        assert!(self.journal.writing_for.take().is_some(), "a disk confirms only a write of the journal in flight");
+        self.write_journal();
+    }
+}

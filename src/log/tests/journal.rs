@@ -1,0 +1,189 @@
+//! The journal of votes, terms and members.
+
+use super::repair::open_with_peers;
+use super::*;
+use crate::log::shards::chain::ChainMeans;
+use crate::types::Members;
+
+const SHARD: ShardId = ShardId(1);
+const BLOCK: usize = 4096;
+
+type Opened = (Log<MemDisk>, Vec<RecoveredShard>);
+
+fn open_with_journal(image: Image, copies: [&[u8]; 2]) -> Opened {
+    let (mut log, mut shards) = open_with_peers(image, &BufferPool::new(4)).unwrap();
+    log.open_journal(copies, &mut shards);
+    (log, shards)
+}
+
+fn new_journaled() -> Log<MemDisk> {
+    let zeros = vec![0; 16 * BLOCK];
+    let mut log = open_with_journal(Image::default(), [&zeros; 2]).0;
+    flush(&mut log);
+    log
+}
+
+fn flush(log: &mut Log<MemDisk>) {
+    log.submit();
+    while !log.is_flushed() || log.disk().journal_write.is_some() {
+        poll(log);
+    }
+}
+
+fn voters(count: u32) -> Members {
+    Members::of_voters((1..=count).map(NodeId))
+}
+
+fn append_members(log: &mut Log<MemDisk>, term: u64, members: Members) {
+    let payload = bytemuck::bytes_of(&members);
+    let entry = new_entry(SHARD.0, id(term, log.last(SHARD).index.0 + 1), payload);
+    log.append(NewEntry { kind: RecordKind::Members, ..entry }, payload);
+}
+
+/// Returns the range of the first segment that these steps write.
+fn written_by(log: &mut Log<MemDisk>, steps: impl FnOnce(&mut Log<MemDisk>)) -> core::ops::Range<usize> {
+    flush(log);
+    let begin = log.head.next.offset as usize;
+    steps(log);
+    flush(log);
+    begin..log.head.next.offset as usize
+}
+
+/// Closes the log with a proof, and zeroes a range of its first segment. Returns the image and the journal.
+fn close_without(mut log: Log<MemDisk>, lost: core::ops::Range<usize>) -> (Image, Vec<u8>) {
+    for _ in 0..3 {
+        append(&mut log, 4, 1, b"proof");
+        flush(&mut log);
+    }
+    let journal = log.disk().journal.clone();
+    let mut image = close(log);
+    image.0.get_mut(&0).unwrap()[lost].fill(0);
+    (image, journal)
+}
+
+/// Entry 1 is of term 1. A hole has taken entries 2 to 4: term 2, term 3 with five voters, and the beginning of term 5
+/// with the vote for node 3. Entries 5 and 6 follow.
+fn history_with_a_hole() -> (Image, Vec<u8>) {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    log.append_vote(ShardId(4), vote(1, 1));
+    append(&mut log, 1, 1, b"kept");
+    let lost = written_by(&mut log, |log| {
+        log.append_vote(SHARD, vote(2, 1));
+        append(log, 1, 2, b"lost");
+        flush(log);
+        log.append_vote(SHARD, vote(3, 1));
+        append_members(log, 3, voters(5));
+        flush(log);
+        log.append_vote(SHARD, vote(5, 3));
+        append(log, 1, 5, b"lost");
+    });
+    append(&mut log, 1, 5, b"kept");
+    append(&mut log, 1, 5, b"kept");
+    close_without(log, lost)
+}
+
+fn assert_knows_history((mut log, _): Opened) {
+    assert!(log.is_unlinked(SHARD) && log.is_journaled(SHARD));
+    let chain = log.find_chain(SHARD, &[], ChainMeans::Loose).expect("the journal has every term");
+    let shard = log.link(SHARD, &chain, &[]);
+    assert_eq!(shard.terms, [id(1, 1), id(2, 2), id(3, 3), id(5, 4)]);
+    assert_eq!(shard.members.map(|named| (named.index, named.members)), Some((3, voters(5))));
+    assert_eq!(*shard.vote.get(), vote(5, options().node.0), "the node votes for no other node in this term");
+    assert_eq!(log.review_guesses(SHARD), Index::ZERO);
+}
+
+#[test]
+fn hole_takes_no_vote_term_or_members() {
+    let (image, journal) = history_with_a_hole();
+    assert_knows_history(open_with_journal(image.clone(), [&journal; 2]));
+
+    let (log, _) = open_with_journal(image, [&[]; 2]);
+    assert!(!log.is_journaled(SHARD) && log.find_chain(SHARD, &[], ChainMeans::Loose).is_none());
+}
+
+#[test]
+fn copies_complete_each_other_but_a_frame_that_both_lack_voids_the_journal() {
+    let (image, journal) = history_with_a_hole();
+    let frames = journal.chunks(BLOCK).take_while(|block| block[4..].starts_with(b"PLMJ")).count();
+    assert_eq!(frames, 5);
+    let without = |frame: usize| {
+        let mut copy = journal.clone();
+        copy[frame * BLOCK + 50] ^= 1;
+        copy
+    };
+    for first in 0..frames {
+        assert_knows_history(open_with_journal(image.clone(), [&without(first), &without((first + 1) % frames)]));
+        // The log shows the loss of the last frame, because it has an entry of that term.
+        let (log, _) = open_with_journal(image.clone(), [&without(first); 2]);
+        assert!(!log.is_journaled(SHARD), "frame {first}");
+    }
+}
+
+#[test]
+fn only_batches_with_new_facts_wait_for_the_journal() {
+    type Step = fn(&mut Log<MemDisk>);
+    let steps: [(Step, bool); 7] = [
+        (|log| log.append_vote(SHARD, vote(1, 1)), true),
+        (|log| _ = append(log, 1, 1, b"first of a term"), true),
+        (|log| _ = append(log, 1, 1, b"second"), false),
+        (|log| append_members(log, 1, voters(3)), true),
+        (|log| log.append_replicated(SHARD, &records(1, 1, 4, &[b"same term"])), false),
+        (|log| log.append_replicated(SHARD, &records(1, 2, 5, &[b"next term"])), true),
+        (|log| log.restart_after(SHARD, id(2, 90), BaseContent { members: None, state: &[] }), true),
+    ];
+    let mut log = new_journaled();
+    append(&mut log, 4, 1, b"first of a term");
+    flush(&mut log);
+    for (number, (step, waits)) in steps.into_iter().enumerate() {
+        log.disk_mut().writes_journal = false;
+        let before = log.disk().image.clone();
+        step(&mut log);
+        submit_and_poll(&mut log);
+        append_durably(&mut log, 4, 1, b"a later batch");
+        assert_eq!((log.disk().image.0 == before.0, log.is_flushed()), (waits, !waits), "step {number}");
+        log.disk_mut().writes_journal = true;
+        flush(&mut log);
+    }
+}
+
+#[test]
+fn journal_claims_no_entry_before_a_base_to_which_the_log_has_jumped() {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    log.append_vote(ShardId(4), vote(1, 1));
+    append(&mut log, 1, 1, b"kept");
+    let lost = written_by(&mut log, |log| {
+        log.restart_after(SHARD, id(1, 5), BaseContent { members: None, state: &[] });
+        append(log, 1, 1, b"lost");
+    });
+    append(&mut log, 1, 1, b"kept");
+    let (image, journal) = close_without(log, lost);
+    let (log, _) = open_with_journal(image, [&journal; 2]);
+    assert!(log.is_journaled(SHARD));
+    assert_eq!(log.find_chain(SHARD, &[], ChainMeans::Loose), None, "entries 2 to 5 may name members");
+}
+
+#[test]
+fn snapshots_keep_the_journal_small_and_whole() {
+    let mut log = new_journaled();
+    for term in 1..=50 {
+        log.append_vote(SHARD, vote(term, 3));
+        flush(&mut log);
+    }
+    let lost = written_by(&mut log, |log| log.append_vote(SHARD, vote(51, 3)));
+    log.append_vote(ShardId(4), vote(1, 1));
+    let (image, journal) = close_without(log, lost);
+    assert_eq!(journal.len(), 16 * BLOCK);
+    assert_eq!(open_with_journal(image, [&journal, &[]]).1[0].vote.get().term, Term(51));
+}
+
+#[test]
+fn journal_of_version_1_is_read() {
+    let (image, journal) = history_with_a_hole();
+    if let Some(path) = std::env::var_os("FIXTURE") {
+        std::fs::write(path, &journal[..5 * BLOCK]).unwrap();
+    }
+    let stored = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/journal-1/journal-0001-a")).unwrap();
+    assert_knows_history(open_with_journal(image, [&stored, &[]]));
+}

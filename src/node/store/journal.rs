@@ -1,0 +1,62 @@
+//! The place of each lane's journal in the data directory, and the removal of journals that have become stale.
+//!
+//! Releases up to 0.1.2 write the logs without their journals. They also rewrite the file `incarnation` at each start,
+//! and drop the [`MARK`] with which later releases begin that file. So the journals count only while the mark is there.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::disk;
+use crate::node::error::StartError;
+use crate::types::LaneId;
+
+/// The first character of the file `incarnation`. Earlier releases read it as the sign of the number.
+pub(super) const MARK: char = '+';
+
+pub(crate) fn files(data_dir: &Path, lane: LaneId) -> [PathBuf; 2] {
+    ["a", "b"].map(|copy| data_dir.join(format!("journal-{:04}-{copy}", lane.0)))
+}
+
+/// Removes the journals of all lanes if a release without journals has run last. Call it before the mark is written.
+pub(super) fn remove_stale(data_dir: &Path, lanes: u16) -> Result<(), StartError> {
+    if fs::read_to_string(data_dir.join("incarnation")).is_ok_and(|text| text.starts_with(MARK)) {
+        return Ok(());
+    }
+    let journals = (0..lanes).map(|lane| files(data_dir, LaneId(lane)));
+    for copies in journals.filter(|copies| copies.iter().any(|copy| copy.exists())) {
+        disk::remove_journal(&copies)
+            .map_err(|error| StartError::data_dir(&copies[0], "cannot remove an outdated journal", error))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::identity::increment_incarnation;
+    use super::*;
+    use crate::support::temp_dir;
+
+    #[test]
+    fn journals_do_not_outlast_a_start_of_an_earlier_release() {
+        let directory = temp_dir();
+        let path = directory.path();
+        let copies = files(path, LaneId(1));
+        increment_incarnation(path, 1).unwrap();
+        for copy in &copies {
+            fs::write(copy, "facts").unwrap();
+        }
+        increment_incarnation(path, 64).unwrap();
+        remove_stale(path, 2).unwrap();
+        assert!(copies.iter().all(|copy| copy.exists()));
+
+        // An earlier release overwrites the file in place, and reads it in this way.
+        let mut text = fs::read_to_string(path.join("incarnation")).unwrap();
+        let earlier = format!("{:010}\n", text.trim().parse::<u32>().unwrap() + 1);
+        text.replace_range(..earlier.len(), &earlier);
+        fs::write(path.join("incarnation"), text).unwrap();
+        remove_stale(path, 2).unwrap();
+        assert!(copies.iter().all(|copy| !copy.exists()));
+        assert_eq!(increment_incarnation(path, 1).unwrap(), 67);
+    }
+}
