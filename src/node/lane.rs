@@ -218,10 +218,7 @@ impl LaneBuilder {
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
         super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
         super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
-        let (files, copies) = disk::JournalFiles::open(super::store::journal::files(&self.config.data_dir, self.lane))
-            .map_err(|error| log_failed(OpenError::Disk(error)))?;
-        log.0.disk_mut().keep_journal(files, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
-        log.0.open_journal(copies.each_ref().map(Vec::as_slice), &mut log.1);
+        self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }
@@ -251,6 +248,21 @@ impl LaneBuilder {
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
         let scrubber = Scrubber::start(reader, log_options, &self.config.log, lane.durable_write());
         Ok(self.serve(&mut lane, &registry, &scrubber, metrics_writer))
+    }
+
+    fn open_journal(
+        &self,
+        (opened, shards): &mut (Log<disk::FileDisk>, Vec<RecoveredShard>),
+        reactor: &Reactor,
+    ) -> Result<(), crate::io::DiskError> {
+        let (files, copies) = disk::JournalFiles::open(super::store::journal::files(&self.config.data_dir, self.lane))?;
+        opened.disk_mut().keep_journal(files, reactor)?;
+        let covered = opened.open_journal(copies.each_ref().map(Vec::as_slice), shards);
+        if covered < shards.len() && opened.describe_hole().is_some() {
+            let what = "the log has a hole and no journal, so the node takes lost votes and terms from its peers";
+            log(Level::Warning, format_args!("lane {}: {what}", self.lane));
+        }
+        Ok(())
     }
 
     /// Runs the lane, and the node's chores between its turns.

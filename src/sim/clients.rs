@@ -129,7 +129,9 @@ impl SimClients {
         } else if env.random.chance(load.read_ppm) {
             let node = env.random.below(plan.nodes as u64) as usize;
             let from = Index(env.random.between(plan.age.last.index.0, env.oracle.committed_index(shard).0 + 1));
-            let wait = env.random.chance(200_000);
+            // A client whose reads all wait would never submit again.
+            let may_wait = self.clients[client].pending.len() + 1 < load.outstanding_max;
+            let wait = env.random.chance(200_000) && may_wait;
             self.send_read(env, client, node, shard, from, wait);
         } else if env.random.chance(load.read_index_ppm) {
             let key = env.random.below(KEYS);

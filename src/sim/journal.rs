@@ -1,7 +1,10 @@
 //! The two copies of a node's journal. A crash tears a write, and damage takes a part of one copy or all of both.
 
+use super::disk::SimDisk;
 use super::environment::Environment;
+use super::simulator::Simulator;
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::log::{Log, RecoveredShard};
 use crate::types::random::{Random, mix};
 
 /// Minimum length of a copy. It is small, so that snapshots are frequent.
@@ -18,17 +21,24 @@ const LOSSES_PPM: [u32; 4] = [0, 0, 300_000, 1_000_000];
 const DAMAGE_PPM: u32 = 300_000;
 
 #[derive(Clone)]
-pub(super) struct JournalCopies(pub(super) [Vec<u8>; 2]);
+pub(super) struct JournalCopies {
+    copies: [Vec<u8>; 2],
+    /// Whether the journal of the running process covers all shards.
+    covers_all: bool,
+    /// Whether both copies have had a write of such a journal. Every later start must then find that journal.
+    is_established: bool,
+}
 
 impl Default for JournalCopies {
     fn default() -> JournalCopies {
-        JournalCopies([vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]])
+        let copies = [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]];
+        JournalCopies { copies, covers_all: false, is_established: false }
     }
 }
 
 impl JournalCopies {
     fn write_copy(&mut self, copy: usize, offset: usize, bytes: &[u8]) {
-        let held = &mut self.0[copy];
+        let held = &mut self.copies[copy];
         held.resize(held.len().max(offset + bytes.len()), 0);
         held[offset..offset + bytes.len()].copy_from_slice(bytes);
     }
@@ -36,6 +46,7 @@ impl JournalCopies {
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
         self.write_copy(0, offset, bytes);
         self.write_copy(1, offset, bytes);
+        self.is_established |= self.covers_all;
     }
 
     /// Ends a write in the middle of either copy.
@@ -53,17 +64,32 @@ impl JournalCopies {
 }
 
 impl Environment {
-    /// Damages the journal of a node that is about to start.
-    pub(super) fn damage_journal(&mut self, node: usize) {
+    /// Damages the journal of a node that starts.
+    fn damage_journal(&mut self, node: usize) {
         let losses_ppm = LOSSES_PPM[mix(self.plan.seed ^ 0x6a6f_7572) as usize % LOSSES_PPM.len()];
-        let copies = &mut self.nodes[node].disk.journal;
+        let journal = &mut self.nodes[node].disk.journal;
+        let is_mirrored = journal.copies[0] == journal.copies[1];
         if self.random.chance(losses_ppm) {
-            *copies = JournalCopies::default();
-        } else if self.plan.loses_sectors && copies.0[0] == copies.0[1] && self.random.chance(DAMAGE_PPM) {
-            let copy = &mut copies.0[self.random.below(2) as usize];
+            *journal = JournalCopies::default();
+        } else if self.plan.loses_sectors && is_mirrored && self.random.chance(DAMAGE_PPM) {
+            let copy = &mut journal.copies[self.random.below(2) as usize];
             let first = self.random.below((copy.len() / BLOCK_BYTES_MAX) as u64) as usize * BLOCK_BYTES_MAX;
             let end = self.random.between(first as u64 + 1, copy.len() as u64) as usize;
             copy[first..end].fill(self.random.draw() as u8);
+        }
+    }
+}
+
+impl Simulator {
+    /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it.
+    pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
+        self.env.borrow_mut().damage_journal(node);
+        let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
+        let covered = log.open_journal(copies.each_ref().map(Vec::as_slice), shards);
+        let env = &mut *self.env.borrow_mut();
+        env.nodes[node].disk.journal.covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));
+        if is_established && covered < shards.len() {
+            env.oracle.fail(format!("node {} has lost its journal, although one copy is whole", node + 1));
         }
     }
 }

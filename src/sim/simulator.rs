@@ -333,7 +333,6 @@ impl Simulator {
         let closed = state.disk.closed;
         state.disk.set_opening(true);
         env.load_founding(node);
-        env.damage_journal(node);
         env.record_event(node, TraceEvent::Started { generation });
         drop(env);
 
@@ -343,8 +342,7 @@ impl Simulator {
         match opened {
             Ok(mut opened) => {
                 self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.durable_write());
-                let copies = self.env.borrow().nodes[node].disk.journal.0.clone();
-                opened.0.open_journal(copies.each_ref().map(Vec::as_slice), &mut opened.1);
+                self.open_journal(node, &mut opened.0, &mut opened.1);
                 if let Some(term) = opened.0.doubtful_term() {
                     let starts = &mut self.env.borrow_mut().nodes[node].doubtful_starts;
                     *starts = starts.next(term);

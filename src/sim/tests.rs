@@ -117,7 +117,12 @@ fn run_until_committed(simulator: &mut Simulator) -> usize {
         let oracle = &simulator.env.borrow().oracle;
         oracle.leader(ShardId(0)).is_some() && oracle.committed_index(ShardId(0)) > Index(first.0 + 20)
     };
-    assert!(simulator.run_until(until_ns, has_begun), "{:?}", simulator.env.borrow().oracle.violation);
+    assert!(
+        simulator.run_until(until_ns, has_begun),
+        "seed {}: {:#?}",
+        simulator.plan.seed,
+        simulator.describe_nodes()
+    );
     simulator.env.borrow().oracle.leader(ShardId(0)).unwrap()
 }
 

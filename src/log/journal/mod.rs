@@ -107,14 +107,16 @@ impl<D: Disk> Log<D> {
     /// Lets a log that has just opened keep a journal through [`Disk::write_journal`]. `copies` are the present contents
     /// of both copies. They must be durable, and empty or zeroed if the log was written without them since.
     ///
-    /// Gives each covered shard in `recovered` the term of the journal.
+    /// Gives each covered shard in `recovered` the term of the journal. Returns the number of shards that the copies
+    /// have covered.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
-    pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) {
+    pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> usize {
         let (number, facts) = frames::read(&self.head.identity, copies);
         let len_bytes = copies[0].len().max(copies[1].len());
         self.journal = LogJournal { number, len_bytes, ..LogJournal::default() };
         self.journal.shards.resize(self.shards.logs.len(), None);
         self.journal.replay(&facts.unwrap_or_default(), &self.shards);
+        let covered = self.journal.shards.iter().flatten().count();
         for (position, shard) in recovered.iter_mut().enumerate() {
             if self.restore_vote(position) {
                 *shard = self.recovered_shard(position);
@@ -123,6 +125,8 @@ impl<D: Disk> Log<D> {
         }
         // A snapshot also renews a damaged copy.
         self.request_snapshot();
+        self.write_journal();
+        covered
     }
 
     /// Enters the journal's term if the log lacks the journal's vote. Returns whether it did.
@@ -149,15 +153,13 @@ impl<D: Disk> Log<D> {
         let is_known = !log.is_unlinked() && !log.is_in_doubt && log.guesses.is_empty();
         if let Some(facts) = self.journal.shards.get_mut(position).filter(|facts| is_known && facts.is_none()) {
             *facts = Some(ShardFacts::of(log));
-            self.journal.is_snapshot_due = true;
-            self.journal.pending_for.get_or_insert(self.head.sequence + 1);
+            self.request_snapshot();
         }
     }
 
     fn request_snapshot(&mut self) {
         self.journal.is_snapshot_due = true;
         self.journal.pending_for.get_or_insert(self.head.sequence + 1);
-        self.write_journal();
     }
 
     /// Returns whether the journal covers the shard, so that no hole has taken its vote.

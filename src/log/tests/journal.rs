@@ -67,6 +67,7 @@ fn history_with_a_hole() -> (Image, Vec<u8>) {
     let mut log = new_journaled();
     log.append_vote(SHARD, vote(1, 1));
     log.append_vote(ShardId(4), vote(1, 1));
+    append(&mut log, 4, 1, b"kept");
     append(&mut log, 1, 1, b"kept");
     let lost = written_by(&mut log, |log| {
         log.append_vote(SHARD, vote(2, 1));
@@ -180,10 +181,7 @@ fn snapshots_keep_the_journal_small_and_whole() {
 
 #[test]
 fn journal_of_version_1_is_read() {
-    let (image, journal) = history_with_a_hole();
-    if let Some(path) = std::env::var_os("FIXTURE") {
-        std::fs::write(path, &journal[..5 * BLOCK]).unwrap();
-    }
+    let (image, _) = history_with_a_hole();
     let stored = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/journal-1/journal-0001-a")).unwrap();
     assert_knows_history(open_with_journal(image, [&stored, &[]]));
 }

@@ -138,6 +138,34 @@ pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 5] = [
     },
 ];
 
+/// The removals that do no harm to nodes with a journal.
+const ONLY_WITHOUT_JOURNALS: [&str; 7] = [
+    "without=forgone-vote",
+    "without=skipped-terms",
+    "without=counted-starts",
+    "without=own-term",
+    "without=peers-before-guess",
+    "without=guess-in-campaigns",
+    "without=private-guess",
+];
+
+/// Courses that break a promise although each node has a journal. They concern only the end of a log.
+const WITH_JOURNALS: [RecordedCourse; 2] = [
+    RecordedCourse {
+        word: "without=only-voter",
+        setting: "1 learners=1 elections=1 records=1 marks=1 losses=1 journals=12",
+        steps: "mark(1) propose(1) commit(1) lose(1) answer(1,2) answer(1,2) campaign(1) win(1)",
+    },
+    RecordedCourse {
+        word: "moving-copies",
+        setting: "12345 elections=2 records=1 marks=3 losses=3 journals=12345",
+        steps: "mark(1) mark(2) mark(3) propose(1) send(1,3,2) lose(3) answer(3,2) send(1,2,2) commit(1) lose(1) \
+                answer(3,1) answer(3,4) answer(3,5) answer(3,1) answer(1,2) answer(1,3) answer(1,4) answer(1,5) \
+                answer(1,2) answer(1,3) answer(1,4) answer(1,5) campaign(2) ask(2,4) ask(2,5) win(2) send(2,1,2) \
+                lose(2) answer(3,2) answer(3,4) answer(3,5) learn(3,4) campaign(3) ask(3,4) ask(3,5) win(3)",
+    },
+];
+
 /// Settings and courses that would break a promise without a detail of a rule. The model cannot remove these details.
 const DETAILS: [(&str, &str); 2] = [
     // The only outgoing voter waits, too.
@@ -175,20 +203,19 @@ impl RecordedCourse {
     }
 }
 
-/// Returns the courses that a journal on each node makes safe: all in which a node guesses a vote, a term or members.
-#[cfg(test)]
-pub(super) fn mended_by_journals() -> impl Iterator<Item = &'static RecordedCourse> {
-    let all = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS);
-    all.filter(|course| {
-        require_safety(&format!("{} {} journals=123456", course.setting, course.word), course.steps).is_ok()
-    })
+/// Fails if a course that needs a guessed vote, term or members still breaks a promise with a journal on each node.
+fn replay_guesses_with_journals() -> impl Iterator<Item = Result<ModelCounts, ModelError>> {
+    let guesses = WITHOUT_RULES.iter().filter(|course| ONLY_WITHOUT_JOURNALS.contains(&course.word));
+    guesses
+        .chain(&WITHOUT_ASSUMPTIONS[1..4])
+        .map(|course| require_safety(&format!("{} {} journals=123456", course.setting, course.word), course.steps))
 }
 
 pub(super) fn replay_all() -> Result<ModelCounts, ModelError> {
-    let removals = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS).map(RecordedCourse::check);
+    let removals = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS).chain(&WITH_JOURNALS).map(RecordedCourse::check);
     let details = DETAILS.into_iter().map(|(setting, steps)| require_safety(setting, steps));
     let mut sum = ModelCounts::default();
-    for counts in removals.chain(details) {
+    for counts in removals.chain(details).chain(replay_guesses_with_journals()) {
         sum.steps += counts?.steps;
         sum.courses += 1;
     }

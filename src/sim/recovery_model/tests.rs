@@ -1,4 +1,4 @@
-use super::recorded::{WITHOUT_RULES, mended_by_journals, replay_all};
+use super::recorded::{WITHOUT_RULES, replay_all};
 use super::setting::RULES;
 use super::*;
 
@@ -15,14 +15,6 @@ fn each_rule_and_each_assumption_is_needed() {
         assert!(WITHOUT_RULES.iter().any(|course| course.word == format!("without={name}")), "{name} has no course");
     }
     replay_all().unwrap_or_else(|error| panic!("{error}"));
-}
-
-#[test]
-fn journals_replace_the_rules_and_the_limits_of_guessing() {
-    let words: Vec<&str> = mended_by_journals().map(|course| course.word.trim_start_matches("without=")).collect();
-    let rules = "forgone-vote skipped-terms counted-starts own-term peers-before-floor peers-before-guess \
-                 guess-in-campaigns private-guess only-voter";
-    assert_eq!(words.join(" "), format!("{rules} moving-copies lost-skips exact"));
 }
 
 #[test]
