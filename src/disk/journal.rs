@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 
 use super::direct_io::disk_error;
 use super::spawn_thread;
-use crate::io::DiskError;
+use crate::io::{DiskError, JournalWrite};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::logging::{Level, log};
 use crate::os::reactor::Waker;
@@ -45,10 +45,11 @@ impl JournalFiles {
     }
 
     /// Writes one copy after the other, durably.
-    fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let failure = self.files.iter().zip(&self.paths).find_map(|(file, path)| {
-            let error = file.write_all_at(bytes, offset).and_then(|()| file.sync_data()).err()?;
-            Some(disk_error("write the journal", path.display(), error))
+    fn write(&mut self, write: &JournalWrite) -> Result<(), DiskError> {
+        let failure = write.order.into_iter().find_map(|copy| {
+            let file = self.files.get(copy)?;
+            let error = file.write_all_at(&write.bytes, write.offset as u64).and_then(|()| file.sync_data()).err()?;
+            Some(disk_error("write the journal", self.paths[copy].display(), error))
         });
         failure.map_or(Ok(()), |error| self.give_up(error))
     }
@@ -101,8 +102,8 @@ fn sync_directory_of(path: &Path) -> io::Result<()> {
 /// Thread that writes a journal, because a flush of a file sleeps.
 #[derive(Debug)]
 pub(super) struct JournalWriter {
-    /// Takes the offset and the bytes of each write. `None` when the thread must end.
-    writes: Option<Sender<(u64, Vec<u8>)>>,
+    /// `None` when the thread must end.
+    writes: Option<Sender<JournalWrite>>,
     results: Receiver<Result<(), DiskError>>,
     is_writing: bool,
     thread: Option<JoinHandle<()>>,
@@ -110,23 +111,23 @@ pub(super) struct JournalWriter {
 
 impl JournalWriter {
     pub(super) fn new(mut files: JournalFiles, waker: Waker) -> Result<JournalWriter, DiskError> {
-        let (writes, receiver) = channel::<(u64, Vec<u8>)>();
+        let (writes, receiver) = channel();
         let (finished, results) = channel();
         let place = files.paths[0].display().to_string();
         let thread = spawn_thread("plimsoll-vote", &place, move || {
-            for (offset, bytes) in receiver {
+            for write in receiver {
                 // Fails if the disk is being dropped.
-                let _ = finished.send(files.write(offset, &bytes));
+                let _ = finished.send(files.write(&write));
                 waker.wake();
             }
         })?;
         Ok(JournalWriter { writes: Some(writes), results, is_writing: false, thread: Some(thread) })
     }
 
-    pub(super) fn start(&mut self, offset: u64, bytes: Vec<u8>) {
+    pub(super) fn start(&mut self, write: JournalWrite) {
         assert!(!std::mem::replace(&mut self.is_writing, true), "a journal has one write in flight");
         let writes = self.writes.as_ref().expect("the channel is open until the writer is dropped");
-        writes.send((offset, bytes)).expect("the thread runs until the writer is dropped");
+        writes.send(write).expect("the thread runs until the writer is dropped");
     }
 
     /// Returns the result of the write in flight, once it has ended.
@@ -157,13 +158,17 @@ mod tests {
     use super::*;
     use crate::support::temp_dir;
 
+    fn write(offset: usize, bytes: &[u8]) -> JournalWrite {
+        JournalWrite { order: [0, 1], offset, bytes: bytes.to_vec() }
+    }
+
     #[test]
     fn both_copies_get_each_write() {
         let directory = temp_dir();
         let paths = ["a", "b"].map(|name| directory.path().join(name));
         let (mut files, contents) = JournalFiles::open(paths.clone()).unwrap();
         assert_eq!(contents, [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]]);
-        files.write(4096, b"vote").unwrap();
+        files.write(&write(4096, b"vote")).unwrap();
         let (_, contents) = JournalFiles::open(paths).unwrap();
         assert!(contents.iter().all(|content| content[4096..].starts_with(b"vote")));
     }
@@ -178,13 +183,13 @@ mod tests {
             files
         };
         let mut files = with_unwritable_copy();
-        files.write(0, b"first").unwrap();
-        files.write(0, b"second").unwrap();
+        files.write(&write(0, b"first")).unwrap();
+        files.write(&write(0, b"second")).unwrap();
         assert!(paths.iter().all(|path| !path.exists()));
 
         let mut files = with_unwritable_copy();
         fs::remove_file(&paths[0]).unwrap();
         fs::create_dir(&paths[0]).unwrap();
-        assert!(files.write(0, b"first").unwrap_err().location.ends_with("/b"));
+        assert!(files.write(&write(0, b"first")).unwrap_err().location.ends_with("/b"));
     }
 }

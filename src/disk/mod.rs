@@ -51,7 +51,9 @@ use self::medium::{Medium, OpenSegment};
 use self::segment_worker::SegmentOrder;
 use self::uring::UringDriver;
 use crate::io::pool::BufferPool;
-use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, SegmentId, SegmentSource};
+use crate::io::{
+    Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, JournalWrite, SegmentId, SegmentSource,
+};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::os::affinity;
 use crate::os::reactor::{Reactor, ReactorKind};
@@ -386,8 +388,8 @@ impl Disk for FileDisk {
         self.common.discard_segment(segment);
     }
 
-    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
-        self.journal.as_mut().expect("the disk keeps a journal").start(offset, bytes);
+    fn write_journal(&mut self, write: JournalWrite) {
+        self.journal.as_mut().expect("the disk keeps a journal").start(write);
     }
 
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {

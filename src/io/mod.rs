@@ -120,6 +120,17 @@ pub trait SegmentSource {
 /// Sequence with which a disk reports a write of the journal. No batch reaches it.
 pub(crate) const JOURNAL_WRITE: WriteSequence = WriteSequence(u64::MAX - 2);
 
+/// The same bytes for both copies of a log's journal. One copy must be durable before the write of the other begins.
+#[doc(hidden)]
+#[derive(Debug)]
+#[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
+pub struct JournalWrite {
+    /// The numbers of the copies, 0 and 1, in the order of their writes.
+    pub(crate) order: [usize; 2],
+    pub(crate) offset: usize,
+    pub(crate) bytes: Vec<u8>,
+}
+
 /// Disk with one lane's log. The lane owns it and polls it. It reads in a blocking way only at start-up.
 pub trait Disk: SegmentSource {
     /// Blocks until everything that [`SegmentSource::read_blocking`] can see is on stable storage. For start-up: the
@@ -147,11 +158,11 @@ pub trait Disk: SegmentSource {
         unreachable!("this disk cannot discard segment {}", segment.0);
     }
 
-    /// Starts to write the same bytes to both copies of the log's journal, one copy after the other. One such write is
-    /// in flight at a time, and it is reported with the sequence `JOURNAL_WRITE`. Only a node's logs keep a journal.
+    /// Starts a write of the log's journal. One such write is in flight at a time, and it is reported with the sequence
+    /// `JOURNAL_WRITE`. Only a node's logs keep a journal.
     #[doc(hidden)]
-    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
-        unreachable!("this disk has no journal for {} bytes at {offset}", bytes.len());
+    fn write_journal(&mut self, write: JournalWrite) {
+        unreachable!("this disk has no journal for a write at byte {}", write.offset);
     }
 
     /// Reports finished operations to `sink` and returns their number. Never blocks.

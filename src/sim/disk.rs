@@ -11,7 +11,9 @@ use super::plan::Plan;
 use super::rot::RotState;
 use super::sectors::SectorState;
 use super::trace::TraceEvent;
-use crate::io::{Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, SegmentId, SegmentSource};
+use crate::io::{
+    Disk, DiskError, DiskEvent, DiskRead, DiskWrite, Full, JOURNAL_WRITE, JournalWrite, SegmentId, SegmentSource,
+};
 use crate::limits::{READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
 use crate::log::{ClosingMark, record};
 use crate::types::random::Random;
@@ -40,8 +42,7 @@ enum DiskOp {
     Read(DiskRead),
     /// Creates a segment, perhaps from an old one.
     Create(SegmentId, Option<SegmentId>),
-    /// Writes bytes at an offset of both copies of the journal.
-    Journal(usize, Vec<u8>),
+    Journal(JournalWrite),
 }
 
 /// The bytes of a write, and their place.
@@ -239,7 +240,7 @@ impl DiskState {
                     }
                 }
                 DiskOp::Create(segment, old) if random.chance(kept_ppm) => self.create(segment, old),
-                DiskOp::Journal(offset, bytes) => self.journal.tear(offset, &bytes, random),
+                DiskOp::Journal(write) => self.journal.tear(&write, random),
                 DiskOp::Create(..) | DiskOp::Read(_) => {}
             }
         }
@@ -423,8 +424,8 @@ impl Environment {
                 disk.read_into(segment.0, offset, into.spare_mut(0..len_bytes));
                 DiskEvent::Read { token, chunk: into }
             }
-            DiskOp::Journal(offset, bytes) => {
-                disk.journal.write(offset, &bytes);
+            DiskOp::Journal(write) => {
+                disk.journal.write(&write);
                 DiskEvent::Written(FlushProof::by_disk(JOURNAL_WRITE))
             }
             DiskOp::Create(segment, old) => {
@@ -526,8 +527,8 @@ impl Disk for SimDisk {
         }
     }
 
-    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
-        self.start(DiskOp::Journal(offset as usize, bytes));
+    fn write_journal(&mut self, write: JournalWrite) {
+        self.start(DiskOp::Journal(write));
     }
 
     fn can_discard(&self) -> bool {

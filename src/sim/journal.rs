@@ -3,6 +3,7 @@
 use super::disk::SimDisk;
 use super::environment::Environment;
 use super::simulator::Simulator;
+use crate::io::JournalWrite;
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::{Log, RecoveredShard};
 use crate::types::random::{Random, mix};
@@ -43,19 +44,21 @@ impl JournalCopies {
         held[offset..offset + bytes.len()].copy_from_slice(bytes);
     }
 
-    pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
-        self.write_copy(0, offset, bytes);
-        self.write_copy(1, offset, bytes);
+    pub(super) fn write(&mut self, write: &JournalWrite) {
+        for copy in write.order {
+            self.write_copy(copy, write.offset, &write.bytes);
+        }
         self.is_established |= self.covers_all;
     }
 
     /// Ends a write in the middle of either copy.
-    pub(super) fn tear(&mut self, offset: usize, bytes: &[u8], random: &mut Random) {
-        let torn = random.below(2) as usize;
-        if torn == 1 {
-            self.write_copy(0, offset, bytes);
+    pub(super) fn tear(&mut self, write: &JournalWrite, random: &mut Random) {
+        let [mut torn, second] = write.order;
+        if random.chance(500_000) {
+            self.write_copy(torn, write.offset, &write.bytes);
+            torn = second;
         }
-        for (at, sector) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+        for (at, sector) in (write.offset..).step_by(SECTOR_BYTES).zip(write.bytes.chunks(SECTOR_BYTES)) {
             if random.chance(500_000) {
                 self.write_copy(torn, at, sector);
             }

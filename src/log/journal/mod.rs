@@ -18,7 +18,7 @@ use super::shards::sketch::{LogSketch, TermMembers};
 use super::shards::{ShardLog, Shards};
 use super::write::head::Priority;
 use super::{Log, LogIdentity, RecoveredShard};
-use crate::io::Disk;
+use crate::io::{Disk, JournalWrite};
 use crate::types::{EntryId, ShardId, Vote};
 
 /// A copy has room for at least this many times its snapshot, so that snapshots are rare.
@@ -41,6 +41,8 @@ pub(super) struct LogJournal {
     number: u64,
     /// The offset of the next frame in each copy.
     offset: usize,
+    /// The order in which the copies are written. A crash must not tear the only whole copy, so that copy comes last.
+    order: [usize; 2],
     /// The length of each copy.
     len_bytes: usize,
 }
@@ -52,8 +54,8 @@ impl LogJournal {
         self.writing_for.or(self.pending_for).is_some_and(|first| first <= sequence)
     }
 
-    /// Returns the offset and the bytes of the next write, if one is due and none is in flight.
-    fn next_write(&mut self, shards: &Shards, owner: &LogIdentity) -> Option<(u64, Vec<u8>)> {
+    /// Returns the next write, if one is due and none is in flight.
+    fn next_write(&mut self, shards: &Shards, owner: &LogIdentity) -> Option<JournalWrite> {
         if self.writing_for.is_some() {
             return None;
         }
@@ -63,14 +65,14 @@ impl LogJournal {
         let offset = self.offset;
         if !core::mem::take(&mut self.is_snapshot_due) && offset + addition.len() <= self.len_bytes {
             self.offset += addition.len();
-            return Some((offset as u64, addition));
+            return Some(JournalWrite { order: self.order, offset, bytes: addition });
         }
         let mut snapshot = frames::encode(owner, self.number, FrameKind::Snapshot, &self.snapshot(shards));
         self.offset = snapshot.len();
         self.len_bytes = self.len_bytes.max(SNAPSHOTS_PER_COPY * snapshot.len()).next_multiple_of(FRAME_ALIGNMENT);
         // The zeros erase all earlier frames, and reserve the space for the later frames.
         snapshot.resize(self.len_bytes, 0);
-        Some((0, snapshot))
+        Some(JournalWrite { order: self.order, offset: 0, bytes: snapshot })
     }
 
     /// Forgets the dropped entries, and encodes all other facts.
@@ -113,7 +115,9 @@ impl<D: Disk> Log<D> {
     pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> usize {
         let (number, facts) = frames::read(&self.head.identity, copies);
         let len_bytes = copies[0].len().max(copies[1].len());
-        self.journal = LogJournal { number, len_bytes, ..LogJournal::default() };
+        let is_first_whole = frames::read(&self.head.identity, [copies[0], &[]]).1 == facts;
+        let order = if is_first_whole { [1, 0] } else { [0, 1] };
+        self.journal = LogJournal { number, order, len_bytes, ..LogJournal::default() };
         self.journal.shards.resize(self.shards.logs.len(), None);
         self.journal.replay(&facts.unwrap_or_default(), &self.shards);
         let covered = self.journal.shards.iter().flatten().count();
@@ -210,8 +214,8 @@ impl<D: Disk> Log<D> {
     /// Starts to write the new facts, unless a write of the journal is in flight.
     #[cold]
     pub(super) fn write_journal(&mut self) {
-        if let Some((offset, bytes)) = self.journal.next_write(&self.shards, &self.head.identity) {
-            self.disk.write_journal(offset, bytes);
+        if let Some(write) = self.journal.next_write(&self.shards, &self.head.identity) {
+            self.disk.write_journal(write);
         }
     }
 

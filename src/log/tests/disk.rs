@@ -55,8 +55,8 @@ pub(crate) struct MemDisk {
     pub(crate) read_bytes: u64,
     /// The content of each copy of the journal.
     pub(crate) journal: Vec<u8>,
-    /// The offset and the bytes of the journal's write in flight.
-    pub(crate) journal_write: Option<(u64, Vec<u8>)>,
+    /// The journal's write in flight.
+    pub(crate) journal_write: Option<crate::io::JournalWrite>,
     /// Whether a poll finishes that write.
     pub(crate) writes_journal: bool,
 }
@@ -192,8 +192,8 @@ impl Disk for MemDisk {
         self.preparing.push_back((segment, old));
     }
 
-    fn write_journal(&mut self, offset: u64, bytes: Vec<u8>) {
-        assert!(self.journal_write.replace((offset, bytes)).is_none());
+    fn write_journal(&mut self, write: crate::io::JournalWrite) {
+        assert!(self.journal_write.replace(write).is_none());
     }
 
     fn can_discard(&self) -> bool {
@@ -210,10 +210,11 @@ impl Disk for MemDisk {
     }
 
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
-        if let Some((offset, bytes)) = self.journal_write.take_if(|_| self.writes_journal) {
-            let end = offset as usize + bytes.len();
+        if let Some(crate::io::JournalWrite { offset, bytes, .. }) = self.journal_write.take_if(|_| self.writes_journal)
+        {
+            let end = offset + bytes.len();
             self.journal.resize(self.journal.len().max(end), 0);
-            self.journal[offset as usize..end].copy_from_slice(&bytes);
+            self.journal[offset..end].copy_from_slice(&bytes);
             self.events.push_back(DiskEvent::Written(FlushProof::by_disk(crate::io::JOURNAL_WRITE)));
         }
         while self.eager && !self.writes.is_empty() {

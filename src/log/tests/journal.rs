@@ -122,6 +122,16 @@ fn copies_complete_each_other_but_a_frame_that_both_lack_voids_the_journal() {
 }
 
 #[test]
+fn start_overwrites_the_only_whole_copy_last() {
+    let (image, journal) = history_with_a_hole();
+    let stale = &journal[..4 * BLOCK];
+    for (copies, order) in [([&journal, stale], [1, 0]), ([stale, &journal], [0, 1])] {
+        let (log, _) = open_with_journal(image.clone(), copies);
+        assert_eq!(log.disk().journal_write.as_ref().unwrap().order, order);
+    }
+}
+
+#[test]
 fn only_batches_with_new_facts_wait_for_the_journal() {
     type Step = fn(&mut Log<MemDisk>);
     let steps: [(Step, bool); 7] = [
