@@ -101,7 +101,7 @@ fn sync_directory_of(path: &Path) -> io::Result<()> {
 
 /// Thread that writes a journal, because a flush of a file sleeps.
 #[derive(Debug)]
-pub(super) struct JournalWriter {
+pub(super) struct JournalThread {
     /// `None` when the thread must end.
     writes: Option<Sender<JournalWrite>>,
     results: Receiver<Result<(), DiskError>>,
@@ -109,8 +109,8 @@ pub(super) struct JournalWriter {
     thread: Option<JoinHandle<()>>,
 }
 
-impl JournalWriter {
-    pub(super) fn new(mut files: JournalFiles, waker: Waker) -> Result<JournalWriter, DiskError> {
+impl JournalThread {
+    pub(super) fn new(mut files: JournalFiles, waker: Waker) -> Result<JournalThread, DiskError> {
         let (writes, receiver) = channel();
         let (finished, results) = channel();
         let place = files.paths[0].display().to_string();
@@ -121,13 +121,13 @@ impl JournalWriter {
                 waker.wake();
             }
         })?;
-        Ok(JournalWriter { writes: Some(writes), results, is_writing: false, thread: Some(thread) })
+        Ok(JournalThread { writes: Some(writes), results, is_writing: false, thread: Some(thread) })
     }
 
     pub(super) fn start(&mut self, write: JournalWrite) {
         assert!(!std::mem::replace(&mut self.is_writing, true), "a journal has one write in flight");
-        let writes = self.writes.as_ref().expect("the channel is open until the writer is dropped");
-        writes.send(write).expect("the thread runs until the writer is dropped");
+        let writes = self.writes.as_ref().expect("the channel is open until it is dropped");
+        writes.send(write).expect("the thread runs until it is dropped");
     }
 
     /// Returns the result of the write in flight, once it has ended.
@@ -142,7 +142,7 @@ impl JournalWriter {
     }
 }
 
-impl Drop for JournalWriter {
+impl Drop for JournalThread {
     fn drop(&mut self) {
         self.writes = None;
         if let Some(thread) = self.thread.take() {

@@ -44,7 +44,7 @@ pub(crate) use self::direct_io::read_what_is_left;
 pub use self::files::segment_path;
 pub(crate) use self::files::{FIRST_SEGMENT_DESCRIPTOR, parse_segment_name};
 use self::geometry::DeviceGeometry;
-use self::journal::JournalWriter;
+use self::journal::JournalThread;
 pub(crate) use self::journal::{JournalFiles, remove_journal};
 pub use self::medium::OPEN_SEGMENTS_MAX;
 use self::medium::{Medium, OpenSegment};
@@ -150,7 +150,7 @@ pub struct FileDisk {
     /// Requests in flight that wait for their segment to be opened.
     waiting: Vec<DiskRequest>,
     notes: Vec<String>,
-    journal: Option<JournalWriter>,
+    journal: Option<JournalThread>,
 }
 
 /// Passes requests to the system and returns their results.
@@ -213,7 +213,7 @@ impl FileDisk {
 
     /// Lets the disk write the log's journal to these files.
     pub(crate) fn keep_journal(&mut self, files: JournalFiles, reactor: &Reactor) -> Result<(), DiskError> {
-        self.journal = Some(JournalWriter::new(files, reactor.waker())?);
+        self.journal = Some(JournalThread::new(files, reactor.waker())?);
         Ok(())
     }
 
@@ -393,7 +393,7 @@ impl Disk for FileDisk {
     }
 
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
-        match self.journal.as_mut().and_then(JournalWriter::next_result) {
+        match self.journal.as_mut().and_then(JournalThread::next_result) {
             Some(Ok(())) => self.common.push_event(DiskEvent::Written(FlushProof::by_disk(JOURNAL_WRITE))),
             Some(Err(error)) => self.common.fail(error),
             None => {}

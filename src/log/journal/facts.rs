@@ -30,9 +30,10 @@ const MEMBERS: u32 = 3;
 const BASE: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
+#[allow(clippy::large_enum_variant, reason = "facts are passed on one by one, and not stored")]
 pub(super) enum JournalFact {
     Vote(Vote),
-    /// The entry `first` follows an entry of the term `previous`. The journal has all members in its term from there on.
+    /// The entry `first` follows an entry of the term `previous`. The journal has all later members of its term.
     TermStart {
         first: EntryId,
         previous: Term,

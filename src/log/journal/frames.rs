@@ -34,14 +34,14 @@ const VERSION: u8 = 1;
 const CRC_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone, Copy)]
-pub(super) enum FrameKind {
+pub(super) enum FactsKind {
     Snapshot = 1,
     Addition = 2,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
-struct JournalHeader {
+struct FactsHeader {
     crc: u32,
     magic: u32,
     number: u64,
@@ -53,16 +53,16 @@ struct JournalHeader {
     len_bytes: u64,
 }
 
-impl JournalHeader {
+impl FactsHeader {
     /// Returns this header with the fields that all frames of a log's journal share.
-    fn owned_by(self, owner: &LogIdentity) -> JournalHeader {
+    fn owned_by(self, owner: &LogIdentity) -> FactsHeader {
         let LogIdentity { cluster, node, lane, .. } = *owner;
-        JournalHeader { magic: MAGIC, version: VERSION, cluster, node, lane, ..self }
+        FactsHeader { magic: MAGIC, version: VERSION, cluster, node, lane, ..self }
     }
 }
 
-pub(super) fn encode(owner: &LogIdentity, number: u64, kind: FrameKind, facts: &[u8]) -> Vec<u8> {
-    let header = JournalHeader { number, kind: kind as u8, len_bytes: facts.len() as u64, ..Zeroable::zeroed() };
+pub(super) fn encode(owner: &LogIdentity, number: u64, kind: FactsKind, facts: &[u8]) -> Vec<u8> {
+    let header = FactsHeader { number, kind: kind as u8, len_bytes: facts.len() as u64, ..Zeroable::zeroed() };
     let mut frame = [bytemuck::bytes_of(&header.owned_by(owner)), facts].concat();
     let crc = crc32c(&frame[CRC_BYTES..]);
     frame[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -71,11 +71,11 @@ pub(super) fn encode(owner: &LogIdentity, number: u64, kind: FrameKind, facts: &
 }
 
 /// Returns the header and the facts of the frame at the beginning of these bytes, if it is whole and of this log.
-fn decode<'a>(owner: &LogIdentity, bytes: &'a [u8]) -> Option<(JournalHeader, &'a [u8])> {
-    let (header, rest) = bytes.split_at_checked(size_of::<JournalHeader>())?;
-    let header: JournalHeader = bytemuck::pod_read_unaligned(header);
+fn decode<'a>(owner: &LogIdentity, bytes: &'a [u8]) -> Option<(FactsHeader, &'a [u8])> {
+    let (header, rest) = bytes.split_at_checked(size_of::<FactsHeader>())?;
+    let header: FactsHeader = bytemuck::pod_read_unaligned(header);
     let facts = rest.get(..usize::try_from(header.len_bytes).ok()?).filter(|_| header == header.owned_by(owner))?;
-    (crc32c(&bytes[CRC_BYTES..size_of::<JournalHeader>() + facts.len()]) == header.crc).then_some((header, facts))
+    (crc32c(&bytes[CRC_BYTES..size_of::<FactsHeader>() + facts.len()]) == header.crc).then_some((header, facts))
 }
 
 /// Returns the highest number of a frame in these copies, and the facts from the newest snapshot on. Each frame may
@@ -88,7 +88,7 @@ pub(super) fn read(owner: &LogIdentity, copies: [&[u8]; 2]) -> (u64, Option<Vec<
     let mut parts = Vec::new();
     for (kind, facts) in (0..=newest).rev().map_while(|number| frames.get(&number)) {
         parts.push(*facts);
-        if *kind == FrameKind::Snapshot as u8 {
+        if *kind == FactsKind::Snapshot as u8 {
             parts.reverse();
             return (newest, Some(parts.concat()));
         }

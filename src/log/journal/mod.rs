@@ -13,7 +13,7 @@ mod frames;
 use alloc::vec::Vec;
 
 use self::facts::{JournalFact, ShardFacts};
-use self::frames::{FRAME_ALIGNMENT, FrameKind};
+use self::frames::{FRAME_ALIGNMENT, FactsKind};
 use super::shards::sketch::{LogSketch, TermMembers};
 use super::shards::{ShardLog, Shards};
 use super::write::head::Priority;
@@ -61,13 +61,13 @@ impl LogJournal {
         }
         self.writing_for = Some(self.pending_for.take()?);
         self.number += 1;
-        let addition = frames::encode(owner, self.number, FrameKind::Addition, &core::mem::take(&mut self.pending));
+        let addition = frames::encode(owner, self.number, FactsKind::Addition, &core::mem::take(&mut self.pending));
         let offset = self.offset;
         if !core::mem::take(&mut self.is_snapshot_due) && offset + addition.len() <= self.len_bytes {
             self.offset += addition.len();
             return Some(JournalWrite { order: self.order, offset, bytes: addition });
         }
-        let mut snapshot = frames::encode(owner, self.number, FrameKind::Snapshot, &self.snapshot(shards));
+        let mut snapshot = frames::encode(owner, self.number, FactsKind::Snapshot, &self.snapshot(shards));
         self.offset = snapshot.len();
         self.len_bytes = self.len_bytes.max(SNAPSHOTS_PER_COPY * snapshot.len()).next_multiple_of(FRAME_ALIGNMENT);
         // The zeros erase all earlier frames, and reserve the space for the later frames.
@@ -106,8 +106,8 @@ impl LogJournal {
 }
 
 impl<D: Disk> Log<D> {
-    /// Lets a log that has just opened keep a journal through [`Disk::write_journal`]. `copies` are the present contents
-    /// of both copies. They must be durable, and empty or zeroed if the log was written without them since.
+    /// Lets a log that has just opened keep a journal. `copies` are the present contents of both copies. They must be
+    /// durable, and empty or zeroed if the log was written without them since.
     ///
     /// Gives each covered shard in `recovered` the term of the journal. Returns the number of shards that the copies
     /// have covered.
