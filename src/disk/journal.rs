@@ -17,6 +17,9 @@ use crate::os::reactor::Waker;
 /// Minimum length of a copy. It takes about 60 writes between two snapshots.
 const COPY_BYTES_MIN: usize = 256 << 10;
 
+/// The content of the missing and unreadable parts of a copy. Zeros would state that no frame was written there.
+const UNKNOWN: u8 = 0xff;
+
 /// The open copies of a journal. There are none after they were removed.
 #[derive(Debug)]
 pub(crate) struct JournalFiles {
@@ -25,7 +28,7 @@ pub(crate) struct JournalFiles {
 }
 
 impl JournalFiles {
-    /// Opens both copies, and creates a missing copy. Returns their durable contents, with zeros for unreadable blocks.
+    /// Opens both copies, and creates a missing copy. Returns their durable contents.
     pub(crate) fn open(paths: [PathBuf; 2]) -> Result<(JournalFiles, [Vec<u8>; 2]), DiskError> {
         let mut journal = JournalFiles { paths, files: Vec::new() };
         let mut contents = [Vec::new(), Vec::new()];
@@ -54,14 +57,19 @@ impl JournalFiles {
         failure.map_or(Ok(()), |error| self.give_up(error))
     }
 
-    /// Removes both copies, so that no start trusts a journal that lacks a write. Returns `cause` if that fails.
-    fn give_up(&mut self, cause: DiskError) -> Result<(), DiskError> {
+    /// Removes both copies if a shortage has caused the error, so that a node with a full filesystem goes on, and no
+    /// start trusts a journal that lacks a write. Returns any other error.
+    fn give_up(&mut self, mut cause: DiskError) -> Result<(), DiskError> {
+        if !cause.no_space {
+            cause.cause += "; if this recurs, remove that file, and the next start renews it from the other copy";
+            return Err(cause);
+        }
         self.files.clear();
         if remove_journal(&self.paths).is_err() {
             return Err(cause);
         }
         let effect = "The node goes on without this journal, so a start with a hole in the log depends on all peers";
-        log(Level::Warning, format_args!("{cause}. {effect}. Mend the cause, and restart the node"));
+        log(Level::Warning, format_args!("{cause}. {effect}. Make room, and restart the node"));
         Ok(())
     }
 }
@@ -75,10 +83,10 @@ fn open_copy(path: &Path) -> io::Result<(File, Vec<u8>)> {
     } else {
         sync_directory_of(path)?;
     }
-    let mut bytes = vec![0; len_bytes.max(COPY_BYTES_MIN)];
+    let mut bytes = vec![UNKNOWN; len_bytes.max(COPY_BYTES_MIN)];
     for (offset, block) in (0..).step_by(BLOCK_BYTES_MAX).zip(bytes[..len_bytes].chunks_mut(BLOCK_BYTES_MAX)) {
         if file.read_exact_at(block, offset).is_err() {
-            block.fill(0);
+            block.fill(UNKNOWN);
         }
     }
     Ok((file, bytes))
@@ -167,29 +175,24 @@ mod tests {
         let directory = temp_dir();
         let paths = ["a", "b"].map(|name| directory.path().join(name));
         let (mut files, contents) = JournalFiles::open(paths.clone()).unwrap();
-        assert_eq!(contents, [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]]);
+        assert_eq!(contents, [vec![UNKNOWN; COPY_BYTES_MIN], vec![UNKNOWN; COPY_BYTES_MIN]]);
         files.write(&write(4096, b"vote")).unwrap();
         let (_, contents) = JournalFiles::open(paths).unwrap();
         assert!(contents.iter().all(|content| content[4096..].starts_with(b"vote")));
     }
 
     #[test]
-    fn journal_that_misses_a_write_is_removed_or_fails() {
+    fn only_a_full_filesystem_removes_the_journal() {
         let directory = temp_dir();
         let paths = ["a", "b"].map(|name| directory.path().join(name));
-        let with_unwritable_copy = || {
-            let (mut files, _) = JournalFiles::open(paths.clone()).unwrap();
-            files.files[1] = File::open(&paths[1]).unwrap();
-            files
-        };
-        let mut files = with_unwritable_copy();
+        let (mut files, _) = JournalFiles::open(paths.clone()).unwrap();
+        files.files[1] = File::open(&paths[1]).unwrap();
+        assert!(files.write(&write(0, b"first")).unwrap_err().location.ends_with("/b"));
+        assert!(paths.iter().all(|path| path.exists()));
+
+        files.files[1] = OpenOptions::new().write(true).open("/dev/full").unwrap();
         files.write(&write(0, b"first")).unwrap();
         files.write(&write(0, b"second")).unwrap();
         assert!(paths.iter().all(|path| !path.exists()));
-
-        let mut files = with_unwritable_copy();
-        fs::remove_file(&paths[0]).unwrap();
-        fs::create_dir(&paths[0]).unwrap();
-        assert!(files.write(&write(0, b"first")).unwrap_err().location.ends_with("/b"));
     }
 }

@@ -160,7 +160,7 @@ fn restart_keys(running: &Config, loaded: &Config) -> Vec<String> {
     let as_value = |config: &Config| toml::Value::try_from(config).ok();
     compare("", as_value(running).as_ref(), as_value(loaded).as_ref(), &mut keys);
     let deleted = running.members.iter().filter(|known| loaded.members.iter().all(|member| member.id != known.id));
-    keys.extend(deleted.map(|member| format!("member {} (deleted)", member.id)));
+    keys.extend(deleted.map(|member| format!("member {} (deleted; recoveries know it already)", member.id)));
     keys
 }
 
@@ -210,6 +210,9 @@ mod tests {
         loaded.members.pop();
         loaded.raft.heartbeat_ms += 1;
         loaded.log.capacity_mib = Some(1 << 20);
-        assert_eq!(restart_keys(&running, &loaded), ["log.capacity_mib", "raft.heartbeat_ms", "member 3 (deleted)"]);
+        assert_eq!(
+            restart_keys(&running, &loaded),
+            ["log.capacity_mib", "raft.heartbeat_ms", "member 3 (deleted; recoveries know it already)"]
+        );
     }
 }

@@ -78,13 +78,25 @@ fn decode<'a>(owner: &LogIdentity, bytes: &'a [u8]) -> Option<(FactsHeader, &'a 
     (crc32c(&bytes[CRC_BYTES..size_of::<FactsHeader>() + facts.len()]) == header.crc).then_some((header, facts))
 }
 
+/// Returns whether zeros or nothing follow the copy's newest frame. Other bytes may be the rest of a later frame.
+fn has_clean_end(owner: &LogIdentity, copy: &[u8]) -> bool {
+    let frames = (0..copy.len()).step_by(FRAME_ALIGNMENT).filter_map(|at| Some((at, decode(owner, &copy[at..])?)));
+    frames.max_by_key(|(_, (header, _))| header.number).is_some_and(|(at, (_, facts))| {
+        let end = (at + size_of::<FactsHeader>() + facts.len()).next_multiple_of(FRAME_ALIGNMENT);
+        copy.iter().skip(end).take(FRAME_ALIGNMENT).all(|byte| *byte == 0)
+    })
+}
+
 /// Returns the highest number of a frame in these copies, and the facts from the newest snapshot on. Each frame may
-/// come from either copy. The facts are `None` if a frame is missing in both.
+/// come from either copy. The facts are `None` if both copies lack a frame, or if neither shows the end of its frames.
 pub(super) fn read(owner: &LogIdentity, copies: [&[u8]; 2]) -> (u64, Option<Vec<u8>>) {
     let places = copies.into_iter().flat_map(|copy| (0..copy.len()).step_by(FRAME_ALIGNMENT).map(|at| &copy[at..]));
     let whole = places.filter_map(|bytes| decode(owner, bytes));
     let frames: BTreeMap<u64, _> = whole.map(|(header, facts)| (header.number, (header.kind, facts))).collect();
     let newest = frames.keys().next_back().copied().unwrap_or(0);
+    if !copies.iter().any(|copy| has_clean_end(owner, copy)) {
+        return (newest, None);
+    }
     let mut parts = Vec::new();
     for (kind, facts) in (0..=newest).rev().map_while(|number| frames.get(&number)) {
         parts.push(*facts);

@@ -16,10 +16,9 @@ use self::facts::{JournalFact, ShardFacts};
 use self::frames::{FRAME_ALIGNMENT, FactsKind};
 use super::shards::sketch::{LogSketch, TermMembers};
 use super::shards::{ShardLog, Shards};
-use super::write::head::Priority;
 use super::{Log, LogIdentity, RecoveredShard};
 use crate::io::{Disk, JournalWrite};
-use crate::types::{EntryId, ShardId, Vote};
+use crate::types::{EntryId, NodeId, ShardId, Vote};
 
 /// A copy has room for at least this many times its snapshot, so that snapshots are rare.
 const SNAPSHOTS_PER_COPY: usize = 4;
@@ -107,10 +106,9 @@ impl LogJournal {
 
 impl<D: Disk> Log<D> {
     /// Lets a log that has just opened keep a journal. `copies` are the present contents of both copies. They must be
-    /// durable, and empty or zeroed if the log was written without them since.
+    /// durable, and without frames if the log was written without them since.
     ///
-    /// Gives each covered shard in `recovered` the term of the journal. Returns the number of shards that the copies
-    /// have covered.
+    /// Updates the votes in `recovered`. Returns the number of shards that the copies have covered.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
     pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> usize {
         let (number, facts) = frames::read(&self.head.identity, copies);
@@ -133,32 +131,30 @@ impl<D: Disk> Log<D> {
         covered
     }
 
-    /// Enters the journal's term if the log lacks the journal's vote. Returns whether it did.
+    /// Lets a shard in doubt enter the journal's term if the log lacks the journal's vote. Returns whether it did. In a
+    /// shard without doubt, such a vote has never left the node.
     ///
     /// A crash may have left that vote in one copy only. The node therefore does not grant it again, and votes for
     /// itself instead.
     fn restore_vote(&mut self, position: usize) -> bool {
         let log = &mut self.shards.logs[position];
-        let Some(facts) = self.journal.shards[position].as_ref().filter(|facts| facts.vote != log.vote) else {
-            return false;
-        };
-        let own = crate::types::NodeId(self.head.identity.node);
+        let facts = self.journal.shards[position].as_ref();
+        let Some(facts) = facts.filter(|facts| log.is_in_doubt && facts.vote != log.vote) else { return false };
+        let own = NodeId(self.head.identity.node);
         log.vote = Vote { term: facts.vote.term, candidate: facts.vote.candidate.map(|_| own) };
-        // Earlier releases read only the log.
-        if self.room_for_vote().is_ok() {
-            self.append_vote_again(position, Priority::High);
-        }
         true
     }
 
-    /// Begins to cover a shard, if the log knows everything about it.
+    /// Adds all facts of a shard to the journal, if the log knows everything about that shard.
     pub(super) fn cover_shard(&mut self, position: usize) {
         let log = &self.shards.logs[position];
         let is_known = !log.is_unlinked() && !log.is_in_doubt && log.guesses.is_empty();
-        if let Some(facts) = self.journal.shards.get_mut(position).filter(|facts| is_known && facts.is_none()) {
-            *facts = Some(ShardFacts::of(log));
-            self.request_snapshot();
+        let Some(facts) = self.journal.shards.get_mut(position).filter(|_| is_known) else { return };
+        let facts = facts.get_or_insert_default();
+        for fact in ShardFacts::of(log).all() {
+            facts.apply(fact);
         }
+        self.request_snapshot();
     }
 
     fn request_snapshot(&mut self) {

@@ -55,10 +55,15 @@ impl<D: Disk> Log<D> {
         self.shards.logs[self.shards.position_of(shard)].is_in_doubt
     }
 
-    /// Returns the highest term of a shard in doubt, if there is such a shard.
+    /// Returns the highest term of a shard that is in doubt and has no journal, if there is such a shard.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn doubtful_term(&self) -> Option<crate::types::Term> {
-        self.shards.logs.iter().filter(|log| log.is_in_doubt).map(|log| log.vote.term).max()
+        self.shards
+            .logs
+            .iter()
+            .filter(|log| log.is_in_doubt && !self.is_journaled(log.shard))
+            .map(|log| log.vote.term)
+            .max()
     }
 
     /// Describes the first hole that the start has met, if the log has not made it good.

@@ -122,6 +122,31 @@ fn copies_complete_each_other_but_a_frame_that_both_lack_voids_the_journal() {
 }
 
 #[test]
+fn damaged_last_frame_of_the_only_copy_voids_the_journal() {
+    let mut log = new_journaled();
+    log.append_vote(ShardId(4), vote(1, 1));
+    append(&mut log, 4, 1, b"kept");
+    let lost = written_by(&mut log, |log| log.append_vote(SHARD, vote(3, 3)));
+    let (image, mut journal) = close_without(log, lost);
+    assert!(open_with_journal(image.clone(), [&journal, &[]]).0.is_journaled(SHARD));
+    journal[2 * BLOCK + 50] ^= 1;
+    assert!(!open_with_journal(image, [&journal, &[]]).0.is_journaled(SHARD));
+}
+
+#[test]
+fn start_with_a_whole_log_adds_the_facts_that_the_journal_lacks() {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    append(&mut log, 1, 1, b"kept");
+    flush(&mut log);
+    let stale = log.disk().journal.clone();
+    append_members(&mut log, 1, voters(5));
+    flush(&mut log);
+    let (log, _) = open_with_journal(close(log), [&stale; 2]);
+    assert_eq!(log.journal_sketch(0).unwrap().members.len(), 1);
+}
+
+#[test]
 fn start_overwrites_the_only_whole_copy_last() {
     let (image, journal) = history_with_a_hole();
     let stale = &journal[..4 * BLOCK];

@@ -1,9 +1,9 @@
-//! The file that counts the starts at which a lane's log has left a shard in doubt. The count decides which terms such
-//! a shard skips, so it must lie outside the log.
+//! The file that counts the starts at which a lane's log has left a shard in doubt without a journal. The count decides
+//! which terms such a shard skips, so it must lie outside the log.
 //!
 //! The file holds one line of three decimal numbers: the version of this format, the count, and the CRC32C of the text
-//! before the last space. The line has a fixed length, and every start creates the file. A start in doubt therefore
-//! needs no room on the filesystem.
+//! before the last space. The line has a fixed length, and every start creates the file. A later start in doubt
+//! therefore needs no room on the filesystem.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
