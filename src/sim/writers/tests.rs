@@ -6,7 +6,7 @@ use crate::sim::{Bounds, RunOptions, run};
 fn numbers_of_competing_writers_have_no_gap_and_no_repeat() {
     let bounds = Bounds { nodes: Some(3), clients_max: Some(1), calm_network: true, ..Bounds::default() };
     let mut totals = [0; 3];
-    for seed in (0..).filter(|seed| Plan::draw(*seed, &bounds).writers.is_some()).take(8) {
+    for seed in (0..).filter(|seed| Plan::draw(*seed, &bounds).writers.is_some()).take(20) {
         let run = run(seed, &bounds, RunOptions::default());
         assert_eq!(run.violation, None, "seed {seed}\n{}", run.trace.join("\n"));
         totals[0] += run.counts.numbered_records;
