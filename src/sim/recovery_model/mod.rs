@@ -35,7 +35,7 @@ const SMALL_SETTINGS: [&str; 10] = [
     "123,12 done=1 elections=1 marks=1 losses=1",
     "12,1 elections=2 marks=1 losses=1 holes=1 gaps",
     "1,12 elections=2 crashes=1 marks=1 losses=1 late-flush",
-    "123 elections=2 marks=2 losses=2 journals=123",
+    "123 elections=1 marks=2 losses=2 journals=123",
     "123 elections=1 records=1 holes=2 gaps exact journals=123",
 ];
 
