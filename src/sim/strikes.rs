@@ -60,7 +60,7 @@ impl Environment {
         }
     }
 
-    /// Repairs all links but those of this node.
+    /// Repairs all links except the links of this node.
     fn cut_off_alone(&mut self, node: usize) {
         self.record_event(node, TraceEvent::FaultInjected { fault: Fault::Isolate });
         self.inject_network_fault(Fault::Heal, node);

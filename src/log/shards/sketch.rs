@@ -35,7 +35,7 @@ const LACKS_LAST_RECORD: u16 = 16;
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
 
-/// Terms that one start in doubt stands for. Each of 64 nodes may add its lost terms to those of another node.
+/// Terms that one start in doubt stands for. Each of 64 nodes may add its lost terms to the terms of another node.
 const TERMS_PER_START: u64 = 64 * LOST_TERMS_MAX;
 
 /// Maximum number of runs in an encoded sketch: all that its head can count. It keeps the newest.
