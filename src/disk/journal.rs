@@ -112,8 +112,11 @@ fn sync_directory_of(path: &Path) -> io::Result<()> {
 pub(super) struct JournalThread {
     /// `None` when the thread must end.
     writes: Option<Sender<JournalWrite>>,
-    results: Receiver<Result<(), DiskError>>,
+    /// The result of each write: whether the copies were removed.
+    results: Receiver<Result<bool, DiskError>>,
     is_writing: bool,
+    /// Whether the copies were removed for lack of space, as of the last write.
+    pub(super) is_dropped: bool,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -125,11 +128,11 @@ impl JournalThread {
         let thread = spawn_thread("plimsoll-vote", &place, move || {
             for write in receiver {
                 // Fails if the disk is being dropped.
-                let _ = finished.send(files.write(&write));
+                let _ = finished.send(files.write(&write).map(|()| files.files.is_empty()));
                 waker.wake();
             }
         })?;
-        Ok(JournalThread { writes: Some(writes), results, is_writing: false, thread: Some(thread) })
+        Ok(JournalThread { writes: Some(writes), results, is_writing: false, is_dropped: false, thread: Some(thread) })
     }
 
     pub(super) fn start(&mut self, write: JournalWrite) {
@@ -146,7 +149,8 @@ impl JournalThread {
         }
         let result = self.results.try_recv().ok()?;
         self.is_writing = false;
-        Some(result)
+        self.is_dropped |= matches!(result, Ok(true));
+        Some(result.map(drop))
     }
 }
 

@@ -392,6 +392,10 @@ impl Disk for FileDisk {
         self.journal.as_mut().expect("the disk keeps a journal").start(write);
     }
 
+    fn has_dropped_journal(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.is_dropped)
+    }
+
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize {
         match self.journal.as_mut().and_then(JournalThread::next_result) {
             Some(Ok(())) => self.common.push_event(DiskEvent::Written(FlushProof::by_disk(JOURNAL_WRITE))),

@@ -126,6 +126,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         (Problem::LogDamaged, Symptom::LogDamaged),
         (Problem::CheckpointDamaged, Symptom::CheckpointDamaged),
         (Problem::LogWorn, Symptom::LogWorn),
+        (Problem::NoJournal, Symptom::NoJournal),
         (Problem::Recovering, Symptom::Suspended),
     ] {
         verdict.blame(problem, evidence.select(|witness| witness.has(symptom)));

@@ -94,6 +94,7 @@ problems! {
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"
     NoSpace Warning "no_space" "has no disk space for the next segment of its log. Free space on its filesystem"
     LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk"
+    NoJournal Warning "no_journal" "runs without a journal of its votes, because the filesystem of its data directory was full. After damage to its log, it would wait for every other node. Free space there, and restart it"
     LogWorn Warning "log_worn" "has used most of the segment numbers of its log, and stops at the last one. Give it an empty data directory with `plimsoll members replace`, one node after the other"
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"

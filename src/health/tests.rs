@@ -147,6 +147,7 @@ fn damage_and_lack_of_space_are_warnings() {
         (Symptom::CheckpointDamaged, Problem::CheckpointDamaged),
         (Symptom::NoSpace, Problem::NoSpace),
         (Symptom::LogWorn, Problem::LogWorn),
+        (Symptom::NoJournal, Problem::NoJournal),
     ] {
         let mut scene = Scene::well();
         scene.report(1).note(symptom, true);

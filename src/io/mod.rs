@@ -165,6 +165,13 @@ pub trait Disk: SegmentSource {
         unreachable!("this disk has no journal for a write at byte {}", write.offset);
     }
 
+    /// Returns whether the disk has removed the log's journal for lack of space. It then confirms each write of the
+    /// journal without making it.
+    #[doc(hidden)]
+    fn has_dropped_journal(&self) -> bool {
+        false
+    }
+
     /// Reports finished operations to `sink` and returns their number. Never blocks.
     fn poll(&mut self, sink: &mut impl FnMut(DiskEvent)) -> usize;
 }
@@ -172,7 +179,8 @@ pub trait Disk: SegmentSource {
 /// Event that [`PeerTransport::poll`] reports.
 #[derive(Debug)]
 pub enum PeerEvent<'a> {
-    /// The peer is connected and can receive frames.
+    /// The peer is connected and can receive frames. Each new process of a peer causes this event before its first
+    /// frame, also without a [`PeerEvent::Down`] in between.
     Up(NodeId),
     /// The connection to a peer has closed.
     Down {

@@ -41,7 +41,7 @@ pub use self::drain::DRAIN_BOUND;
 pub use self::events::{EngineEvent, Impairment};
 pub use self::host::{FixedHost, LaneHost};
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
-pub(crate) use self::peers::survey::SurveyBranch;
+pub(crate) use self::peers::shard_survey::SurveyBranch;
 pub use self::turn::{Lane, StopReason, Turn};
 use crate::identity::FoundingState;
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};

@@ -1,8 +1,11 @@
 //! A node whose disk may have lost its last entries or its last vote.
 //!
-//! Such a node gets no message until its caller knows the term and the last entry of every other node. The node may
-//! have voted in the highest of these terms, so it votes only in later ones. It may have acknowledged the highest of
-//! these entries, so that is its *floor*: it votes as if it had the entry, and starts no election before it has.
+//! The node's *floor* is an entry after which it has acknowledged nothing that can commit. It votes as if it had that
+//! entry, and starts no election before it has. A floor stays valid, so it only ever falls.
+//!
+//! A node that has kept its vote follows at once, with the end of its term as its floor. Any other node gets no message
+//! until its caller knows the term of every other node. It may have voted in the highest of these terms, so it votes
+//! only in later terms.
 //!
 //! A node also starts no election while it has only guessed an entry after its members. That entry may name others.
 
@@ -10,10 +13,10 @@ use super::effects::Effects;
 use super::follower::Follower;
 use super::local_log::LocalLog;
 use super::{InitialState, Raft, RoleState};
-use crate::types::{EntryId, Index, Term, Vote};
+use crate::types::{EntryId, Index, Term, Time, Vote};
 
 impl Raft {
-    /// Starts no election until [`Raft::set_floor`] is called.
+    /// Starts no election until [`Raft::lower_floor`] is called.
     pub(crate) fn suspend(&mut self) {
         self.floor = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
     }
@@ -38,13 +41,40 @@ impl Raft {
         }
     }
 
-    pub(crate) fn set_floor(&mut self, floor: EntryId) {
-        self.floor = floor;
+    /// Becomes a follower in this term, if it is higher than the node's term.
+    pub(crate) fn enter_term(&mut self, now: Time, term: Term, effects: &mut Effects) {
+        if term > self.vote.term {
+            self.become_follower(now, term, None, effects);
+        }
+    }
+
+    pub(crate) fn lower_floor(&mut self, floor: EntryId) {
+        self.floor = self.floor.min(floor);
+    }
+
+    /// Lowers the floor of a node that has kept its vote. It has never had an entry of a later term.
+    pub(crate) fn lower_floor_to_term(&mut self) {
+        self.lower_floor(EntryId { term: self.vote.term, index: Index(u64::MAX) });
+    }
+
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn floor(&self) -> EntryId {
+        self.floor
     }
 
     /// Sets the last entry whose content no node knows, or 0.
     pub(crate) fn set_last_guess(&mut self, index: Index) {
         self.last_guess = index;
+    }
+
+    /// Returns whether guessed entries prevent the node's elections for good, because no leader can replace them.
+    pub(crate) fn has_committed_guess(&self) -> bool {
+        self.members_index < self.last_guess && self.last_guess <= self.commit
+    }
+
+    /// Returns whether the node knows a leader that has committed an entry of its own term.
+    pub(crate) fn has_established_leader(&self) -> bool {
+        self.leader.is_some() && self.term_at(self.commit) == Some(self.vote.term)
     }
 
     /// Returns whether the node may lack entries that it has acknowledged, or that name its members.

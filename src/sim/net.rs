@@ -22,10 +22,11 @@ pub(super) enum NetEvent {
         peer: NodeId,
         by_peer: bool,
     },
-    /// `store_tag` identifies the sender's data directory.
+    /// `store_tag` identifies the sender's data directory, and `generation` its process.
     Frame {
         from: NodeId,
         store_tag: u32,
+        generation: u32,
         bytes: Vec<u8>,
     },
     Datagram {
@@ -229,7 +230,7 @@ impl Environment {
             Some(_) => NetEvent::Datagram { from, bytes },
             None => {
                 let store_tag = self.nodes[node_index(from)].store(node_index(from)).tag();
-                NetEvent::Frame { from, store_tag, bytes }
+                NetEvent::Frame { from, store_tag, generation: self.nodes[node_index(from)].generation, bytes }
             }
         };
         self.schedule(at_ns, SimEvent::Net { to, event });
@@ -269,7 +270,7 @@ impl SimLink {
             Some(plan) if plan.reliable => SimLink::Reliable(Box::new(CheckedLink::new(env, node, plan, pool))),
             Some(plan) => SimLink::Datagrams(Box::new(CheckedLink::new(env, node, plan, pool))),
             None => {
-                let peers = vec![(0, false); env.borrow().nodes.len()];
+                let peers = vec![FramePeer::default(); env.borrow().nodes.len()];
                 SimLink::Frames(FrameLink { env, node, spare: Vec::new(), peers })
             }
         }
@@ -356,8 +357,15 @@ pub(super) struct FrameLink {
     node: usize,
     /// Memory of the last inbox, for reuse.
     spare: Vec<NetEvent>,
-    /// The tag of each peer's newest data directory, and whether the peer is connected.
-    peers: Vec<(u32, bool)>,
+    peers: Vec<FramePeer>,
+}
+
+/// The newest data directory and process of a peer that a [`FrameLink`] has met.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct FramePeer {
+    store_tag: u32,
+    generation: u32,
+    is_connected: bool,
 }
 
 impl FrameLink {
@@ -365,7 +373,8 @@ impl FrameLink {
     fn dial(&mut self, sink: &mut impl FnMut(PeerEvent<'_>)) {
         for peer in (0..self.peers.len()).filter(|peer| *peer != self.node) {
             let mut env = self.env.borrow_mut();
-            let connected = (env.nodes[peer].store(peer).tag(), true);
+            let store_tag = env.nodes[peer].store(peer).tag();
+            let connected = FramePeer { store_tag, generation: env.nodes[peer].generation, is_connected: true };
             let is_cut = env.net.is_cut(self.node, peer) || env.net.is_cut(peer, self.node);
             if self.peers[peer] != connected && env.nodes[peer].up && !is_cut && env.connect(self.node, peer) {
                 drop(env);
@@ -384,14 +393,16 @@ impl PeerTransport for FrameLink {
         for event in inbox.drain(..) {
             match event {
                 NetEvent::Down { peer, by_peer } => {
-                    self.peers[node_index(peer)].1 = false;
+                    self.peers[node_index(peer)].is_connected = false;
                     sink(PeerEvent::Down { peer, by_peer });
                 }
-                NetEvent::Frame { from, store_tag, bytes } => {
+                NetEvent::Frame { from, store_tag, generation, bytes } => {
                     let known = &mut self.peers[node_index(from)];
                     // A connection to a new directory replaces the former one.
-                    if store_tag >= known.0 {
-                        if core::mem::replace(known, (store_tag, true)) != (store_tag, true) {
+                    if store_tag >= known.store_tag {
+                        let generation = generation.max(known.generation);
+                        let connected = FramePeer { store_tag, generation, is_connected: true };
+                        if core::mem::replace(known, connected) != connected {
                             sink(PeerEvent::Up(from));
                         }
                         sink(PeerEvent::Frame { from, bytes: &bytes });
@@ -407,7 +418,7 @@ impl PeerTransport for FrameLink {
 
     fn pin_peers(&mut self) {
         let registry = self.env.borrow().nodes[self.node].peer_registry();
-        for peer in (0..self.peers.len()).filter(|peer| self.peers[*peer].1) {
+        for peer in (0..self.peers.len()).filter(|peer| self.peers[*peer].is_connected) {
             registry.pin(node_id(peer));
         }
     }

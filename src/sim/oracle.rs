@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use super::committed::CommittedLog;
 use super::counts::RunCounts;
+use super::disk::SimDisk;
 use super::plan::Plan;
 use crate::io::ClientId;
+use crate::log::Log;
 use crate::log::Reclaim;
 use crate::log::record::{FLAG_BUNDLE, FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
 use crate::raft::{Message, Role};
@@ -228,19 +230,23 @@ impl Oracle {
         self.checkpoints[node].fill(self.shards[0].before);
     }
 
-    /// Notes that a shard of a node that has started takes no part yet. In doubt, it may lack its last entries and
-    /// a term that no peer has heard of.
+    /// Notes that a shard of a node that has started takes no part yet. In doubt, it may lack its last entries, and
+    /// without a journal also a term that no peer has heard of.
     pub(super) fn on_suspended(
         &mut self,
         node: usize,
         shard: ShardId,
-        is_in_doubt: bool,
+        log: &Log<SimDisk>,
         is_lost: impl Fn(EntryId) -> bool,
     ) {
         let seen = &mut self.observed[node][shard.0 as usize];
         (seen.is_suspended, seen.commit) = (true, Index::ZERO);
-        if is_in_doubt {
-            (seen.durable, seen.members, seen.announced_term) = (EntryId::default(), Index::ZERO, Term(0));
+        if log.is_in_doubt(shard) {
+            seen.durable = EntryId::default();
+            seen.members = Index::ZERO;
+            if !log.is_journaled(shard) {
+                seen.announced_term = Term(0);
+            }
         }
         // The term of an uncommitted entry may be lost with its only copy.
         if seen.durable.index > self.shards[shard.0 as usize].last_index() && is_lost(seen.durable) {

@@ -14,6 +14,7 @@ use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::io::unreadable::{self, SECTOR_BYTES};
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::log::ShardDamage;
 use crate::log::record::{self, RecordKind};
 use crate::types::{EntryId, ShardId, Term};
 
@@ -333,6 +334,21 @@ impl Simulator {
             let lacking = self.lanes.iter().flatten().filter(|lane| !lane.is_suspended(shard));
             let lacking = Vec::from_iter(lacking.filter_map(|lane| lane.raft(shard)).filter(|it| it.lacks_entries()));
             lacking.len() > 1 && lacking.iter().any(|raft| !raft.is_below_floor())
+        })
+    }
+
+    /// Returns whether the floor of a node lies after an entry without a copy. No node can tell whether that entry was
+    /// committed, so their shard may get no leader that commits.
+    pub(super) fn is_floor_beyond_last_copy(&self, env: &Environment) -> bool {
+        self.lanes.iter().flatten().any(|lane| {
+            lane.log().shard_damage().any(|ShardDamage { shard, first: index, .. }| {
+                let Some(id) = lane.term_at(shard, index).map(|term| EntryId { term, index }) else { return false };
+                let mut rafts = self.lanes.iter().flatten().filter_map(|lane| lane.raft(shard));
+                let is_after = |floor: EntryId| floor >= id && floor.term != Term(u64::MAX);
+                rafts.any(|raft| raft.is_below_floor() && is_after(raft.floor()))
+                    && !env.oracle.shards[shard.0 as usize].contains(id)
+                    && !(0..self.plan.nodes).any(|node| self.has_whole(env, node, (shard, Some(id))))
+            })
         })
     }
 

@@ -271,7 +271,10 @@ impl Simulator {
             }
         }
         env.oracle.branches |= lane.survey_branches();
-        if env.calm && env.oracle.branches >> SurveyBranch::Guessed as u8 & 1 == 1 && self.is_blocked_by_guess() {
+        let has_taken = |branch: SurveyBranch| env.calm && env.oracle.branches >> branch as u8 & 1 == 1;
+        if has_taken(SurveyBranch::Guessed) && self.is_blocked_by_guess()
+            || has_taken(SurveyBranch::BelowFloor) && self.is_floor_beyond_last_copy(env)
+        {
             env.oracle.excuse_stalls();
         }
         if let Some(table) = &self.watermark_tables[node] {
@@ -444,7 +447,7 @@ impl Simulator {
         for shard in (0..plan.shards).map(ShardId) {
             if lane.is_suspended(shard) {
                 let is_lost = |id| env.nodes[node].disk.is_whole((shard, Some(id)), u64::MAX) == Some(false);
-                env.oracle.on_suspended(node, shard, lane.log().is_in_doubt(shard), is_lost);
+                env.oracle.on_suspended(node, shard, lane.log(), is_lost);
             } else {
                 check_started(env, node, &lane, shard);
             }

@@ -75,6 +75,13 @@ pub(crate) fn lose_entry_in(place: &Path, index: u64) {
     file.sync_all().unwrap();
 }
 
+/// Zeroes a log from entry 800 on.
+fn lose_end(cluster: &Cluster, node: NodeId) {
+    let place = place_of(cluster, node);
+    let file = File::options().write(true).open(&place).unwrap();
+    file.write_all_at(&vec![0; USED_BYTES / 2], block_of(&place, 800)).unwrap();
+}
+
 /// Waits until a node has reported the repair of an entry, or of batches that it had in memory.
 fn await_repair(cluster: &Cluster, node: NodeId, earlier_bytes: usize) {
     wait_for_nodes(cluster, "the repair", || {
@@ -173,9 +180,7 @@ fn new_member_gets_all_entries_from_two_nodes_with_a_lost_sector_each() {
 fn node_that_loses_the_end_of_its_log_after_a_clean_stop_asks_its_peers() {
     let (mut cluster, mut ledger) = filled("lost-end", None);
     stop_cleanly(&mut cluster, ONE);
-    let place = place_of(&cluster, ONE);
-    let file = File::options().write(true).open(&place).unwrap();
-    file.write_all_at(&vec![0; USED_BYTES / 2], block_of(&place, 800)).unwrap();
+    lose_end(&cluster, ONE);
     let end = verify_directory(&cluster.config(ONE).data_dir).unwrap().remove(0).1.end;
     assert!(matches!(&end, LogEnd::Corrupt { what } if what.contains("was longer")), "{end:?}");
     cluster.start(ONE).unwrap();
@@ -274,34 +279,72 @@ fn founder_that_has_lost_the_change_of_members_does_not_lead_alone() {
     check(&cluster, &mut ledger);
 }
 
-#[test]
-fn node_with_a_hole_waits_for_a_dead_learner_until_a_reload_deletes_its_table() {
+/// Stops three voters and their learner. The voters start again, and some have lost the end of their logs.
+fn start_with_holes_and_a_dead_learner(name: &str, damaged: &[NodeId]) -> (Cluster, Ledger) {
     fn tune(config: &mut Config) {
         relax_timeouts(config);
         config.members[3].role = plimsoll::config::MemberRole::Learner;
     }
     let options = ClusterOptions { nodes: 4, segment_mib: 8, capacity_mib: 32, tune, ..stable() };
-    let mut cluster = cluster("awaited-learner", &options);
+    let mut cluster = cluster(name, &options);
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
     ledger.load(4, |ledger| ledger.acknowledged.len() >= RECORDS);
     check(&cluster, &mut ledger);
-    for node in [NodeId(4), ONE] {
-        cluster.kill(node).unwrap();
+    for node in [4, 1, 2, 3].map(NodeId) {
+        stop_cleanly(&mut cluster, node);
     }
-    lose_entry(&cluster, ONE, 200);
-    cluster.start(ONE).unwrap();
-    let config = cluster.config_path(ONE).to_owned();
-    let plimsoll = |word: &str| Command::new(binary()).args([word, "--config"]).arg(&config).output().unwrap();
+    for &node in damaged {
+        lose_end(&cluster, node);
+    }
+    for node in [1, 2, 3].map(NodeId) {
+        cluster.start(node).unwrap();
+    }
+    (cluster, ledger)
+}
+
+#[test]
+fn node_with_a_hole_needs_no_learner_while_the_other_voters_have_a_leader() {
+    let (cluster, mut ledger) = start_with_holes_and_a_dead_learner("needless-learner", &[ONE]);
+    wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
+    ledger.check(&cluster, &[ONE]);
+}
+
+#[test]
+fn voters_with_holes_wait_for_a_dead_learner_until_a_reload_deletes_its_table() {
+    let voters = [1, 2, 3].map(NodeId);
+    let (mut cluster, mut ledger) = start_with_holes_and_a_dead_learner("awaited-learner", &voters[..2]);
+    let plimsoll = |word: &str, config: &Path| Command::new(binary()).args([word, "--config"]).arg(config).output();
     wait_for_nodes(&cluster, "status names the learner, and no other node", || {
-        let status = String::from_utf8(plimsoll("status").stdout).unwrap();
-        status.contains("node 4 must answer before node 1, which has a hole in its log, goes on with shard 0")
+        let status = String::from_utf8(plimsoll("status", cluster.config_path(ONE)).unwrap().stdout).unwrap();
+        status.contains("node 4 must answer before node 1, 2, which has a hole in its log, goes on with shard 0")
             && status.matches("must answer").count() == 1
     });
     assert!(!cluster.log(ONE).contains("the terms and votes of all shards"));
-    cluster.reconfigure(ONE, |config| config.members.truncate(3)).unwrap();
-    assert_done(&plimsoll("reload"));
+    for node in voters {
+        cluster.reconfigure(node, |config| config.members.truncate(3)).unwrap();
+        assert_done(&plimsoll("reload", cluster.config_path(node)).unwrap());
+    }
     wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
-    ledger.check(&cluster, &[ONE]);
+    ledger.check(&cluster, &voters);
+}
+
+#[test]
+fn status_names_a_node_without_room_for_its_journal_until_its_restart() {
+    let (mut cluster, _) = filled("no-journal", None);
+    let config = cluster.config_path(ONE).to_owned();
+    let status = || {
+        let output = Command::new(binary()).args(["status", "--config"]).arg(&config).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    stop_cleanly(&mut cluster, ONE);
+    let copy = cluster.config(ONE).data_dir.join("journal-0000-a");
+    std::fs::remove_file(&copy).unwrap();
+    std::os::unix::fs::symlink("/dev/full", &copy).unwrap();
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "status warns", || status().contains("node 1 runs without a journal"));
+    stop_cleanly(&mut cluster, ONE);
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "the warning ends", || status().contains("all is well"));
 }

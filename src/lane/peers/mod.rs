@@ -8,7 +8,8 @@ pub(super) mod heartbeats;
 mod lifelines;
 mod relay;
 mod repair;
-pub(super) mod survey;
+pub(super) mod shard_survey;
+mod survey;
 
 use alloc::vec::Vec;
 
@@ -57,6 +58,7 @@ impl Peers {
                 heartbeats::on_connected(shards, cx);
                 catch_up::on_contact(cx, peer, true);
                 engines::on_link(cx, peer, true);
+                self.repairs.surveys.on_connected(cx);
             }
             PeerEvent::Down { peer, by_peer } => {
                 cx.connected_peers.remove(peer);

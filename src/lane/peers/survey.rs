@@ -1,36 +1,17 @@
-//! Brings back the shards of which a start does not know everything, because the log has a hole.
-//!
-//! Such a shard takes no message of the protocol. The lane asks its peers for sketches of their logs:
-//! 1. An *unlinked* shard lacks the terms of some entries. One peer that has these entries is usually enough.
-//! 2. A shard *in doubt* may have lost its last entries or its last vote. It needs two answers of every other node,
-//!    because any of them may still count on that vote or acknowledgement. It then follows again, with the highest
-//!    last entry as its floor (`raft/recovery.rs`).
-//! 3. The doubt ends when the log has reached the floor.
-//!
-//! The log's journal has the shard's vote, and the terms that no peer has. Only a shard without a journal takes them
-//! from the answers, and guesses.
-//!
-//! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
-//! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
-//!
-//! [`SurveyAnswers`] decides when the answers suffice. This file asks, answers, and carries out the decisions.
+//! Asks the peers for sketches of their logs, and answers their questions. [`super::shard_survey`] uses the answers.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::shard_survey::ShardSurvey;
 use crate::io::PeerTransport;
 use crate::lane::context::Context;
-use crate::lane::context::streams::LaneStreams;
 use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
-use crate::log::{
-    ChainMeans, DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, ShardDamage,
-    SurveyAnswers, Surveyor,
-};
-use crate::raft::{InitialState, Input, Role};
+use crate::log::{LogSketch, RepairNote, ShardDamage};
 use crate::types::random::mix;
-use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId};
+use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
@@ -40,64 +21,14 @@ const FRAMES_PER_TURN: usize = 64;
 /// Maximum number of questions of peers that wait for an answer. Peers repeat the others.
 const QUESTIONS_MAX: usize = 4096;
 
-/// Ticks after which a shard accepts the base of a peer, although other peers may still have the entries.
-const BASE_TICKS: u32 = 2;
-
 /// Ticks after which the operator learns whose answers are missing.
-const WARNING_TICKS: u32 = 10;
+pub(super) const WARNING_TICKS: u32 = 10;
 
 /// Ticks between two such warnings.
 const REMINDER_TICKS: u32 = 600;
 
 /// Ticks after which peers answer again, because a change of members may have removed the voter that is missing.
 const REFRESH_TICKS: u32 = 8;
-
-/// Ticks without a copy after which a sketch names an uncommitted entry as lost.
-const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
-
-/// A rare course of a survey. The simulator checks that its runs take each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SurveyBranch {
-    /// An unlinked shard begins with the base of a peer.
-    LinkedWithBase,
-    /// An unlinked shard guesses entries that no node has.
-    Guessed,
-    /// A suspended shard waits only for nodes without a vote.
-    NonVoterAwaited,
-    /// A suspended shard has all answers, and still cannot go on.
-    AnswersInsufficient,
-    /// A shard in doubt resumes with a floor above its log.
-    BelowFloor,
-    /// A floor is cut before an entry without a copy.
-    FloorLowered,
-    /// A shard resumes with the answer of another node in doubt, and so skips terms.
-    TermsSkipped,
-    /// A running shard begins with the base of a peer, which has dropped a lost entry.
-    SkippedToBase,
-    /// A writer goes on without its last record.
-    LastRecordGivenUp,
-    /// A shard in doubt resumes with the vote in its journal.
-    VoteFromJournal,
-    /// An unlinked shard takes the terms of entries that no node has from its journal.
-    TermsFromJournal,
-}
-
-#[cfg(any(feature = "sim", all(test, feature = "node")))]
-impl SurveyBranch {
-    pub(crate) const ALL: [SurveyBranch; 11] = [
-        SurveyBranch::LinkedWithBase,
-        SurveyBranch::Guessed,
-        SurveyBranch::NonVoterAwaited,
-        SurveyBranch::AnswersInsufficient,
-        SurveyBranch::BelowFloor,
-        SurveyBranch::FloorLowered,
-        SurveyBranch::TermsSkipped,
-        SurveyBranch::SkippedToBase,
-        SurveyBranch::LastRecordGivenUp,
-        SurveyBranch::VoteFromJournal,
-        SurveyBranch::TermsFromJournal,
-    ];
-}
 
 /// The surveys of a lane, and the questions of its peers.
 #[derive(Default)]
@@ -115,21 +46,6 @@ pub(crate) struct Surveys {
     pub(in crate::lane) branches: u32,
     /// Questions of peers: the peer, the shard, the round, and the first entry of interest.
     questions: VecDeque<(NodeId, ShardId, u64, Index)>,
-}
-
-#[derive(Default)]
-struct ShardSurvey {
-    /// The number of the round. It begins at random, so that no answer to an earlier process counts.
-    round: u64,
-    answers: SurveyAnswers,
-    /// The first entry that no peer has sent in time.
-    overdue: Option<Index>,
-    /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
-    base_write: Option<u64>,
-    /// Whether a guessed entry may name the members in force.
-    has_guess: bool,
-    /// One bit for each [`SurveyBranch`] that the shard has taken.
-    branches: u32,
 }
 
 impl Surveys {
@@ -173,10 +89,11 @@ impl Surveys {
         self.has_due() && !self.is_blocked
     }
 
-    /// Suspends the shards that the start has left unlinked or in doubt.
+    /// Suspends the shards that the start has left unlinked or in doubt. The first turn resumes a linked shard with a
+    /// journal.
     pub(crate) fn begin<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>) {
         for shard in shards {
-            if !is_unsure(cx, shard) {
+            if !shard.is_unsure(cx) {
                 continue;
             }
             shard.is_suspended = true;
@@ -191,7 +108,16 @@ impl Surveys {
 
     fn open<P: Platform>(&mut self, cx: &Context<P>, position: usize) -> &mut ShardSurvey {
         let round = mix(cx.options.seed ^ cx.now.0) >> 1;
-        self.open.entry(position).or_insert_with(|| ShardSurvey { round, ..ShardSurvey::default() })
+        self.open.entry(position).or_insert_with(|| ShardSurvey::new(round))
+    }
+
+    /// Begins all surveys again, because a peer has connected. That peer may have passed an entry on to a node that has
+    /// answered, and lost the entry at a start.
+    pub(crate) fn on_connected<P: Platform>(&mut self, cx: &Context<P>) {
+        for survey in self.open.values_mut() {
+            survey.begin_again();
+        }
+        self.ask_all(cx);
     }
 
     pub(crate) fn on_question(&mut self, question: (NodeId, ShardId, u64, Index)) {
@@ -250,10 +176,10 @@ impl Surveys {
     ) -> bool {
         let Some((position, peer)) = self.due.pop_front() else { return true };
         let Some(survey) = self.open.get(&position) else { return true };
-        let (shard, round) = (shards[position].id, survey.round);
-        let lost = survey.answers.sketches().filter_map(|(_, sketch)| sketch.first_lost()).chain(survey.overdue).min();
+        let shard = shards[position].id;
+        let round = survey.round;
         // These sketches must be recent: a peer may have got further entries, or dropped some.
-        let from = cx.log.unlinked_from(shard).or(lost);
+        let from = cx.log.unlinked_from(shard).or(survey.overdue);
         let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
         if is_recent && survey.answers.has_answered(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
@@ -263,8 +189,11 @@ impl Surveys {
         is_sent
     }
 
-    fn ask_all<P: Platform>(&mut self, cx: &Context<P>, position: usize) {
-        self.due.extend(cx.options.peers.iter().map(|peer| (position, *peer)));
+    fn ask_all<P: Platform>(&mut self, cx: &Context<P>) {
+        self.due.clear();
+        for position in self.open.keys() {
+            self.due.extend(cx.options.peers.iter().map(|peer| (*position, *peer)));
+        }
     }
 
     /// Lets each shard ask again, and take the steps that have waited for time or room.
@@ -279,9 +208,8 @@ impl Surveys {
         }
         self.ticks = self.ticks.wrapping_add(1);
         let positions: Vec<usize> = self.open.keys().copied().collect();
-        self.due.clear();
+        self.ask_all(cx);
         for position in positions {
-            self.ask_all(cx, position);
             self.advance(&mut shards[position], cx);
         }
         if self.ticks % REMINDER_TICKS == WARNING_TICKS {
@@ -290,7 +218,8 @@ impl Surveys {
     }
 
     fn warn_of_waiting<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
-        let waiting = shards.iter().filter(|shard| shard.is_suspended);
+        let is_stuck = |shard: &Shard| shard.raft.lacks_entries() && shard.raft.leader().is_none();
+        let waiting = shards.iter().filter(|shard| shard.is_recovering() || is_stuck(shard));
         let count = waiting.clone().count();
         let silent: NodeSet = waiting.flat_map(|shard| shard.awaited.iter()).collect();
         if !silent.is_empty() {
@@ -308,190 +237,22 @@ impl Surveys {
         }
     }
 
-    /// Takes the steps of a shard's survey that its answers allow.
+    /// Takes the steps of a shard's survey that its answers allow, and closes a survey that has no further question.
     fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
-        let Some(mut survey) = self.open.remove(&shard.position) else { return };
-        let was_unsure = is_unsure(cx, shard) || survey.base_write.is_some();
-        survey.answers.forget_deleted(&shard.surveyor(cx));
-        survey.base_write.take_if(|sequence| cx.log.is_written(*sequence));
-        if cx.log.is_unlinked(shard.id) {
-            survey.link(shard, cx, self.ticks);
-        } else if let Some(lost) = survey.overdue {
-            survey.skip_dropped(shard, cx, lost);
-            survey.give_up_last_record(shard, cx);
-        }
-        if survey.has_guess {
-            let last = cx.log.review_guesses(shard.id);
-            shard.raft.set_last_guess(last);
-            survey.has_guess = last > Index::ZERO;
-            survey.note(SurveyBranch::Guessed, survey.has_guess);
-        }
-        let is_linked = !cx.log.is_unlinked(shard.id) && survey.base_write.is_none();
-        if is_linked && cx.log.is_in_doubt(shard.id) && cx.log.room_for_vote().is_ok() {
-            survey.finish_round(shard, cx, self);
-            if !shard.raft.is_below_floor() && cx.log.room_for_vote().is_ok() {
-                cx.log.end_doubt(shard.id);
-            }
-        }
-        let is_sure = is_linked && !is_unsure(cx, shard);
-        shard.awaited = if shard.is_suspended && !is_sure { survey.silent(shard, cx) } else { NodeSet::default() };
-        if shard.is_suspended && self.ticks > WARNING_TICKS {
-            let has_no_voter = shard.awaited.intersection(shard.raft.members().electors()).is_empty();
-            survey.note(SurveyBranch::NonVoterAwaited, has_no_voter && !shard.awaited.is_empty());
-            survey.note(SurveyBranch::AnswersInsufficient, shard.awaited.is_empty());
-        }
+        let Some(survey) = self.open.get_mut(&shard.position) else { return };
+        let was_sure = survey.is_sure(shard, cx);
+        survey.advance(shard, cx, self.ticks);
         self.branches |= survey.branches;
-        if !is_sure || survey.has_guess || survey.overdue.is_some() {
-            self.open.insert(shard.position, survey);
-        }
-        if was_unsure && is_sure {
-            shard.is_suspended = false;
-            shard.raft.set_floor(EntryId::default());
+        if !was_sure && survey.is_sure(shard, cx) {
             self.unsure -= 1;
             if self.unsure == 0 {
                 let what = "the terms and votes of all shards, from the other nodes";
                 cx.observer.log_repair(&RepairNote::Repaired(what.into()));
             }
         }
-    }
-}
-
-fn is_unsure<P: Platform>(cx: &Context<P>, shard: &Shard) -> bool {
-    cx.log.is_unlinked(shard.id) || cx.log.is_in_doubt(shard.id)
-}
-
-impl ShardSurvey {
-    fn note(&mut self, branch: SurveyBranch, is_taken: bool) {
-        self.branches |= u32::from(is_taken) << branch as u8;
-    }
-
-    /// Returns the nodes without whose answer a suspended shard cannot go on.
-    fn silent<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
-        let is_unlinked = cx.log.is_unlinked(shard.id);
-        // A peer that is unlinked itself has answered. It waits for the same nodes.
-        let unheard = self.answers.missing(&shard.surveyor(cx), |_, _| true);
-        if is_unlinked || !unheard.is_empty() { unheard } else { self.answers.silent(&shard.surveyor(cx)) }
-    }
-
-    /// Builds the log of an unlinked shard, if the answers suffice.
-    fn link<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
-        let means = match self.answers.may_guess(&shard.surveyor(cx)) {
-            true if cx.log.is_journaled(shard.id) => ChainMeans::Loose,
-            true => ChainMeans::All,
-            false if ticks > BASE_TICKS => ChainMeans::Bases,
-            false => ChainMeans::Entries,
-        };
-        let peers: Vec<&LogSketch> = self.answers.sketches().map(|(_, sketch)| sketch).collect();
-        let Some(chain) = cx.log.find_chain(shard.id, &peers, means) else { return };
-        let base = chain.base_of.and_then(|number| peers.get(number));
-        let lacks_room = chain.last().term > shard.raft.term() && cx.log.room_for_vote().is_err();
-        if lacks_room || base.is_some_and(|peer| !shard.may_begin(cx, chain.before, peer)) {
-            return;
+        if survey.is_done(shard, cx) {
+            self.open.remove(&shard.position);
         }
-        let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
-        let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
-        let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
-        self.base_write = base.map(|_| cx.log.newest_write());
-        (shard.durable, shard.applied) = (last.get().index, before.index);
-        shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
-        self.has_guess = true;
-        self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
-        self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
-        shard.update_members(cx);
-        shard.restore_stream(cx);
-        shard.step(cx, Input::Tick, &[]);
-    }
-
-    /// Lets the log begin with the earliest base of a peer that has dropped the lost entry, if it has that base's
-    /// entry.
-    fn skip_dropped<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, lost: Index) {
-        let bases = self.answers.sketches().filter_map(|(node, peer)| Some((peer.before()?, node, peer)));
-        let later = bases.filter(|(before, ..)| before.index >= lost);
-        let Some((before, node, peer)) = later.min_by_key(|(before, ..)| *before) else { return };
-        let is_held = shard.raft.term_at(before.index) == Some(before.term) && lost >= cx.log.first(shard.id);
-        if !is_held || before.index > shard.applied.min(shard.durable) || !shard.may_begin(cx, before, peer) {
-            return;
-        }
-        cx.log.adopt_base(shard.id, before, &peer.base);
-        shard.raft.drop_through(before);
-        shard.restore_stream(cx);
-        self.overdue = None;
-        self.note(SurveyBranch::SkippedToBase, true);
-        let what = format!("shard {}: it now begins after entry {}, as on node {node}", shard.id, before.index);
-        cx.observer.log_repair(&RepairNote::Repaired(what));
-    }
-
-    /// Lets the search for the shard's writer pass over an entry that every node lacks. The log could otherwise drop
-    /// nothing of the shard, and no leader would accept a record.
-    fn give_up_last_record<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
-        let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
-        let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
-        if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
-            shard.writer.give_up(lost);
-            self.note(SurveyBranch::LastRecordGivenUp, true);
-            cx.observer.log_repair(&RepairNote::Failed(format!(
-                "no node has entry {lost}, the last record of shard {}. If the shard has a writer, its numbers go on \
-                 after the record before",
-                shard.id
-            )));
-        }
-    }
-
-    /// Sets the floor of a shard in doubt and begins the next round, if every node has answered in this one.
-    fn finish_round<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, surveys: &mut Surveys) {
-        let end = self.answers.finish_round(&shard.surveyor(cx));
-        self.round += u64::from(end != RoundEnd::Pending);
-        match end {
-            RoundEnd::Pending => {}
-            RoundEnd::First => surveys.ask_all(cx, shard.position),
-            RoundEnd::Later { floor, term } => {
-                shard.raft.set_floor(floor);
-                self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
-                let is_lowered = self.answers.sketches().any(|(_, sketch)| sketch.last > floor);
-                self.note(SurveyBranch::FloorLowered, is_lowered);
-                if core::mem::take(&mut shard.is_suspended) {
-                    if cx.log.is_journaled(shard.id) {
-                        self.note(SurveyBranch::VoteFromJournal, true);
-                    } else {
-                        let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
-                        self.note(SurveyBranch::TermsSkipped, is_shared);
-                        shard.raft.forgo_term(term, &mut cx.effects);
-                    }
-                    shard.step(cx, Input::Tick, &[]);
-                }
-            }
-        }
-    }
-}
-
-impl Shard {
-    fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
-        let peers = NodeSet::from_iter(cx.options.peers.iter().copied()).difference(cx.connected_peers.deleted);
-        Surveyor { node: cx.options.node, peers, own: self.sketch(cx) }
-    }
-
-    fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
-        let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
-        sketch.is_leader = self.raft.role() == Role::Leader;
-        sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
-        if self.is_suspended && cx.log.is_in_doubt(self.id) {
-            let starts = if cx.log.is_journaled(self.id) { 0 } else { cx.host().doubtful_starts() };
-            sketch.suspend(DoubtfulStarts(starts));
-        }
-        if sketch.in_force.index == 0 {
-            sketch.in_force.members = cx.options.members;
-        }
-        sketch
-    }
-
-    /// Returns whether the log may begin with a peer's base. That needs the same checks as the base of a leader.
-    fn may_begin<P: Platform>(&self, cx: &Context<P>, before: EntryId, peer: &LogSketch) -> bool {
-        let Ok(content) = cx.log.check_base(&peer.base, self.id, before) else { return false };
-        let is_covered = cx.streams.as_ref().is_none_or(|streams| {
-            let needed = LaneStreams::check_base(self.id, before.index, content.state);
-            needed.is_some_and(|needed| streams.covers(&cx.log, self.id, needed))
-        });
-        is_covered && cx.log.room_for_base(content.state.len()).is_ok()
     }
 }
 

@@ -60,9 +60,9 @@ pub(super) struct Shard {
     pub(super) position: usize,
     pub(super) raft: Raft,
     pub(super) rest: Rest,
-    /// Whether the shard takes no message of the protocol: see [`super::peers::survey`].
+    /// Whether the shard takes no message of the protocol: see [`super::peers::shard_survey`].
     pub(super) is_suspended: bool,
-    /// The nodes for whose answer a suspended shard waits.
+    /// The nodes for whose answer a shard with a hole waits.
     pub(super) awaited: crate::types::NodeSet,
     /// Submits that wait for a quorum, ascending by index.
     pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,

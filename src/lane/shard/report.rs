@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::Shard;
+use crate::io::Disk as _;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
@@ -68,6 +69,11 @@ impl Shard {
         is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.durable < older)
     }
 
+    /// Returns whether the shard does not count in its group until peers have answered its survey.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.is_suspended || !self.awaited.is_empty()
+    }
+
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
     pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
         let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
@@ -123,9 +129,10 @@ impl Shard {
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory());
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
+        report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
         report.note(Symptom::LogWorn, cx.log.is_worn());
-        report.note(Symptom::Suspended, self.is_suspended);
-        report.note(Symptom::LacksEntries, !self.is_suspended && raft.lacks_entries());
+        report.note(Symptom::Suspended, self.is_recovering());
+        report.note(Symptom::LacksEntries, !self.is_recovering() && raft.lacks_entries());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         if self.position == 0 && cx.engines.has_takeover() {

@@ -17,6 +17,8 @@ mod order;
 mod peers;
 mod proofs;
 mod readiness;
+#[cfg(feature = "node")]
+mod recovery;
 mod releases;
 mod repair;
 mod space;

@@ -132,11 +132,14 @@ impl Trio {
         self.turn();
     }
 
-    /// Starts a follower again after a crash, from this disk.
+    /// Starts a follower again after a crash, from this disk. It keeps a journal if the disk has one.
     #[cfg(feature = "node")]
     pub(super) fn restart(&mut self, node: usize, disk: MemDisk) {
         let prepare = |_, _: &mut FixedHost| log::ClosingMark::default();
         self.lanes[node] = open((node, disk), self.shards, prepare, MockClientTransport::default(), &self.clock);
+        for peer in (0..3).filter(|peer| *peer != node) {
+            self.lanes[peer].link_mut().connecting.push(id(node));
+        }
     }
 
     /// Connects the peers of node 0 anew. Those in `older` then run an earlier release.
@@ -243,7 +246,11 @@ fn open(
     let closed = prepare(node, &mut host);
     let peers: Vec<NodeId> = (0..3).filter(|other| *other != node).map(id).collect();
     let log_options = log::LogOptions { node: id(node), ..log_options(shards, 64) };
-    let log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
+    let journal = disk.journal.clone();
+    let mut log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
+    if !journal.is_empty() {
+        log.0.open_journal([&journal; 2], &mut log.1);
+    }
     let options = LaneOptions {
         node: id(node),
         members: Members::of_voters((0..3).map(id)),

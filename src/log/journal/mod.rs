@@ -148,7 +148,7 @@ impl<D: Disk> Log<D> {
     /// Adds all facts of a shard to the journal, if the log knows everything about that shard.
     pub(super) fn cover_shard(&mut self, position: usize) {
         let log = &self.shards.logs[position];
-        let is_known = !log.is_unlinked() && !log.is_in_doubt && log.guesses.is_empty();
+        let is_known = !log.is_unlinked() && !log.is_in_doubt && log.guessed().is_empty();
         let Some(facts) = self.journal.shards.get_mut(position).filter(|_| is_known) else { return };
         let facts = facts.get_or_insert_default();
         for fact in ShardFacts::of(log).all() {

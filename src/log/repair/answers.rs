@@ -2,13 +2,14 @@
 //! peers. `docs/recovery.md` argues why they are safe, and the simulator's model of recovery runs them.
 //!
 //! The hole may have held a change of the members, and so may the holes of other nodes. No log can therefore tell whom
-//! the node may pass over. It awaits every peer in its configuration, also learners and former members.
+//! the node may pass over. It awaits every peer in its configuration, also learners and former members. Only a node
+//! that knows its term can rely on the answer of a leader alone.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
+use crate::log::shards::chain::ChainMeans;
 use crate::log::shards::sketch::LogSketch;
-use crate::types::{EntryId, Members, NodeId, NodeSet, Term};
+use crate::types::{EntryId, Index, Members, NodeId, NodeSet, Term};
 
 /// The node that asks its peers.
 #[derive(Clone, Debug)]
@@ -18,29 +19,48 @@ pub(crate) struct Surveyor {
     pub(crate) peers: NodeSet,
     /// The sketch that it gives to its peers.
     pub(crate) own: LogSketch,
+    /// Whether a journal has the terms and members of the shard's entries.
+    pub(crate) has_journal: bool,
 }
 
-/// The answers that a shard has got since its node started.
+/// The answers to the questions that a shard has asked since a peer has last connected.
+///
+/// Only a start makes a node forget an entry, and a node that has started connects anew. Each answer therefore comes
+/// from a process that still knows the entries which it had at the first question.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SurveyAnswers {
     /// The newest sketch of each peer, and the tag of the data directory that it describes.
     sketches: BTreeMap<NodeId, (LogSketch, u32)>,
     /// The peers that have answered in this round with a linked log.
     answered: NodeSet,
-    /// The highest last entry of the previous round.
-    previous: Option<EntryId>,
 }
 
-/// The result of a round of answers.
+/// The result of a round in which every awaited node has answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoundEnd {
-    /// The round goes on.
-    Pending,
-    /// The first round is over. A leader can commit an entry and lose it between the answer of another node and its
-    /// own. The next round then finds the entry at that node.
-    First,
-    /// The node may have acknowledged entries up to `floor`, and voted in terms up to `term`.
-    Later { floor: EntryId, term: Term },
+pub(crate) struct RoundEnd {
+    /// The highest last entry of the peers.
+    pub(crate) last: EntryId,
+    /// The highest term in which the node may have voted.
+    pub(crate) term: Term,
+    /// The highest index at which a peer's log names members.
+    pub(crate) members_index: Index,
+    /// Whether the node may have been the only voter. That includes the only outgoing voter: it can have sent the joint
+    /// step, lost that step in a crash, and led alone again.
+    pub(crate) was_alone: bool,
+}
+
+impl RoundEnd {
+    /// Returns a floor for a shard in doubt. An only voter gets none, because it may have committed entries that no
+    /// other node has ever had.
+    pub(crate) fn floor(&self) -> Option<EntryId> {
+        (!self.was_alone).then_some(self.last)
+    }
+
+    /// Returns whether a node with this sketch may take its guessed entries for entries without members. No node then
+    /// knows later members, and this node has all entries that forgotten members may have committed.
+    pub(crate) fn clears_guesses(&self, own: &LogSketch) -> bool {
+        self.last <= own.last && self.members_index.0 <= own.in_force.index
+    }
 }
 
 impl SurveyAnswers {
@@ -67,12 +87,6 @@ impl SurveyAnswers {
     /// Returns whether a peer has answered in this round with a linked log.
     pub(crate) fn has_answered(&self, peer: NodeId) -> bool {
         self.answered.contains(peer)
-    }
-
-    /// Returns the highest last entry of the previous round, by which the model of recovery tells states apart.
-    #[cfg(any(feature = "sim", all(test, feature = "node")))]
-    pub(crate) fn previous_round(&self) -> Option<EntryId> {
-        self.previous
     }
 
     fn with_own<'a>(&'a self, surveyor: &'a Surveyor) -> impl Iterator<Item = &'a LogSketch> + Clone {
@@ -105,33 +119,48 @@ impl SurveyAnswers {
     }
 
     /// Returns whether no further sketch can come, so that an unlinked shard may guess.
-    pub(crate) fn may_guess(&self, surveyor: &Surveyor) -> bool {
+    fn may_guess(&self, surveyor: &Surveyor) -> bool {
         self.missing(surveyor, |_, _| true).is_empty()
     }
 
+    /// Returns the means with which an unlinked shard may find its terms. `has_waited` says whether the peers that run
+    /// have had the time to answer.
+    pub(crate) fn means(&self, surveyor: &Surveyor, has_waited: bool) -> ChainMeans {
+        match self.may_guess(surveyor) {
+            true if surveyor.has_journal => ChainMeans::Loose,
+            true => ChainMeans::All,
+            false if !has_waited => ChainMeans::Entries,
+            false if surveyor.has_journal && self.end_of_leader(surveyor).is_some() => ChainMeans::Loose,
+            false => ChainMeans::Bases,
+        }
+    }
+
     /// Returns the nodes for whose answer the round waits.
-    pub(crate) fn silent(&self, surveyor: &Surveyor) -> NodeSet {
+    fn silent(&self, surveyor: &Surveyor) -> NodeSet {
         self.missing(surveyor, |peer, _| self.has_answered(peer))
     }
 
-    /// Ends the round of a linked shard in doubt, if every awaited node has answered in it.
-    ///
-    /// A suspended node that may have been the only voter never ends a round. It may have committed entries that no
-    /// other node has ever had. That includes the only outgoing voter: it can have sent the joint step, lost that step
-    /// in a crash, and led alone again.
-    pub(crate) fn finish_round(&mut self, surveyor: &Surveyor) -> RoundEnd {
-        let Members { voters, outgoing, .. } = self.members(surveyor);
-        let is_alone = [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node]));
-        if !self.silent(surveyor).is_empty() || is_alone && surveyor.own.is_suspended {
-            return RoundEnd::Pending;
+    /// Returns the last entry of a leader whose term is not behind, unless the node may have lost its own term. The
+    /// node has never had a later entry, so that entry is a floor.
+    pub(crate) fn end_of_leader(&self, surveyor: &Surveyor) -> Option<EntryId> {
+        let leaders = self.sketches().filter(|(_, sketch)| sketch.is_leader && !surveyor.own.is_suspended);
+        leaders.map(|(_, sketch)| sketch.last).filter(|last| last.term >= surveyor.own.term).min()
+    }
+
+    /// Ends the round of a linked shard, if every awaited node has answered in it.
+    pub(crate) fn finish_round(&mut self, surveyor: &Surveyor) -> Option<RoundEnd> {
+        if !self.silent(surveyor).is_empty() {
+            return None;
         }
-        let all: Vec<&LogSketch> = self.with_own(surveyor).collect();
-        let highest = self.sketches().map(|(_, sketch)| sketch.last_reachable(&all)).max().unwrap_or_default();
         self.answered = NodeSet::default();
-        match self.previous.replace(highest) {
-            None => RoundEnd::First,
-            Some(previous) => RoundEnd::Later { floor: previous.max(highest), term: self.term_max(surveyor) },
-        }
+        let Members { voters, outgoing, .. } = self.members(surveyor);
+        let peers = self.sketches().map(|(_, sketch)| sketch);
+        Some(RoundEnd {
+            last: peers.clone().map(|sketch| sketch.last).max().unwrap_or_default(),
+            term: self.term_max(surveyor),
+            members_index: peers.map(|sketch| Index(sketch.in_force.index)).max().unwrap_or_default(),
+            was_alone: [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node])),
+        })
     }
 
     /// Returns the highest term in which a suspended shard may have voted. Another suspended node may have taken its
@@ -147,15 +176,14 @@ impl SurveyAnswers {
 mod tests {
     use super::*;
     use crate::log::DoubtfulStarts;
-    use crate::types::Index;
 
     #[test]
-    fn only_outgoing_voter_ends_no_round() {
+    fn only_outgoing_voter_gets_no_floor() {
         let alone = Members::of_voters([NodeId(1)]);
         let mut own = LogSketch::default();
         own.in_force.members = alone;
         own.suspend(DoubtfulStarts(1));
-        let surveyor = Surveyor { node: NodeId(1), peers: NodeSet::from_iter([NodeId(2)]), own };
+        let surveyor = Surveyor { node: NodeId(1), peers: NodeSet::from_iter([NodeId(2)]), own, has_journal: false };
 
         let mut peer = LogSketch::default();
         peer.in_force.members = Members { target: [1, 2].map(NodeId).into_iter().collect(), ..alone }.next_step();
@@ -163,7 +191,6 @@ mod tests {
         peer.is_linked = true;
         let mut answers = SurveyAnswers::default();
         answers.add(NodeId(2), 0, peer);
-        assert!(answers.silent(&surveyor).is_empty());
-        assert_eq!(answers.finish_round(&surveyor), RoundEnd::Pending);
+        assert_eq!(answers.finish_round(&surveyor).map(|end| end.floor()), Some(None));
     }
 }

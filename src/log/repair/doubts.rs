@@ -155,7 +155,16 @@ impl<D: Disk> Log<D> {
         let last = first.and(log.guessed().last().map(|indexes| Index(indexes.end - 1)));
         self.update_retention(position, RetentionEvent::Guessed(first));
         self.needed.count_soon();
+        if !self.is_journaled(shard) {
+            self.cover_shard(position);
+        }
         last.unwrap_or_default()
+    }
+
+    /// Takes the shard's guessed entries after this index for entries that name no members.
+    pub(crate) fn settle_guesses(&mut self, shard: ShardId, after: Index) {
+        let position = self.shards.position_of(shard);
+        self.shards.logs[position].guesses.retain(|run| run.first <= after.0);
     }
 
     /// Starts the repair of the shard's lost extents.

@@ -3,6 +3,7 @@
 //!
 //! The node passes no guess on to its peers. Until an entry after the guess names members, it starts no election
 //! (`raft/recovery.rs`). It also keeps the guessed entries, because a base would state the earlier members as a fact.
+//! If the entries are committed and no node knows later members, the survey settles the guess.
 
 use alloc::vec::Vec;
 use core::ops::Range;

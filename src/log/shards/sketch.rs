@@ -270,11 +270,6 @@ impl LogSketch {
     pub(crate) fn add_predecessor(&mut self, previous: EntryId, id: EntryId) {
         self.runs.extend([TermRun::of(previous, NAMED), TermRun::of(id, NAMED | CONTINUES)]);
     }
-
-    /// Adds an unreadable entry that no peer has sent for long.
-    pub(crate) fn add_lost(&mut self, previous: Term, EntryId { term, index }: EntryId) {
-        self.lost.push(LostRun { previous_term: previous.0, term: term.0, first: index.0, last: index.0 });
-    }
 }
 
 #[cfg(test)]

@@ -220,3 +220,26 @@ fn journal_of_version_1_is_read() {
     let stored = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/formats/journal-1/journal-0001-a")).unwrap();
     assert_knows_history(open_with_journal(image, [&stored, &[]]));
 }
+
+#[test]
+fn vote_that_has_never_reached_a_whole_log_is_not_taken_from_the_journal() {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    flush(&mut log);
+    let image = log.disk().image.clone();
+    log.append_vote(SHARD, vote(2, 3));
+    flush(&mut log);
+    let (reopened, shards) = open_with_journal(image, [&log.disk().journal; 2]);
+    assert!(reopened.is_journaled(SHARD) && !reopened.is_in_doubt(SHARD));
+    assert_eq!(*shards[0].vote.get(), vote(1, 1));
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn only_a_doubt_without_a_journal_needs_the_count_of_starts() {
+    let (image, journal) = history_with_a_hole();
+    let (journaled, _) = open_with_journal(image.clone(), [&journal; 2]);
+    assert!(journaled.is_in_doubt(SHARD));
+    assert_eq!(journaled.doubtful_term(), None);
+    assert_eq!(open_with_journal(image, [&[]; 2]).0.doubtful_term(), Some(Term(5)));
+}

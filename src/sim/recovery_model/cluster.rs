@@ -98,7 +98,6 @@ impl ModelCluster {
     /// Takes one of the listed steps. The state is void after an error.
     pub(super) fn take(&mut self, step: CourseStep, setting: &ModelSetting) -> Result<(), CourseEnd> {
         match step.peer() {
-            Some(peer) if step.action == CourseAction::Answer => self.answer(step.numbers[0], peer, setting),
             Some(peer) => self.exchange(step, peer, setting),
             None => self.take_alone(step, setting),
         }
@@ -123,6 +122,7 @@ impl ModelCluster {
             CourseAction::Commit => {
                 node.disk.commit = node.next_commit(setting).expect("the step was listed");
                 self.promises.on_commit(node, setting)?;
+                node.settle_guesses_with_leader();
             }
             CourseAction::Propose => {
                 self.budget.records -= 1;
@@ -156,12 +156,12 @@ impl ModelCluster {
     fn check_assumptions(&mut self, step: CourseStep, setting: &ModelSetting) -> Result<(), CourseEnd> {
         if step.action.is_start() {
             for other in self.nodes.iter_mut().filter(|other| other.id != step.numbers[0]) {
-                other.note_start_of_peer();
+                other.on_start_of_peer(setting);
             }
         } else if step.action != CourseAction::Commit {
             return Ok(());
         }
-        let keeps_terms = setting.loses_skips || !self.promises.has_lost_skip(&self.nodes);
+        let keeps_terms = setting.loses_skips || !self.promises.has_lost_skip(&self.nodes, setting);
         if keeps_terms && self.promises.note_losses(&self.nodes, setting) { Ok(()) } else { Err(CourseEnd::Excluded) }
     }
 
@@ -170,25 +170,6 @@ impl ModelCluster {
         for node in self.nodes.iter_mut().filter(|_| self.budget.losses == 0) {
             node.mark = None;
         }
-    }
-
-    /// Gives a node the sketch of a peer.
-    ///
-    /// A survey is no snapshot. It misses an entry whose copies move to nodes that have answered, and vanish from the
-    /// others. The assumption excludes that, but only after so many starts of peers that the rules cannot help.
-    fn answer(&mut self, id: u8, peer: u8, setting: &ModelSetting) -> Result<(), CourseEnd> {
-        let source = self.node(peer).sketch_source();
-        let node = &mut self.nodes[usize::from(id) - 1];
-        let starts = node.starts_of_peers();
-        let was_unlinked = node.is_unlinked;
-        let was_in_doubt = node.is_in_doubt;
-        node.on_answer(peer, source, setting);
-        let node = self.node(id);
-        let has_linked = was_unlinked && !node.is_unlinked;
-        let has_floor = was_in_doubt && !node.is_suspended;
-        let has_missed = has_linked && starts >= 1 && self.promises.has_missed_copy(&node.disk.log, &self.nodes)
-            || has_floor && starts >= 2 && node.floor.max(node.disk.log.last()) < self.promises.last_committed();
-        if has_missed && !setting.moves_copies { Err(CourseEnd::Excluded) } else { Ok(()) }
     }
 
     fn exchange(&mut self, step: CourseStep, peer: u8, setting: &ModelSetting) -> Result<(), CourseEnd> {
@@ -205,6 +186,7 @@ impl ModelCluster {
                 send(node, peer, step.numbers[2], setting)?;
                 self.promises.check_log(&peer.disk.log)?;
             }
+            CourseAction::Answer => node.on_answer(peer.id, peer.sketch_source(setting), setting),
             CourseAction::Learn => node.follow(peer.disk.term),
             _ => {
                 for index in node.disk.log.indexes() {
@@ -245,7 +227,7 @@ fn list_exchanges(node: &RecoveringNode, peer: &RecoveringNode, setting: &ModelS
     if peer.disk.term > node.disk.term && !peer.is_suspended && !node.is_suspended {
         add(CourseAction::Learn, 0);
     }
-    if node.awaits_news(peer) {
+    if node.awaits_news(peer, setting) {
         add(CourseAction::Answer, 0);
     }
     if log.indexes().any(|index| can_supply(peer, node, index)) {
@@ -286,5 +268,6 @@ fn send(
         *known = last.max(*known);
     }
     follower.advance(setting);
+    follower.settle_guesses_with_leader();
     Ok(())
 }

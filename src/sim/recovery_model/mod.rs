@@ -26,15 +26,16 @@ mod tests;
 use self::setting::ModelSetting;
 
 /// The settings of which the usual check visits every state.
-const SMALL_SETTINGS: [&str; 10] = [
+const SMALL_SETTINGS: [&str; 11] = [
     "123 elections=1 records=1 marks=1 losses=1",
     "123 elections=2 marks=1 losses=1",
     "123 elections=1 marks=2 losses=2",
     "123 elections=1 records=1 holes=2 gaps",
-    "123 records=2 marks=1 losses=1 holes=1 lost-runs",
+    "123 records=2 marks=1 losses=1 holes=1 gaps",
     "123,12 done=1 elections=1 marks=1 losses=1",
     "12,1 elections=2 marks=1 losses=1 holes=1 gaps",
     "1,12 elections=2 crashes=1 marks=1 losses=1 late-flush",
+    "1,12 elections=1 records=1 holes=2 commits gaps",
     "123 elections=1 marks=2 losses=2 journals=123",
     "123 elections=1 records=1 holes=2 gaps exact journals=123",
 ];
@@ -74,7 +75,7 @@ pub struct ModelCounts {
     pub courses: u64,
     /// Steps that were taken.
     pub steps: u64,
-    /// Steps at which a node in doubt has got its floor.
+    /// Steps at which an answer has ended the doubt of a node.
     pub doubts: u64,
     /// Steps at which a node has guessed entries.
     pub guesses: u64,
@@ -174,8 +175,7 @@ fn variants(plan: &str) -> Result<Vec<ModelSetting>, ModelError> {
     let plain = ModelSetting::parse(plan)?;
     let mut settings = Vec::new();
     for done in (0..u8::MAX).take_while(|done| plain.can_begin_after(*done)) {
-        // Lost runs never meet gaps, because a floor ends before a gap: see `recorded`.
-        for copies in ["", " lost-runs", " gaps"] {
+        for copies in ["", " gaps"] {
             for timing in ["", " late-flush", " commits", " late-flush commits"] {
                 for budget in BUDGETS {
                     for journals in JOURNALS {

@@ -14,6 +14,9 @@ use crate::types::{Durable, EntryId, FlushProof, Index, Members, NodeId, NodeSet
 /// A time at which every election timeout has passed.
 const MUCH_LATER: Time = Time(1 << 40);
 
+/// The floor of a suspended node.
+const UNKNOWN_FLOOR: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
+
 /// The content of a node's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ModelDisk {
@@ -48,6 +51,8 @@ pub(super) struct RecoveringNode {
     pub(super) is_unlinked: bool,
     pub(super) is_suspended: bool,
     pub(super) floor: EntryId,
+    /// The last entry with members, once a round has cleared the guesses after it.
+    pub(super) cleared_after: Option<u8>,
     pub(super) survey: Option<Rc<ModelSurvey>>,
 }
 
@@ -96,16 +101,40 @@ impl RecoveringNode {
         raft
     }
 
+    /// Returns the last guessed entry, or 0 if there is none or a round has cleared the guesses.
+    pub(super) fn last_guess(&self) -> Index {
+        let log = &self.disk.log;
+        let last = log.indexes().rfind(|index| log.at(*index).is_guessed() && self.cleared_after.is_none());
+        Index(last.unwrap_or(0).into())
+    }
+
+    pub(super) fn has_committed_guess(&self, setting: &ModelSetting) -> bool {
+        if self.last_guess() == Index::ZERO {
+            return false;
+        }
+        let mut raft = self.raft(setting);
+        raft.set_last_guess(self.last_guess());
+        raft.has_committed_guess()
+    }
+
+    /// Returns the floor with which a node in doubt follows if it has a journal.
+    pub(super) fn floor_from_term(&self, setting: &ModelSetting) -> EntryId {
+        let mut raft = self.raft(setting);
+        raft.suspend();
+        raft.lower_floor_to_term();
+        let term = if setting.has(RecoveryRule::FloorFromTerm) { raft.floor().term } else { self.disk.log.last().term };
+        EntryId { term, ..raft.floor() }
+    }
+
     /// Returns whether the node begins an election at its timeout.
     pub(super) fn would_campaign(&self, setting: &ModelSetting) -> bool {
         let mut raft = self.raft(setting);
         if setting.has(RecoveryRule::FloorInCampaigns) {
-            raft.set_floor(self.floor);
+            raft.suspend();
+            raft.lower_floor(self.floor);
         }
         if setting.has(RecoveryRule::GuessInCampaigns) {
-            let log = &self.disk.log;
-            let last_guess = log.indexes().rfind(|index| log.at(*index).is_guessed());
-            raft.set_last_guess(Index(last_guess.unwrap_or(0).into()));
+            raft.set_last_guess(self.last_guess());
         }
         raft.step(MUCH_LATER, Input::Tick, &mut Effects::default());
         raft.role() != Role::Follower
@@ -115,7 +144,8 @@ impl RecoveringNode {
     pub(super) fn vote_on(&mut self, candidate: &RecoveringNode, setting: &ModelSetting) -> bool {
         let mut raft = self.raft(setting);
         if setting.has(RecoveryRule::FloorInVoting) {
-            raft.set_floor(self.floor);
+            raft.suspend();
+            raft.lower_floor(self.floor);
         }
         let term = Term(candidate.disk.term.into());
         let message = Message::RequestVote { term, last: candidate.disk.log.last(), transfer: false };
@@ -227,7 +257,8 @@ impl RecoveringNode {
         }
         self.is_unlinked = !self.disk.log.is_whole();
         self.is_suspended = self.is_unlinked || self.is_in_doubt;
-        self.floor = EntryId::default();
+        self.floor = if self.is_suspended { UNKNOWN_FLOOR } else { EntryId::default() };
+        self.cleared_after = None;
         self.survey = self.is_suspended.then(Rc::default);
         self.advance(setting);
     }

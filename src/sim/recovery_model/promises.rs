@@ -1,9 +1,9 @@
 //! The promises that a course has made so far, and the assumption under which the nodes must keep them.
 
-use super::entries::{EntryList, ModelEntry};
+use super::entries::EntryList;
 use super::node::RecoveringNode;
 use super::setting::ModelSetting;
-use crate::types::{EntryId, Index, Term};
+use crate::types::Term;
 
 /// A broken promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,11 +50,6 @@ impl CoursePromises {
         self.committed.iter().any(|entry| entry.is_void)
     }
 
-    pub(super) fn last_committed(&self) -> EntryId {
-        let term = self.committed.last().map_or(0, |entry| entry.term);
-        EntryId { term: Term(term.into()), index: Index(self.committed.len() as u64) }
-    }
-
     pub(super) fn on_win(&mut self, leader: &RecoveringNode) -> Result<(), BrokenPromise> {
         let term = leader.disk.term;
         let Err(at) = self.led.binary_search(&term) else { return Err(BrokenPromise::TwoLeaders) };
@@ -86,16 +81,8 @@ impl CoursePromises {
 
     /// Returns whether a leader's term is above the stated terms of all nodes. Its leader has then lost a term that it
     /// has reached by the count of another node.
-    pub(super) fn has_lost_skip(&self, nodes: &[RecoveringNode]) -> bool {
-        self.led.last().is_some_and(|led| nodes.iter().all(|node| node.stated_term() < Term((*led).into())))
-    }
-
-    /// Returns whether a log lacks the identity of a committed entry in its hole, although a node has a copy.
-    pub(super) fn has_missed_copy(&self, log: &EntryList, nodes: &[RecoveringNode]) -> bool {
-        self.entries().any(|(index, entry)| {
-            let is_wrong = |held: &ModelEntry| held.is_guessed() || !held.is_readable() && held.term != entry.term;
-            log.get(index).is_some_and(is_wrong) && entry.has_copy(nodes, index)
-        })
+    pub(super) fn has_lost_skip(&self, nodes: &[RecoveringNode], setting: &ModelSetting) -> bool {
+        self.led.last().is_some_and(|led| nodes.iter().all(|node| node.stated_term(setting) < Term((*led).into())))
     }
 
     /// Notes the committed entries that have lost their last copy. Returns whether the assumption still holds.

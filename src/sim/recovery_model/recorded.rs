@@ -14,21 +14,19 @@ pub(super) struct RecordedCourse {
 }
 
 /// A course for each rule.
-pub(super) const WITHOUT_RULES: [RecordedCourse; 13] = [
+pub(super) const WITHOUT_RULES: [RecordedCourse; 19] = [
     RecordedCourse {
         word: "without=floor-in-voting",
         setting: "123 elections=1 records=1 marks=1 losses=1",
-        steps: "mark(2) propose(1) send(1,2,2) commit(1) lose(2) answer(2,1) answer(2,3) answer(2,1) answer(2,3) \
-                campaign(3) ask(3,2) win(3)",
+        steps: "mark(2) propose(1) send(1,2,2) commit(1) lose(2) answer(2,1) answer(2,3) campaign(3) ask(3,2) win(3)",
     },
     RecordedCourse {
         word: "without=floor-in-campaigns",
         setting: "123 elections=1 records=1 marks=1 losses=1",
-        steps: "mark(2) propose(1) send(1,2,2) commit(1) lose(2) answer(2,1) answer(2,3) answer(2,1) answer(2,3) \
-                campaign(2) ask(2,3) win(2)",
+        steps: "mark(2) propose(1) send(1,2,2) commit(1) lose(2) answer(2,1) answer(2,3) campaign(2) ask(2,3) win(2)",
     },
     RecordedCourse {
-        word: "without=second-round",
+        word: "without=fresh-answers",
         setting: "12345 elections=1 records=1 marks=2 losses=2",
         steps: "mark(1) mark(2) propose(1) send(1,2,2) lose(2) answer(2,3) send(1,3,2) commit(1) lose(1) answer(2,1) \
                 answer(2,4) answer(2,5) campaign(2) ask(2,4) ask(2,5) win(2)",
@@ -36,34 +34,31 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 13] = [
     RecordedCourse {
         word: "without=forgone-vote",
         setting: "123 elections=2 marks=1 losses=1",
-        steps: "mark(2) campaign(2) ask(2,3) win(2) lose(2) answer(2,1) answer(2,3) answer(2,1) answer(2,3) \
-                campaign(1) ask(1,2) win(1)",
+        steps: "mark(2) campaign(2) ask(2,3) win(2) lose(2) answer(2,1) answer(2,3) campaign(1) ask(1,2) win(1)",
     },
     RecordedCourse {
         word: "without=skipped-terms",
         setting: "123 elections=2 marks=2 losses=2",
-        steps: "mark(2) mark(3) campaign(2) ask(2,3) win(2) lose(2) lose(3) answer(2,1) answer(2,3) answer(2,1) \
-                answer(2,3) campaign(2) ask(2,1) win(2)",
+        steps: "mark(2) mark(3) campaign(2) ask(2,3) win(2) lose(2) lose(3) answer(2,1) answer(2,3) campaign(2) \
+                ask(2,1) win(2)",
     },
     RecordedCourse {
         word: "without=counted-starts",
         setting: "123 elections=2 marks=2 losses=4",
-        steps: "mark(1) mark(2) lose(1) lose(2) answer(1,2) answer(1,3) answer(1,2) answer(1,3) answer(2,1) \
-                answer(2,3) answer(2,1) answer(2,3) campaign(1) ask(1,2) win(1) lose(1) lose(2) answer(1,2) \
-                answer(1,3) answer(1,2) answer(1,3) campaign(1) ask(1,3) win(1)",
+        steps: "mark(1) mark(2) lose(1) lose(2) answer(1,2) answer(1,3) answer(2,1) answer(2,3) campaign(1) ask(1,2) \
+                win(1) lose(1) lose(2) answer(1,2) answer(1,3) campaign(1) ask(1,3) win(1)",
     },
     RecordedCourse {
         word: "without=own-term",
         setting: "123 elections=2 crashes=1 marks=2 losses=4",
-        steps: "mark(1) mark(2) lose(1) crash(1) lose(2) answer(2,1) answer(2,3) answer(2,1) answer(2,3) answer(1,2) \
-                answer(1,3) answer(1,2) answer(1,3) campaign(2) ask(2,1) win(2) lose(1) lose(2) answer(1,2) \
-                answer(1,3) answer(1,2) answer(1,3) campaign(1) ask(1,3) win(1)",
+        steps: "mark(1) mark(2) lose(1) crash(1) lose(2) answer(2,1) answer(2,3) answer(1,2) answer(1,3) campaign(2) \
+                ask(2,1) win(2) lose(1) lose(2) answer(1,2) answer(1,3) campaign(1) ask(1,3) win(1)",
     },
     RecordedCourse {
         word: "without=peers-before-floor",
         setting: "123,124 done=1 elections=2 marks=1 losses=1",
-        steps: "change(1) send(1,3,3) mark(1) campaign(3) ask(3,1) lose(1) answer(1,2) answer(1,4) answer(1,2) \
-                answer(1,4) campaign(1) ask(1,2) win(1) ask(3,4) win(3)",
+        steps: "change(1) send(1,3,3) mark(1) campaign(3) ask(3,1) lose(1) answer(1,2) answer(1,4) campaign(1) \
+                ask(1,2) win(1) ask(3,4) win(3)",
     },
     RecordedCourse {
         word: "without=peers-before-guess",
@@ -75,52 +70,76 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 13] = [
         word: "without=learners",
         setting: "123 learners=1 elections=1 records=1 marks=2 losses=2",
         steps: "mark(1) mark(2) propose(1) send(1,2,2) commit(1) send(1,4,2) lose(2) lose(1) answer(1,2) answer(1,3) \
-                answer(1,2) answer(1,3) campaign(1) ask(1,3) win(1)",
+                campaign(1) ask(1,3) win(1)",
     },
     RecordedCourse {
         word: "without=guess-in-campaigns",
         setting: "1,123 elections=2 records=1 holes=2 gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) \
-                win(2) hole(1,2,3) hole(2,2,3) answer(1,2) answer(1,3) campaign(1) win(1)",
+        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
+                hole(1,2,3) hole(2,2,3) answer(1,2) answer(1,3) campaign(1) win(1)",
     },
     RecordedCourse {
         word: "without=private-guess",
         setting: "1,123 elections=2 records=1 holes=2 gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) \
-                win(2) hole(1,2,3) hole(2,2,3) answer(2,1) answer(2,3) answer(1,2) campaign(1) win(1)",
+        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
+                hole(1,2,3) hole(2,2,3) answer(2,1) answer(2,3) answer(1,2) campaign(1) win(1)",
     },
     RecordedCourse {
         word: "without=only-voter",
         setting: "1 learners=1 elections=2 marks=1 losses=1",
-        steps: "mark(1) campaign(1) win(1) lose(1) answer(1,2) answer(1,2) campaign(1) win(1)",
+        steps: "mark(1) campaign(1) win(1) lose(1) answer(1,2) campaign(1) win(1)",
+    },
+    RecordedCourse {
+        word: "without=floor-from-term",
+        setting: "123 elections=2 records=1 marks=1 losses=1 journals=123",
+        steps: "mark(2) campaign(1) ask(1,2) win(1) send(1,3,2) propose(1) send(1,2,3) commit(1) lose(2) campaign(3) \
+                ask(3,2) win(3)",
+    },
+    RecordedCourse {
+        word: "without=current-leader",
+        setting: "123 elections=2 marks=1 losses=1 journals=123",
+        steps: "mark(2) campaign(3) ask(3,2) win(3) send(3,2,2) commit(3) lose(2) answer(2,1) campaign(2) ask(2,1) \
+                win(2)",
+    },
+    RecordedCourse {
+        word: "without=cleared-by-log",
+        setting: "1,123 elections=2 records=1 holes=3 commits gaps",
+        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
+                send(2,3,5) commit(2) hole(1,2,3) hole(2,2,3) hole(3,2,3) answer(2,1) answer(2,3) answer(3,1) \
+                answer(3,2) answer(1,2) answer(1,3) campaign(1) win(1)",
+    },
+    RecordedCourse {
+        word: "without=cleared-by-members",
+        setting: "1,123,23 elections=4 records=1 holes=3 commits gaps",
+        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) campaign(2) ask(2,3) win(2) \
+                send(2,3,5) commit(2) send(2,1,5) change(2) campaign(1) ask(1,3) win(1) hole(1,2,3) hole(2,2,3) \
+                hole(3,2,3) answer(2,1) answer(2,3) answer(3,1) answer(3,2) answer(1,2) answer(1,3) learn(2,3) \
+                campaign(2) ask(2,3) win(2) campaign(1) win(1)",
+    },
+    RecordedCourse {
+        word: "without=cleared-term",
+        setting: "1,123 elections=2 records=1 holes=2 commits gaps late-flush",
+        steps: "change(1) flush(1) send(1,2,2) commit(1) change(1) propose(1) flush(1) send(1,2,4) commit(1) \
+                campaign(2) ask(2,3) win(2) hole(1,2,3) hole(2,2,3) answer(2,1) answer(2,3) answer(1,2) answer(1,3) \
+                campaign(1) win(1)",
+    },
+    RecordedCourse {
+        word: "without=settled-by-commit",
+        setting: "1,123 elections=2 records=1 crashes=1 holes=3 commits gaps",
+        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) campaign(2) ask(2,3) win(2) \
+                send(2,3,5) commit(2) hole(1,2,3) hole(2,2,3) hole(3,2,3) answer(3,1) answer(3,2) answer(1,2) \
+                answer(1,3) answer(2,1) answer(2,3) crash(1) answer(1,2) campaign(1) win(1)",
     },
 ];
 
 /// The courses beyond the assumptions. The product breaks a promise in each of them.
-pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 5] = [
-    // The entry moves from node 1 to node 2 and back, and escapes both rounds of node 3.
-    RecordedCourse {
-        word: "moving-copies",
-        setting: "12345 elections=2 records=1 marks=3 losses=3",
-        steps: "mark(1) mark(2) mark(3) propose(1) send(1,3,2) lose(3) answer(3,2) send(1,2,2) commit(1) lose(1) \
-                answer(3,1) answer(3,4) answer(3,5) answer(3,1) answer(1,2) answer(1,3) answer(1,4) answer(1,5) \
-                answer(1,2) answer(1,3) answer(1,4) answer(1,5) learn(2,1) campaign(2) ask(2,4) ask(2,5) win(2) \
-                send(2,1,2) lose(2) answer(3,2) answer(3,4) answer(3,5) campaign(3) ask(3,4) ask(3,5) win(3)",
-    },
-    // The entries move from node 2 to node 1. Node 3 guesses, and takes a replaced entry of the learner.
-    RecordedCourse {
-        word: "moving-copies",
-        setting: "123 learners=1 elections=1 records=3 holes=2",
-        steps: "propose(1) send(1,4,2) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) \
-                hole(3,2,3) answer(3,1) answer(3,4) send(2,1,4) hole(2,2,3) answer(3,2) fetch(3,4)",
-    },
+pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 2] = [
     // Node 1 skips to the term that node 3 states, leads, and loses both terms. It then skips to the same term again.
     RecordedCourse {
         word: "lost-skips",
         setting: "123 elections=2 crashes=1 marks=3 losses=4",
-        steps: "mark(1) mark(2) mark(3) lose(3) crash(3) lose(1) answer(1,2) answer(1,3) answer(1,2) answer(1,3) \
-                campaign(1) ask(1,2) win(1) lose(1) lose(2) answer(1,2) answer(1,3) answer(1,2) answer(1,3) \
-                answer(2,1) answer(2,3) answer(2,1) answer(2,3) campaign(1) ask(1,2) win(1)",
+        steps: "mark(1) mark(2) mark(3) lose(3) crash(3) lose(1) answer(1,2) answer(1,3) campaign(1) ask(1,2) win(1) \
+                lose(1) lose(2) answer(1,2) answer(1,3) answer(2,1) answer(2,3) campaign(1) ask(1,2) win(1)",
     },
     // Node 2 fills a gap with an entry that was never committed.
     RecordedCourse {
@@ -129,17 +148,10 @@ pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 5] = [
         steps: "propose(1) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) hole(2,2,3) \
                 hole(3,2,3) answer(2,1) answer(2,3) fetch(2,1)",
     },
-    // The floor of node 2 ends before a gap, so the committed entry after the gap is lost, too.
-    RecordedCourse {
-        word: "lost-runs",
-        setting: "123 elections=1 records=2 marks=1 losses=1 holes=1 gaps",
-        steps: "propose(1) propose(1) mark(2) send(1,2,3) commit(1) hole(1,2,2) lose(2) answer(1,2) answer(1,3) \
-                answer(2,1) answer(2,3) answer(2,1) answer(2,3) campaign(3) ask(3,2) win(3)",
-    },
 ];
 
 /// The removals that do no harm to nodes with a journal.
-const ONLY_WITHOUT_JOURNALS: [&str; 7] = [
+const ONLY_WITHOUT_JOURNALS: [&str; 11] = [
     "without=forgone-vote",
     "without=skipped-terms",
     "without=counted-starts",
@@ -147,32 +159,52 @@ const ONLY_WITHOUT_JOURNALS: [&str; 7] = [
     "without=peers-before-guess",
     "without=guess-in-campaigns",
     "without=private-guess",
+    "without=cleared-by-log",
+    "without=cleared-by-members",
+    "without=cleared-term",
+    "without=settled-by-commit",
 ];
 
 /// Courses that break a promise although each node has a journal. They concern only the end of a log.
-const WITH_JOURNALS: [RecordedCourse; 2] = [
+const WITH_JOURNALS: [RecordedCourse; 3] = [
     RecordedCourse {
         word: "without=only-voter",
         setting: "1 learners=1 elections=1 records=1 marks=1 losses=1 journals=12",
-        steps: "mark(1) propose(1) commit(1) lose(1) answer(1,2) answer(1,2) campaign(1) win(1)",
+        steps: "mark(1) propose(1) commit(1) lose(1) answer(1,2) campaign(1) win(1)",
     },
     RecordedCourse {
-        word: "moving-copies",
-        setting: "12345 elections=2 records=1 marks=3 losses=3 journals=12345",
-        steps: "mark(1) mark(2) mark(3) propose(1) send(1,3,2) lose(3) answer(3,2) send(1,2,2) commit(1) lose(1) \
-                answer(3,1) answer(3,4) answer(3,5) answer(3,1) answer(1,2) answer(1,3) answer(1,4) answer(1,5) \
-                answer(1,2) answer(1,3) answer(1,4) answer(1,5) campaign(2) ask(2,4) ask(2,5) win(2) send(2,1,2) \
-                lose(2) answer(3,2) answer(3,4) answer(3,5) learn(3,4) campaign(3) ask(3,4) ask(3,5) win(3)",
+        word: "without=fresh-answers",
+        setting: "12345 elections=1 records=1 marks=2 losses=2 journals=12345",
+        steps: "mark(1) mark(2) propose(1) send(1,2,2) lose(2) answer(2,3) send(1,3,2) commit(1) lose(1) answer(2,1) \
+                answer(2,4) answer(2,5) campaign(2) ask(2,4) ask(2,5) win(2)",
+    },
+    RecordedCourse {
+        word: "without=learners",
+        setting: "123 learners=1 elections=1 records=1 marks=2 losses=2 journals=1234",
+        steps: "mark(1) mark(2) propose(1) send(1,2,2) commit(1) send(1,4,2) lose(2) lose(1) answer(1,2) answer(1,3) \
+                campaign(1) ask(1,3) win(1)",
     },
 ];
 
 /// Settings and courses that would break a promise without a detail of a rule. The model cannot remove these details.
-const DETAILS: [(&str, &str); 2] = [
+const DETAILS: [(&str, &str); 4] = [
+    // The entries move from node 2 to node 1. Node 3 asks again, and does not take a replaced entry of the learner.
+    (
+        "123 learners=1 elections=1 records=3 holes=2",
+        "propose(1) send(1,4,2) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) hole(3,2,3) \
+         answer(3,1) answer(3,4) send(2,1,4) hole(2,2,3) answer(3,2) fetch(3,4)",
+    ),
+    // The floor of node 2 lies after a gap, and so protects the committed entry there.
+    (
+        "123 elections=1 records=2 marks=1 losses=1 holes=1 gaps",
+        "propose(1) propose(1) mark(2) send(1,2,3) commit(1) hole(1,2,2) lose(2) answer(1,2) answer(1,3) answer(2,1) \
+         answer(2,3) campaign(3) ask(3,2) win(3)",
+    ),
     // The only outgoing voter waits, too.
     (
         "1,123 elections=2 crashes=1 marks=1 losses=1 late-flush",
-        "change(1) send(1,2,2) crash(1) mark(1) campaign(1) win(1) lose(1) answer(1,2) answer(1,3) answer(1,2) \
-         answer(1,3) campaign(2) ask(2,1) win(2)",
+        "change(1) send(1,2,2) crash(1) mark(1) campaign(1) win(1) lose(1) answer(1,2) answer(1,3) campaign(2) \
+         ask(2,1) win(2)",
     ),
     // The sketch of node 2 names the last entry of its guess, so node 1 does not take the learner's entry for it.
     (
@@ -207,7 +239,7 @@ impl RecordedCourse {
 fn replay_guesses_with_journals() -> impl Iterator<Item = Result<ModelCounts, ModelError>> {
     let guesses = WITHOUT_RULES.iter().filter(|course| ONLY_WITHOUT_JOURNALS.contains(&course.word));
     guesses
-        .chain(&WITHOUT_ASSUMPTIONS[1..4])
+        .chain(&WITHOUT_ASSUMPTIONS)
         .map(|course| require_safety(&format!("{} {} journals=123456", course.setting, course.word), course.steps))
 }
 

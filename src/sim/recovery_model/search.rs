@@ -45,7 +45,7 @@ impl ModelCounts {
         let has_linked = step.action == CourseAction::Answer && old.is_unlinked && !new.is_unlinked;
         let has_damage = after.budget.losses < setting.budget.losses || after.budget.holes < setting.budget.holes;
         self.steps += 1;
-        self.doubts += u64::from(old.is_in_doubt && old.is_suspended && !new.is_suspended);
+        self.doubts += u64::from(old.is_in_doubt && !new.is_in_doubt);
         self.guesses += u64::from(has_linked && log.indexes().any(|index| log.at(index).is_guessed()));
         self.gaps += u64::from(after.promises.has_gap() && !before.promises.has_gap());
         self.commits += u64::from(step.action == CourseAction::Commit && has_damage);
@@ -105,7 +105,7 @@ impl CourseWeights {
         let weight = self.actions[step.action as usize] * pace(node.id).min(step.peer().map_or(u64::MAX, pace));
         match step.action {
             // Further rounds change little, and would fill the course.
-            CourseAction::Answer if !node.is_suspended => weight.div_ceil(16),
+            CourseAction::Answer if node.floor.index.0 < u64::MAX => weight.div_ceil(16),
             _ => weight,
         }
     }

@@ -14,7 +14,9 @@ pub(super) const NODES_MAX: usize = 6;
 pub(super) enum RecoveryRule {
     FloorInVoting,
     FloorInCampaigns,
-    SecondRound,
+    FloorFromTerm,
+    CurrentLeader,
+    FreshAnswers,
     ForgoneVote,
     SkippedTerms,
     CountedStarts,
@@ -25,13 +27,19 @@ pub(super) enum RecoveryRule {
     GuessInCampaigns,
     PrivateGuess,
     OnlyVoter,
+    ClearedByLog,
+    ClearedByMembers,
+    ClearedTerm,
+    SettledByCommit,
 }
 
 /// The rules, with their names in a setting and in `docs/recovery.md`.
-pub(super) const RULES: [(RecoveryRule, &str); 13] = [
+pub(super) const RULES: [(RecoveryRule, &str); 19] = [
     (RecoveryRule::FloorInVoting, "floor-in-voting"),
     (RecoveryRule::FloorInCampaigns, "floor-in-campaigns"),
-    (RecoveryRule::SecondRound, "second-round"),
+    (RecoveryRule::FloorFromTerm, "floor-from-term"),
+    (RecoveryRule::CurrentLeader, "current-leader"),
+    (RecoveryRule::FreshAnswers, "fresh-answers"),
     (RecoveryRule::ForgoneVote, "forgone-vote"),
     (RecoveryRule::SkippedTerms, "skipped-terms"),
     (RecoveryRule::CountedStarts, "counted-starts"),
@@ -42,6 +50,10 @@ pub(super) const RULES: [(RecoveryRule, &str); 13] = [
     (RecoveryRule::GuessInCampaigns, "guess-in-campaigns"),
     (RecoveryRule::PrivateGuess, "private-guess"),
     (RecoveryRule::OnlyVoter, "only-voter"),
+    (RecoveryRule::ClearedByLog, "cleared-by-log"),
+    (RecoveryRule::ClearedByMembers, "cleared-by-members"),
+    (RecoveryRule::ClearedTerm, "cleared-term"),
+    (RecoveryRule::SettledByCommit, "settled-by-commit"),
 ];
 
 /// The number of steps of each limited kind that a course may still take.
@@ -73,14 +85,10 @@ pub(super) struct ModelSetting {
     pub(super) flushes_late: bool,
     /// Whether followers learn the commit index, and nodes keep it at a start.
     pub(super) shares_commits: bool,
-    /// Whether sketches name the unreadable entries, which can lower a floor.
-    pub(super) states_losses: bool,
     /// Whether a committed entry may lose its last copy, as long as a later committed entry has a copy.
     pub(super) allows_gaps: bool,
     /// Whether the entries up to a gap must stay the same, too. The product does not promise that.
     pub(super) is_exact: bool,
-    /// Whether any number of peers may start during a survey. The product does not survive that.
-    pub(super) moves_copies: bool,
     /// Whether a leader and its voters may lose a term that their own counts of starts do not reach.
     pub(super) loses_skips: bool,
     removed: Option<RecoveryRule>,
@@ -122,11 +130,9 @@ impl ModelSetting {
             match word {
                 "late-flush" => self.flushes_late = true,
                 "commits" => self.shares_commits = true,
-                "lost-runs" => self.states_losses = true,
                 "gaps" => self.allows_gaps = true,
                 "lost-skips" => self.loses_skips = true,
                 "exact" => self.is_exact = true,
-                "moving-copies" => self.moves_copies = true,
                 _ => return None,
             }
             return Some(());

@@ -1,5 +1,5 @@
-//! The survey of a node that has started with a hole. This file mirrors `lane/peers/survey.rs`: it builds the sketches,
-//! and carries out the decisions of the production code.
+//! The survey of a node that has started with a hole. This file mirrors `lane/peers/shard_survey.rs`: it builds the
+//! sketches, and carries out the decisions of the production code.
 
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub(super) struct SketchSource {
     disk: ModelDisk,
     is_linked: bool,
     is_leader: bool,
-    /// The count of a node that is suspended and in doubt.
+    /// The count of a node that is suspended and in doubt, and has no journal.
     starts: Option<DoubtfulStarts>,
 }
 
@@ -26,15 +26,11 @@ pub(super) struct ModelSurvey {
     answers: SurveyAnswers,
     /// The source of each sketch in the answers.
     sources: [Option<SketchSource>; NODES_MAX],
-    /// The number of starts of peers since the first answer, up to 2. Only the model's assumptions read it.
-    starts_of_peers: u8,
 }
 
 impl Hash for ModelSurvey {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.sources.hash(hasher);
-        self.starts_of_peers.hash(hasher);
-        self.answers.previous_round().hash(hasher);
         for (peer, _) in self.answers.sketches() {
             self.answers.has_answered(peer).hash(hasher);
         }
@@ -71,9 +67,6 @@ impl SketchSource {
             let id = log.id_at(index);
             sketch.add_entry(id, Index((*commit).into()), index > 1);
             guessed.extend(log.at(index).is_guessed().then_some(id.index.0..id.index.next().0));
-            if setting.states_losses && index > *commit && !log.at(index).is_readable() {
-                sketch.add_lost(log.id_at(index - 1).term, id);
-            }
         }
         if !guessed.is_empty() && setting.has(RecoveryRule::PrivateGuess) {
             sketch.leave_out(&guessed);
@@ -97,41 +90,37 @@ impl SketchSource {
 }
 
 impl RecoveringNode {
-    pub(super) fn sketch_source(&self) -> SketchSource {
+    pub(super) fn sketch_source(&self, setting: &ModelSetting) -> SketchSource {
         SketchSource {
             disk: ModelDisk { candidate: 0, ..self.disk },
             is_linked: !self.is_unlinked,
             is_leader: matches!(self.role, ModelRole::Leader(_)),
-            starts: (self.is_suspended && self.is_in_doubt).then_some(self.starts),
+            starts: (self.is_suspended && self.is_in_doubt && !self.has_journal(setting)).then_some(self.starts),
         }
     }
 
     /// Returns the highest term that the node states under all rules.
-    pub(super) fn stated_term(&self) -> Term {
+    pub(super) fn stated_term(&self, setting: &ModelSetting) -> Term {
         let mut sketch = LogSketch::default();
         sketch.term = Term(self.disk.term.into());
-        if let Some(starts) = self.sketch_source().starts {
+        if let Some(starts) = self.sketch_source(setting).starts {
             sketch.suspend(starts);
         }
         sketch.term_max()
     }
 
-    pub(super) fn starts_of_peers(&self) -> u8 {
-        self.survey.as_ref().map_or(0, |survey| survey.starts_of_peers)
-    }
-
-    pub(super) fn note_start_of_peer(&mut self) {
-        let begun = self.survey.as_mut().filter(|survey| survey.sources.iter().any(Option::is_some));
-        if let Some(survey) = begun.filter(|survey| survey.starts_of_peers < 2) {
-            Rc::make_mut(survey).starts_of_peers += 1;
+    /// Drops the answers, as the node does when a peer connects.
+    pub(super) fn on_start_of_peer(&mut self, setting: &ModelSetting) {
+        if self.survey.is_some() && setting.has(RecoveryRule::FreshAnswers) {
+            self.survey = Some(Rc::default());
         }
     }
 
     /// Returns whether an answer of this peer would change the node's survey.
-    pub(super) fn awaits_news(&self, peer: &RecoveringNode) -> bool {
+    pub(super) fn awaits_news(&self, peer: &RecoveringNode, setting: &ModelSetting) -> bool {
         let Some(survey) = &self.survey else { return false };
         let is_due = !peer.is_unlinked && !survey.answers.has_answered(peer.node_id());
-        is_due || survey.sources[usize::from(peer.id) - 1] != Some(peer.sketch_source())
+        is_due || survey.sources[usize::from(peer.id) - 1] != Some(peer.sketch_source(setting))
     }
 
     pub(super) fn on_answer(&mut self, peer: u8, mut source: SketchSource, setting: &ModelSetting) {
@@ -148,14 +137,25 @@ impl RecoveringNode {
         if self.is_unlinked {
             self.link(&survey, setting);
         }
-        if !self.is_unlinked && self.is_in_doubt {
-            self.finish_round(&mut Rc::make_mut(&mut survey).answers, setting);
-            self.is_in_doubt = self.is_suspended || self.disk.log.last() < self.floor;
+        if !self.is_unlinked {
+            self.advance_linked(&mut Rc::make_mut(&mut survey).answers, setting);
         }
-        if self.is_unlinked || self.is_in_doubt {
-            self.survey = Some(survey);
-        } else {
+        // Only a node that learns the commit index can clear its guesses.
+        let may_clear = setting.shares_commits && self.last_guess() > Index::ZERO;
+        self.survey = (self.is_unlinked || self.is_in_doubt || may_clear).then_some(survey);
+    }
+
+    fn advance_linked(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
+        if self.is_suspended && (!self.is_in_doubt || self.has_journal(setting)) {
             self.is_suspended = false;
+            self.floor = self.floor_from_term(setting);
+        }
+        if self.is_in_doubt || self.has_committed_guess(setting) {
+            self.use_leader(answers, setting);
+            self.finish_round(answers, setting);
+        }
+        self.is_in_doubt &= self.is_suspended || self.disk.log.last() < self.floor;
+        if !self.is_in_doubt {
             self.floor = EntryId::default();
         }
     }
@@ -165,17 +165,14 @@ impl RecoveringNode {
         let known = if setting.has(awaits_all) { setting.nodes } else { setting.learners };
         let ignored = if setting.has(RecoveryRule::Learners) { NodeSet::default() } else { setting.learners };
         let peers = known.difference(ignored).without(self.node_id());
-        Surveyor { node: self.node_id(), peers, own: self.sketch_source().sketch(setting) }
+        let own = self.sketch_source(setting).sketch(setting);
+        Surveyor { node: self.node_id(), peers, own, has_journal: self.has_journal(setting) }
     }
 
     /// Builds the log of an unlinked node, if the answers suffice.
     fn link(&mut self, survey: &ModelSurvey, setting: &ModelSetting) {
         let surveyor = self.surveyor(RecoveryRule::PeersBeforeGuess, setting);
-        let means = match survey.answers.may_guess(&surveyor) {
-            true if self.has_journal(setting) => ChainMeans::Loose,
-            true => ChainMeans::All,
-            false => ChainMeans::Entries,
-        };
+        let means = survey.answers.means(&surveyor, true);
         let peers = survey.answers.sketches().map(|(_, sketch)| sketch);
         let sketches: Vec<&LogSketch> = peers.chain([&surveyor.own]).collect();
         let committed = Index(self.disk.commit.into());
@@ -218,27 +215,67 @@ impl RecoveringNode {
         self.is_unlinked = false;
     }
 
-    /// Sets the floor and begins the next round, if every awaited node has answered in this one.
+    /// Lowers the floor to the last entry of a leader that has answered.
+    fn use_leader(&mut self, answers: &SurveyAnswers, setting: &ModelSetting) {
+        let mut surveyor = self.surveyor(RecoveryRule::PeersBeforeFloor, setting);
+        if !setting.has(RecoveryRule::CurrentLeader) {
+            surveyor.own.term = Term(0);
+        }
+        self.floor = answers.end_of_leader(&surveyor).map_or(self.floor, |floor| floor.min(self.floor));
+    }
+
+    /// Lowers the floor and begins the next round, if every awaited node has answered in this round.
     fn finish_round(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
         let mut surveyor = self.surveyor(RecoveryRule::PeersBeforeFloor, setting);
         if !setting.has(RecoveryRule::OwnTerm) {
             surveyor.own.term = Term(0);
         }
-        if !setting.has(RecoveryRule::OnlyVoter) {
-            surveyor.own.term = surveyor.own.term_max();
-            surveyor.own.is_suspended = false;
-        }
-        let mut end = answers.finish_round(&surveyor);
-        if end == RoundEnd::First && !setting.has(RecoveryRule::SecondRound) {
-            for (peer, sketch) in answers.clone().sketches() {
-                answers.add(peer, 0, sketch.clone());
+        let Some(mut end) = answers.finish_round(&surveyor) else { return };
+        end.was_alone &= setting.has(RecoveryRule::OnlyVoter);
+        if let Some(floor) = end.floor() {
+            self.floor = self.floor.min(floor);
+            if std::mem::take(&mut self.is_suspended) {
+                self.forgo_term(end.term, setting);
             }
-            end = answers.finish_round(&surveyor);
         }
-        if let RoundEnd::Later { floor, term } = end {
-            self.floor = floor;
-            if std::mem::take(&mut self.is_suspended) && !self.has_journal(setting) {
-                self.forgo_term(term, setting);
+        if !self.is_suspended && self.has_committed_guess(setting) {
+            self.clear_guesses(end, &surveyor.own, setting);
+        }
+    }
+
+    /// Lets the node campaign in spite of its guesses, if the round allows that.
+    fn clear_guesses(&mut self, mut end: RoundEnd, own: &LogSketch, setting: &ModelSetting) {
+        if !setting.has(RecoveryRule::ClearedByLog) {
+            end.last = EntryId::default();
+        }
+        if !setting.has(RecoveryRule::ClearedByMembers) {
+            end.members_index = Index::ZERO;
+        }
+        if !end.clears_guesses(own) {
+            return;
+        }
+        self.cleared_after = Some(self.disk.log.members_index());
+        if setting.has(RecoveryRule::ClearedTerm) {
+            self.follow(end.term.0 as u32);
+        }
+        if !setting.has(RecoveryRule::SettledByCommit) {
+            self.settle_guesses();
+        }
+    }
+
+    /// Settles the cleared guesses of a leader or its follower, if that leader has committed an entry of its term.
+    pub(super) fn settle_guesses_with_leader(&mut self) {
+        if self.disk.log.term_at(self.disk.commit) == self.disk.term {
+            self.settle_guesses();
+        }
+    }
+
+    fn settle_guesses(&mut self) {
+        let Some(members) = self.cleared_after else { return };
+        for index in members + 1..=self.disk.log.len() {
+            let entry = self.disk.log.at_mut(index);
+            if entry.is_guessed() {
+                entry.knowledge = EntryKnowledge::Lost;
             }
         }
     }

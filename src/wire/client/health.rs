@@ -54,12 +54,14 @@ pub(crate) enum Symptom {
     DirectoryLost = 23,
     /// The cluster has `engine.bundles`.
     HasBundles = 24,
-    /// The shard takes no part in its group, because the log has a hole.
+    /// The shard does not count in its group until peers have answered, because the log has a hole.
     Suspended = 25,
     /// The node follows, but starts no election: a hole may have taken entries that it has not got back.
     LacksEntries = 26,
     /// The log has used most of its segment numbers.
     LogWorn = 27,
+    /// The filesystem has had no room for the log's journal, so the node runs without a journal.
+    NoJournal = 28,
 }
 
 /// Observations of one node about a shard. They contain no judgement.

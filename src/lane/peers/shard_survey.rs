@@ -1,0 +1,335 @@
+//! Brings back a shard of which a start does not know everything, because the log has a hole. `docs/recovery.md` has
+//! the rules.
+//!
+//! - An *unlinked* shard lacks the terms of some entries, and takes no message of the protocol. One peer that has these
+//!   entries is usually enough.
+//! - A shard *in doubt* may have lost its last entries. It follows with a floor (`raft/recovery.rs`), which the answer
+//!   of a leader or of all other nodes lowers. The doubt ends when the log has reached the floor.
+//! - A shard without a journal may also have lost its vote, so it follows only after all answers. It guesses the terms
+//!   that no peer has.
+//!
+//! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
+//! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
+//!
+//! [`SurveyAnswers`] decides when the answers suffice. This file carries out the decisions.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::survey::WARNING_TICKS;
+use crate::lane::context::Context;
+use crate::lane::context::streams::LaneStreams;
+use crate::lane::shard::Shard;
+use crate::lane::{Observer, Platform};
+use crate::log::{
+    ChainMeans, DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, SurveyAnswers, Surveyor,
+};
+use crate::raft::{InitialState, Input, Role};
+use crate::types::{EntryId, Index, NodeSet};
+
+/// Ticks after which a shard accepts the base of a peer, although other peers may still have the entries.
+const BASE_TICKS: u32 = 2;
+
+/// Ticks without a copy after which a sketch names an uncommitted entry as lost.
+const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
+
+/// A rare course of a survey. The simulator checks that its runs take each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SurveyBranch {
+    /// An unlinked shard begins with the base of a peer.
+    LinkedWithBase,
+    /// An unlinked shard guesses entries that no node has.
+    Guessed,
+    /// A shard waits only for nodes without a vote.
+    NonVoterAwaited,
+    /// A suspended shard has all answers, and still cannot go on.
+    AnswersInsufficient,
+    /// A round gives a shard in doubt a floor above its log.
+    BelowFloor,
+    /// A shard in doubt takes its floor from a leader.
+    FloorFromLeader,
+    /// A shard drops its answers, because a peer has connected.
+    BegunAgain,
+    /// A shard takes guessed entries for entries without members.
+    GuessSettled,
+    /// A shard resumes with the answer of another node in doubt, and so skips terms.
+    TermsSkipped,
+    /// A running shard begins with the base of a peer, which has dropped a lost entry.
+    SkippedToBase,
+    /// A writer goes on without its last record.
+    LastRecordGivenUp,
+    /// A shard in doubt follows with the vote in its journal.
+    VoteFromJournal,
+    /// An unlinked shard takes the terms of entries that no node has from its journal.
+    TermsFromJournal,
+}
+
+#[cfg(any(feature = "sim", all(test, feature = "node")))]
+impl SurveyBranch {
+    pub(crate) const ALL: [SurveyBranch; 13] = [
+        SurveyBranch::LinkedWithBase,
+        SurveyBranch::Guessed,
+        SurveyBranch::NonVoterAwaited,
+        SurveyBranch::AnswersInsufficient,
+        SurveyBranch::BelowFloor,
+        SurveyBranch::FloorFromLeader,
+        SurveyBranch::BegunAgain,
+        SurveyBranch::GuessSettled,
+        SurveyBranch::TermsSkipped,
+        SurveyBranch::SkippedToBase,
+        SurveyBranch::LastRecordGivenUp,
+        SurveyBranch::VoteFromJournal,
+        SurveyBranch::TermsFromJournal,
+    ];
+}
+
+#[derive(Default)]
+pub(super) struct ShardSurvey {
+    /// The number of the round. It begins at random, so that no answer to an earlier process counts.
+    pub(super) round: u64,
+    pub(super) answers: SurveyAnswers,
+    /// The first entry that no peer has sent in time.
+    pub(super) overdue: Option<Index>,
+    /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
+    base_write: Option<u64>,
+    /// Whether a guessed entry may name the members in force.
+    has_guess: bool,
+    /// The last entry with members, once a round has shown that no node knows later members.
+    cleared_after: Option<Index>,
+    /// One bit for each [`SurveyBranch`] that the shard has taken.
+    pub(super) branches: u32,
+}
+
+impl ShardSurvey {
+    pub(super) fn new(round: u64) -> ShardSurvey {
+        ShardSurvey { round, ..ShardSurvey::default() }
+    }
+
+    /// Drops all answers, also the answers that are still on their way.
+    pub(super) fn begin_again(&mut self) {
+        let dropped = core::mem::take(&mut self.answers);
+        self.note(SurveyBranch::BegunAgain, dropped.sketches().next().is_some());
+        self.round += 1;
+    }
+
+    /// Returns whether the shard is linked and has no doubt.
+    pub(super) fn is_sure<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
+        !shard.is_unsure(cx) && self.base_write.is_none()
+    }
+
+    /// Returns whether the shard has no further question.
+    pub(super) fn is_done<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
+        self.is_sure(shard, cx) && !self.has_guess && self.overdue.is_none()
+    }
+
+    /// Takes the steps that the answers allow. `ticks` is the time for which the lane has had surveys.
+    pub(super) fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
+        self.answers.forget_deleted(&shard.surveyor(cx));
+        self.base_write.take_if(|sequence| cx.log.is_written(*sequence));
+        if cx.log.is_unlinked(shard.id) {
+            self.link(shard, cx, ticks);
+        } else if let Some(lost) = self.overdue {
+            self.skip_dropped(shard, cx, lost);
+            self.give_up_last_record(shard, cx);
+        }
+        if self.has_guess {
+            self.review_guesses(shard, cx);
+        }
+        if !cx.log.is_unlinked(shard.id) && self.base_write.is_none() {
+            self.advance_linked(shard, cx);
+        }
+        shard.awaited = self.awaited(shard, cx);
+        if shard.is_recovering() && ticks > WARNING_TICKS {
+            let has_no_voter = shard.awaited.intersection(shard.raft.members().electors()).is_empty();
+            self.note(SurveyBranch::NonVoterAwaited, has_no_voter && !shard.awaited.is_empty());
+            self.note(SurveyBranch::AnswersInsufficient, shard.awaited.is_empty());
+        }
+    }
+
+    fn note(&mut self, branch: SurveyBranch, is_taken: bool) {
+        self.branches |= u32::from(is_taken) << branch as u8;
+    }
+
+    /// Returns the nodes without whose answer the shard cannot go on.
+    fn awaited<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
+        let has_leader = self.answers.sketches().any(|(node, _)| Some(node) == shard.raft.leader());
+        if !shard.is_suspended && (has_leader || !shard.raft.lacks_entries()) {
+            return NodeSet::default();
+        }
+        let surveyor = shard.surveyor(cx);
+        let unheard = self.answers.missing(&surveyor, |peer, _| cx.connected_peers.store_tag(peer).is_some());
+        // A peer that is unlinked itself waits for the same nodes.
+        if cx.log.is_unlinked(shard.id) || !unheard.is_empty() {
+            return unheard;
+        }
+        self.answers.missing(&surveyor, |_, sketch| sketch.is_linked)
+    }
+
+    /// Builds the log of an unlinked shard, if the answers suffice.
+    fn link<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
+        let means = self.answers.means(&shard.surveyor(cx), ticks > BASE_TICKS);
+        let peers: Vec<&LogSketch> = self.answers.sketches().map(|(_, sketch)| sketch).collect();
+        let Some(chain) = cx.log.find_chain(shard.id, &peers, means) else { return };
+        let base = chain.base_of.and_then(|number| peers.get(number));
+        let lacks_room = chain.last().term > shard.raft.term() && cx.log.room_for_vote().is_err();
+        if lacks_room || base.is_some_and(|peer| !shard.may_begin(cx, chain.before, peer)) {
+            return;
+        }
+        let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
+        let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
+        let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
+        self.base_write = base.map(|_| cx.log.newest_write());
+        shard.durable = last.get().index;
+        shard.applied = before.index;
+        shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
+        self.has_guess = true;
+        self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
+        self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
+        shard.update_members(cx);
+        shard.restore_stream(cx);
+        shard.step(cx, Input::Tick, &[]);
+    }
+
+    /// Lets the log begin with the earliest base of a peer that has dropped the lost entry, if it has that base's
+    /// entry.
+    fn skip_dropped<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, lost: Index) {
+        let bases = self.answers.sketches().filter_map(|(node, peer)| Some((peer.before()?, node, peer)));
+        let later = bases.filter(|(before, ..)| before.index >= lost);
+        let Some((before, node, peer)) = later.min_by_key(|(before, ..)| *before) else { return };
+        let is_held = shard.raft.term_at(before.index) == Some(before.term) && lost >= cx.log.first(shard.id);
+        if !is_held || before.index > shard.applied.min(shard.durable) || !shard.may_begin(cx, before, peer) {
+            return;
+        }
+        cx.log.adopt_base(shard.id, before, &peer.base);
+        shard.raft.drop_through(before);
+        shard.restore_stream(cx);
+        self.overdue = None;
+        self.note(SurveyBranch::SkippedToBase, true);
+        let what = format!("shard {}: it now begins after entry {}, as on node {node}", shard.id, before.index);
+        cx.observer.log_repair(&RepairNote::Repaired(what));
+    }
+
+    /// Lets the search for the shard's writer pass over an entry that every node lacks. The log could otherwise drop
+    /// nothing of the shard, and no leader would accept a record.
+    fn give_up_last_record<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
+        let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
+        if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
+            shard.writer.give_up(lost);
+            self.note(SurveyBranch::LastRecordGivenUp, true);
+            cx.observer.log_repair(&RepairNote::Failed(format!(
+                "no node has entry {lost}, the last record of shard {}. If the shard has a writer, its numbers go on \
+                 after the record before",
+                shard.id
+            )));
+        }
+    }
+
+    /// Lowers the floor of a linked shard as far as the answers allow, and ends its doubt at that floor.
+    fn advance_linked<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        let is_in_doubt = cx.log.is_in_doubt(shard.id);
+        if shard.is_suspended && (!is_in_doubt || cx.log.is_journaled(shard.id)) {
+            shard.is_suspended = false;
+            shard.raft.lower_floor_to_term();
+        }
+        if (is_in_doubt || shard.raft.has_committed_guess()) && cx.log.room_for_vote().is_ok() {
+            self.use_answers(shard, cx);
+        }
+        if is_in_doubt && !shard.raft.is_below_floor() && cx.log.room_for_vote().is_ok() {
+            cx.log.end_doubt(shard.id);
+        }
+        if !cx.log.is_in_doubt(shard.id) {
+            shard.raft.lower_floor(EntryId::default());
+        }
+    }
+
+    /// Uses the answer of a leader, and the answers of a whole round. The next round then begins.
+    fn use_answers<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        let surveyor = shard.surveyor(cx);
+        self.note(SurveyBranch::VoteFromJournal, surveyor.has_journal);
+        if let Some(floor) = self.answers.end_of_leader(&surveyor) {
+            shard.raft.lower_floor(floor);
+            self.note(SurveyBranch::FloorFromLeader, true);
+        }
+        let Some(end) = self.answers.finish_round(&surveyor) else { return };
+        self.round += 1;
+        if let Some(floor) = end.floor() {
+            shard.raft.lower_floor(floor);
+            self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
+            if core::mem::take(&mut shard.is_suspended) {
+                let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
+                self.note(SurveyBranch::TermsSkipped, is_shared);
+                shard.raft.forgo_term(end.term, &mut cx.effects);
+                shard.step(cx, Input::Tick, &[]);
+            }
+        }
+        if !shard.is_suspended && shard.raft.has_committed_guess() && end.clears_guesses(&surveyor.own) {
+            self.clear_guesses(shard, cx, &end, Index(surveyor.own.in_force.index));
+        }
+    }
+
+    /// Lets the shard campaign with the members of this entry, above all terms that forgotten members may have had.
+    fn clear_guesses<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, end: &RoundEnd, members: Index) {
+        self.cleared_after = Some(members);
+        shard.wake(cx);
+        shard.raft.set_last_guess(Index::ZERO);
+        shard.raft.enter_term(cx.now, end.term, &mut cx.effects);
+        shard.step(cx, Input::Tick, &[]);
+        cx.observer.log_repair(&RepairNote::Failed(format!(
+            "shard {}: every node has lost some committed entries, and no journal tells whether they named members. \
+             The shard goes on with the voters {}. Check them with `plimsoll members list`",
+            shard.id,
+            shard.raft.members().voters
+        )));
+    }
+
+    /// Notes whether guessed entries may still name the members in force. Cleared guesses become facts once a leader
+    /// has committed with the known members: a node with a shorter log can then win no election with these members.
+    fn review_guesses<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
+        if let Some(members) = self.cleared_after.filter(|_| shard.raft.has_established_leader()) {
+            cx.log.settle_guesses(shard.id, members);
+            self.note(SurveyBranch::GuessSettled, true);
+        }
+        let last = cx.log.review_guesses(shard.id);
+        if self.cleared_after.is_none() {
+            shard.raft.set_last_guess(last);
+        }
+        self.has_guess = last > Index::ZERO;
+        self.note(SurveyBranch::Guessed, self.has_guess);
+    }
+}
+
+impl Shard {
+    /// Returns whether the log is unlinked or in doubt.
+    pub(super) fn is_unsure<P: Platform>(&self, cx: &Context<P>) -> bool {
+        cx.log.is_unlinked(self.id) || cx.log.is_in_doubt(self.id)
+    }
+
+    fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
+        let peers = NodeSet::from_iter(cx.options.peers.iter().copied()).difference(cx.connected_peers.deleted);
+        Surveyor { node: cx.options.node, peers, own: self.sketch(cx), has_journal: cx.log.is_journaled(self.id) }
+    }
+
+    pub(super) fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
+        let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
+        sketch.is_leader = self.raft.role() == Role::Leader;
+        sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
+        if self.is_suspended && cx.log.is_in_doubt(self.id) && !cx.log.is_journaled(self.id) {
+            sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
+        }
+        if sketch.in_force.index == 0 {
+            sketch.in_force.members = cx.options.members;
+        }
+        sketch
+    }
+
+    /// Returns whether the log may begin with a peer's base. That needs the same checks as the base of a leader.
+    fn may_begin<P: Platform>(&self, cx: &Context<P>, before: EntryId, peer: &LogSketch) -> bool {
+        let Ok(content) = cx.log.check_base(&peer.base, self.id, before) else { return false };
+        let is_covered = cx.streams.as_ref().is_none_or(|streams| {
+            let needed = LaneStreams::check_base(self.id, before.index, content.state);
+            needed.is_some_and(|needed| streams.covers(&cx.log, self.id, needed))
+        });
+        is_covered && cx.log.room_for_base(content.state.len()).is_ok()
+    }
+}

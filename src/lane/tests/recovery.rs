@@ -1,0 +1,153 @@
+//! Starts with a hole, with and without a journal.
+
+use super::trio::{TIMEOUT, Trio};
+use super::*;
+use crate::raft::Role;
+
+const SHARD: ShardId = ShardId(0);
+
+fn commit_three_records(trio: &mut Trio) {
+    for payload in [&b"needle"[..], b"later", b"last"] {
+        trio.submit(0, payload);
+        trio.run_for(TIMEOUT);
+    }
+}
+
+fn trio_with_records() -> Trio {
+    let mut trio = Trio::new(1, NodeSet::default());
+    commit_three_records(&mut trio);
+    trio
+}
+
+fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk)) {
+    let old = trio.lanes[node].context.log.disk();
+    let mut disk = MemDisk::with(old.image.clone(), 512, SEGMENT_BYTES);
+    disk.journal.clone_from(&old.journal);
+    change(&mut disk);
+    trio.restart(node, disk);
+}
+
+fn lose_first_record(disk: &mut MemDisk) {
+    disk.image.erase_sector_with(b"needle");
+}
+
+fn add_empty_journal(disk: &mut MemDisk) {
+    disk.journal = vec![0; 64 << 10];
+}
+
+/// Returns three nodes of which the last has a journal, and has just started in doubt.
+fn trio_with_a_journal_and_a_doubt() -> Trio {
+    let mut trio = Trio::new(1, NodeSet::default());
+    restart_with(&mut trio, 2, add_empty_journal);
+    trio.run_for(10 * TIMEOUT);
+    commit_three_records(&mut trio);
+    restart_with(&mut trio, 2, lose_first_record);
+    assert!(is_in_doubt(&trio, 2));
+    assert!(trio.lanes[2].context.log.is_journaled(SHARD));
+    trio
+}
+
+fn is_in_doubt(trio: &Trio, node: usize) -> bool {
+    trio.lanes[node].context.log.is_in_doubt(SHARD)
+}
+
+fn has_leader(trio: &Trio, nodes: core::ops::Range<usize>) -> bool {
+    nodes.into_iter().any(|node| trio.leads_all(node))
+}
+
+#[test]
+fn leader_alone_ends_the_doubt_of_a_node_with_a_journal() {
+    let mut trio = trio_with_a_journal_and_a_doubt();
+    trio.isolate(1);
+    trio.submit(0, b"needs the damaged node");
+    trio.run_until(10 * TIMEOUT, |trio| !is_in_doubt(trio, 2) && trio.lanes[0].shards[0].raft.commit() == Index(5));
+    assert!(trio.lanes[2].shards[0].awaited.is_empty());
+}
+
+#[test]
+fn node_in_doubt_elects_no_leader_before_every_peer_has_answered() {
+    let mut trio = trio_with_a_journal_and_a_doubt();
+    trio.isolate(0);
+    trio.run_for(20 * TIMEOUT);
+    assert!(!has_leader(&trio, 0..3) && !trio.lanes[2].is_suspended(SHARD));
+    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(1)]));
+    trio.cuts = vec![(0, 1), (1, 0)];
+    trio.run_until(20 * TIMEOUT, |trio| has_leader(trio, 0..3) && !is_in_doubt(trio, 2));
+}
+
+#[test]
+fn answer_does_not_outlast_the_start_of_another_peer() {
+    let mut trio = trio_with_records();
+    restart_with(&mut trio, 2, lose_first_record);
+    trio.cuts = vec![(2, 1)];
+    trio.run_for(2 * TIMEOUT);
+    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(2)]));
+    trio.cuts = vec![(2, 0)];
+    restart_with(&mut trio, 1, |_| {});
+    trio.run_for(10 * TIMEOUT);
+    assert!(trio.lanes[2].is_suspended(SHARD));
+    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(1)]));
+}
+
+#[test]
+fn guessed_entry_that_is_not_known_to_be_committed_prevents_elections() {
+    let mut trio = trio_with_records();
+    for node in 0..3 {
+        restart_with(&mut trio, node, lose_first_record);
+    }
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| !lane.is_suspended(SHARD)));
+    for lane in &mut trio.lanes {
+        lane.context.log.set_released(SHARD, Index(3));
+    }
+    trio.run_for(20 * TIMEOUT);
+    // The guesses of its peers tell a node nothing after its next start.
+    restart_with(&mut trio, 2, |_| {});
+    trio.run_for(20 * TIMEOUT);
+    for lane in &trio.lanes {
+        assert!(!lane.is_suspended(SHARD) && lane.shards[0].raft.lacks_entries());
+        assert_eq!((lane.shards[0].raft.role(), lane.shards[0].raft.before()), (Role::Follower, EntryId::default()));
+    }
+}
+
+#[test]
+fn shard_whose_nodes_have_all_lost_a_committed_entry_serves_and_begins_its_journals() {
+    let mut trio = trio_with_records();
+    // An idle log writes its commit index.
+    trio.run_for(10 * TIMEOUT);
+    for node in 0..3 {
+        restart_with(&mut trio, node, |disk| {
+            lose_first_record(disk);
+            add_empty_journal(disk);
+        });
+    }
+    trio.isolate(2);
+    trio.run_for(20 * TIMEOUT);
+    assert!(!has_leader(&trio, 0..3), "the silent node may know other members");
+    trio.cuts.clear();
+    trio.run_until(40 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| lane.context.log.is_journaled(SHARD)));
+    assert!(has_leader(&trio, 0..3) && trio.lanes.iter().all(|lane| lane.shards[0].raft.commit() > Index(4)));
+
+    trio.run_for(10 * TIMEOUT);
+    trio.isolate(2);
+    restart_with(&mut trio, 0, |_| {});
+    assert!(trio.lanes[0].context.log.is_journaled(SHARD));
+    trio.run_until(40 * TIMEOUT, |trio| has_leader(trio, 0..2) && !trio.lanes[0].is_suspended(SHARD));
+}
+
+#[test]
+fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
+    let mut trio = trio_with_records();
+    restart_with(&mut trio, 2, lose_first_record);
+    let (voter, outsider) = (NodeId(2), NodeId(4));
+    trio.cuts = vec![(2, 1), (2, 3)];
+    trio.lanes[2].add_peer(outsider);
+    for (deleted, awaited) in [(&[][..], &[voter, outsider][..]), (&[voter, outsider], &[voter])] {
+        trio.lanes[2].set_deleted_peers(deleted.iter().copied().collect());
+        trio.run_for(10 * TIMEOUT);
+        assert!(trio.lanes[2].is_suspended(SHARD));
+        assert_eq!(trio.lanes[2].shards[0].awaited, awaited.iter().copied().collect());
+    }
+    trio.cuts = vec![(2, 3)];
+    trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(SHARD));
+    assert!(trio.lanes[2].shards[0].awaited.is_empty());
+}
