@@ -37,10 +37,9 @@ pub(super) struct LogHole {
     is_known: bool,
     /// Whether this is no hole, but a batch whose extents are read once.
     is_check: bool,
-    /// Whether the check decides if a loss is made good.
+    /// Whether the check decides if a loss is made good. It copies the whole entries that it finds, because a start may
+    /// not look for them there.
     is_fallback: bool,
-    /// Whether the check copies the whole entries that it finds, because a start may not find them there.
-    is_copied: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +74,7 @@ impl super::Repairs {
 
 impl LogHole {
     fn new(places: Range<LogPosition>, stage: HoleStage) -> LogHole {
-        LogHole { places, stage, is_known: false, is_check: false, is_fallback: false, is_copied: false }
+        LogHole { places, stage, is_known: false, is_check: false, is_fallback: false }
     }
 
     /// Creates a hole that a start has bridged.
@@ -88,15 +87,10 @@ impl LogHole {
         LogHole { is_known: true, is_check: true, ..LogHole::new(places, FIRST_CHECK) }
     }
 
-    /// Creates the task of reading an extent that replaces a damaged copy. The disk may have lost it, too.
+    /// Creates the task of copying an extent that replaces lost entries. The disk may have lost that extent, too.
     pub(super) fn fallback_to(extent: &DiskExtent) -> LogHole {
-        LogHole { is_fallback: true, ..LogHole::check_of(extent.place..extent.place.plus(1)) }
-    }
-
-    /// Creates the task of copying loose entries that replace lost entries.
-    pub(super) fn copy_of(loose: &DiskExtent) -> LogHole {
-        let places = loose.place..loose.place.plus(loose.len_bytes as usize);
-        LogHole { is_fallback: true, is_copied: true, ..LogHole::check_of(places) }
+        let places = extent.place..extent.place.plus(extent.len_bytes as usize);
+        LogHole { is_fallback: true, ..LogHole::check_of(places) }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -190,7 +184,7 @@ impl<D: Disk> Log<D> {
     /// Takes the next step at the first open hole.
     pub(super) fn continue_holes(&mut self, sink: &mut impl FnMut(LogEvent)) {
         let Some(at) = self.repairs.holes.iter().position(LogHole::is_open) else { return };
-        let LogHole { ref places, stage, is_known, is_copied, .. } = self.repairs.holes[at];
+        let LogHole { ref places, stage, is_known, is_fallback, .. } = self.repairs.holes[at];
         let places = places.clone();
         if u64::from(places.start.segment) < self.head.first {
             self.repairs.holes.remove(at);
@@ -217,7 +211,7 @@ impl<D: Disk> Log<D> {
                 stage
             }
             HoleStage::Checking { shard, after, token } => {
-                match self.check_next(&places, is_copied || !is_known, (shard, after), token) {
+                match self.check_next(&places, is_fallback || !is_known, (shard, after), token) {
                     HoleStage::Done if !is_known => HoleStage::Restating(0),
                     stage => stage,
                 }

@@ -265,7 +265,7 @@ impl<D: Disk> Log<D> {
             let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
             for patch in &found {
                 self.adopt_patch(read.shard, *patch);
-                self.repairs.holes.push(LogHole::copy_of(patch));
+                self.repairs.holes.push(LogHole::fallback_to(patch));
                 sink(LogEvent::Fetched);
             }
             if found.is_empty() && self.return_to_extent(&read) {

@@ -112,3 +112,33 @@ fn loose_entry_that_no_peer_has_survives_a_restart() {
     let log = super::repair::open_with_peers(close(log), &pool).unwrap().0;
     assert!(!log.is_unlinked(SHARD) && !log.is_unreadable(SHARD, Index(3)));
 }
+
+/// A start takes copies of a shard's first entries for rewritten entries, and forgets their first place.
+#[test]
+fn entry_that_is_read_in_its_first_place_again_survives_a_restart() {
+    let pool = BufferPool::new(12);
+    let mut log = super::repair::open_with_peers(Image::default(), &pool).unwrap().0;
+    for shard in options().shards {
+        log.append_vote(shard, vote(2, 2));
+    }
+    append_durably(&mut log, SHARD.0, 1, PAYLOAD);
+    log.shards.logs[0].committed = Index(1);
+    let mut pieces = vec![&[0; RECORD_HEADER_BYTES][..]];
+    log.pieces(SHARD, Index(1), 1, &mut pieces);
+    let staged = pieces.concat();
+    let (_, patch) = log.append_runs(&staged, &[StagedRun { shard: 0, count: 1, last: Index(1) }])[0];
+    for _ in 0..3 {
+        append_durably(&mut log, 4, 1, b"proof");
+    }
+    log.evict_durable();
+    log.shards.logs[0].add_patch(patch);
+    let segment = log.disk_mut().image.0.get_mut(&0).unwrap();
+    segment[patch.place.offset as usize + RECORD_HEADER_BYTES..][..PAYLOAD.len()].fill(0);
+    for _ in 0..3 {
+        super::holes::scrub_and_repair(&mut log, &Image::default());
+    }
+    assert!(!log.is_unreadable(SHARD, Index(1)));
+
+    let mut disk = MemDisk::with(close(log), 512, SEGMENT_BYTES);
+    assert_eq!(verify(&mut disk, &pool, &options()).unwrap().end, LogEnd::Clean);
+}
