@@ -97,6 +97,9 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
     let mut parts = [io::IoSliceMut::new(&mut packet)];
     let receive = || net::recvmsg(&socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC);
     let received = call_until(deadline, &socket, Timeout::Recv, receive)?;
+    if received.bytes == 0 {
+        return Err(io::Error::other("the node has closed the socket without an answer"));
+    }
     let answer = decode_reply(&packet[..received.bytes])
         .map_err(|malformed| io::Error::other(format!("invalid answer from the node: {malformed}")))?;
     let checkpoints = match answer {
@@ -189,5 +192,29 @@ impl LaneConnection {
             net::recv(socket, &mut byte, RecvFlags::DONTWAIT | RecvFlags::PEEK),
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR)
         )
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::types::{ClusterId, ShardId};
+
+    #[test]
+    fn socket_that_closes_is_no_invalid_answer() {
+        let directory = crate::support::temp_dir();
+        let path = directory.path().join("socket");
+        let listener = net::socket(AddressFamily::UNIX, SocketType::SEQPACKET, None).unwrap();
+        net::bind(&listener, &SocketAddrUnix::new(&path).unwrap()).unwrap();
+        net::listen(&listener, 1).unwrap();
+        let node = std::thread::spawn(move || {
+            let socket = net::accept(&listener).unwrap();
+            net::recv(&socket, &mut [0; 256], RecvFlags::empty()).unwrap();
+            net::shutdown(&socket, net::Shutdown::Both).unwrap();
+        });
+        let error = attach_over_socket(&path, &AttachOptions::new(ClusterId(1), ShardId(0), 1)).err().unwrap();
+        assert_eq!(error.to_string(), "the node has closed the socket without an answer");
+        node.join().unwrap();
     }
 }
