@@ -93,7 +93,7 @@ problems! {
     Behind Warning "behind" "is behind: it lacks committed entries. If it does not catch up, check its log and its disk"
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"
     NoSpace Warning "no_space" "has no disk space for the next segment of its log. Free space on its filesystem"
-    LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk"
+    LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk. If nothing commits although all nodes run, and its log says that no other node has sent entries, back up each disk, and restore the backup with the most entries"
     NoJournal Warning "no_journal" "runs without a journal of its votes, because the filesystem of its data directory was full. After damage to its log, it would wait for every other node. Free space there, and restart it"
     LogWorn Warning "log_worn" "has used most of the segment numbers of its log, and stops at the last one. Give it an empty data directory with `plimsoll members replace`, one node after the other"
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk"

@@ -114,6 +114,12 @@ pub trait Observer {
         let _ = note;
     }
 
+    /// A shard goes on, although holes may have taken every copy of something that was committed.
+    #[doc(hidden)]
+    fn possible_loss(&mut self, shard: ShardId, what: &dyn core::fmt::Display) {
+        let _ = (shard, what);
+    }
+
     /// Reports how much of the log is used, at most once per heartbeat interval. `rejected` counts the submits that
     /// found no node with room.
     fn log_usage(&mut self, usage: LogUsage, rejected: u64) {

@@ -309,6 +309,7 @@ fn node_with_a_hole_needs_no_learner_while_the_other_voters_have_a_leader() {
     let (cluster, mut ledger) = start_with_holes_and_a_dead_learner("needless-learner", &[ONE]);
     wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
     ledger.check(&cluster, &[ONE]);
+    assert!(!cluster.log(ONE).contains("a majority of the voters"));
 }
 
 #[test]
@@ -328,6 +329,7 @@ fn voters_with_holes_wait_for_a_dead_learner_until_a_reload_deletes_its_table() 
     }
     wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
     ledger.check(&cluster, &voters);
+    assert!(voters.iter().any(|node| cluster.log(*node).contains("a majority of the voters has started with a hole")));
 }
 
 #[test]

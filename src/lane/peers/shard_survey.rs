@@ -96,6 +96,8 @@ pub(super) struct ShardSurvey {
     has_guess: bool,
     /// The last entry with members, once a round has shown that no node knows later members.
     cleared_after: Option<Index>,
+    /// Whether the operator has learnt that the last committed entries may be lost.
+    has_warned: bool,
     /// One bit for each [`SurveyBranch`] that the shard has taken.
     pub(super) branches: u32,
 }
@@ -254,6 +256,7 @@ impl ShardSurvey {
         let Some(end) = self.answers.finish_round(&surveyor) else { return };
         self.round += 1;
         if let Some(floor) = end.floor() {
+            self.warn_of_lost_ends(shard, cx, &surveyor, floor.max(surveyor.own.last).index);
             shard.raft.lower_floor(floor);
             self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
             if core::mem::take(&mut shard.is_suspended) {
@@ -268,6 +271,19 @@ impl ShardSurvey {
         }
     }
 
+    /// Tells the operator once if entries after `last` may have been committed. A leader would still have them.
+    fn warn_of_lost_ends<P: Platform>(&mut self, shard: &Shard, cx: &mut Context<P>, surveyor: &Surveyor, last: Index) {
+        let may_have_lost =
+            self.answers.is_majority_in_doubt(surveyor) && self.answers.end_of_leader(surveyor).is_none();
+        if may_have_lost && !core::mem::replace(&mut self.has_warned, true) {
+            let what = format!(
+                "a majority of the voters has started with a hole, and no node has an entry after {last}. If the holes \
+                 held later entries, they are lost. Check that your last acknowledged record can be read"
+            );
+            cx.observer.possible_loss(shard.id, &what);
+        }
+    }
+
     /// Lets the shard campaign with the members of this entry, above all terms that forgotten members may have had.
     fn clear_guesses<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, end: &RoundEnd, members: Index) {
         self.cleared_after = Some(members);
@@ -275,12 +291,12 @@ impl ShardSurvey {
         shard.raft.set_last_guess(Index::ZERO);
         shard.raft.enter_term(cx.now, end.term, &mut cx.effects);
         shard.step(cx, Input::Tick, &[]);
-        cx.observer.log_repair(&RepairNote::Failed(format!(
-            "shard {}: every node has lost some committed entries, and no journal tells whether they named members. \
-             The shard goes on with the voters {}. Check them with `plimsoll members list`",
-            shard.id,
+        let what = format!(
+            "every node has lost some committed entries, and no journal tells whether they named members. The shard \
+             goes on with the voters {}. Check them with `plimsoll members list`",
             shard.raft.members().voters
-        )));
+        );
+        cx.observer.possible_loss(shard.id, &what);
     }
 
     /// Notes whether guessed entries may still name the members in force. Cleared guesses become facts once a leader

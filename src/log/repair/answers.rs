@@ -163,6 +163,15 @@ impl SurveyAnswers {
         })
     }
 
+    /// Returns whether a majority of the voters is in doubt. Their holes may have taken every copy of a committed
+    /// entry, and no answer would show that.
+    pub(crate) fn is_majority_in_doubt(&self, surveyor: &Surveyor) -> bool {
+        let voters = self.members(surveyor).voters;
+        let all = self.sketches().chain([(surveyor.node, &surveyor.own)]);
+        let doubtful = all.filter(|(node, it)| voters.contains(*node) && (it.is_in_doubt || it.is_suspended));
+        doubtful.count() >= voters.majority()
+    }
+
     /// Returns the highest term in which a suspended shard may have voted. Another suspended node may have taken its
     /// lost term from this node's sketch, so that sketch then counts, too.
     fn term_max(&self, surveyor: &Surveyor) -> Term {

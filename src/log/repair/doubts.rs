@@ -78,6 +78,7 @@ impl<D: Disk> Log<D> {
         let position = self.shards.position_of(shard);
         let log = &self.shards.logs[position];
         let mut sketch = log.sketch();
+        sketch.is_in_doubt = log.is_in_doubt;
         sketch.has_writers = self.has_writers();
         let reads = self.read_cache.damaged.0.iter();
         for read in reads.filter(|read| read.shard == position && read.ticks >= overdue_ticks) {

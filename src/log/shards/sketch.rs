@@ -31,6 +31,7 @@ const IS_LEADER: u16 = 2;
 const IS_SUSPENDED: u16 = 4;
 const HAS_WRITERS: u16 = 8;
 const LACKS_LAST_RECORD: u16 = 16;
+const IS_IN_DOUBT: u16 = 32;
 
 /// Maximum number of terms that can have passed without a trace on any disk.
 pub(super) const LOST_TERMS_MAX: u64 = 1024;
@@ -106,6 +107,8 @@ pub(crate) struct LogSketch {
     pub(crate) is_leader: bool,
     /// Whether the node may have lost a later term.
     pub(crate) is_suspended: bool,
+    /// Whether the node may have lost its last entries. Nodes of release 0.1.2 neither set nor read this flag.
+    pub(in crate::log) is_in_doubt: bool,
     /// Whether any shard of its log may have a writer.
     pub(in crate::log) has_writers: bool,
     /// Whether it cannot read the entry that tells the state of the shard's writer.
@@ -203,6 +206,7 @@ impl LogSketch {
             (self.is_linked, IS_LINKED),
             (self.is_leader, IS_LEADER),
             (self.is_suspended, IS_SUSPENDED),
+            (self.is_in_doubt, IS_IN_DOUBT),
             (self.has_writers, HAS_WRITERS),
             (self.lacks_last_record, LACKS_LAST_RECORD),
         ];
@@ -233,6 +237,7 @@ impl LogSketch {
             is_linked: head.flags & IS_LINKED != 0,
             is_leader: head.flags & IS_LEADER != 0,
             is_suspended: head.flags & IS_SUSPENDED != 0,
+            is_in_doubt: head.flags & IS_IN_DOUBT != 0,
             has_writers: head.flags & HAS_WRITERS != 0,
             lacks_last_record: head.flags & LACKS_LAST_RECORD != 0,
             in_force: head.in_force,

@@ -196,6 +196,10 @@ impl Observer for LaneObserver {
         log(Level::Warning, format_args!("lane {}: {error}. {advice}", self.lane));
     }
 
+    fn possible_loss(&mut self, shard: ShardId, what: &dyn core::fmt::Display) {
+        log(Level::Error, format_args!("shard {shard}: {what}"));
+    }
+
     fn log_repair(&mut self, note: &RepairNote) {
         let lane = self.lane;
         match note {
