@@ -107,3 +107,9 @@ pub(super) fn read(owner: &LogIdentity, copies: [&[u8]; 2]) -> (u64, Option<Vec<
     }
     (newest, None)
 }
+
+/// Returns the number of a copy's newest frame, if the copy gives its facts without the other copy.
+pub(super) fn readable_through(owner: &LogIdentity, copy: &[u8]) -> Option<u64> {
+    let (number, facts) = read(owner, [copy, &[]]);
+    facts.map(|_| number)
+}

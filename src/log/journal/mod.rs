@@ -40,7 +40,8 @@ pub(super) struct LogJournal {
     number: u64,
     /// The offset of the next frame in each copy.
     offset: usize,
-    /// The order in which the copies are written. A crash must not tear the only whole copy, so that copy comes last.
+    /// The order in which the copies are written. The copy that reaches furthest by itself comes last, so that a crash
+    /// tears it only after the other copy is whole.
     order: [usize; 2],
     /// The length of each copy.
     len_bytes: usize,
@@ -113,8 +114,8 @@ impl<D: Disk> Log<D> {
     pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> usize {
         let (number, facts) = frames::read(&self.head.identity, copies);
         let len_bytes = copies[0].len().max(copies[1].len());
-        let is_first_whole = frames::read(&self.head.identity, [copies[0], &[]]).1 == facts;
-        let order = if is_first_whole { [1, 0] } else { [0, 1] };
+        let [first, second] = copies.map(|copy| frames::readable_through(&self.head.identity, copy));
+        let order = if first >= second { [1, 0] } else { [0, 1] };
         self.journal = LogJournal { number, order, len_bytes, ..LogJournal::default() };
         self.journal.shards.resize(self.shards.logs.len(), None);
         self.journal.replay(&facts.unwrap_or_default(), &self.shards);

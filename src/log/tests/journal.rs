@@ -243,3 +243,30 @@ fn only_a_doubt_without_a_journal_needs_the_count_of_starts() {
     assert_eq!(journaled.doubtful_term(), None);
     assert_eq!(open_with_journal(image, [&[]; 2]).0.doubtful_term(), Some(Term(5)));
 }
+
+#[test]
+fn journal_with_a_damaged_copy_survives_starts_that_crash_in_a_row() {
+    let (image, journal) = history_with_a_hole();
+    for seed in 0..100 {
+        let mut random = crate::types::random::Random::new(seed);
+        let mut copies = [journal.clone(), journal.clone()];
+        let first = random.below(3) as usize * BLOCK;
+        copies[seed as usize % 2][first..first + BLOCK].fill(0xff);
+        for start in 0..5 {
+            let (log, shards) = open_with_journal(image.clone(), [&copies[0], &copies[1]]);
+            assert!(log.is_journaled(SHARD), "seed {seed}, start {start}");
+            let write = log.disk().journal_write.as_ref().unwrap();
+            let [mut torn, second] = write.order;
+            if random.chance(200_000) {
+                copies[torn].clone_from(&write.bytes);
+                torn = second;
+            }
+            for (sector, new) in copies[torn].chunks_mut(512).zip(write.bytes.chunks(512)) {
+                if random.chance(600_000) {
+                    sector.copy_from_slice(new);
+                }
+            }
+            assert_knows_history((log, shards));
+        }
+    }
+}
