@@ -120,6 +120,8 @@ pub(super) struct NodeState {
     pub(super) founding: Rc<RefCell<FoundingState>>,
     /// Whether the node has formatted an empty disk without joining.
     pub(super) is_formatted_again: bool,
+    /// Whether the node has ever been the only voter of a shard.
+    pub(super) was_only_voter: bool,
     /// An older copy of the data directory, with its number.
     pub(super) backup: Option<(DiskState, u32)>,
     /// The first number after such a copy was restored.
@@ -273,6 +275,7 @@ impl NodeState {
             founding: Rc::default(),
             is_formatted_again: false,
             replacements: 0,
+            was_only_voter: false,
             backup: None,
             backup_number: None,
             excluded: plan.misconfigured == Some(node),

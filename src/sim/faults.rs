@@ -143,7 +143,8 @@ impl Environment {
     fn can_roll_back(&mut self, node: usize, rotten_max: usize) -> bool {
         let state = &mut self.nodes[node];
         let Some((_, number)) = state.backup else {
-            state.backup = Some((state.disk.copy(), state.number));
+            // The copy of an only voter leads without any peer that could reject it.
+            state.backup = (!state.was_only_voter).then(|| (state.disk.copy(), state.number));
             state.number += u32::from(state.up && !state.excluded);
             return false;
         };

@@ -251,6 +251,7 @@ impl Simulator {
             let before = lane.before(shard).expect("the shard lives in the lane").index;
             let members = lane.members_index(shard).expect("the shard lives in the lane");
             let (from, to) = env.oracle.on_turn(node, &status, (before, members), |index| lane.term_at(shard, index));
+            env.nodes[node].was_only_voter |= lane.members(shard).is_some_and(|it| it.is_only_elector(node_id(node)));
             self.producer.checker.on_turn(env.now_ns, &status, before);
             let named_by = (members > before).then(|| lane.peek(shard, members)).flatten();
             if named_by.is_some_and(|header| header.kind() != Some(RecordKind::Members)) {
