@@ -7,6 +7,7 @@
 //!   members, and the node with the last copy is cut off instead.
 
 use super::environment::{Environment, SimEvent};
+use super::journal::JournalCopies;
 use super::net::node_id;
 use super::oracle::CommittedEntry;
 use super::plan::Fault;
@@ -17,7 +18,7 @@ use crate::log::record::RecordKind;
 use crate::types::{Index, ShardId, Term};
 
 /// The share of granted votes that are lost, in parts per million. A vote is always lost if some node's members omit
-/// its candidate.
+/// its candidate, and in most runs the journal is then lost, too.
 const VOTES_PPM: u32 = 100_000;
 
 /// The share of the steps of a change at which the leader is cut off, in parts per million.
@@ -88,6 +89,9 @@ impl Simulator {
         let place = self.env.borrow().nodes[voter].disk.sectors.first_vote(shard, term).filter(|_| is_aimed);
         if place.is_some_and(|place| self.restart_without(voter, place, LostPart::End)) {
             self.env.borrow_mut().oracle.counts.lost_votes += 1;
+            if is_omitted && !self.plan.seed.is_multiple_of(8) {
+                self.env.borrow_mut().nodes[voter].disk.journal = JournalCopies::default();
+            }
             self.keep_away(candidate);
         }
     }
