@@ -70,6 +70,7 @@ impl LaneHost for FixedHost {
         for &peer in peers {
             features.set(peer, Feature::LaneFrames, !self.older.contains(peer));
             features.set(peer, Feature::Surveys, !self.older.contains(peer));
+            features.set(peer, Feature::CheckedSketches, !self.older.contains(peer));
             features.set(peer, Feature::Writers, !self.older.contains(peer));
         }
         features

@@ -28,10 +28,12 @@ pub enum Feature {
     AllowsJournal2,
     /// No `compatible_with` holds writers back.
     AllowsWriters,
+    /// Sketches of logs with a checksum.
+    CheckedSketches,
 }
 
 impl Feature {
-    const ALL: [Feature; 10] = [
+    const ALL: [Feature; 11] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -42,6 +44,7 @@ impl Feature {
         Feature::Writers,
         Feature::AllowsJournal2,
         Feature::AllowsWriters,
+        Feature::CheckedSketches,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -55,6 +58,7 @@ impl Feature {
             Feature::Rewrites => versions.format_max >= REWRITTEN_LOG_VERSION,
             Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
             Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
+            Feature::CheckedSketches => versions.wire_max >= super::repair::CHECKED_SKETCHES_SINCE,
             Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
             Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
         }

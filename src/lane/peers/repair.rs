@@ -89,7 +89,7 @@ impl LaneRepairs {
             RepairMessage::Survey { shard, round, from: first } => {
                 self.surveys.on_question((from, shard, round, first))
             }
-            RepairMessage::Sketch { shard, round, body } => {
+            RepairMessage::Sketch { shard, round, body, .. } => {
                 self.surveys.on_answer(shards, cx, (from, shard, round), body)
             }
             RepairMessage::Request(shard, id) => {

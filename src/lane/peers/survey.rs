@@ -162,7 +162,8 @@ impl Surveys {
         let Some(position) = position_of(shards, shard) else { return true };
         let mut sketch = shards[position].sketch(cx);
         sketch.keep_from(from);
-        let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode() });
+        let has_checksum = cx.peers_with(Feature::CheckedSketches).contains(peer);
+        let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode(), has_checksum });
         self.questions.extend((!is_sent).then_some(question));
         is_sent
     }

@@ -3,6 +3,7 @@
 use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::raft::Role;
+use crate::wire::repair::RepairMessage;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -150,4 +151,19 @@ fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
     trio.cuts = vec![(2, 3)];
     trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(SHARD));
     assert!(trio.lanes[2].shards[0].awaited.is_empty());
+}
+
+#[test]
+fn sketch_that_is_damaged_on_its_way_is_refused() {
+    let mut trio = trio_with_records();
+    let (mut question, _) = RepairMessage::Survey { shard: SHARD, round: 1, from: Index::ZERO }.encode();
+    let lane = &mut trio.lanes[0];
+    lane.link_mut().frames.inbox.push_back((NodeId(3), question.finish().to_vec()));
+    lane.turn().unwrap();
+    let (_, answer) = lane.link_mut().frames.outbox.iter().find(|(_, it)| RepairMessage::decode(it).is_ok()).unwrap();
+    for at in 0..answer.len() {
+        let mut damaged = answer.clone();
+        damaged[at] ^= 1;
+        assert!(RepairMessage::decode(&damaged).is_err(), "byte {at}");
+    }
 }
