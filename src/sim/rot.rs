@@ -85,6 +85,11 @@ impl RotState {
         self.flips.retain(|flip| flip.batch.segment != segment);
     }
 
+    /// Returns the batches that have ever had a flipped bit.
+    pub(super) fn flipped(&self) -> impl Iterator<Item = WrittenBatch> {
+        self.flips.iter().map(|flip| flip.batch)
+    }
+
     /// Returns the batches in the newest segment, in their order.
     pub(super) fn newest(&self) -> Vec<WrittenBatch> {
         let segment = self.batches.iter().map(|batch| batch.segment).max();
@@ -123,7 +128,7 @@ impl Environment {
 
     /// Returns whether a batch at these offsets of a segment has ever had a flipped bit.
     pub(super) fn has_flip_in(&self, node: usize, segment: u64, offsets: &Range<usize>) -> bool {
-        let mut batches = self.nodes[node].disk.rot.flips.iter().map(|flip| flip.batch);
+        let mut batches = self.nodes[node].disk.rot.flipped();
         batches.any(|batch| batch.segment == segment && batch.offset < offsets.end && offsets.start < batch.end)
     }
 

@@ -137,6 +137,13 @@ impl DiskState {
         self.sectors.losses.iter().filter(|loss| self.read(&loss.place) != loss.original)
     }
 
+    /// Returns the items that lost sectors have ever hit, and the items of batches with a flipped bit. Such a batch
+    /// becomes a part of a hole beside it.
+    fn hit_items(&self) -> impl Iterator<Item = StoredItem> {
+        let flipped = self.rot.flipped().flat_map(|it| self.sectors.items_in(&(it.segment, it.offset..it.end)));
+        self.sectors.losses.iter().flat_map(|loss| loss.items.iter().copied()).chain(flipped)
+    }
+
     fn read(&self, (segment, offsets): &DiskRange) -> Vec<u8> {
         let mut bytes = vec![0; offsets.len()];
         self.read_into(*segment, offsets.start as u64, &mut bytes);
@@ -386,8 +393,7 @@ impl Simulator {
             return true;
         }
         let has_lost_uncommitted = |other: usize| {
-            let mut items = env.nodes[other].disk.sectors.losses.iter().flat_map(|loss| &loss.items);
-            items.any(|(of, id)| *of == shard && id.is_some_and(is_uncommitted))
+            env.nodes[other].disk.hit_items().any(|(of, id)| of == shard && id.is_some_and(is_uncommitted))
         };
         may_be_last && id.is_some_and(is_uncommitted) && self.plan.nodes >= 3 && !others.any(has_lost_uncommitted)
     }
