@@ -23,6 +23,8 @@ pub(super) const KEYS: u64 = 3;
 pub(super) enum ClientMode {
     /// Submit and read as the plan demands.
     Load,
+    /// No requests until the load goes on.
+    Paused,
     /// Test whether these nodes serve every shard. `served` has a bit for each shard that they do.
     Probe { members: Vec<usize>, since_ns: u64, served: u64 },
     /// Wait for answers, and release entries.
@@ -94,6 +96,7 @@ impl SimClients {
                 }
                 env.random.skewed(1, 4 * plan.load.think_ns)
             }
+            ClientMode::Paused => plan.election_ns,
             ClientMode::Probe { .. } => {
                 if client == 0 {
                     self.expire_requests(env, client, plan.election_ns / 2);

@@ -390,6 +390,16 @@ impl Environment {
         }
     }
 
+    /// Completes all operations in flight except the oldest write, which is lost. The node must crash next.
+    pub(super) fn overtake_oldest_write(&mut self, node: usize) {
+        let disk = &mut self.nodes[node].disk;
+        disk.hung_until_ns = 0;
+        if let Some(oldest) = disk.in_flight.iter().position(|(_, op)| matches!(op, DiskOp::Write(_))) {
+            disk.in_flight.remove(oldest);
+        }
+        self.complete_ops(node);
+    }
+
     fn complete_op(&mut self, node: usize, generation: u32, number: u64) {
         let now_ns = self.now_ns;
         let disk = &mut self.nodes[node].disk;

@@ -14,7 +14,7 @@
 //! - `writers` runs production writers that compete for a shard.
 //! - `members` and `founding` are an operator who makes mistakes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
-//! - `link_drill` checks how fast a datagram link recovers.
+//! - `link_drill` checks how fast a datagram link recovers, and `disk_drill` aims hangs and crashes.
 //! - `oracle`, `history` and `proofs` check the results.
 //! - [`shrink`] looks for a shorter run with the same failure.
 //!
@@ -39,6 +39,7 @@ mod counts;
 mod coverage;
 mod datagrams;
 mod disk;
+mod disk_drill;
 mod engine;
 mod environment;
 mod failover;

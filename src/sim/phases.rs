@@ -18,7 +18,7 @@ use crate::wire::client::ShardStatus;
 const LIVENESS_TIMEOUTS: u64 = 10;
 
 /// Election timeouts within which another node must replace a leader with a hung disk.
-const TRANSFER_TIMEOUTS: u64 = 10;
+pub(super) const TRANSFER_TIMEOUTS: u64 = 10;
 
 /// Election timeouts within which the cluster must settle after the last fault.
 const SETTLE_TIMEOUTS: u64 = 100;
@@ -32,9 +32,10 @@ impl Simulator {
 
     fn run_and_check(&mut self) {
         self.drill_failover();
-        self.drill_progress();
         self.drill_link();
         self.drill_bandwidth();
+        self.drill_disks();
+        self.drill_progress();
         self.run_faults();
         if self.plan.graph.is_some() {
             self.check_graph_liveness();

@@ -33,11 +33,17 @@ impl Simulator {
         let part_bytes = ENTRY_PAYLOAD_BYTES_MAX as u64;
         for _ in 0..LONG_RECORDS {
             let len_bytes = self.env.borrow_mut().random.between(part_bytes + 1, 2 * part_bytes) as usize;
-            self.producer.submit_bytes_now(&mut self.env.borrow_mut(), len_bytes);
-            let until_ns = self.env.borrow().now_ns + 10 * self.plan.election_ns;
-            if !self.run_until(until_ns, |simulator| simulator.producer.is_idle()) {
-                return Err(format!("a record of {len_bytes} bytes has no outcome in a cluster without faults"));
-            }
+            self.commit_record(len_bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the production client submit a record of this length, and awaits the outcomes of all its submits.
+    pub(super) fn commit_record(&mut self, len_bytes: usize) -> Result<(), String> {
+        self.producer.submit_bytes_now(&mut self.env.borrow_mut(), len_bytes);
+        let until_ns = self.env.borrow().now_ns + 10 * self.plan.election_ns;
+        if !self.run_until(until_ns, |simulator| simulator.producer.is_idle()) {
+            return Err(format!("a record of {len_bytes} bytes has no outcome, although a majority has no faults"));
         }
         Ok(())
     }

@@ -73,6 +73,9 @@ struct Arguments {
     /// Runs only the seeds with writers
     #[arg(long)]
     writers: bool,
+    /// Runs only the seeds that begin with drills of failover, disks, progress or a link
+    #[arg(long)]
+    drills: bool,
     /// Continues after a violation
     #[arg(long)]
     keep_going: bool,
@@ -378,6 +381,24 @@ fn replay(seed: u64, arguments: &Arguments) -> bool {
     write_history(arguments, &[run]) && totals.violations == 0
 }
 
+/// Whether a series runs the seed of a plan.
+type PlanFilter = fn(&Plan) -> bool;
+
+/// Returns the filters that the flags have chosen.
+fn filters(arguments: &Arguments) -> Vec<PlanFilter> {
+    let all: [(bool, PlanFilter); 8] = [
+        (arguments.takeovers, Plan::has_takeover),
+        (arguments.bundles, Plan::has_bundles),
+        (arguments.stores, |plan| plan.stores.is_some()),
+        (arguments.sectors, |plan| plan.loses_sectors),
+        (arguments.damage, Plan::aims_at_damage),
+        (arguments.narrow, |plan| plan.bandwidth.is_some()),
+        (arguments.writers, |plan| plan.writers.is_some()),
+        (arguments.drills, Plan::has_drill),
+    ];
+    all.into_iter().filter_map(|(is_chosen, filter)| is_chosen.then_some(filter)).collect()
+}
+
 fn sweep(arguments: &Arguments) -> bool {
     let begin = Instant::now();
     let options = RunOptions { verbose: false, history: arguments.history.is_some() };
@@ -385,13 +406,8 @@ fn sweep(arguments: &Arguments) -> bool {
     let mut histories = Vec::new();
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let seeds = if arguments.swarm.is_some() { fresh..u64::MAX } else { arguments.seeds.clone() };
-    let seeds = seeds.filter(|seed| !arguments.takeovers || Plan::draw(*seed, &arguments.bounds).has_takeover());
-    let seeds = seeds.filter(|seed| !arguments.bundles || Plan::draw(*seed, &arguments.bounds).has_bundles());
-    let seeds = seeds.filter(|seed| !arguments.stores || Plan::draw(*seed, &arguments.bounds).stores.is_some());
-    let seeds = seeds.filter(|seed| !arguments.sectors || Plan::draw(*seed, &arguments.bounds).loses_sectors);
-    let seeds = seeds.filter(|seed| !arguments.damage || Plan::draw(*seed, &arguments.bounds).aims_at_damage());
-    let seeds = seeds.filter(|seed| !arguments.narrow || Plan::draw(*seed, &arguments.bounds).bandwidth.is_some());
-    let seeds = seeds.filter(|seed| !arguments.writers || Plan::draw(*seed, &arguments.bounds).writers.is_some());
+    let filters = filters(arguments);
+    let seeds = seeds.filter(|seed| filters.iter().all(|accepts| accepts(&Plan::draw(*seed, &arguments.bounds))));
     let run_seed = |seed| run(seed, &arguments.bounds, options);
     series::run_in_order(seeds, run_seed, |run| {
         totals.add(&run);
@@ -408,13 +424,7 @@ fn sweep(arguments: &Arguments) -> bool {
     for line in totals.coverage.lines().iter().filter(|_| arguments.coverage) {
         println!("{line}");
     }
-    let is_selection = arguments.takeovers
-        || arguments.bundles
-        || arguments.stores
-        || arguments.sectors
-        || arguments.damage
-        || arguments.narrow
-        || arguments.writers;
+    let is_selection = !filters.is_empty();
     let too_little = totals.insufficient_activity().filter(|_| totals.violations == 0 && !is_selection);
     if let Some(too_little) = &too_little {
         eprintln!("{too_little}");
