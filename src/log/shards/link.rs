@@ -92,7 +92,9 @@ impl Shards {
             let keeps_committed = committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
             // Without peers nothing is gained by leaving entries out.
             let may_guess = (firm.is_guessed || peers.is_empty()) && chain.before == firm.before;
-            keeps_committed && (!chain.is_guessed || may_guess && chain.contains(firm.last()))
+            // No guess may replace whole entries. A guess that both chains share replaces nothing.
+            let shares_guesses = chain.guesses(&sketches).iter().all(|run| firm.contains(run.id_at(run.last)));
+            keeps_committed && (!chain.is_guessed || may_guess && (shares_guesses || chain.contains(firm.last())))
         };
         Some(later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).unwrap_or(firm))
     }
@@ -222,9 +224,12 @@ impl ShardLog {
 
 #[cfg(test)]
 mod tests {
+    use bytemuck::Zeroable;
+
     use super::super::rewritten::push_copy;
     use super::super::sketch::CONTINUES;
     use super::*;
+    use crate::log::record::{RecordHeader, RecordKind};
     use crate::types::{ShardId, Term};
 
     /// A hole has taken entries 1 and 2 of term 1. Entry 3 follows them. Another hole has replaced entry 2, and only
@@ -249,6 +254,33 @@ mod tests {
             peer.push(stale_term, 3..4, Index(1), CONTINUES);
             let chain = shards.find_chain(0, &[&peer], ChainMeans::Entries);
             assert_eq!(chain.map(|chain| chain.last()), Some(id(3, 2)), "{stale_term}");
+        }
+    }
+
+    /// A hole has taken entries 1 and 2. Another hole has replaced entry 4, and has left some replacements whole.
+    #[test]
+    fn loose_entries_replace_the_last_entry_unless_that_needs_a_guess() {
+        let id = |term, index| EntryId { term: Term(term), index: Index(index) };
+        let place = |offset| LogPosition { segment: 0, offset };
+        for (first_loose, last) in [(4, id(2, 5)), (5, id(1, 4))] {
+            let mut shards = Shards::new(&[ShardId(0)]);
+            shards.add_hole(place(0)..place(512));
+            shards.logs[0].prepare_after_hole(id(1, 3));
+            let mut whole = Vec::new();
+            push_copy(&mut whole, id(1, 3), place(512), 64);
+            push_copy(&mut whole, id(1, 4), place(576), 64);
+            shards.logs[0].push_extent(DiskExtent { is_rewritten: false, ..whole[0] });
+            shards.add_hole(place(1024)..place(1536));
+            let log = &mut shards.logs[0];
+            for index in first_loose..=5 {
+                push_copy(&mut log.patches.loose, id(2, index), place(1024 + 64 * index as u32), 64);
+            }
+            let header = RecordHeader { kind: RecordKind::Data as u8, term: 2, index: 5, ..Zeroable::zeroed() };
+            log.note_predecessor(&header, LOOSE);
+            log.unlink();
+
+            let chain = shards.find_chain(0, &[], ChainMeans::All);
+            assert_eq!(chain.map(|chain| chain.last()), Some(last), "loose from entry {first_loose} on");
         }
     }
 }
