@@ -34,7 +34,6 @@ impl Simulator {
         for salvaged in shards {
             let shard = salvaged.shard;
             let committed = &env.oracle.shards[shard.0 as usize];
-            let has_replaced_end = salvaged.is_in_doubt && !committed.contains(salvaged.last);
             let mut fault = None;
             for (id, entry) in committed.between(salvaged.before.index, committed.last_index()) {
                 let index = id.index;
@@ -45,9 +44,6 @@ impl Simulator {
                     index <= salvaged.committed && salvaged.uncertain.iter().all(|it| !it.contains(&index.0));
                 let what = match found.get(&(shard, index)) {
                     Some(header) if is_certain && !is_equal(header) => "changes",
-                    // The disk cannot show that loose entries have replaced entries of a later term. The salvage says
-                    // that further entries may be lost.
-                    None if has_replaced_end && index > salvaged.last.index && id.term < salvaged.last.term => continue,
                     // After a guess, the salvage may follow entries that a hole has replaced. It then names the others
                     // as lost.
                     None if salvaged.uncertain.is_empty() && self.has_whole(env, node, (shard, Some(id))) => "lacks",
