@@ -57,12 +57,17 @@ fn place_of(cluster: &Cluster, node: NodeId) -> PathBuf {
     cluster.config(node).log.device.0.first().cloned().unwrap_or_else(file)
 }
 
-/// Returns the offset of the block with the first copy of an entry.
-fn block_of(place: &Path, index: u64) -> u64 {
+/// Returns the offset and the header of each record.
+fn headers_in(place: &Path) -> impl Iterator<Item = (u64, record::RecordHeader)> {
     let mut bytes = vec![0; USED_BYTES];
     File::open(place).unwrap().read_exact_at(&mut bytes, 0).unwrap();
-    let is_entry = |at: &usize| record::decode(&bytes[*at..]).is_ok_and(|(it, _)| it.header.index == index);
-    ((0..USED_BYTES).step_by(8).find(is_entry).unwrap() / BLOCK * BLOCK) as u64
+    (0..USED_BYTES).step_by(8).filter_map(move |at| Some((at as u64, record::decode(&bytes[at..]).ok()?.0.header)))
+}
+
+/// Returns the offset of the block with the first copy of an entry.
+fn block_of(place: &Path, index: u64) -> u64 {
+    let (at, _) = headers_in(place).find(|(_, header)| header.index == index).unwrap();
+    at - at % BLOCK as u64
 }
 
 fn lose_entry(cluster: &Cluster, node: NodeId, index: u64) {
@@ -117,11 +122,30 @@ fn running_nodes_repair_a_lost_sector_each_and_survive_a_rolling_restart() {
     restart_whole(&mut cluster, &mut ledger);
 }
 
-/// No vote follows the holes, so each node asks both others what it may have lost.
-fn crash_and_lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
+fn kill_all(cluster: &mut Cluster) {
     for node in cluster.ids() {
         cluster.kill(node).unwrap();
     }
+}
+
+/// Fills and kills three nodes, none of which has a vote after its entry 200. An election during the load would leave
+/// such a vote, which states the end of the log and so ends the doubt about any hole before it.
+fn crashed_without_a_late_vote(name: &str) -> (Cluster, Ledger) {
+    let has_late_vote = |place: &Path| {
+        let hole = block_of(place, 200);
+        headers_in(place).any(|(at, header)| at >= hole && header.kind() == Some(record::RecordKind::Vote))
+    };
+    let mut attempts = (0..20).map(|attempt| {
+        let (mut cluster, ledger) = filled(&format!("{name}-{attempt}"), None);
+        kill_all(&mut cluster);
+        (cluster, ledger)
+    });
+    let is_calm = |cluster: &Cluster| cluster.ids().into_iter().all(|node| !has_late_vote(&place_of(cluster, node)));
+    attempts.find(|(cluster, _)| is_calm(cluster)).expect("some load has no election")
+}
+
+/// Gives each killed node a hole, so that it asks both others what it may have lost.
+fn lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
     for node in cluster.ids() {
         lose_entry(cluster, node, 200 * u64::from(node.0));
     }
@@ -137,21 +161,20 @@ fn crash_and_lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
 
 #[test]
 fn crashed_nodes_with_a_lost_sector_each_all_end_whole() {
-    let (mut cluster, mut ledger) = filled("lost-at-start", None);
-    crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+    let (mut cluster, mut ledger) = crashed_without_a_late_vote("lost-at-start");
+    lose_a_sector_each(&mut cluster, &mut ledger);
 }
 
 #[test]
 fn one_copy_of_the_journal_keeps_the_votes_and_only_nodes_without_any_skip_terms() {
     for (lost_copies, skips) in [(&["a"][..], false), (&["a", "b"], true)] {
-        let (mut cluster, mut ledger) = filled(&format!("lost-journals-{}", lost_copies.len()), None);
-        // The nodes keep the removed files open until they are killed.
+        let (mut cluster, mut ledger) = crashed_without_a_late_vote(&format!("lost-journals-{}", lost_copies.len()));
         for node in cluster.ids() {
             for copy in lost_copies {
                 std::fs::remove_file(cluster.config(node).data_dir.join(format!("journal-0000-{copy}"))).unwrap();
             }
         }
-        crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+        lose_a_sector_each(&mut cluster, &mut ledger);
         stop_cleanly(&mut cluster, ONE);
         let term = verify_directory(&cluster.config(ONE).data_dir).unwrap()[0].1.shards[0].vote.term;
         assert_eq!(term.0 > 1 << 16, skips, "term {term} without the copies {lost_copies:?}");
@@ -214,7 +237,8 @@ fn lack_of_descriptors_is_not_taken_for_a_lost_file() {
 fn lost_sector_of_a_raw_device_is_repaired() {
     let Some(device) = LoopDevice::attach(64, 512) else { return };
     let (mut cluster, mut ledger) = filled("lost-on-device", Some(device.path()));
-    crash_and_lose_a_sector_each(&mut cluster, &mut ledger);
+    kill_all(&mut cluster);
+    lose_a_sector_each(&mut cluster, &mut ledger);
 }
 
 #[test]
