@@ -83,13 +83,24 @@ fn open_copy(path: &Path) -> io::Result<(File, Vec<u8>)> {
     } else {
         sync_directory_of(path)?;
     }
+    let bytes = read_copy(&file, len_bytes);
+    Ok((file, bytes))
+}
+
+/// Returns the content of one copy, and changes nothing.
+pub(crate) fn read_journal_copy(path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    Ok(read_copy(&file, file.metadata()?.len() as usize))
+}
+
+fn read_copy(file: &File, len_bytes: usize) -> Vec<u8> {
     let mut bytes = vec![UNKNOWN; len_bytes.max(COPY_BYTES_MIN)];
     for (offset, block) in (0..).step_by(BLOCK_BYTES_MAX).zip(bytes[..len_bytes].chunks_mut(BLOCK_BYTES_MAX)) {
         if file.read_exact_at(block, offset).is_err() {
             block.fill(UNKNOWN);
         }
     }
-    Ok((file, bytes))
+    bytes
 }
 
 /// Removes the copies of a journal durably, if there are any.

@@ -45,7 +45,7 @@ pub use self::files::segment_path;
 pub(crate) use self::files::{FIRST_SEGMENT_DESCRIPTOR, parse_segment_name};
 use self::geometry::DeviceGeometry;
 use self::journal::JournalThread;
-pub(crate) use self::journal::{JournalFiles, remove_journal};
+pub(crate) use self::journal::{JournalFiles, read_journal_copy, remove_journal};
 pub use self::medium::OPEN_SEGMENTS_MAX;
 use self::medium::{Medium, OpenSegment};
 use self::segment_worker::SegmentOrder;

@@ -23,7 +23,7 @@ const DAMAGE_PPM: u32 = 300_000;
 
 #[derive(Clone)]
 pub(super) struct JournalCopies {
-    copies: [Vec<u8>; 2],
+    pub(super) copies: [Vec<u8>; 2],
     /// Whether the journal of the running process covers all shards.
     covers_all: bool,
     /// Whether both copies have had a write of such a journal. Every later start must then find that journal.

@@ -12,7 +12,7 @@ use super::trace::TraceEvent;
 use crate::io::Parker;
 use crate::log::Log;
 use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
-use crate::log::salvage::{SalvagedEntry, SalvagedLog};
+use crate::log::salvage::SalvagedEntry;
 use crate::types::ShardId;
 use crate::types::random::Random;
 
@@ -82,9 +82,7 @@ impl Simulator {
     }
 
     fn back_up(&mut self, node: usize) -> Result<SimBackup, String> {
-        let disk = SimDisk { env: self.env.clone(), node };
-        let closed = self.env.borrow().nodes[node].disk.closed;
-        let mut log = SalvagedLog::read(disk, &self.pools[node], &self.log_options(node), closed)?;
+        let mut log = self.salvage(node, &self.pools[node])?;
         let mut backup = SimBackup::new();
         for shard in log.shards() {
             backup.insert(shard.shard, ShardCopy { before: shard.before, state: shard.state, pieces: Vec::new() });

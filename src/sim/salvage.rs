@@ -6,25 +6,30 @@ use super::disk::SimDisk;
 use super::oracle::EntryContent;
 use super::proofs::POOL;
 use super::simulator::Simulator;
+use crate::io::pool::BufferPool;
 use crate::log::record;
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 
 impl Simulator {
-    /// Salvages a node's disk alone. Checks that it gives back only committed entries as such, and all that are whole.
-    pub(super) fn check_salvage(&mut self, node: usize) {
+    pub(super) fn salvage(&self, node: usize, pool: &BufferPool) -> Result<SalvagedLog<SimDisk>, String> {
         let disk = SimDisk { env: self.env.clone(), node };
         let closed = self.env.borrow().nodes[node].disk.closed;
+        let journal = self.env.borrow().nodes[node].disk.journal.copies.clone();
+        SalvagedLog::read(disk, pool, &self.log_options(node), closed, journal.each_ref().map(Vec::as_slice))
+    }
+
+    /// Salvages a node's disk alone. Checks that it gives back only committed entries as such, and all that are whole.
+    pub(super) fn check_salvage(&mut self, node: usize) {
         let mut found = BTreeMap::new();
-        let salvaged =
-            POOL.with(|pool| SalvagedLog::read(disk, pool, &self.log_options(node), closed)).and_then(|mut log| {
-                log.each_entry(|shard, entry| {
-                    if let SalvagedEntry::Whole(header, _) = entry {
-                        found.insert((shard, header.id().index), *header);
-                    }
-                    Ok(())
-                })?;
-                Ok(log.shards().collect::<Vec<_>>())
-            });
+        let salvaged = POOL.with(|pool| self.salvage(node, pool)).and_then(|mut log| {
+            log.each_entry(|shard, entry| {
+                if let SalvagedEntry::Whole(header, _) = entry {
+                    found.insert((shard, header.id().index), *header);
+                }
+                Ok(())
+            })?;
+            Ok(log.shards().collect::<Vec<_>>())
+        });
         let env = &mut *self.env.borrow_mut();
         env.oracle.counts.salvages += 1;
         let shards = match salvaged {

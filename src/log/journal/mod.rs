@@ -105,6 +105,18 @@ impl LogJournal {
     }
 }
 
+/// Tells each shard of a salvaged log which of its entries lead to the highest term in these copies of its journal.
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(super) fn note_highest_branches(copies: [&[u8]; 2], owner: &LogIdentity, shards: &mut Shards) {
+    let mut journal = LogJournal { shards: alloc::vec![None; shards.logs.len()], ..LogJournal::default() };
+    journal.replay(&frames::read(owner, copies).1.unwrap_or_default(), shards);
+    for (facts, log) in journal.shards.iter().zip(&mut shards.logs) {
+        if let Some((facts, fragments)) = facts.as_ref().zip(log.fragments.as_mut()) {
+            fragments.highest_branch = facts.highest_branch();
+        }
+    }
+}
+
 impl<D: Disk> Log<D> {
     /// Lets a log that has just opened keep a journal. `copies` are the present contents of both copies. They must be
     /// durable, and without frames if the log was written without them since.

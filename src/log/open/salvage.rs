@@ -11,6 +11,7 @@ use core::ops::Range;
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
 use crate::log::format::index::IndexTrust;
+use crate::log::journal::note_highest_branches;
 use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::EndKind;
 use crate::log::open::gap::Gap;
@@ -76,13 +77,15 @@ pub(crate) enum SalvagedEntry<'a> {
 
 impl<D: SegmentSource> SalvagedLog<D> {
     /// Reads the whole log. Fails if it is not the log that `options` describe, or if no batch is readable.
+    /// `journal` has the copies of the log's journal, which may be empty.
     pub(crate) fn read(
         disk: D,
         pool: &BufferPool,
         options: &LogOptions,
         closed: ClosingMark,
+        journal: [&[u8]; 2],
     ) -> Result<SalvagedLog<D>, String> {
-        SalvagedLog::read_into(Shards::new(&options.shards), disk, pool, options, closed)
+        SalvagedLog::read_into(Shards::new(&options.shards), disk, pool, options, closed, journal)
     }
 
     fn read_into(
@@ -91,6 +94,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
         pool: &BufferPool,
         options: &LogOptions,
         closed: ClosingMark,
+        journal: [&[u8]; 2],
     ) -> Result<SalvagedLog<D>, String> {
         let identity = options.identity();
         let memory = pool.acquire().expect("reading needs a free chunk");
@@ -119,7 +123,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             {
                 shards.add_hole(part);
             }
-            return SalvagedLog::read_into(shards, disk, pool, options, closed);
+            return SalvagedLog::read_into(shards, disk, pool, options, closed, journal);
         }
         replay.keep_last_entries(&end).map_err(|error| error.to_string())?;
         let passed = replay.damage.iter().map(|(at, what)| format!("{}: {what}", describe_position(*at)));
@@ -139,6 +143,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
         let claimed = shards.logs.iter().map(|log| log.fragments.as_ref().map_or(Index::ZERO, |it| it.claimed_commit));
         let claimed = claimed.collect();
         let cluster = ClusterId(identity.cluster);
+        note_highest_branches(journal, &identity, &mut shards);
         finish_replay(&mut shards, cluster, begins_with).map_err(|error| error.to_string())?;
         let uncertain = (0..shards.logs.len()).map(|position| shards.link_by_guess(position, cluster)).collect();
         let torn = (end.kind == EndKind::Torn).then(|| end.describe());
@@ -154,7 +159,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             released: log.retention.released.min(log.last.index),
             committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
             claimed: self.claimed[position],
-            uncertain: self.uncertain[position].clone(),
+            uncertain: self.uncertain[position].iter().cloned().chain(log.contested()).collect(),
             last: log.last,
             has_records: log.retention.last_data > log.retention.released.max(log.before.index),
             is_in_doubt: log.is_in_doubt || self.is_cut_short,

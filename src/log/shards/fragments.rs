@@ -49,6 +49,8 @@ pub(in crate::log) struct ShardFragments {
     last_seen: EntryId,
     /// The highest index that any record names as committed, even if the fragments do not reach it.
     pub(in crate::log) claimed_commit: Index,
+    /// The entries that lead to the journal's highest term, descending. Only a salvage needs them, for lack of peers.
+    pub(in crate::log) highest_branch: Vec<TermRun>,
     /// The following fields are set at the end of the scan.
     pub(super) is_unlinked: bool,
     pub(super) last: EntryId,

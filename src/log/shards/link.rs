@@ -96,7 +96,8 @@ impl Shards {
             let shares_guesses = chain.guesses(&sketches).iter().all(|run| firm.contains(run.id_at(run.last)));
             keeps_committed && (!chain.is_guessed || may_guess && (shares_guesses || chain.contains(firm.last())))
         };
-        Some(later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).unwrap_or(firm))
+        let chain = later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).unwrap_or(firm);
+        log.chain_of_rival(&chain).or(Some(chain))
     }
 
     /// Builds the log of an unlinked shard. `peers` are those with which the chain was found; a base that it takes from

@@ -11,6 +11,7 @@ pub(super) mod memory_extent;
 pub(super) mod non_records;
 pub(super) mod patches;
 pub(super) mod rewritten;
+mod rivals;
 pub(super) mod sketch;
 
 use alloc::boxed::Box;

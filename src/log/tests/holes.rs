@@ -501,9 +501,14 @@ fn stopped_log_yields_every_entry_outside_a_lost_block_and_names_the_others() {
         };
         let mut without = whole.clone();
         lose(&mut without, block, Loss::Zeros);
-        let mut salvaged =
-            SalvagedLog::read(MemDisk::with(image, 512, SEGMENT_BYTES), &pool, &options(), ClosingMark::default())
-                .unwrap();
+        let mut salvaged = SalvagedLog::read(
+            MemDisk::with(image, 512, SEGMENT_BYTES),
+            &pool,
+            &options(),
+            ClosingMark::default(),
+            [&[]; 2],
+        )
+        .unwrap();
         let (mut indexes, mut whole_count) = (Vec::new(), 0);
         let visit = |shard, entry: SalvagedEntry<'_>| {
             match entry {
@@ -587,7 +592,8 @@ fn shard_in_a_missing_first_segment_is_not_salvaged_as_empty() {
     let mut image = close(log);
     image.0.remove(&0);
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let salvaged = crate::log::salvage::SalvagedLog::read(disk, &pool, &options(), ClosingMark::default()).unwrap();
+    let salvaged =
+        crate::log::salvage::SalvagedLog::read(disk, &pool, &options(), ClosingMark::default(), [&[]; 2]).unwrap();
     let quiet = salvaged.shards().next().unwrap();
     assert!(quiet.is_in_doubt || quiet.last.index == Index(5));
 }

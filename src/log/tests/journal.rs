@@ -2,6 +2,7 @@
 
 use super::repair::open_with_peers;
 use super::*;
+use crate::log::salvage::SalvagedLog;
 use crate::log::shards::chain::ChainMeans;
 use crate::types::Members;
 
@@ -269,4 +270,36 @@ fn journal_with_a_damaged_copy_survives_starts_that_crash_in_a_row() {
             assert_knows_history((log, shards));
         }
     }
+}
+
+/// The leader of term 3 replaces two entries of term 2 by three entries of term 1. That write loses its beginning.
+#[test]
+fn salvage_takes_replacements_of_an_earlier_term_if_the_journal_confirms_them() {
+    let mut log = new_journaled();
+    log.append_vote(ShardId(4), vote(1, 1));
+    log.append_vote(SHARD, vote(3, 1));
+    for _ in 0..2 {
+        append(&mut log, 1, 2, b"replaced");
+    }
+    let replacements = written_by(&mut log, |log| {
+        log.truncate_after(SHARD, Index::ZERO);
+        for _ in 0..3 {
+            append(log, 1, 1, b"committed");
+        }
+    });
+    let lost = written_by(&mut log, |log| {
+        append(log, 1, 3, b"lost");
+    });
+    let (mut image, journal) = close_without(log, lost);
+    image.0.get_mut(&0).unwrap()[replacements][..80].fill(0);
+
+    let salvage = |journal: &[u8]| {
+        let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
+        let log =
+            SalvagedLog::read(disk, &BufferPool::new(1), &options(), ClosingMark::default(), [journal; 2]).unwrap();
+        let shard = log.shards().find(|it| it.shard == SHARD).unwrap();
+        (shard.last, shard.uncertain.first().cloned())
+    };
+    assert_eq!(salvage(&journal), (id(1, 3), None));
+    assert_eq!(salvage(&[]), (id(2, 2), Some(1..3)));
 }

@@ -49,7 +49,7 @@ fn salvaged_entry_that_a_later_patch_contradicts_is_uncertain() {
     let mut image = close_with_patch(log_of(&[1, 2, 2, 2], &pool), &pool);
     image.0.get_mut(&0).unwrap()[1024..2048].fill(0);
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let salvaged = SalvagedLog::read(disk, &pool, &options(), ClosingMark::default()).unwrap();
+    let salvaged = SalvagedLog::read(disk, &pool, &options(), ClosingMark::default(), [&[]; 2]).unwrap();
     assert!(salvaged.shards().next().unwrap().uncertain.contains(&(2..5)));
 }
 

@@ -299,7 +299,8 @@ fn stopped_log_yields_its_rewritten_entries_in_order() {
     use crate::log::salvage::{SalvagedEntry, SalvagedLog};
     let (log, entries) = sample();
     let disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
-    let mut salvaged = SalvagedLog::read(disk, &BufferPool::new(1), &options(), ClosingMark::default()).unwrap();
+    let mut salvaged =
+        SalvagedLog::read(disk, &BufferPool::new(1), &options(), ClosingMark::default(), [&[]; 2]).unwrap();
     let mut found = Vec::new();
     let visit = |shard, entry: SalvagedEntry<'_>| {
         let SalvagedEntry::Whole(header, bytes) = entry else { panic!("shard {shard} has lost entries") };

@@ -130,6 +130,11 @@ impl StoppedDirectory {
         read_mark(&self.path, lane)
     }
 
+    /// Returns the copies of a lane's journal. A copy that cannot be read is empty.
+    pub(crate) fn journal(&self, lane: LaneId) -> [Vec<u8>; 2] {
+        super::journal::files(&self.path, lane).map(|path| crate::disk::read_journal_copy(&path).unwrap_or_default())
+    }
+
     /// Fails if the directory has another number of shards than a configuration.
     pub(crate) fn check_shards(&self, shards: u32) -> Result<(), String> {
         let found = self.identity.shards;

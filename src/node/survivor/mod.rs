@@ -49,7 +49,7 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     output.alignment = CatalogAlignment::new(config.first_reserved_shard().0..config.shards);
     output.has_bundles = config.engine.bundles;
     let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
-    let mut logs = read_logs(config, logs, &mut report)?;
+    let mut logs = read_logs(config, data_dir.as_ref(), logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
     let stream_count = if config.engine.streams { config.first_reserved_shard().0 as usize } else { 0 };
     let needs_checkpoint = config.engine.streams && config.log.reclaim == Reclaim::Saved;
@@ -181,6 +181,7 @@ fn open_places(config: &Config, places: &[PathBuf]) -> Result<(Option<StoppedDir
 
 fn read_logs(
     config: &Config,
+    data_dir: Option<&StoppedDirectory>,
     logs: Vec<ReadOnlyLog>,
     report: &mut StoppedNode,
 ) -> Result<Vec<SalvagedLog<ReadOnlyDisk>>, String> {
@@ -189,7 +190,8 @@ fn read_logs(
     for log in logs {
         let lane = log.lane;
         let options = LogOptions { shards: config.shards_of(lane).collect(), ..log.options() };
-        let log = SalvagedLog::read(log.disk, &pool, &options, log.closed);
+        let [first, second] = data_dir.map(|it| it.journal(lane)).unwrap_or_default();
+        let log = SalvagedLog::read(log.disk, &pool, &options, log.closed, [&first, &second]);
         let log = log.map_err(|what| format!("lane {lane}: {what}"))?;
         report.torn.extend(log.torn.iter().map(|what| format!("lane {lane}, {what}")));
         salvaged.push(log);

@@ -289,7 +289,7 @@ fn try_log(input: &[u8]) -> bool {
 
 /// Passes all holes of a log as a node with peers does, and reads the entries that are left.
 fn salvage(disk: FuzzDisk, pool: &BufferPool) {
-    if let Ok(mut log) = SalvagedLog::read(disk, pool, &log_options(), ClosingMark::default()) {
+    if let Ok(mut log) = SalvagedLog::read(disk, pool, &log_options(), ClosingMark::default(), [&[]; 2]) {
         log.each_entry(|_, _| Ok(())).expect("a salvaged log can be read");
     }
 }
