@@ -57,7 +57,6 @@ impl Raft {
         self.lower_floor(EntryId { term: self.vote.term, index: Index(u64::MAX) });
     }
 
-    #[cfg(any(feature = "sim", all(test, feature = "node")))]
     pub(crate) fn floor(&self) -> EntryId {
         self.floor
     }

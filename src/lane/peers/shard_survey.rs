@@ -256,7 +256,7 @@ impl ShardSurvey {
         let Some(end) = self.answers.finish_round(&surveyor) else { return };
         self.round += 1;
         if let Some(floor) = end.floor() {
-            self.warn_of_lost_ends(shard, cx, &surveyor, floor.max(surveyor.own.last).index);
+            self.warn_of_lost_ends(shard, cx, &surveyor, end.last.max(surveyor.own.last).index);
             shard.raft.lower_floor(floor);
             self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
             if core::mem::take(&mut shard.is_suspended) {
@@ -323,7 +323,8 @@ impl Shard {
 
     fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
         let peers = NodeSet::from_iter(cx.options.peers.iter().copied()).difference(cx.connected_peers.deleted);
-        Surveyor { node: cx.options.node, peers, own: self.sketch(cx), has_journal: cx.log.is_journaled(self.id) }
+        let has_journal = cx.log.is_journaled(self.id);
+        Surveyor { node: cx.options.node, peers, own: self.sketch(cx), has_journal, floor: self.raft.floor() }
     }
 
     pub(super) fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {

@@ -185,6 +185,9 @@ impl Surveys {
         if is_recent && survey.answers.has_answered(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
         }
+        // A floor depends on the terms of the peer's later entries.
+        let committed = cx.log.is_in_doubt(shard).then(|| shards[position].raft.commit());
+        let from = cx.log.unlinked_from(shard).or(from.into_iter().chain(committed).min());
         let is_sent = send(link, peer, RepairMessage::Survey { shard, round, from: from.unwrap_or(Index(u64::MAX)) });
         self.due.extend((!is_sent).then_some((position, peer)));
         is_sent

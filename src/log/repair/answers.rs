@@ -21,6 +21,8 @@ pub(crate) struct Surveyor {
     pub(crate) own: LogSketch,
     /// Whether a journal has the terms and members of the shard's entries.
     pub(crate) has_journal: bool,
+    /// Its present floor.
+    pub(crate) floor: EntryId,
 }
 
 /// The answers to the questions that a shard has asked since a peer has last connected.
@@ -40,6 +42,8 @@ pub(crate) struct SurveyAnswers {
 pub(crate) struct RoundEnd {
     /// The highest last entry of the peers.
     pub(crate) last: EntryId,
+    /// The highest entry of the peers that the node may have acknowledged. It has lost none of a term after its floor.
+    last_acknowledged: EntryId,
     /// The highest term in which the node may have voted.
     pub(crate) term: Term,
     /// The highest index at which a peer's log names members.
@@ -53,7 +57,7 @@ impl RoundEnd {
     /// Returns a floor for a shard in doubt. An only voter gets none, because it may have committed entries that no
     /// other node has ever had.
     pub(crate) fn floor(&self) -> Option<EntryId> {
-        (!self.was_alone).then_some(self.last)
+        (!self.was_alone).then_some(self.last_acknowledged)
     }
 
     /// Returns whether a node with this sketch may take its guessed entries for entries without members. No node then
@@ -157,6 +161,7 @@ impl SurveyAnswers {
         let peers = self.sketches().map(|(_, sketch)| sketch);
         Some(RoundEnd {
             last: peers.clone().map(|sketch| sketch.last).max().unwrap_or_default(),
+            last_acknowledged: peers.clone().map(|it| it.last_up_to(surveyor.floor.term)).max().unwrap_or_default(),
             term: self.term_max(surveyor),
             members_index: peers.map(|sketch| Index(sketch.in_force.index)).max().unwrap_or_default(),
             was_alone: [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node])),
@@ -185,6 +190,31 @@ impl SurveyAnswers {
 mod tests {
     use super::*;
     use crate::log::DoubtfulStarts;
+    use crate::log::shards::sketch::CONTINUES;
+
+    fn id(term: u64, index: u64) -> EntryId {
+        EntryId { term: Term(term), index: Index(index) }
+    }
+
+    fn surveyor(own: LogSketch, floor_term: u64) -> Surveyor {
+        let peers = NodeSet::from_iter([NodeId(2)]);
+        Surveyor { node: NodeId(1), peers, has_journal: !own.is_suspended, own, floor: id(floor_term, u64::MAX) }
+    }
+
+    #[test]
+    fn floor_leaves_out_later_terms_if_the_peer_knows_where_they_begin() {
+        let floor = |floor_term, guessed| {
+            let mut peer = LogSketch { last: id(3, 6), is_linked: true, ..LogSketch::default() };
+            peer.push(1, 1..4, Index(1), 0);
+            peer.push(3, 4..7, Index(1), CONTINUES);
+            peer.leave_out(&[guessed]);
+            let mut answers = SurveyAnswers::default();
+            answers.add(NodeId(2), 0, peer);
+            answers.finish_round(&surveyor(LogSketch::default(), floor_term))?.floor()
+        };
+        assert_eq!([1, 2, 3].map(|term| floor(term, 5..6)), [id(1, 3), id(1, 3), id(3, 6)].map(Some));
+        assert_eq!([3..4, 4..5].map(|guessed| floor(1, guessed)), [Some(id(3, 6)); 2]);
+    }
 
     #[test]
     fn only_outgoing_voter_gets_no_floor() {
@@ -192,7 +222,7 @@ mod tests {
         let mut own = LogSketch::default();
         own.in_force.members = alone;
         own.suspend(DoubtfulStarts(1));
-        let surveyor = Surveyor { node: NodeId(1), peers: NodeSet::from_iter([NodeId(2)]), own, has_journal: false };
+        let surveyor = surveyor(own, u64::MAX);
 
         let mut peer = LogSketch::default();
         peer.in_force.members = Members { target: [1, 2].map(NodeId).into_iter().collect(), ..alone }.next_step();

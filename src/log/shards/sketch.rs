@@ -180,6 +180,14 @@ impl LogSketch {
         self.runs.iter().find(|run| run.has(BASE)).map(|run| run.id_at(run.last))
     }
 
+    /// Returns the last entry of a linked log in this term or an earlier term. Returns the last of all its entries if
+    /// the sketch does not show where the later terms begin.
+    pub(in crate::log) fn last_up_to(&self, Term(term): Term) -> EntryId {
+        let mut pairs = self.runs.windows(2).filter(|pair| pair[1].has(CONTINUES) && !pair[1].has(NAMED));
+        let border = pairs.find(|pair| (pair[0].term..pair[1].term).contains(&term));
+        border.map_or(self.last, |pair| pair[0].id_at(pair[0].last))
+    }
+
     /// Leaves out everything about the entries before this index.
     pub(crate) fn keep_from(&mut self, from: Index) {
         let mut is_previous_kept = false;

@@ -166,7 +166,7 @@ impl RecoveringNode {
         let ignored = if setting.has(RecoveryRule::Learners) { NodeSet::default() } else { setting.learners };
         let peers = known.difference(ignored).without(self.node_id());
         let own = self.sketch_source(setting).sketch(setting);
-        Surveyor { node: self.node_id(), peers, own, has_journal: self.has_journal(setting) }
+        Surveyor { node: self.node_id(), peers, own, has_journal: self.has_journal(setting), floor: self.floor }
     }
 
     /// Builds the log of an unlinked node, if the answers suffice.
