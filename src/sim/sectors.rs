@@ -64,8 +64,11 @@ impl SectorState {
         let sectors = held.chunks_exact(SECTOR_BYTES).take(batch.len().min(4 * BLOCK_BYTES_MAX) / SECTOR_BYTES);
         self.earlier.extend(sectors.enumerate().map(|(at, old)| ((segment, offset + at * SECTOR_BYTES), old.to_vec())));
         self.forget(&(segment, offset..offset + batch.len()));
-        // Only the damage of a log's end lies at the place of a new batch, or after it.
-        self.losses.retain(|loss| (loss.place.0, loss.place.1.end) <= (segment, offset));
+        // Only the damage of a log's end lies at the place of a new batch, or after it. Its first block stays a hole.
+        let ends = self.losses.extract_if(.., |loss| (loss.place.0, loss.place.1.end) > (segment, offset));
+        for end in Vec::from_iter(ends) {
+            self.forget(&end.place);
+        }
         let mut at = size_of::<record::RecordHeader>();
         while let Ok((header, span_bytes)) = record::decode_header(&batch[at..]) {
             if header.kind() == Some(RecordKind::Vote) {
@@ -430,5 +433,26 @@ impl Simulator {
             }
             None => is_whole != Some(false),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Index;
+
+    #[test]
+    fn record_in_a_lost_end_stays_lost_when_the_log_goes_on_behind_it() {
+        let id = EntryId { term: Term(1), index: Index(1) };
+        let item = (ShardId(0), Some(id));
+        let mut batch = [0; SECTOR_BYTES];
+        record::encode(record::RecordHeader::stand_in(item.0, id, id.index), &[], &mut batch[64..128]);
+        let mut sectors = SectorState::default();
+        sectors.note_write(PlacedBytes { sequence: 1, segment: 0, offset: 0, bytes: &batch }, &[]);
+        assert_eq!(sectors.place_of(item), Some((0, 64)));
+
+        sectors.losses.push(LostRange { place: (0, 0..1024), original: Vec::new(), items: vec![item] });
+        sectors.note_write(PlacedBytes { sequence: 2, segment: 0, offset: 512, bytes: &[0; SECTOR_BYTES] }, &[]);
+        assert_eq!(sectors.place_of(item), None);
     }
 }
