@@ -97,7 +97,7 @@ impl Simulator {
     }
 
     /// Gives a command to the shard's last leader. Returns its answer, unless it cannot decide now.
-    fn command(&mut self, shard: ShardId, change: MemberChange) -> Option<ChangeStatus> {
+    pub(super) fn command(&mut self, shard: ShardId, change: MemberChange) -> Option<ChangeStatus> {
         let leader = self.env.borrow().oracle.leader(shard).filter(|node| !self.env.borrow().nodes[*node].paused)?;
         let status = self.lanes[leader].as_mut()?.change_members(shard, change)?;
         let env = &mut *self.env.borrow_mut();
@@ -150,7 +150,7 @@ impl Simulator {
     }
 
     /// Returns the shard's members, if no change is in progress and no earlier leader's change can still commit.
-    fn final_members(&self, shard: ShardId) -> Option<Members> {
+    pub(super) fn final_members(&self, shard: ShardId) -> Option<Members> {
         let lane = self.lanes[self.env.borrow().oracle.leader(shard)?].as_ref()?;
         let status = lane.status(shard)?;
         lane.settled_members(shard).filter(|_| lane.term_at(shard, status.commit) == Some(status.term))?;

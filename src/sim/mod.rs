@@ -45,6 +45,7 @@ mod environment;
 mod failover;
 mod faults;
 mod founding;
+mod growth_drill;
 mod heartbeats;
 mod history;
 mod host;

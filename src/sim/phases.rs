@@ -36,6 +36,7 @@ impl Simulator {
         self.drill_bandwidth();
         self.drill_disks();
         self.drill_progress();
+        self.drill_growth();
         self.run_faults();
         if self.plan.graph.is_some() {
             self.check_graph_liveness();

@@ -18,7 +18,6 @@ use super::oracle::EntryContent;
 use super::plan::Plan;
 use super::producer::SimProducer;
 use super::stores::SimStores;
-use super::strikes::Strike;
 use super::takeover::SimTakeovers;
 use super::trace::TraceEvent;
 use super::writers::SimWriters;
@@ -97,14 +96,8 @@ impl Simulator {
         for node in (0..plan.nodes).filter(|_| plan.needs_checkpoints()) {
             env.schedule(plan.election_ns, SimEvent::Checkpoint { node });
         }
-        if plan.changes_members {
-            env.schedule(if plan.aims_at_damage() { 3 } else { 10 } * plan.election_ns, SimEvent::ChangeMembers);
-        }
-        if plan.rots {
-            env.schedule(5 * plan.election_ns, SimEvent::Rot);
-        }
-        if plan.aims_at_damage() && plan.loses_sectors {
-            env.schedule(6 * plan.election_ns, SimEvent::Strike(Strike::Lag));
+        if !plan.has_growth_drill() {
+            env.schedule_damage_and_changes();
         }
         let pools = POOLS.with_borrow_mut(|pools| {
             while pools.len() < plan.nodes {

@@ -46,6 +46,19 @@ pub(super) enum Strike {
 }
 
 impl Environment {
+    /// Schedules the first change of the members, the first random damage and the first aimed fault.
+    pub(super) fn schedule_damage_and_changes(&mut self) {
+        let is_aimed = self.plan.aims_at_damage();
+        let events = [
+            (self.plan.changes_members, if is_aimed { 3 } else { 10 }, SimEvent::ChangeMembers),
+            (self.plan.rots, 5, SimEvent::Rot),
+            (is_aimed && self.plan.loses_sectors, 6, SimEvent::Strike(Strike::Lag)),
+        ];
+        for (_, timeouts, event) in events.into_iter().filter(|(is_planned, ..)| *is_planned) {
+            self.schedule(self.now_ns + timeouts * self.plan.election_ns, event);
+        }
+    }
+
     /// Notes that a node has sent its vote.
     pub(super) fn aim_at_vote(&mut self, shard: ShardId, term: Term, voter: usize, candidate: usize) {
         if self.plan.aims_at_damage() && !self.calm {
