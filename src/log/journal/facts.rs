@@ -158,17 +158,20 @@ impl ShardFacts {
             .map(|(id, &members)| TermMembers { term: id.term.0, named: NamedMembers { index: id.index.0, members } })
     }
 
-    /// Returns the entries that lead to the highest term, descending. That term has no end.
+    /// Returns all known entries that lead to the highest term, descending. That term has no end.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(super) fn highest_branch(&self) -> Vec<TermRun> {
         let mut runs = Vec::new();
+        let mut root = None;
         let mut next = self.starts.keys().next_back().map(|term| (*term, INDEX_MAX));
         while let Some((term, last)) = next
             && let Some(&(first, previous)) = self.starts.get(&term)
         {
             runs.push(TermRun { term: term.0, first: first.0, last, flags: 0 });
+            root = Some(TermRun::of(EntryId { term: previous, index: first.previous() }, 0));
             next = (previous < term).then_some((previous, first.previous().0));
         }
+        runs.extend(root);
         runs
     }
 

@@ -22,7 +22,7 @@ impl ShardLog {
         let first = chain.before.index.next().0;
         let is_overruled = branch.first()?.term > chain.last().term.0 && !has(&chain.last());
         let keeps_committed = chain.id_at(fragments.committed.min(chain.last().index)).is_none_or(|id| has(&id));
-        if !is_overruled || !keeps_committed || branch.last()?.first > first {
+        if !is_overruled || !keeps_committed || !has(&chain.before) {
             return None;
         }
         let last = self

@@ -303,3 +303,30 @@ fn salvage_takes_replacements_of_an_earlier_term_if_the_journal_confirms_them() 
     assert_eq!(salvage(&journal), (id(1, 3), None));
     assert_eq!(salvage(&[]), (id(2, 2), Some(1..3)));
 }
+
+/// The log jumps to a base of term 3, which its entries of terms 2 and 4 do not follow. A misplaced write brings the
+/// entries of term 2 back.
+#[test]
+fn salvage_ignores_a_branch_of_the_journal_that_contradicts_the_base() {
+    let mut log = new_journaled();
+    log.append_vote(ShardId(4), vote(1, 1));
+    log.append_vote(SHARD, vote(5, 1));
+    append(&mut log, 1, 1, b"replaced");
+    let replaced = written_by(&mut log, |log| {
+        for _ in 0..3 {
+            append(log, 1, 2, b"replaced");
+        }
+    });
+    append(&mut log, 1, 4, b"replaced");
+    log.restart_after(SHARD, id(3, 1), BaseContent { members: None, state: &[] });
+    append(&mut log, 1, 3, b"kept");
+    let lost = written_by(&mut log, |log| {
+        append(log, 4, 1, b"lost");
+    });
+    let (mut image, journal) = close_without(log, lost.clone());
+    image.0.get_mut(&0).unwrap().copy_within(replaced.start + 80..replaced.end, lost.start + 80);
+
+    let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
+    let log = SalvagedLog::read(disk, &BufferPool::new(1), &options(), ClosingMark::default(), [&journal; 2]).unwrap();
+    assert_eq!(log.shards().find(|it| it.shard == SHARD).unwrap().last, id(3, 2));
+}
