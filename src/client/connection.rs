@@ -12,6 +12,7 @@ use core::time::Duration;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustls::pki_types::CertificateDer;
 
+use super::connection_end::{CloseCause, ConnectionEnd};
 use crate::compat::wire::Dialect;
 use crate::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::os::fork;
@@ -333,32 +334,36 @@ impl AsFd for NodeConnection {
 }
 
 /// Checks a node's greeting. Returns the reason if the connection cannot be used.
-pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Result<Welcome, String> {
+pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Result<Welcome, ConnectionEnd> {
     use crate::wire::hello::HelloError;
-    match Greeting::decode(frame).map_err(|malformed| malformed.to_string())? {
+    let text = match Greeting::decode(frame).map_err(|malformed| malformed.to_string())? {
         Greeting::Welcome(welcome) if welcome.node != expected && expected != super::discovery::UNKNOWN_NODE => {
-            Err(format!("node {} answers there; correct the members' addresses", welcome.node))
+            format!("node {} answers there; correct the members' addresses", welcome.node)
         }
         Greeting::Welcome(welcome) if welcome.lane != lane || welcome.lanes == 0 || welcome.shards == 0 => {
-            Err(format!("lane {} of {} answers where lane {lane} was expected", welcome.lane, welcome.lanes))
+            format!("lane {} of {} answers where lane {lane} was expected", welcome.lane, welcome.lanes)
         }
-        Greeting::Welcome(welcome) => Ok(welcome),
+        Greeting::Welcome(welcome) => return Ok(welcome),
         Greeting::Reject(HelloError::Cluster { .. }) => {
-            Err("its cluster has another name; give the value of `cluster` in the node's configuration".to_owned())
+            "its cluster has another name; give the value of `cluster` in the node's configuration".to_owned()
         }
         Greeting::Reject(HelloError::NotSecured) => {
-            Err("it accepts only connections with a certificate; give a file with [security], or --certificates and --client"
-                .to_owned())
+            "it accepts only connections with a certificate; give a file with [security], or --certificates and \
+             --client"
+                .to_owned()
         }
-        Greeting::Reject(HelloError::Lanes { expected, found }) => {
-            Err(format!("it has {expected} lanes, not {found}"))
-        }
+        Greeting::Reject(HelloError::Lanes { expected, found }) => format!("it has {expected} lanes, not {found}"),
         Greeting::Reject(HelloError::Lane { expected, found }) => {
-            Err(format!("lane {expected} listens there, not lane {found}"))
+            format!("lane {expected} listens there, not lane {found}")
         }
-        Greeting::Reject(error @ HelloError::NO_ROLE) => Err(error.to_string()),
-        Greeting::Reject(HelloError::TooManyClients) => Err("it has reached its limit of clients or of open files".to_owned()),
-        Greeting::Reject(other) => Err(format!("it rejects this client: {other}")),
-        Greeting::Hello(_) => Err("another client answers there".to_owned()),
-    }
+        Greeting::Reject(error @ HelloError::NO_ROLE) => {
+            return Err(ConnectionEnd { cause: CloseCause::Certificate, text: error.to_string() });
+        }
+        Greeting::Reject(HelloError::TooManyClients) => {
+            "it has reached its limit of clients or of open files".to_owned()
+        }
+        Greeting::Reject(other) => format!("it rejects this client: {other}"),
+        Greeting::Hello(_) => "another client answers there".to_owned(),
+    };
+    Err(text.into())
 }

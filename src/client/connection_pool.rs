@@ -8,6 +8,7 @@ use std::time::Instant;
 use rustix::event::{Timespec, epoll};
 
 use super::connection::{ConnectionState, NodeConnection, check_greeting};
+use super::connection_end::{CloseCause, ConnectionEnd};
 use super::discovery::UNKNOWN_NODE;
 use super::options::RETRY_PAUSE;
 use super::requests::PendingRequest;
@@ -15,15 +16,11 @@ use super::submitter::RequestSink;
 use super::{Client, ClientError};
 use crate::address::{Address, Resolution};
 use crate::compat::wire::Dialect;
-use crate::security::CertificateRefusal;
 use crate::types::{LaneId, NodeId, ShardId, StoreId};
 use crate::wire::client as wire;
 use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameKind};
-use crate::wire::hello::{Hello, HelloError, Versions, Welcome};
-
-/// The beginning of the reason for which an established connection has ended.
-pub(super) const CONNECTION_LOST: &str = "connection lost";
+use crate::wire::hello::{Hello, Versions, Welcome};
 
 /// A connection that was silent for this long may have ended, so it is read before the next submit uses it.
 const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
@@ -42,8 +39,8 @@ pub(super) struct ConnectionSlot {
     pub(super) connection: Option<NodeConnection>,
     pub(super) failures: u64,
     pub(super) last_error: String,
-    /// Whether the last connection has ended because one end refuses the other's certificate.
-    is_refused: bool,
+    /// The cause of the last failure.
+    pub(super) last_cause: CloseCause,
     /// The versions that the node has stated in its last greeting.
     pub(super) versions: Option<Versions>,
     /// The id that the node has stated in its last greeting.
@@ -59,7 +56,7 @@ impl ConnectionSlot {
             connection: None,
             failures: 0,
             last_error: String::new(),
-            is_refused: false,
+            last_cause: CloseCause::Other,
             versions: None,
             node: None,
         }
@@ -111,7 +108,7 @@ impl Client {
         while asked.clone().all(|member| self.slots[member].node.is_none()) {
             let now = Instant::now();
             let slots = &self.slots[asked.clone()];
-            let refusals = slots.iter().filter(|slot| slot.is_refused).count();
+            let refusals = slots.iter().filter(|slot| slot.last_cause == CloseCause::Certificate).count();
             let is_hopeless = refusals > slots.len() / 2 && slots.iter().all(|slot| slot.failures > 0);
             if now >= until || is_hopeless {
                 return Err(ClientError::AllFailed(self.connect_errors(asked)));
@@ -132,7 +129,8 @@ impl Client {
 
     /// Returns the reason if most members have refused this client's certificate at their last attempt.
     pub fn refusal(&self) -> Option<&str> {
-        let refusing: Vec<&ConnectionSlot> = self.slots.iter().filter(|slot| slot.is_refused).collect();
+        let refusing: Vec<&ConnectionSlot> =
+            self.slots.iter().filter(|slot| slot.last_cause == CloseCause::Certificate).collect();
         let members: BTreeSet<usize> = refusing.iter().map(|slot| slot.member).collect();
         (members.len() > self.options.members.len() / 2).then(|| refusing[0].last_error.as_str())
     }
@@ -150,6 +148,12 @@ impl Client {
     pub(super) fn is_connected(&self, node: NodeId, shard: ShardId) -> bool {
         let slot = self.member_index(node).map(|member| &self.slots[self.slot_index(member, shard.lane(self.lanes))]);
         slot.is_ok_and(ConnectionSlot::is_ready)
+    }
+
+    /// Returns the cause of the error that a request for this shard has just got, if its node was unreachable.
+    pub(super) fn cause_of(&self, error: &ClientError, shard: ShardId) -> Option<CloseCause> {
+        let ClientError::Unreachable { node, .. } = error else { return None };
+        Some(self.slots[self.slot_index(self.member_index(*node).ok()?, shard.lane(self.lanes))].last_cause)
     }
 
     /// Whether this node has shown a certificate that expires within [`EXPIRY_NOTICE`](crate::security::EXPIRY_NOTICE).
@@ -209,7 +213,7 @@ impl Client {
         });
         match opened {
             Ok(connection) => self.slots[at].connection = Some(connection),
-            Err(error) => self.close(at, format!("cannot connect: {error}"), now),
+            Err(error) => self.close(at, ConnectionEnd::of_dial(&error), now),
         }
     }
 
@@ -252,7 +256,7 @@ impl Client {
         if connection.state == ConnectionState::Connecting
             && let Err(error) = connection.connected()
         {
-            return self.close(at, format!("cannot connect: {error}"), now);
+            return self.close(at, ConnectionEnd::of_dial(&error), now);
         }
         if !self.is_secured(at, now) {
             return;
@@ -276,7 +280,7 @@ impl Client {
                 is_secured
             }
             Err(error) => {
-                self.close_after(at, "no sealed connection", &error, now);
+                self.close(at, ConnectionEnd::of_handshake(&error), now);
                 false
             }
         }
@@ -293,7 +297,7 @@ impl Client {
             Err(error) => {
                 // The node has closed the connection. Its last replies may hold the outcomes of some submits.
                 while self.read_once(at, now) {}
-                return self.close_if_open(at, format!("connection lost: {error}"), now);
+                return self.close_if_open(at, ConnectionEnd::of_loss(&error), now);
             }
         };
         self.watch_writes(at, left, now);
@@ -344,7 +348,7 @@ impl Client {
                 return false;
             }
             Err(error) => {
-                self.close_after(at, CONNECTION_LOST, &error, now);
+                self.close(at, ConnectionEnd::of_loss(&error), now);
                 return false;
             }
         }
@@ -355,15 +359,13 @@ impl Client {
         if let Some(connection) = self.slots[at].connection.as_mut() {
             connection.put_incoming(incoming);
         }
-        if let Err(what) = outcome {
-            let is_refused = what == HelloError::NO_ROLE.to_string();
-            self.close_if_open(at, what, now);
-            self.slots[at].is_refused = is_refused;
+        if let Err(reason) = outcome {
+            self.close_if_open(at, reason, now);
         }
         self.slots[at].connection.is_some()
     }
 
-    fn handle_frames(&mut self, at: usize, incoming: &[u8], now: Instant) -> Result<(), String> {
+    fn handle_frames(&mut self, at: usize, incoming: &[u8], now: Instant) -> Result<(), ConnectionEnd> {
         let invalid = |malformed: crate::wire::DecodeError| format!("it sent invalid data: {malformed}");
         let time = self.time(now);
         loop {
@@ -377,7 +379,7 @@ impl Client {
             }
             let (kind, _, _) = frame::decode(frame).map_err(invalid)?;
             if kind != FrameKind::Reply {
-                return Err(format!("it sent a frame of kind {kind:?} to a client"));
+                return Err(format!("it sent a frame of kind {kind:?} to a client").into());
             }
             for reply in wire::decode_replies(frame).map_err(invalid)? {
                 match reply {
@@ -401,11 +403,11 @@ impl Client {
         }
     }
 
-    fn handle_greeting(&mut self, at: usize, lane: LaneId, frame: &[u8]) -> Result<(), String> {
+    fn handle_greeting(&mut self, at: usize, lane: LaneId, frame: &[u8]) -> Result<(), ConnectionEnd> {
         let node = self.options.members[self.slots[at].member].0;
         let welcome @ Welcome { extensions, .. } = check_greeting(frame, node, lane)?;
         if !self.slots[at].dialect().accepts(&welcome) {
-            return Err("it closed a connection without answering the hello".to_owned());
+            return Err("it closed a connection without answering the hello".to_owned().into());
         }
         self.foundings.check(node, extensions.origin)?;
         self.check_shape(welcome)?;
@@ -493,14 +495,7 @@ impl Client {
         }
     }
 
-    /// Closes a connection after an error. A refused certificate needs no further words.
-    fn close_after(&mut self, at: usize, what: &str, error: &std::io::Error, now: Instant) {
-        let refusal = CertificateRefusal::of(error);
-        self.close(at, refusal.map_or_else(|| format!("{what}: {error}"), ToString::to_string), now);
-        self.slots[at].is_refused = refusal.is_some();
-    }
-
-    fn close_if_open(&mut self, at: usize, why: String, now: Instant) {
+    fn close_if_open(&mut self, at: usize, why: ConnectionEnd, now: Instant) {
         if self.slots[at].connection.is_some() {
             self.close(at, why, now);
         }
@@ -516,7 +511,8 @@ impl Client {
     }
 
     /// Closes a connection. Submits in flight on it are in doubt, and its shards switch to another node.
-    pub(super) fn close(&mut self, at: usize, why: String, now: Instant) {
+    pub(super) fn close(&mut self, at: usize, reason: impl Into<ConnectionEnd>, now: Instant) {
+        let ConnectionEnd { cause, text: why } = reason.into();
         let sent_frames = self.slots.sent_frames(at);
         let slot = &self.slots[at];
         if !slot.is_ready() {
@@ -527,7 +523,7 @@ impl Client {
         }
         let slot = &mut self.slots[at];
         slot.failures += 1;
-        slot.is_refused = false;
+        slot.last_cause = cause;
         slot.last_error.clone_from(&why);
         let node = self.options.members[slot.member].0;
         let error = ClientError::Unreachable { node, address: slot.address.for_lane(slot.lane), why };

@@ -43,7 +43,7 @@ impl Client {
             return Err(ClientError::Compacted { node: leader, first: records.next });
         }
         let header = record::decode_header(&records.bytes);
-        let (header, _) = header.map_err(|error| ClientError::Malformed { node: leader, what: error.to_string() })?;
+        let (header, _) = header.map_err(|error| ClientError::malformed(leader, error))?;
         let found = EntryId { term: Term(header.term), index };
         Ok(if found == id {
             RecordFate::Committed

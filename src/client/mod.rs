@@ -51,6 +51,7 @@ mod admin;
 #[cfg(feature = "async")]
 mod asynchronous;
 mod connection;
+mod connection_end;
 mod connection_pool;
 mod discovery;
 mod fate;

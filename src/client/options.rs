@@ -88,8 +88,9 @@ pub enum ClientError {
     /// The node rejected the request.
     #[error("node {node}: {outcome}")]
     Rejected { node: NodeId, outcome: SubmitOutcome },
-    /// The node sent invalid data, which the client discarded.
-    #[error("node {node}{}", describe_malformed(.what))]
+    /// The node sent invalid data, which the client discarded. Also: the node is too old for the request, or a restore
+    /// has lost the entries.
+    #[error("node {node}: {what}")]
     Malformed { node: NodeId, what: String },
     /// The files of [`ClientOptions::credentials`] cannot be used.
     #[error("{0}")]
@@ -97,18 +98,6 @@ pub enum ClientError {
     /// The system provided no file descriptor.
     #[error("the system provided no file descriptor: {0}; raise `ulimit -n`")]
     System(String),
-}
-
-/// Returns the message of [`ClientError::Malformed`] after the node's number.
-fn describe_malformed(what: &str) -> String {
-    // An older node is sound, and so is one that says which entries a restore has lost.
-    if what.ends_with("upgrade it") || what.contains("read on from entry") {
-        return format!(": {what}");
-    }
-    format!(
-        " sent invalid data: {what}; check that both ends run the same version, then stop the node and look at its log \
-         with `plimsoll log verify`"
-    )
 }
 
 impl ClientOptions {
@@ -164,6 +153,15 @@ impl ClientOptions {
 }
 
 impl ClientError {
+    /// Returns the error for data that no sound node sends.
+    pub(super) fn malformed(node: NodeId, what: impl core::fmt::Display) -> ClientError {
+        let what = format!(
+            "it sent invalid data: {what}; check that both ends run the same version, then stop the node and look at \
+             its log with `plimsoll log verify`"
+        );
+        ClientError::Malformed { node, what }
+    }
+
     /// Returns the first index of a log that has dropped the requested entries.
     pub fn first_index(&self) -> Option<Index> {
         if let ClientError::Compacted { first, .. } = self { Some(*first) } else { None }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use super::connection_pool::CONNECTION_LOST;
+use super::connection_end::CloseCause;
 use super::lookout::Lookout;
 use super::records::{CommittedItem, CommittedRecord, Cursor};
 use super::{Client, ClientError, ClientOptions, Retention};
@@ -47,7 +47,7 @@ pub struct Reader {
     uses_all: bool,
     current: usize,
     /// Errors of the nodes that failed since the last successful read.
-    errors: Vec<(NodeId, ClientError)>,
+    errors: Vec<(NodeId, Option<CloseCause>, ClientError)>,
     /// Whether all nodes have had a second attempt since their last answer.
     has_redialled: bool,
     lookout: Lookout,
@@ -155,7 +155,11 @@ impl Reader {
                 }
                 Err(what) => {
                     self.cursor.discard();
-                    self.switch_node(ClientError::Malformed { node: self.node(), what })?;
+                    let node = self.node();
+                    self.switch_node(match self.index_after_loss() {
+                        Some(_) => ClientError::Malformed { node, what },
+                        None => ClientError::malformed(node, what),
+                    })?;
                 }
             }
         }
@@ -165,6 +169,11 @@ impl Reader {
     pub fn seek(&mut self, from: Index) {
         self.cursor.seek(from.max(Index(1)));
         self.seeks_oldest = false;
+    }
+
+    /// Returns the index for [`Reader::seek`] if the last read has failed at entries that a restore has lost.
+    pub fn index_after_loss(&self) -> Option<Index> {
+        self.cursor.lost_through.map(Index::next).filter(|next| *next > self.position())
     }
 
     /// Continues at the oldest record that any of its nodes still has.
@@ -220,7 +229,7 @@ impl Reader {
                     self.errors.clear();
                     return Ok(Some((first, entries)));
                 }
-                Err(what) => self.switch_node(ClientError::Malformed { node: self.node(), what })?,
+                Err(what) => self.switch_node(ClientError::malformed(self.node(), what))?,
             }
         }
         Ok(None)
@@ -348,12 +357,12 @@ impl Reader {
     }
 
     fn has_failed(&self, node: NodeId) -> bool {
-        self.errors.iter().any(|(failed, _)| *failed == node)
+        self.errors.iter().any(|(failed, ..)| *failed == node)
     }
 
     /// Switches to the next node that has not failed. Fails once every node has.
     fn switch_node(&mut self, error: ClientError) -> Result<(), ClientError> {
-        self.errors.push((self.node(), error));
+        self.errors.push((self.node(), self.client.cause_of(&error, self.shard), error));
         self.add_members();
         self.lookout.end_silence();
         let count = self.nodes.len();
@@ -362,9 +371,10 @@ impl Reader {
         if next.is_some() {
             return Ok(());
         }
-        let errors: Vec<ClientError> = self.errors.drain(..).map(|(_, error)| error).collect();
+        let has_lost_connection = self.errors.iter().any(|(_, cause, _)| *cause == Some(CloseCause::Lost));
+        let errors: Vec<ClientError> = self.errors.drain(..).map(|(.., error)| error).collect();
         // Running nodes also end connections, as after the withdrawal of a certificate that has been replaced.
-        if errors.iter().any(is_lost_connection) && !std::mem::replace(&mut self.has_redialled, true) {
+        if has_lost_connection && !std::mem::replace(&mut self.has_redialled, true) {
             return Ok(());
         }
         let is_damaged = errors.iter().any(is_damage);
@@ -397,10 +407,6 @@ fn check_entries(entries: &[u8], shard: ShardId, mut next: Index) -> Result<(), 
         next = next.next();
     }
     Ok(())
-}
-
-fn is_lost_connection(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unreachable { why, .. } if why.starts_with(CONNECTION_LOST))
 }
 
 /// Returns whether a node has answered that its copy of the next entry is damaged.

@@ -87,13 +87,23 @@ pub(super) struct Cursor {
     parts: Assembler,
     /// Whether the parts of stored states count as records.
     pub(super) has_state_parts: bool,
+    /// The end of the entries at which the cursor has stopped, because a restore has lost them.
+    pub(super) lost_through: Option<Index>,
 }
 
 impl Cursor {
     /// Starts at `from`, or at any entry if that is 0. If it is inside a record in parts, starts with the record after
     /// it.
     pub(super) fn new(shard: ShardId, from: Index) -> Cursor {
-        Cursor { shard, next: from, bytes: Vec::new(), at: 0, parts: Assembler::default(), has_state_parts: false }
+        Cursor {
+            shard,
+            next: from,
+            bytes: Vec::new(),
+            at: 0,
+            parts: Assembler::default(),
+            has_state_parts: false,
+            lost_through: None,
+        }
     }
 
     /// Starts again at `from`.
@@ -221,7 +231,7 @@ impl Cursor {
     }
 
     /// Checks the record at `at`. Returns its header and its length in the log.
-    fn check(&self, at: usize) -> Result<(RecordHeader, usize), String> {
+    fn check(&mut self, at: usize) -> Result<(RecordHeader, usize), String> {
         let (record, span) =
             record::decode(&self.bytes[at..]).map_err(|malformed| format!("record {}: {malformed:?}", self.next))?;
         let header = record.header;
@@ -233,6 +243,7 @@ impl Cursor {
             ));
         }
         if let Some(last) = header.lost_through() {
+            self.lost_through = Some(last);
             return Err(format!(
                 "entries {} to {last} of shard {} were lost with the disk from which the cluster was restored; read on \
                  from entry {}",

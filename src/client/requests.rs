@@ -171,9 +171,9 @@ impl Client {
             return Ok(None);
         }
         match self.request(node, shard, after(timeout), |request| Request::Health { request, shard })? {
-            Response::Records(body) => HealthReport::decode(&body.bytes)
-                .map(Some)
-                .map_err(|error| ClientError::Malformed { node, what: error.to_string() }),
+            Response::Records(body) => {
+                HealthReport::decode(&body.bytes).map(Some).map_err(|error| ClientError::malformed(node, error))
+            }
             answer => Err(unexpected_response(node, answer)),
         }
     }
@@ -449,6 +449,6 @@ pub(super) fn unexpected_response(node: NodeId, answer: Response) -> ClientError
         Response::Outcome(outcome) if !matches!(outcome, wire::Outcome::Committed { .. } | wire::Outcome::Accepted) => {
             ClientError::Rejected { node, outcome: outcome.into() }
         }
-        _ => ClientError::Malformed { node, what: "an answer of the wrong kind".to_owned() },
+        _ => ClientError::malformed(node, "an answer of the wrong kind"),
     }
 }

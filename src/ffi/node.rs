@@ -10,7 +10,7 @@ use super::call_error::CallError;
 use super::types::{Stamp, StreamStamp};
 use crate::config::{Config, ConfigError};
 use crate::engine::TakeoverOptions;
-use crate::node::{AttachPoint, ImportError, Node, Reloader, log_info};
+use crate::node::{AttachPoint, ImportError, Level, Node, Reloader, log_answer, log_info};
 use crate::os::fork::ForkGeneration;
 use crate::watermark::table::WatermarkTable;
 
@@ -67,7 +67,7 @@ impl NodeHandle {
     fn reload(&self, config: Result<Config, ConfigError>) -> Result<(), CallError> {
         let reloaded = config.and_then(|config| self.reloader.reload(&config));
         let nodes = reloaded.map_err(|error| CallError::with_message(Status::Config, &error))?;
-        log_info(format_args!("reloaded addresses, certificates and roles"));
+        log_answer(Level::Info, format_args!("reloaded addresses, certificates and roles"));
         for node in nodes {
             log_info(format_args!("loaded the addresses of node {node}"));
         }

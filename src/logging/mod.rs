@@ -61,11 +61,20 @@ pub fn log_fatal(message: fmt::Arguments<'_>) {
 
 /// Queues one line. Never blocks and never panics.
 pub fn log(level: Level, what: fmt::Arguments<'_>) {
+    log_line(level, false, what);
+}
+
+/// Queues a line that an operator waits for. The log writes it however often it has said the same.
+pub fn log_answer(level: Level, what: fmt::Arguments<'_>) {
+    log_line(level, true, what);
+}
+
+fn log_line(level: Level, is_answer: bool, what: fmt::Arguments<'_>) {
     if cfg!(test) {
         // The test harness captures only the output of this macro.
         return eprintln!("plimsoll: {what}");
     }
-    output(|| ()).queue(level, what);
+    output(|| ()).queue(level, is_answer, what);
 }
 
 /// Receives the lines instead of standard error, on the writing thread.
@@ -131,6 +140,8 @@ struct LogLine {
     /// Lines dropped before this one and not yet reported.
     missing: u64,
     level: Level,
+    /// Whether the line is from [`log_answer`].
+    is_answer: bool,
     /// Time since the first line.
     at: Duration,
     wall_time: SystemTime,
@@ -174,11 +185,12 @@ impl LogOutput {
         LogOutput { queue, counts, started: Instant::now() }
     }
 
-    fn queue(&self, level: Level, what: fmt::Arguments<'_>) {
+    fn queue(&self, level: Level, is_answer: bool, what: fmt::Arguments<'_>) {
         let missing = self.counts.missing.swap(0, Ordering::Relaxed);
         let line = LogLine {
             missing,
             level,
+            is_answer,
             at: self.started.elapsed(),
             wall_time: SystemTime::now(),
             text: what.to_string(),
@@ -208,7 +220,7 @@ fn write_lines(lines: &Receiver<LogLine>, counts: &LogCounts, descriptor: Option
     while let Ok(mut line) = lines.recv() {
         let now = Time(0).plus(start.elapsed());
         let is_error = line.level == Level::Error;
-        if !is_error && !line.is_requested() && !repeats.pass(now, &mut line.text) {
+        if !is_error && !line.is_answer && !repeats.pass(now, &mut line.text) {
             counts.missing.fetch_add(line.missing, Ordering::Relaxed);
         } else if !(budget.try_acquire(now) || is_error) || !line.write(descriptor, with_level) {
             counts.drop_line(&line);
@@ -218,11 +230,6 @@ fn write_lines(lines: &Receiver<LogLine>, counts: &LogCounts, descriptor: Option
 }
 
 impl LogLine {
-    /// Whether the line answers a reload. An operator waits for it, however often it has said the same.
-    fn is_requested(&self) -> bool {
-        self.text.starts_with("SIGHUP") || self.text.starts_with("reload")
-    }
-
     /// Writes the line, and before it how many are missing. Returns whether that succeeded.
     fn write(&self, descriptor: Option<&impl AsFd>, with_level: bool) -> bool {
         let missing = (self.missing > 0).then(|| format!("{} lines are missing before this one", self.missing));
@@ -334,7 +341,7 @@ mod tests {
         let sent = 4 * QUEUED_MAX;
         let long = "x".repeat(200);
         for number in 0..sent {
-            output.queue(Level::Info, format_args!("{number} {long}"));
+            output.queue(Level::Info, false, format_args!("{number} {long}"));
         }
         output.flush(Duration::from_millis(1));
         assert!(output.counts.dropped.load(Ordering::Relaxed) > 0);
@@ -343,7 +350,7 @@ mod tests {
         while output.counts.finished.load(Ordering::Acquire) < output.counts.queued.load(Ordering::Acquire) {
             std::thread::yield_now();
         }
-        output.queue(Level::Error, format_args!("the last"));
+        output.queue(Level::Error, false, format_args!("the last"));
         let found = reading.join().expect("the reader does not panic");
         let missing = |line: &String| {
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -360,7 +367,7 @@ mod tests {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("every Linux has this device");
         for output in [LogOutput::start(closed, false, || ()), LogOutput::start(full, false, || ())] {
             for _ in 0..3 {
-                output.queue(Level::Error, format_args!("lost"));
+                output.queue(Level::Error, false, format_args!("lost"));
             }
             output.flush(Duration::from_secs(30));
             assert_eq!(output.counts.dropped.load(Ordering::Relaxed), 3);
@@ -372,7 +379,7 @@ mod tests {
     fn line_has_the_wall_time_and_stays_one_line() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         let output = LogOutput::start(writer, false, || ());
-        output.queue(Level::Info, format_args!("a name\nplimsoll: \x1b[2Jforged"));
+        output.queue(Level::Info, false, format_args!("a name\nplimsoll: \x1b[2Jforged"));
         let [line] = &read_until(reader, "forged")[..] else { panic!("the text has split the line") };
         assert!(line.ends_with(r"] a name\nplimsoll: \u{1b}[2Jforged"), "{line}");
         humantime::parse_rfc3339(line.split(' ').nth(1).expect("a second word")).expect("a time");
@@ -382,9 +389,9 @@ mod tests {
     fn lines_for_the_journal_begin_with_their_severity() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         let output = LogOutput::start(writer, true, || ());
-        output.queue(Level::Error, format_args!("a"));
-        output.queue(Level::Warning, format_args!("b"));
-        output.queue(Level::Info, format_args!("c"));
+        output.queue(Level::Error, false, format_args!("a"));
+        output.queue(Level::Warning, false, format_args!("b"));
+        output.queue(Level::Info, false, format_args!("c"));
         let begins: Vec<String> = read_until(reader, "c").iter().map(|line| line[..12].to_owned()).collect();
         assert_eq!(begins, ["<3>plimsoll:", "<4>plimsoll:", "<6>plimsoll:"]);
     }

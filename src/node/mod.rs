@@ -91,7 +91,7 @@ pub use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;
 pub use crate::lane::DRAIN_BOUND;
 pub use crate::log::{Gap, OpenError};
-pub use crate::logging::{FLUSH_BOUND, Level, LogSink, log as log_at, log_fatal, log_info, set_log_sink};
+pub use crate::logging::{FLUSH_BOUND, Level, LogSink, log as log_at, log_answer, log_fatal, log_info, set_log_sink};
 use crate::logging::{log, start_log_writer};
 use crate::metrics;
 use crate::metrics::{LaneMetrics, MetricRegistry};

@@ -9,7 +9,7 @@ use super::tls::dial::PEER_TIMEOUT;
 use super::tls::probe::{self, LostPeers};
 use crate::client::Client;
 use crate::config::{Config, ConfigError, MemberRole, invalid};
-use crate::logging::{Level, log};
+use crate::logging::{Level, log_answer};
 use crate::os::fork::INHERITED;
 use crate::security::SecurityError;
 use crate::types::{NodeId, NodeSet, ShardId};
@@ -75,7 +75,7 @@ impl Reloader {
     pub fn reload(&self, config: &Config) -> Result<Vec<NodeId>, ConfigError> {
         let report = self.apply(config)?;
         for warning in report.warnings() {
-            log(Level::Warning, format_args!("reload: {warning}"));
+            log_answer(Level::Warning, format_args!("reload: {warning}"));
         }
         Ok(report.moved)
     }

@@ -50,13 +50,18 @@ pub(super) fn explain(error: &Error) -> &'static str {
         Error::InvalidCertificate(Cause::InvalidPurpose | Cause::InvalidPurposeContext { .. }) => {
             "lacks an extended key usage: a client needs clientAuth, a node also serverAuth; use `plimsoll cert`"
         }
-        // `rustls` hides the type of these causes.
-        Error::InvalidCertificate(Cause::Other(cause)) if cause.to_string().contains("UnsupportedCertVersion") => {
+        _ if matches!(inner_cause(error), Some(webpki::Error::UnsupportedCertVersion)) => {
             "has X.509 version 1; sign it with an extension, as by `openssl x509 -req -extfile`, or use `plimsoll cert`"
         }
-        Error::InvalidCertificate(Cause::Other(cause)) if cause.to_string().contains("CaUsedAsEndEntity") => {
+        _ if matches!(inner_cause(error), Some(webpki::Error::CaUsedAsEndEntity)) => {
             "is the certificate of an authority; give a certificate that this authority has signed"
         }
         _ => "is damaged, or has an algorithm or extension that is not supported; create one with `plimsoll cert`",
     }
+}
+
+/// Returns a cause for which `rustls` has no variant of its own.
+fn inner_cause(error: &Error) -> Option<&webpki::Error> {
+    let Error::InvalidCertificate(CertificateError::Other(cause)) = error else { return None };
+    cause.0.downcast_ref()
 }

@@ -143,7 +143,11 @@ fn copy(
                 return Ok(failed);
             }
         }
-        let written = match reader.next_record(wait).map_err(|error| advise(&error, *next))? {
+        let found = match reader.next_record(wait) {
+            Ok(found) => found,
+            Err(error) => return Err(advise(&error, reader, *next)),
+        };
+        let written = match found {
             Some(record) => {
                 *next = record.id.index.next();
                 write(out, arguments.format(), &record)
@@ -175,14 +179,9 @@ fn copy(
 }
 
 /// Adds the index at which reading can go on.
-fn advise(error: &ClientError, next: Index) -> CommandError {
-    let from = index_after_loss(error).or(error.first_index()).unwrap_or(next);
+fn advise(error: &ClientError, reader: &Reader, next: Index) -> CommandError {
+    let from = reader.index_after_loss().or(error.first_index()).unwrap_or(next);
     CommandError(format!("{error}. Continue with --from {from}"))
-}
-
-/// Returns the entry that follows those which a restore has lost, if the error reports such entries.
-pub(crate) fn index_after_loss(error: &ClientError) -> Option<Index> {
-    error.to_string().rsplit_once("read on from entry ")?.1.parse().ok().map(Index)
 }
 
 /// Warns if a stale read has ended before the last entry of its node. Without `--node`, also warns if another node has

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use plimsoll::config::{Config, ConfigError};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
-use plimsoll::node::{Level, ReloadReport, Reloader, log_at, log_info};
+use plimsoll::node::{Level, ReloadReport, Reloader, log_answer, log_at};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use signal_hook::iterator::Signals;
@@ -163,11 +163,11 @@ impl NodeReloads {
                 };
                 let mut answer = "ok\n".to_owned();
                 for line in ["certificates and roles are loaded", &addresses] {
-                    log_info(format_args!("{cause}: {line}"));
+                    log_answer(Level::Info, format_args!("{cause}: {line}"));
                     answer += &format!("{line}\n");
                 }
                 for warning in report.warnings() {
-                    log_at(Level::Warning, format_args!("{cause}: {warning}"));
+                    log_answer(Level::Warning, format_args!("{cause}: {warning}"));
                     answer += &format!("warning: {warning}\n");
                 }
                 notify("STATUS=");

@@ -90,8 +90,9 @@ impl Client {
             return self.ask_older_leader(node, shard, change, until);
         }
         match self.request(node, shard, until, |request| Request::Change { request, shard, change })? {
-            Response::Records(answer) => ChangeStatus::decode(&answer.bytes)
-                .map_err(|error| ClientError::Malformed { node, what: error.to_string() }),
+            Response::Records(answer) => {
+                ChangeStatus::decode(&answer.bytes).map_err(|error| ClientError::malformed(node, error))
+            }
             answer => Err(unexpected_response(node, answer)),
         }
     }

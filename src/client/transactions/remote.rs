@@ -83,7 +83,7 @@ impl RemoteLogs {
         let Records { next, commit, bytes } =
             self.ask(node, shard, timeout, |request| Request::Base { request, shard })?;
         let base = if next <= Index(1) { Some(StreamBase::default()) } else { decode_base(&bytes, shard) };
-        let malformed = || ClientError::Malformed { node, what: format!("the base of shard {shard} is no stream's") };
+        let malformed = || ClientError::malformed(node, format!("the base of shard {shard} is no stream's"));
         let base = base.ok_or_else(malformed)?;
         let mut extent = StreamExtent { first: next.max(Index(1)), commit, base, last_dropped: None };
         if extent.first > Index(1) && self.knows_bundles(node) {
@@ -130,7 +130,7 @@ impl StreamLogs for RemoteLogs {
             let answer = self.ask(node, shard, timeout, |request| Request::Registry { request, shard });
             match answer.map(|records| (Registry::decode(&mut Decoder(&records.bytes)), records.next)) {
                 Ok((Some(registry), next)) => return Ok(Some((registry, Index(next.0.saturating_sub(1))))),
-                Ok((None, _)) => errors.push(ClientError::Malformed { node, what: "an invalid registry".to_owned() }),
+                Ok((None, _)) => errors.push(ClientError::malformed(node, "an invalid registry")),
                 Err(error) => errors.push(error),
             }
             self.failed.insert(node);

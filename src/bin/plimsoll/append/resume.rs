@@ -10,7 +10,6 @@ use plimsoll::types::{Index, ShardId};
 use super::{Arguments, check_line, is_readable, progress};
 use crate::common::print_error;
 use crate::input::{InputStatus, RecordInput};
-use crate::read::index_after_loss;
 
 const POLL_WAIT: Duration = Duration::from_millis(100);
 
@@ -97,7 +96,7 @@ fn last_record(options: &ClientOptions, shard: ShardId) -> Result<Option<(u64, V
                 Ok(None) => break,
                 Err(error) => {
                     is_whole |= error.first_index().is_some();
-                    reader.seek(error.first_index().or(index_after_loss(&error)).ok_or(error)?);
+                    reader.seek(error.first_index().or(reader.index_after_loss()).ok_or(error)?);
                 }
             }
         }

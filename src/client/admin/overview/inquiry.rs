@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use super::LaneLatencies;
+use crate::client::connection_end::CloseCause;
 use crate::client::inherited::check_process;
 use crate::client::options::RETRY_PAUSE;
 use crate::client::requests::{Response, unexpected_response};
@@ -28,6 +29,8 @@ pub(super) struct LaneInquiry {
     pub(super) latencies: LaneLatencies,
     /// The reason why answers are missing.
     pub(super) error: Option<ClientError>,
+    /// Whether the node's machine has refused the connection. Any other error may be a fault of this client.
+    pub(super) is_down: bool,
     slot: usize,
     /// The slot's number of failures before this inquiry.
     failures: u64,
@@ -105,10 +108,13 @@ impl LaneInquiry {
         // Another node may report the node's new address only after the connection to its former address has failed.
         if self.unanswered.is_empty() && elapsed - self.heard_at <= deadline && client.has_other_address(self.slot) {
             self.error = None;
+            self.is_down = false;
         }
         if !self.has_ended()
             && let Err(error) = self.exchange(client, elapsed, deadline)
         {
+            self.is_down = matches!(error, ClientError::Unreachable { .. })
+                && client.slots[self.slot].last_cause == CloseCause::NodeDown;
             self.error = Some(error);
             for (id, ..) in &self.unanswered {
                 client.requests.remove(id);
@@ -157,8 +163,7 @@ impl LaneInquiry {
                 self.statuses.insert(shard, status);
             }
             (InquiryTopic::Health, Response::Records(body)) => {
-                let report = HealthReport::decode(&body.bytes)
-                    .map_err(|error| ClientError::Malformed { node, what: error.to_string() })?;
+                let report = HealthReport::decode(&body.bytes).map_err(|error| ClientError::malformed(node, error))?;
                 self.reports.insert(shard, report);
             }
             (InquiryTopic::Health, Response::Members(members)) => {

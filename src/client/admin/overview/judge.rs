@@ -2,7 +2,6 @@
 
 use core::fmt;
 use std::collections::BTreeMap;
-use std::io;
 
 use super::{NodeOverview, Overview};
 use crate::client::ClientError;
@@ -44,7 +43,6 @@ impl Overview {
     pub(super) fn judge(&mut self, committed_before: &[Index]) {
         (self.verdict, self.unserved) = (Verdict::default(), Vec::new());
         self.shard_problems.clear();
-        let down = self.select(NodeOverview::is_down);
         let foreign = self.foreign();
         for (shard, &committed_before) in self.shards.clone().map(ShardId).zip(committed_before) {
             let witnesses: Vec<Witness> = self.nodes.iter().filter_map(|node| self.witness(node, shard)).collect();
@@ -53,7 +51,7 @@ impl Overview {
                 nodes: self.select(|_| true),
                 witnesses: &witnesses,
                 silent: self.select(|node| node.status(shard).is_none()),
-                down: self.select(|node| node.status(shard).is_none()).intersection(down),
+                down: self.select(|node| node.status(shard).is_none()).intersection(self.down),
                 foreign,
                 expiring: self.select(|node| node.certificate_expires),
                 members: self.leader(shard).and_then(|leader| self.members.get(&(leader, shard))).copied(),
@@ -78,7 +76,7 @@ impl Overview {
 
     /// Returns the running nodes that belong to another founding than the first one that answers.
     fn foreign(&self) -> NodeSet {
-        let founding = |node: &NodeOverview| self.foundings.get(&node.node).filter(|_| !node.is_down());
+        let founding = |node: &NodeOverview| self.foundings.get(&node.node).filter(|_| !self.down.contains(node.node));
         let own = self.nodes.iter().filter(|node| node.answers()).find_map(founding);
         self.select(|node| own.is_some() && founding(node).is_some_and(|found| Some(found) != own))
     }
@@ -240,12 +238,6 @@ impl Overview {
 impl NodeOverview {
     fn first_error(&self) -> Option<&ClientError> {
         self.shards.iter().find_map(|(_, status)| status.as_ref().err())
-    }
-
-    /// Returns whether the node's machine has refused the connection. Any other failure may be one of this client.
-    fn is_down(&self) -> bool {
-        let refused = io::Error::from(rustix::io::Errno::CONNREFUSED).to_string();
-        matches!(self.first_error(), Some(ClientError::Unreachable { why, .. }) if why.contains(&refused))
     }
 
     fn describe_silence(&self) -> Option<String> {

@@ -45,6 +45,8 @@ pub struct Overview {
     formats: BTreeMap<NodeId, u8>,
     /// The most urgent problem of each shard that has one of its own.
     shard_problems: BTreeMap<ShardId, ClusterProblem>,
+    /// The nodes whose machine has refused the connection.
+    down: NodeSet,
     verdict: Verdict,
     unserved: Vec<ShardId>,
 }
@@ -98,6 +100,7 @@ impl Overview {
             successors: BTreeMap::new(),
             formats: BTreeMap::new(),
             shard_problems: BTreeMap::new(),
+            down: NodeSet::default(),
             verdict: Verdict::default(),
             unserved: Vec::new(),
         };
@@ -121,6 +124,7 @@ impl Overview {
             client.known_members().iter().map(|(node, _)| *node).filter(is_forgotten).collect();
         self.nodes.retain(|node| !node.answers());
         self.formats.clear();
+        self.down = self.down.intersection(self.nodes.iter().map(|node| node.node).collect());
         let silent: Vec<NodeId> = self.nodes.iter().map(|node| node.node).chain(outsiders).collect();
         for lanes in inquiry::ask_all(client, &silent, &self.shards, deadline) {
             self.add_node(client, lanes);
@@ -154,6 +158,10 @@ impl Overview {
             shards.push((shard, status));
             self.reports.extend(lane.reports.get(&shard).map(|report| ((node, shard), *report)));
             self.members.extend(lane.members.get(&shard).map(|members| ((node, shard), *members)));
+        }
+        let first_failed = shards.iter().find(|(_, status)| status.is_err());
+        if first_failed.is_some_and(|(shard, _)| lanes[usize::from(shard.lane(lanes.len() as u16).0)].is_down) {
+            self.down.insert(node);
         }
         self.foundings.extend(client.founding(node).map(|founding| (node, founding)));
         let certificate_expires = client.certificate_expires_soon(node);
