@@ -316,6 +316,38 @@ enum plimsoll_stop_reason
 typedef uint32_t plimsoll_stop_reason;
 #endif // __cplusplus
 
+// The cause of a takeover's error. It tells a program whether another attempt can succeed. Later versions may add
+// causes.
+enum plimsoll_takeover_cause
+#ifdef __cplusplus
+  : uint32_t
+#endif // __cplusplus
+ {
+    // The status of the call says all that is known.
+    PLIMSOLL_TAKEOVER_CAUSE_NONE = 0,
+    // An option or a call is invalid, or does not fit the node or the log. Another attempt fails, too.
+    PLIMSOLL_TAKEOVER_CAUSE_INVALID = 1,
+    // The node does not run, or has stopped. Try again when it runs.
+    PLIMSOLL_TAKEOVER_CAUSE_NODE_AWAY = 2,
+    // The node has another takeover, or the stream has another owner. Try again when that has ended.
+    PLIMSOLL_TAKEOVER_CAUSE_OCCUPIED = 3,
+    // The system has refused a thread, a descriptor, memory or access to a file. Another attempt may succeed.
+    PLIMSOLL_TAKEOVER_CAUSE_SYSTEM = 4,
+    // A callback has failed.
+    PLIMSOLL_TAKEOVER_CAUSE_ENGINE = 5,
+    // The engine's tables belong to another history than the cluster's records. Start without these tables.
+    PLIMSOLL_TAKEOVER_CAUSE_FOREIGN_TABLES = 6,
+    // Neither the node's log nor its checkpoints yield the records that the engine lacks.
+    PLIMSOLL_TAKEOVER_CAUSE_MISSING_RECORDS = 7,
+    // The takeover has stopped before all its records were safe and applied.
+    PLIMSOLL_TAKEOVER_CAUSE_UNFINISHED = 8,
+    // The takeover has ended before this call. Create a new takeover.
+    PLIMSOLL_TAKEOVER_CAUSE_ENDED = 9,
+};
+#ifndef __cplusplus
+typedef uint32_t plimsoll_takeover_cause;
+#endif // __cplusplus
+
 // A client of a cluster, over TCP. It finds the leaders, and appends each record at most once and in order.
 typedef struct plimsoll_client plimsoll_client;
 
@@ -449,6 +481,7 @@ typedef struct plimsoll_safe_record {
 
 // The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
 // beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
+// failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or with null. Any other
 // failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
 // longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
 // exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
@@ -512,11 +545,11 @@ typedef struct plimsoll_engine_extras {
     const char *(*prepare_save)(void *context, void **view);
     // Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
     // thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view. An empty
-    // text, or one with the text of ENOSPC, means "try again later".
+    // text means "not now".
     const char *(*write_view)(void *context, void *view, const char *directory);
     // For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
     // the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after
-    // it, and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    // it, and `load` runs only if the log cannot be read from there. A bookmark of another history ends the
     // takeover. An empty text means that the tables are not durable, as does a null callback.
     const char *(*last_bookmark)(void *context, struct plimsoll_bookmark *bookmark);
     // Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
@@ -717,6 +750,10 @@ const char *plimsoll_status_text(int32_t status);
 // is null or `capacity` is 0. A text of more than 4096 bytes lacks its middle. Works also while the thread ends.
 size_t plimsoll_last_error(char *buffer,
                            size_t capacity);
+
+// Returns the cause of this thread's last error, if a takeover has not opened, has failed, or has not stopped in
+// order. Success does not clear it.
+plimsoll_takeover_cause plimsoll_last_takeover_cause(void);
 
 // Passes the log lines of all nodes in this process to a callback, instead of standard error; null for standard error.
 // After the call, the former callback does not run any more. Any thread may call it, but not from the callback.

@@ -64,7 +64,7 @@ pub use self::{
     engine::{Bookmark, ConfirmError, EngineState, PinnedView, ReadTicket, SafeBatch, TakeoverWatch},
     engine::{
         Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,
-        TakeoverOptions,
+        TakeoverErrorKind, TakeoverOptions,
     },
     machine::{MachineError, Replicated, StateMachine},
     security::{Credentials, SecurityError},

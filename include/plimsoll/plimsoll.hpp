@@ -23,6 +23,9 @@ class Error : public std::runtime_error {
 
     plimsoll_status status() const { return status_; }
 
+    /// The cause, if a takeover has not opened, has failed, or has not stopped in order.
+    plimsoll_takeover_cause takeover_cause() const { return cause_; }
+
   private:
     static std::string text() {
         std::string text(plimsoll_last_error(nullptr, 0), '\0');
@@ -31,6 +34,7 @@ class Error : public std::runtime_error {
     }
 
     plimsoll_status status_;
+    plimsoll_takeover_cause cause_ = plimsoll_last_takeover_cause();
 };
 
 /// Throws unless the call has succeeded.

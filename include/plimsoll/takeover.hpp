@@ -46,7 +46,8 @@ class SafeBatch {
 };
 
 /// The functions that an engine supplies. One thread of the library calls them, one at a time. An exception ends the
-/// takeover, with its text as the reason, and another engine takes over.
+/// takeover, with its text as the reason, and another engine takes over. But a failed checkpoint is tried again, and a
+/// failed `load` is repeated with an earlier checkpoint or with empty tables.
 class Engine {
   public:
     Engine() = default;
@@ -70,7 +71,7 @@ class Engine {
     virtual PinnedView prepare_save() { return {}; }
 
     /// For tables that survive a restart: returns the last bookmark that is stored in them, or a bookmark of zeros. With a
-    /// bookmark, `apply` continues after it, and `load` runs only if the node's newest checkpoint is ahead of it.
+    /// bookmark, `apply` continues after it, and `load` runs only if the log cannot be read from there.
     virtual std::optional<plimsoll_bookmark> last_bookmark() { return std::nullopt; }
 
     /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
@@ -480,6 +481,11 @@ class Takeover {
     std::optional<std::string> failure() const {
         const plimsoll_status status = plimsoll_takeover_check(get());
         return status == PLIMSOLL_OK ? std::nullopt : std::make_optional<std::string>(Error(status).what());
+    }
+
+    /// Returns the cause if the takeover has failed, and otherwise PLIMSOLL_TAKEOVER_CAUSE_NONE.
+    plimsoll_takeover_cause failure_cause() const {
+        return plimsoll_takeover_check(get()) == PLIMSOLL_OK ? PLIMSOLL_TAKEOVER_CAUSE_NONE : plimsoll_last_takeover_cause();
     }
 
     /// Returns whether the takeover has failed, or `stop` has ended it. `failure` tells the two apart.

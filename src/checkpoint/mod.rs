@@ -148,15 +148,15 @@ impl CheckpointStore {
     pub fn newest(&self) -> io::Result<Option<Checkpoint>> {
         loop {
             let Some(path) = self.finished()?.pop() else { return Ok(None) };
-            match Checkpoint::open(path.clone()) {
-                // The node has deleted it, because a newer one was finished.
-                Err(_) if !path.exists() => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Err(damaged(&path, &error.to_string()));
-                }
-                opened => return opened.map(Some),
+            if let Some(opened) = open_finished(&path) {
+                return opened.map(Some);
             }
         }
+    }
+
+    /// Opens all finished checkpoints, from the newest on.
+    pub(crate) fn open_all(&self) -> io::Result<Vec<io::Result<Checkpoint>>> {
+        Ok(self.finished()?.iter().rev().filter_map(|path| open_finished(path)).collect())
     }
 
     /// Returns the finished checkpoints, oldest first.
@@ -252,6 +252,15 @@ impl CheckpointStore {
     }
 }
 
+/// Opens a finished checkpoint, unless the node has deleted it because a newer checkpoint was finished.
+fn open_finished(path: &Path) -> Option<io::Result<Checkpoint>> {
+    match Checkpoint::open(path.to_owned()) {
+        Err(_) if !path.exists() => None,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Err(damaged(path, &error.to_string()))),
+        opened => Some(opened),
+    }
+}
+
 /// Locks the directory of a checkpoint, which must be no symbolic link.
 fn lock(directory: &Path, operation: FlockOperation) -> io::Result<LockedFile> {
     let file = fork::own(|| open_directory(directory)).at("open", directory)?;
@@ -331,6 +340,16 @@ impl CheckpointWriter {
     /// The directory for the engine's files. They may have any names but `manifest` and `replica`.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The last entry of each shard that the checkpoint covers.
+    pub(crate) fn covered(&self) -> &[Index] {
+        &self.covered
+    }
+
+    /// Abandons the checkpoint, and deletes its files at once.
+    pub(crate) fn discard(self) {
+        remove_wrapper(&self.path);
     }
 
     /// Writes the state of the replica.
@@ -475,7 +494,20 @@ impl Checkpoint {
 
     /// Reads all files and compares their checksums. Fails if one is missing or damaged, or cannot be read.
     pub fn verify(&self) -> io::Result<()> {
-        self.find_damage(|_| true)?.map_or(Ok(()), |what| Err(damaged(&self.path, &what)))
+        self.verify_while(&mut |_| true)
+    }
+
+    /// Verifies all files. Calls `pace` with the length of each read, and fails as interrupted if that returns false.
+    pub(crate) fn verify_while(&self, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<()> {
+        self.manifest.find_damage(&self.path, |_| true, pace)?.map_or(Ok(()), |what| Err(damaged(&self.path, &what)))
+    }
+
+    /// Verifies and reads the state of the replica, and none of the engine's files.
+    pub(crate) fn read_verified_replica(&self, bytes_max: usize) -> io::Result<ReplayQueue> {
+        match self.find_damage(|name| name == REPLICA)? {
+            Some(what) => Err(damaged(&self.path, &what)),
+            None => self.read_replica(bytes_max),
+        }
     }
 
     fn find_damage(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<Option<String>> {

@@ -85,6 +85,7 @@ use std::time::Instant;
 use rustix::event::epoll;
 
 use self::addresses::MemberAddresses;
+pub use self::admin::saves::CheckpointRequestError;
 pub use self::admin::{diagnosis, overview};
 #[cfg(feature = "async")]
 pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};

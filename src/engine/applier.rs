@@ -1,28 +1,23 @@
-//! Calls the engine: decides the order of the callbacks, and when a checkpoint is due. Holds no lock during a callback.
+//! Calls the engine: decides the order of the callbacks. Holds no lock during a callback.
 
-use core::time::Duration;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
-use super::batch::{ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
+use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
 use super::fates::FateBoard;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger, lock};
 use super::port::StreamPort;
+use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
-use super::turns::SaveTurns;
-use super::{Bookmark, Engine, PinnedView, StopCause};
-use crate::limits::CHECKPOINT_FROM_PERMILLE;
+use super::{Bookmark, Engine, PinnedView, StopCause, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::Bundle;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
-
-/// The pause after a checkpoint, in looks at the use of the log.
-pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {
@@ -35,9 +30,9 @@ pub(crate) struct TakeoverState<P: StreamPort> {
 
 /// A checkpoint that is due now.
 pub(crate) enum DueSave {
-    /// The engine has pinned its tables. Another thread writes them.
-    Pinned(PinnedView),
-    /// Call [`Applier::save`].
+    /// The result of `prepare_save`. Another thread writes the view.
+    Pinned(io::Result<PinnedView>),
+    /// The caller runs `save`.
     Blocking,
 }
 
@@ -58,6 +53,11 @@ impl<P: StreamPort> TakeoverState<P> {
         self.progress.count_step();
     }
 
+    /// Lets the applier end after the callback that runs. It flushes the applied records, and must not be used again.
+    pub(crate) fn cut_off(&self) {
+        self.progress.cut_off();
+    }
+
     /// Notes the applier's next work.
     pub(crate) fn begin(&self, task: ApplierTask) {
         self.count_step();
@@ -65,7 +65,7 @@ impl<P: StreamPort> TakeoverState<P> {
     }
 }
 
-/// The caller of an engine's functions. Its errors are complete messages.
+/// The caller of an engine's functions.
 pub(crate) struct Applier<E> {
     pub(crate) engine: E,
     streams: u32,
@@ -79,25 +79,13 @@ pub(crate) struct Applier<E> {
     /// The safe records of all streams, while they are sorted and applied.
     merged: Vec<(Stamp, ShardId, Box<[u8]>)>,
     batch: BatchMemory,
-    /// The entries that the last checkpoint covers.
-    saved: Vec<Index>,
-    /// Whether the program has requested that checkpoint.
-    was_wanted: bool,
-    /// The error of a `save` that has found its disk full.
-    pub(crate) lack_of_space: Option<io::Error>,
-    next_checkpoint: Time,
-    checkpoint_pause: Duration,
-    turns: SaveTurns,
+    pub(crate) saves: SaveSchedule,
     /// Whether the engine keeps bookmarks.
     is_durable: bool,
     /// The bookmark of the last `flush`, or the default after a load.
     flushed: Bookmark,
     /// The tables hold all records up to this stamp, and the replica has not reached it yet.
     ahead_until: Option<Stamp>,
-}
-
-fn failed(function: &str, error: &io::Error) -> String {
-    format!("the engine's `{function}` has failed: {error}")
 }
 
 /// The stamp up to which a replica delivers the safe records.
@@ -120,12 +108,7 @@ impl<E: Engine> Applier<E> {
             announced: None,
             merged: Vec::new(),
             batch: BatchMemory::new(options.batch_records),
-            saved: Vec::new(),
-            was_wanted: false,
-            lack_of_space: None,
-            next_checkpoint: Time(0),
-            checkpoint_pause: CHECKPOINT_PAUSES * options.long_pause(),
-            turns: SaveTurns::new(options),
+            saves: SaveSchedule::new(options),
             is_durable: false,
             flushed: Bookmark::default(),
             ahead_until: None,
@@ -133,21 +116,22 @@ impl<E: Engine> Applier<E> {
     }
 
     /// Asks the engine how far its tables are. Returns a bookmark if it has one.
-    pub(crate) fn ask_bookmark(&mut self) -> Result<Option<Bookmark>, String> {
-        let bookmark = self.engine.last_bookmark().map_err(|error| failed("last_bookmark", &error))?;
+    pub(crate) fn ask_bookmark(&mut self) -> Result<Option<Bookmark>, TakeoverError> {
+        let bookmark =
+            self.engine.last_bookmark().map_err(|error| TakeoverError::of_function("last_bookmark", &error))?;
         self.is_durable = bookmark.is_some();
         Ok(bookmark.filter(|bookmark| bookmark.history != 0))
     }
 
     /// Continues with the engine's own tables, if they have the cluster's `history`. Call it before the first load.
-    pub(crate) fn continue_from(&mut self, bookmark: Bookmark, history: u64) -> Result<(), String> {
+    pub(crate) fn continue_from(&mut self, bookmark: Bookmark, history: u64) -> Result<(), TakeoverError> {
         if bookmark.history != history {
-            return Err(format!(
+            return Err(TakeoverErrorKind::ForeignTables.error(format!(
                 "the engine's tables have history {:014x}, but the cluster has history {history:014x}: it was founded \
                  anew or restored. Start the nodes on their former data, or move the tables away, so that the engine \
                  loads the cluster's tables",
                 bookmark.history
-            ));
+            )));
         }
         self.ahead_until = Some(bookmark.stamp);
         self.flushed = bookmark;
@@ -160,24 +144,34 @@ impl<E: Engine> Applier<E> {
         self.ahead_until.is_some()
     }
 
+    /// Whether the engine's durable tables hold all records of an origin with this state.
+    pub(crate) fn keeps_tables(&self, epochs: &EpochState) -> bool {
+        self.ahead_until.is_some_and(|stamp| stamp >= replayable(epochs))
+    }
+
+    /// Ends all use of the present tables, so that [`Applier::load`] may replace them.
+    pub(crate) fn leave_tables(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
+        let mut ledger = lock(&state.ledger);
+        ledger.set_applied(None);
+        ledger.read.clear();
+        ledger.revoke(&state.streams);
+        drop(ledger);
+        self.stop_leading(state)
+    }
+
     /// Replaces the tables by a checkpoint, or by empty tables. `epochs` is the state of the checkpoint's replica.
-    /// Keeps durable tables that hold all records of the checkpoint.
+    /// Keeps durable tables that hold all records of the checkpoint. After an error, only another load may follow.
     pub(crate) fn load(
         &mut self,
         directory: Option<&Path>,
         epochs: &EpochState,
         state: &TakeoverState<impl StreamPort>,
-    ) -> Result<(), String> {
-        let mut ledger = lock(&state.ledger);
-        ledger.set_applied(None);
-        ledger.read.clear();
-        ledger.has_claim |= has_claim(epochs);
-        ledger.revoke(&state.streams);
-        drop(ledger);
-        self.stop_leading(state)?;
-        self.ahead_until.take_if(|stamp| *stamp < replayable(epochs));
-        if self.ahead_until.is_none() {
-            self.engine.load(directory).map_err(|error| failed("load", &error))?;
+    ) -> Result<(), TakeoverError> {
+        assert_eq!(self.announced, None, "the tables of a leading engine are replaced");
+        lock(&state.ledger).has_claim |= has_claim(epochs);
+        if !self.keeps_tables(epochs) {
+            self.ahead_until = None;
+            self.engine.load(directory).map_err(|error| TakeoverError::of_function("load", &error))?;
             self.flushed = Bookmark::default();
         }
         self.epoch = replayable(epochs).epoch;
@@ -196,7 +190,29 @@ impl<E: Engine> Applier<E> {
         read: &[Index],
         bundles: impl Iterator<Item = Bundle<'a>>,
         state: &TakeoverState<impl StreamPort>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TakeoverError> {
+        match self.apply_safe(replay, read, bundles, state) {
+            Ok(()) => Ok(()),
+            Err(ApplyHalt::Failed(error)) => Err(error),
+            Err(ApplyHalt::CutOff(last)) => {
+                let bookmark = Bookmark::new(lock(&state.ledger).history, last);
+                self.flush(bookmark)?;
+                let mut ledger = lock(&state.ledger);
+                ledger.note_watermark(last);
+                ledger.set_applied(Some(last));
+                Ok(())
+            }
+        }
+    }
+
+    #[inline]
+    fn apply_safe<'a>(
+        &mut self,
+        replay: &mut ReplayQueue,
+        read: &[Index],
+        bundles: impl Iterator<Item = Bundle<'a>>,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Result<(), ApplyHalt> {
         let epochs = replay.epochs();
         let registered = self.count_streams(epochs)?;
         let through = replayable(epochs);
@@ -231,6 +247,8 @@ impl<E: Engine> Applier<E> {
         self.merged = merged;
         self.epoch = self.epoch.max(through.epoch);
         let mut ledger = lock(&state.ledger);
+        let hindmost = if ledger.applied() == Some(through) { replay.epochs().stream_at(through) } else { None };
+        ledger.hindmost = hindmost.filter(|stream| stream.0 > 0);
         ledger.note_watermark(through);
         ledger.set_applied(self.ahead_until.is_none().then_some(through));
         ledger.task = ApplierTask::Applying;
@@ -239,12 +257,12 @@ impl<E: Engine> Applier<E> {
         read.clone_into(&mut ledger.read);
         ledger.first_position = replay.epochs().position(ShardId(0)).last();
         ledger.advance_reads();
-        self.check_bookmark(&mut ledger, replay.epochs())
+        Ok(self.check_bookmark(&mut ledger, replay.epochs())?)
     }
 
     /// Fails if the cluster has never reached the engine's bookmark. Two clusters have one history if they were
     /// restored from the same backup.
-    fn check_bookmark(&self, ledger: &mut Ledger, epochs: &EpochState) -> Result<(), String> {
+    fn check_bookmark(&self, ledger: &mut Ledger, epochs: &EpochState) -> Result<(), TakeoverError> {
         let Some(ahead) = self.ahead_until else { return Ok(()) };
         let Some(index) = ledger.reads.last_index() else {
             ledger.reads.request();
@@ -252,10 +270,10 @@ impl<E: Engine> Applier<E> {
         };
         let end = ledger.first_position.max(Stamp::epoch_start(epochs.registry().open_epoch()));
         if ledger.read.first().is_some_and(|read| *read >= index) && end < ahead {
-            return Err(format!(
+            return Err(TakeoverErrorKind::ForeignTables.error(format!(
                 "the engine's tables hold records up to {ahead}, but the cluster has only reached {end}: it was \
                  restored or imported again. Move the tables away, so that the engine loads the cluster's tables"
-            ));
+            )));
         }
         Ok(())
     }
@@ -266,7 +284,7 @@ impl<E: Engine> Applier<E> {
         safe: &mut SafeRecords<'a, impl Iterator<Item = Bundle<'b>>>,
         through: Stamp,
         state: &TakeoverState<impl StreamPort>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyHalt> {
         let ledger = lock(&state.ledger);
         let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
         drop(ledger);
@@ -279,16 +297,23 @@ impl<E: Engine> Applier<E> {
         if !(has_applied || (self.is_durable && is_bookmark_stale)) {
             return Ok(());
         }
-        self.flushed = bookmark;
-        if self.is_durable {
-            self.engine.store_bookmark(bookmark).map_err(|error| failed("store_bookmark", &error))?;
-        }
-        self.engine.flush(through).map_err(|error| failed("flush", &error))?;
+        self.flush(bookmark)?;
         state.count_step();
         Ok(())
     }
 
-    fn end_epoch(&mut self, last: Stamp, state: &TakeoverState<impl StreamPort>) -> Result<(), String> {
+    #[inline]
+    fn flush(&mut self, bookmark: Bookmark) -> Result<(), TakeoverError> {
+        self.flushed = bookmark;
+        if self.is_durable {
+            self.engine
+                .store_bookmark(bookmark)
+                .map_err(|error| TakeoverError::of_function("store_bookmark", &error))?;
+        }
+        self.engine.flush(bookmark.stamp).map_err(|error| TakeoverError::of_function("flush", &error))
+    }
+
+    fn end_epoch(&mut self, last: Stamp, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
         let mut ledger = lock(&state.ledger);
         if ledger.granted.is_some_and(|granted| granted <= last.epoch) {
             ledger.revoke(&state.streams);
@@ -297,12 +322,12 @@ impl<E: Engine> Applier<E> {
         ledger.set_applied(Some(last));
         drop(ledger);
         self.stop_leading(state)?;
-        self.engine.epoch_ended(last).map_err(|error| failed("epoch_ended", &error))
+        self.engine.epoch_ended(last).map_err(|error| TakeoverError::of_function("epoch_ended", &error))
     }
 
     /// Returns the number of streams, from 0, that are registered. Fails if the log has streams that hold the watermark
     /// back or accept nothing.
-    fn count_streams(&self, epochs: &EpochState) -> Result<u32, String> {
+    fn count_streams(&self, epochs: &EpochState) -> Result<u32, TakeoverError> {
         if self.has_bundles {
             let declared = epochs.registry().bundled_streams();
             return if declared <= self.streams { Ok(declared) } else { Err(self.lacks_stream(ShardId(declared - 1))) };
@@ -316,23 +341,24 @@ impl<E: Engine> Applier<E> {
                 return Err(self.lacks_stream(stream));
             }
             if epochs.position(stream).has_ended() {
-                return Err(format!("stream {stream} has ended for good; use new data directories"));
+                return Err(TakeoverErrorKind::Invalid
+                    .error(format!("stream {stream} has ended for good; use new data directories")));
             }
             registered += u32::from(stream.0 == registered);
         }
         Ok(registered)
     }
 
-    fn lacks_stream(&self, stream: ShardId) -> String {
-        format!(
+    fn lacks_stream(&self, stream: ShardId) -> TakeoverError {
+        TakeoverErrorKind::Invalid.error(format!(
             "the log has a stream {stream}, but the engine has only {} streams, counted from 0; give it as many \
              streams as before, or use new data directories",
             self.streams
-        )
+        ))
     }
 
     /// Tells the engine that a tenure has ended or begun. Returns whether it did.
-    pub(crate) fn announce(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<bool, String> {
+    pub(crate) fn announce(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<bool, TakeoverError> {
         let mut ledger = lock(&state.ledger);
         if ledger.granted.is_some_and(|granted| ledger.applied().is_some_and(|applied| applied.epoch != granted)) {
             // The tables were replaced after the claim.
@@ -347,101 +373,38 @@ impl<E: Engine> Applier<E> {
         if let Some(epoch) = granted {
             self.announced = granted;
             state.begin(ApplierTask::Starting);
-            self.engine.start_leading(epoch).map_err(|error| failed("start_leading", &error))?;
+            self.engine.start_leading(epoch).map_err(|error| TakeoverError::of_function("start_leading", &error))?;
             state.begin(ApplierTask::Applying);
             lock(&state.ledger).announce(epoch);
         }
         Ok(true)
     }
 
-    fn stop_leading(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), String> {
+    fn stop_leading(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
         if self.announced.take().is_none() {
             return Ok(());
         }
         let cause = if lock(&state.ledger).is_stopping { StopCause::Stopping } else { StopCause::Lost };
-        self.engine.stop_leading(cause).map_err(|error| failed("stop_leading", &error))
+        self.engine.stop_leading(cause).map_err(|error| TakeoverError::of_function("stop_leading", &error))
     }
 
-    /// Returns the checkpoint that is due: the program has requested it, or the log needs one that covers more than the
-    /// last. The caller begins it before it reads on.
-    pub(crate) fn due_save(
-        &mut self,
-        now: Time,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> Result<Option<DueSave>, String> {
+    /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.
+    pub(crate) fn due_save(&mut self, now: Time, state: &TakeoverState<impl StreamPort>) -> Option<DueSave> {
         let mut ledger = lock(&state.ledger);
-        let is_needed = ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE && ledger.read != self.saved;
-        if !(is_needed || ledger.wants_checkpoint) || ledger.applied().is_none() || now < self.next_checkpoint {
-            self.turns.leave(&mut ledger);
-            return Ok(None);
+        if !self.saves.is_due(now, &mut ledger) {
+            return None;
         }
-        if !ledger.has_blocking_save {
-            let was_wanted = core::mem::take(&mut ledger.wants_checkpoint);
-            drop(ledger);
-            let prepared = self.engine.prepare_save();
-            if let Some(pinned) = prepared.transpose() {
-                let view = self.note_saved(pinned, "prepare_save", was_wanted, state)?;
-                self.pause_checkpoints(now);
-                return Ok(view.map(DueSave::Pinned));
-            }
-            ledger = lock(&state.ledger);
-            ledger.has_blocking_save = true;
-            ledger.wants_checkpoint |= was_wanted;
+        if ledger.has_blocking_save {
+            self.saves.begin(now, &mut ledger);
+            ledger.task = ApplierTask::Saving;
+            return Some(DueSave::Blocking);
         }
-        if !ledger.wants_checkpoint && !self.turns.is_own_turn(now, &mut ledger) {
-            return Ok(None);
-        }
-        self.turns.leave(&mut ledger);
-        ledger.task = ApplierTask::Saving;
-        Ok(Some(DueSave::Blocking))
-    }
-
-    /// Lets the engine write its tables into `directory`. Returns false if it has postponed that.
-    pub(crate) fn save(&mut self, directory: &Path, state: &TakeoverState<impl StreamPort>) -> Result<bool, String> {
-        let was_wanted = core::mem::take(&mut lock(&state.ledger).wants_checkpoint);
-        let result = self.engine.save(directory);
-        state.begin(ApplierTask::Applying);
-        Ok(self.note_saved(result, "save", was_wanted, state)?.is_some())
-    }
-
-    /// Handles the result of `save` or `prepare_save`. Returns `None` if the engine has postponed the checkpoint.
-    fn note_saved<T>(
-        &mut self,
-        result: io::Result<T>,
-        function: &str,
-        was_wanted: bool,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> Result<Option<T>, String> {
-        let mut ledger = lock(&state.ledger);
-        ledger.saves = result.is_ok();
-        self.was_wanted = was_wanted;
-        match result {
-            Ok(saved) => {
-                self.saved.clone_from(&ledger.read);
-                Ok(Some(saved))
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                ledger.wants_checkpoint |= was_wanted;
-                Ok(None)
-            }
-            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                self.lack_of_space = Some(error);
-                Ok(None)
-            }
-            Err(error) => Err(failed(function, &error)),
-        }
-    }
-
-    /// Forgets the last checkpoint, for which the disk had no room.
-    #[cfg(feature = "client")]
-    pub(crate) fn forget_save(&mut self, state: &TakeoverState<impl StreamPort>) {
-        lock(&state.ledger).wants_checkpoint |= core::mem::take(&mut self.was_wanted);
-        self.saved.clear();
-    }
-
-    /// Starts no checkpoint for a while: the node needs time to notice the last checkpoint, and the takeover needs time
-    /// to see the space that it has freed.
-    pub(crate) fn pause_checkpoints(&mut self, now: Time) {
-        self.next_checkpoint = now.plus(self.checkpoint_pause);
+        drop(ledger);
+        let Some(view) = self.engine.prepare_save().transpose() else {
+            lock(&state.ledger).has_blocking_save = true;
+            return self.due_save(now, state);
+        };
+        self.saves.begin(now, &mut lock(&state.ledger));
+        Some(DueSave::Pinned(view))
     }
 }

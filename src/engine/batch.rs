@@ -3,10 +3,10 @@
 use core::fmt;
 use core::iter::Peekable;
 use core::ops::Deref;
-use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::io;
 
-use super::{Engine, SafeRecord};
+use super::{Engine, SafeRecord, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::{Bundle, BundledTransaction};
 use crate::types::{Epoch, ShardId, Stamp};
 
@@ -19,13 +19,30 @@ pub struct SafeBatch<'a> {
     progress: &'a ApplyProgress,
 }
 
-/// The signs of life of the applier. Only the applier writes them.
+/// The signs of life of the applier, and the order to give up.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyProgress {
     /// Counts the applier's steps: each record or batch, and each turn of its loop.
     steps: AtomicU64,
     /// The number of the record in its batch for which `apply` has failed, counted from 1.
     failed_record: AtomicUsize,
+    /// Whether the engine must get no further record.
+    is_cut_off: AtomicBool,
+    /// The number of records of a batch that `apply` had got when it was cut off.
+    passed_records: AtomicUsize,
+}
+
+/// The reason why the engine has not got all safe records.
+pub(super) enum ApplyHalt {
+    Failed(TakeoverError),
+    /// The applier was cut off after this record.
+    CutOff(Stamp),
+}
+
+impl From<TakeoverError> for ApplyHalt {
+    fn from(error: TakeoverError) -> ApplyHalt {
+        ApplyHalt::Failed(error)
+    }
 }
 
 /// The safe records that the applier has in hand, in the order of their stamps. Only one of the two kinds has any.
@@ -53,6 +70,10 @@ pub(super) struct BatchMemory {
 }
 
 impl ApplyProgress {
+    pub(super) fn cut_off(&self) {
+        self.is_cut_off.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed)
     }
@@ -70,8 +91,21 @@ impl<'a> SafeBatch<'a> {
         for (at, record) in self.records.iter().enumerate() {
             apply(*record).inspect_err(|_| self.progress.failed_record.store(at + 1, Ordering::Relaxed))?;
             self.progress.count_step();
+            if self.progress.is_cut_off.load(Ordering::Relaxed) && at + 1 < self.records.len() {
+                self.progress.passed_records.store(at + 1, Ordering::Relaxed);
+                return Err(io::ErrorKind::Interrupted.into());
+            }
         }
         Ok(())
+    }
+
+    /// Returns the reason why the engine has not applied this whole batch.
+    #[cold]
+    fn halt(&self, error: &io::Error) -> ApplyHalt {
+        match self.progress.passed_records.load(Ordering::Relaxed).checked_sub(1) {
+            Some(at) => ApplyHalt::CutOff(self.records[at].stamp),
+            None => TakeoverErrorKind::Engine.error(self.explain(error)).into(),
+        }
     }
 
     /// Describes the error with which the engine has refused this batch.
@@ -115,7 +149,7 @@ impl<'a, 'b: 'a, B: Iterator<Item = Bundle<'b>>> SafeRecords<'a, B> {
         through: Stamp,
         own_epoch: Option<Epoch>,
         batch: &mut BatchCollector<'a, '_, impl Engine>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyHalt> {
         let known = self.known;
         let (due, later) = self.merged.split_at(self.merged.partition_point(|(stamp, ..)| *stamp <= through));
         self.merged = later;
@@ -150,13 +184,13 @@ impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
     }
 
     #[inline]
-    fn push(&mut self, record: SafeRecord<'a>) -> Result<(), String> {
+    fn push(&mut self, record: SafeRecord<'a>) -> Result<(), ApplyHalt> {
         self.records.push(record);
         if self.records.len() == self.records_max { self.pass() } else { Ok(()) }
     }
 
     /// Passes the remaining records to the engine. Returns whether the engine has got any record.
-    pub(super) fn finish(mut self, memory: &mut BatchMemory) -> Result<bool, String> {
+    pub(super) fn finish(mut self, memory: &mut BatchMemory) -> Result<bool, ApplyHalt> {
         if !self.records.is_empty() {
             self.pass()?;
         }
@@ -164,11 +198,14 @@ impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
         Ok(self.has_passed)
     }
 
-    fn pass(&mut self) -> Result<(), String> {
+    fn pass(&mut self) -> Result<(), ApplyHalt> {
         debug_assert!(self.records.is_sorted_by(|one, next| one.stamp <= next.stamp), "stamps ascend in a batch");
         let batch = SafeBatch { records: &self.records, progress: self.progress };
-        self.engine.apply_batch(batch).map_err(|error| batch.explain(&error))?;
+        self.engine.apply_batch(batch).map_err(|error| batch.halt(&error))?;
         self.progress.count_step();
+        if self.progress.is_cut_off.load(Ordering::Relaxed) {
+            return Err(ApplyHalt::CutOff(self.records[self.records.len() - 1].stamp));
+        }
         self.records.clear();
         self.has_passed = true;
         Ok(())

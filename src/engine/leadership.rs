@@ -20,7 +20,7 @@ use super::port::{CLAIM, StreamPort};
 use super::submits::SubmitPath;
 use crate::raft::Role;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
-use crate::wire::client::{LeaseRequest, Outcome, Reply, StreamRequest, StreamStatus};
+use crate::wire::client::{LeaseRequest, Outcome, Reply, SaveAdvice, SaveReport, StreamRequest, StreamStatus};
 use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
 
 /// Ticks between two looks at the use of the log, two renewals of the lease, and two transfers of one shard.
@@ -92,8 +92,8 @@ pub(crate) enum LeadershipRequest {
     FollowQuietly(ShardId),
     /// A renewal of the lease, for shard 0 on the own node.
     Lease(LeaseRequest),
-    /// A read index with this token, for shard 0 on the own node.
-    Confirm(u64),
+    /// A read index with this token, for a stream on the own node.
+    Confirm(ShardId, u64),
     /// A line for the log.
     Report(TakeoverNotice),
     /// The commit index of every stream, from its leader. [`Leadership::on_indexes`] must get the answer.
@@ -219,6 +219,7 @@ impl Leadership {
             Reply::Records { records, .. } => {
                 self.lease.on_answer();
                 ledger.engines = EngineSurvey::decode(records).unwrap_or_default();
+                ledger.advice = SaveAdvice::decode(records);
             }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);
@@ -246,9 +247,7 @@ impl Leadership {
         self.follows_watermark = None;
         self.awaits_watermark = false;
         self.lease.on_detached();
-        ledger.reads.on_detached();
-        ledger.engines = EngineSurvey::default();
-        ledger.caught_up_until = Time(0);
+        ledger.forget_node();
     }
 
     /// Whether the engine has no tenure, owes no stream a cut, and knows the watermark unless the node is silent.
@@ -322,7 +321,8 @@ impl Leadership {
         if ledger.has_leases {
             self.confirm_reads(now, ledger, requests);
             let note = self.note(now, ledger);
-            requests.extend(self.lease.renew(now, &self.options, note).map(LeadershipRequest::Lease));
+            let saves = if ledger.has_advice { ledger.save_report } else { SaveReport::default() };
+            requests.extend(self.lease.renew(now, &self.options, note, saves).map(LeadershipRequest::Lease));
         }
         if self.stage == TenureStage::Following {
             for stream in 0..self.views.len() {
@@ -410,7 +410,11 @@ impl Leadership {
         if now >= self.next_round
             && let Some(round) = ledger.reads.begin()
         {
-            requests.push(LeadershipRequest::Confirm(self.options.first_token + round));
+            requests.push(LeadershipRequest::Confirm(ShardId(0), self.options.first_token + round));
+        }
+        let hindmost = ledger.hindmost.filter(|_| ledger.has_advice);
+        if let Some((stream, round)) = ledger.reads.begin_detour(now, self.options.long_pause(), hindmost) {
+            requests.push(LeadershipRequest::Confirm(stream, self.options.first_token + round));
         }
     }
 

@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger};
 use crate::types::{Stamp, Time};
-use crate::wire::client::LeaseRequest;
+use crate::wire::client::{LeaseRequest, SaveReport};
 use crate::wire::engine::{EngineNote, EngineState};
 
 /// The most renewals without an answer.
@@ -36,7 +36,7 @@ pub(crate) struct Lease {
     /// A watermark that the engine has yet to apply, and when the node reported it.
     goal: Option<(Stamp, Time)>,
     has_caught_up: bool,
-    sent: Option<EngineNote>,
+    sent: Option<(EngineNote, SaveReport)>,
     unanswered: u32,
     renew_at: Time,
 }
@@ -130,14 +130,20 @@ impl Lease {
     }
 
     /// Returns a renewal if the note has changed, or the last renewal is old.
-    pub(crate) fn renew(&mut self, now: Time, options: &LeadershipOptions, note: EngineNote) -> Option<LeaseRequest> {
-        if (self.sent == Some(note) && now < self.renew_at) || self.unanswered == UNANSWERED_MAX {
+    pub(crate) fn renew(
+        &mut self,
+        now: Time,
+        options: &LeadershipOptions,
+        note: EngineNote,
+        saves: SaveReport,
+    ) -> Option<LeaseRequest> {
+        if (self.sent == Some((note, saves)) && now < self.renew_at) || self.unanswered == UNANSWERED_MAX {
             return None;
         }
-        self.sent = Some(note);
+        self.sent = Some((note, saves));
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
-        Some(LeaseRequest { note, timeout: options.timeout, patience: options.patience, is_lifeline: false })
+        Some(LeaseRequest { note, saves, timeout: options.timeout, patience: options.patience, is_lifeline: false })
     }
 }
 

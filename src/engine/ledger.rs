@@ -8,7 +8,8 @@ use super::news::{LedgerNews, LedgerView};
 use super::port::StreamPort;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
-use crate::types::{Epoch, Index, NodeId, Stamp, Time};
+use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time};
+use crate::wire::client::{SaveAdvice, SaveReport};
 use crate::wire::engine::EngineSurvey;
 
 /// The work of the apply thread.
@@ -36,6 +37,8 @@ pub(crate) struct Ledger {
     pub(crate) read: Vec<Index>,
     /// The position of stream 0 after the last entry that the applier has read.
     pub(crate) first_position: Stamp,
+    /// The stream whose next entry the applier waits for, unless that is stream 0 or the applier makes progress.
+    pub(crate) hindmost: Option<ShardId>,
     pub(crate) task: ApplierTask,
     /// The history of the tables. 0 until the node has told it.
     pub(crate) history: u64,
@@ -44,9 +47,15 @@ pub(crate) struct Ledger {
     pub(crate) engines: EngineSurvey,
     /// Whether the node knows leases and confirms reads. A node of an earlier release does not.
     pub(crate) has_leases: bool,
+    /// Whether the node takes reports on checkpoints, and confirms reads of every stream.
+    pub(crate) has_advice: bool,
+    pub(crate) advice: SaveAdvice,
+    pub(crate) save_report: SaveReport,
+    /// The node's request for which the last checkpoint has begun, or 0.
+    pub(crate) begun_request: u32,
     /// Whether the node has not answered for the patience.
     is_node_silent: bool,
-    /// Whether the engine saves checkpoints, and has not postponed the last one.
+    /// Whether the engine saves checkpoints, and the last attempt has succeeded.
     pub(crate) saves: bool,
     /// Whether the engine applies no records while it saves.
     pub(crate) has_blocking_save: bool,
@@ -146,9 +155,20 @@ impl Ledger {
         !self.has_leases || !self.engines.unknown.is_empty()
     }
 
+    /// Forgets the statements of a node that has ended. Its next process counts the requests for checkpoints anew.
+    pub(crate) fn forget_node(&mut self) {
+        self.reads.on_detached();
+        self.engines = EngineSurvey::default();
+        self.caught_up_until = Time(0);
+        self.advice = SaveAdvice::default();
+        self.begun_request = 0;
+        self.save_report.answered = 0;
+    }
+
     /// Confirms the reads that the tables satisfy.
     pub(crate) fn advance_reads(&mut self) {
         if let (Some(applied), Some(&read)) = (self.applied, self.read.first()) {
+            self.reads.advance_detour(self.hindmost, &self.read);
             self.reads.advance(ReadProgress { read, position: self.first_position, applied });
         }
     }

@@ -27,7 +27,9 @@
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // fetch.rs       fetching the leaderships from nodes of an earlier release
 // reads.rs       confirmed reads
-// applier.rs     the order of the callbacks, and the time for a checkpoint
+// applier.rs     the order of the callbacks
+// origins.rs     the choice between durable tables, checkpoints and the whole log
+// saves.rs       the time for a checkpoint, also after a failure
 // batch.rs       the batches in which the engine gets its records
 // shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
@@ -43,20 +45,25 @@ pub(crate) mod applier;
 mod batch;
 pub(crate) mod buffer;
 pub(crate) mod bundles;
+mod error;
 pub(crate) mod fates;
 pub(crate) mod fetch;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
 pub(crate) mod news;
+pub(crate) mod origins;
 pub(crate) mod owned;
 pub(crate) mod port;
 pub(crate) mod reads;
+pub(crate) mod saves;
 #[cfg(feature = "client")]
 mod shell;
 pub(crate) mod shortcut;
 pub(crate) mod streams;
 pub(crate) mod submits;
+#[cfg(test)]
+mod tests;
 pub(crate) mod turns;
 
 use core::fmt;
@@ -64,12 +71,11 @@ use std::io;
 use std::path::Path;
 
 pub use self::batch::SafeBatch;
+pub use self::error::{TakeoverError, TakeoverErrorKind};
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
-pub use self::shell::{
-    ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverError, TakeoverOptions, TakeoverWatch,
-};
+pub use self::shell::{ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverOptions, TakeoverWatch};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
@@ -77,10 +83,10 @@ pub use crate::wire::engine::EngineState;
 
 /// The functions that an engine supplies to a [`Takeover`].
 ///
-/// One thread of the takeover calls them, one at a time. An error or a panic ends the takeover: no further function is
-/// called, and the engine of another node starts to lead. `last_bookmark` and `load` may take any time. If another
-/// function takes longer than [`TakeoverOptions::timeout`], another engine starts to lead, too. `save` gets four times
-/// as long.
+/// One thread of the takeover calls them, one at a time. A panic ends the takeover: no further function is called, and
+/// the engine of another node starts to lead. So does an error, except while a checkpoint is saved or loaded.
+/// `last_bookmark` and `load` may take any time. If another function takes longer than [`TakeoverOptions::timeout`],
+/// another engine starts to lead, too. `save` gets four times as long.
 pub trait Engine: Send + 'static {
     /// Applies a safe record to the tables. Every engine gets every safe record once, in the order of the stamps.
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()>;
@@ -96,16 +102,18 @@ pub trait Engine: Send + 'static {
     }
 
     /// Writes the tables into `directory`, with exactly the records applied so far. The files may have any names but
-    /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock`, or a full disk,
-    /// postpones the checkpoint.
+    /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock` postpones the
+    /// checkpoint. Any other error is reported, and the checkpoint is tried again after a pause.
+    ///
+    /// An engine that starts with empty tables saves or pins them once, so that the takeover can warn early.
     fn save(&mut self, directory: &Path) -> io::Result<()> {
         let _ = directory;
         Err(io::Error::new(io::ErrorKind::Unsupported, "the engine has no `save`; add it, or turn off `checkpoints`"))
     }
 
     /// Pins the tables with exactly the records applied so far, and returns at once. Another thread then writes the
-    /// view, while `apply` goes on. `load` waits for that thread. An error of the kind `WouldBlock` postpones the
-    /// checkpoint. An engine that returns `None` is not asked again, and saves with [`Engine::save`].
+    /// view, while `apply` goes on. `load` waits for that thread. Errors are handled as for `save`. An engine that
+    /// returns `None` is not asked again, and saves with [`Engine::save`].
     fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
         Ok(None)
     }
@@ -114,8 +122,8 @@ pub trait Engine: Send + 'static {
     /// The tables must hold exactly the records up to that bookmark. An engine whose tables do not survive a restart
     /// returns `None`.
     ///
-    /// This is the first call. With a bookmark, `apply` continues after it, and `load` is called only if the node's
-    /// newest checkpoint is ahead of the bookmark. A bookmark of another history ends the takeover.
+    /// This is the first call. With a bookmark, `apply` continues after it, and `load` is called only if the log
+    /// cannot be read from there. A bookmark of another history ends the takeover.
     fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {
         Ok(None)
     }
@@ -132,7 +140,8 @@ pub trait Engine: Send + 'static {
     /// any bookmark in the loaded tables.
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
-    /// engine lacks, but never while the engine leads.
+    /// engine lacks, but never while the engine leads. After an error, it is repeated with an earlier checkpoint or
+    /// with empty tables, and must discard whatever the failed call has loaded.
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         match directory {
             None => Ok(()),

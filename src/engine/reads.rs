@@ -6,11 +6,16 @@
 //! applied, and shown to a reader, a record that the leader has yet to apply.
 //!
 //! A caller waits for a round that begins after its call. A confirmed round also confirms all earlier rounds.
+//!
+//! In a full log, stream 0 may stay ahead of a stream whose next record has no room. A *detour* is a round that
+//! requests the read index of this *hindmost* stream. No record is safe beyond any stream, so the detour is confirmed
+//! if the stream still holds the applier back after that index.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::port::CLAIM;
-use crate::types::{Index, Stamp};
+use crate::types::{Index, ShardId, Stamp, Time};
 
 /// The most rounds that wait for their index at once. Later callers share the next round.
 const ASKING_MAX: usize = 4;
@@ -25,6 +30,13 @@ enum RoundStage {
     Reading(Index),
     /// The applier must apply the records up to this stamp.
     Applying(Stamp),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReadDetour {
+    round: u64,
+    stream: ShardId,
+    index: Option<Index>,
 }
 
 /// The progress of the applier.
@@ -45,6 +57,9 @@ pub(crate) struct ReadRounds {
     wanted: u64,
     confirmed: u64,
     last_index: Option<Index>,
+    detour: Option<ReadDetour>,
+    /// No detour begins before this time.
+    next_detour: Time,
 }
 
 impl ReadRounds {
@@ -82,8 +97,39 @@ impl ReadRounds {
         Some(self.begun)
     }
 
+    /// Begins a detour if a caller waits, and a stream has held the applier back for `pause`. Returns the stream and
+    /// the number of the round.
+    pub(crate) fn begin_detour(
+        &mut self,
+        now: Time,
+        pause: Duration,
+        hindmost: Option<ShardId>,
+    ) -> Option<(ShardId, u64)> {
+        if hindmost.is_some() && (now < self.next_detour || self.detour.is_some() || self.wanted <= self.confirmed) {
+            return None;
+        }
+        self.next_detour = now.plus(pause);
+        let stream = hindmost?;
+        self.begun += 1;
+        self.detour = Some(ReadDetour { round: self.begun, stream, index: None });
+        Some((stream, self.begun))
+    }
+
+    /// Ends the detour once the applier has read up to its index. `read` has the last entry of each stream.
+    pub(crate) fn advance_detour(&mut self, hindmost: Option<ShardId>, read: &[Index]) {
+        let ended = self.detour.take_if(|it| it.index.is_some() && it.index <= read.get(it.stream.0 as usize).copied());
+        if let Some(detour) = ended.filter(|detour| hindmost == Some(detour.stream)) {
+            self.confirmed = self.confirmed.max(detour.round);
+            self.rounds.retain(|(number, _)| *number > self.confirmed);
+            self.next_detour = Time(0);
+        }
+    }
+
     /// Handles the read index of a round. Without an index the round has failed.
     pub(crate) fn on_index(&mut self, round: u64, index: Option<Index>) {
+        if let Some(detour) = self.detour.filter(|detour| detour.round == round) {
+            self.detour = index.is_some().then_some(ReadDetour { index, ..detour });
+        }
         let Some(at) = self.rounds.iter().position(|known| *known == (round, RoundStage::Asking)) else { return };
         self.last_index = self.last_index.max(index);
         match index {
@@ -94,6 +140,7 @@ impl ReadRounds {
 
     /// Fails the rounds that the ended node has not answered.
     pub(crate) fn on_detached(&mut self) {
+        self.detour = None;
         self.rounds.retain(|(_, stage)| *stage != RoundStage::Asking);
     }
 

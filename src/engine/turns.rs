@@ -64,11 +64,11 @@ impl SaveTurns {
         (has_told_all && is_next && !is_peer_saving) || ledger.log_used_permille >= OUT_OF_TURN_PERMILLE
     }
 
-    /// Whether the leader's log has been nearly full for the timeout. A peer that saves gets more time, for as long as
-    /// records still commit.
+    /// Whether the leader's log has been nearly full, or its checkpoint lost, for the timeout. A peer that saves gets
+    /// more time, for as long as records still commit.
     fn is_overdue(&mut self, now: Time, ledger: &Ledger, is_peer_saving: bool) -> bool {
         self.overdue_since.take_if(|(_, applied)| is_peer_saving && *applied != ledger.applied());
-        if ledger.log_used_permille < CHECKPOINT_OVERDUE_PERMILLE {
+        if ledger.log_used_permille < CHECKPOINT_OVERDUE_PERMILLE && !ledger.advice.is_lost() {
             self.overdue_since = None;
             return false;
         }

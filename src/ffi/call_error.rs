@@ -5,7 +5,9 @@ use core::fmt;
 use std::borrow::Cow;
 
 use super::Status;
+use super::takeover_error::TakeoverCause;
 use crate::client::ring::{ReadError, RingError};
+use crate::engine::TakeoverError;
 use crate::node::{AttachError, NodeError, StartError};
 use crate::wire::attach::AttachRejection;
 
@@ -13,22 +15,28 @@ use crate::wire::attach::AttachRejection;
 #[derive(Debug)]
 pub(super) struct CallError {
     pub(super) status: Status,
+    pub(super) cause: TakeoverCause,
     /// Empty if the status's own text is enough.
     pub(super) text: Cow<'static, str>,
 }
 
 impl CallError {
     pub(super) const fn new(status: Status) -> CallError {
-        CallError { status, text: Cow::Borrowed("") }
+        CallError { status, cause: TakeoverCause::None, text: Cow::Borrowed("") }
     }
 
     pub(super) const fn with_static(status: Status, text: &'static str) -> CallError {
-        CallError { status, text: Cow::Borrowed(text) }
+        CallError { status, cause: TakeoverCause::None, text: Cow::Borrowed(text) }
+    }
+
+    #[cold]
+    pub(super) fn of_takeover(status: Status, error: &TakeoverError) -> CallError {
+        CallError { cause: error.kind().into(), ..CallError::with_message(status, error) }
     }
 
     #[cold]
     pub(super) fn with_message(status: Status, text: &dyn fmt::Display) -> CallError {
-        CallError { status, text: Cow::Owned(text.to_string()) }
+        CallError { status, cause: TakeoverCause::None, text: Cow::Owned(text.to_string()) }
     }
 }
 

@@ -79,6 +79,7 @@ pub struct Bookmark {
 
 /// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
 /// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
+/// failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or with null. Any other
 /// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
 /// longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
 /// exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
@@ -127,13 +128,13 @@ pub struct EngineExtras {
     pub prepare_save: Option<unsafe extern "C" fn(context: *mut c_void, view: *mut *mut c_void) -> *const c_char>,
     /// Writes a pinned view into the directory as `save` would, and frees the view. Runs once for each view, on another
     /// thread, while `apply` goes on; `load` waits for it. If `directory` is null, it only frees the view. An empty
-    /// text, or one with the text of ENOSPC, means "try again later".
+    /// text means "not now".
     pub write_view: Option<
         unsafe extern "C" fn(context: *mut c_void, view: *mut c_void, directory: *const c_char) -> *const c_char,
     >,
     /// For tables that survive a restart. The first callback: sets `*bookmark` to the last bookmark that is stored in
     /// the tables, which hold exactly the records up to it, or leaves it 0. With a bookmark, `apply` continues after
-    /// it, and `load` runs only if the node's newest checkpoint is ahead of it. A bookmark of another history ends the
+    /// it, and `load` runs only if the log cannot be read from there. A bookmark of another history ends the
     /// takeover. An empty text means that the tables are not durable, as does a null callback.
     pub last_bookmark: Option<unsafe extern "C" fn(context: *mut c_void, bookmark: *mut Bookmark) -> *const c_char>,
     /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
@@ -197,17 +198,9 @@ unsafe fn result_of(error: *const c_char) -> io::Result<()> {
 
 #[cold]
 fn error_of(text: &CStr) -> io::Error {
-    io::Error::other(text.to_string_lossy().into_owned())
-}
-
-/// Takes an error without a text for "not now", and recognizes a full disk.
-fn postponed_if_empty(error: io::Error) -> io::Error {
-    match error.to_string() {
-        text if text.is_empty() => io::ErrorKind::WouldBlock.into(),
-        text if text.contains("No space left on device") => io::Error::new(io::ErrorKind::StorageFull, text),
-        text if text.contains("Disk quota exceeded") => io::Error::new(io::ErrorKind::QuotaExceeded, text),
-        _ => error,
-    }
+    // An empty text means "not now".
+    let kind = if text.is_empty() { io::ErrorKind::WouldBlock } else { io::ErrorKind::Other };
+    io::Error::new(kind, text.to_string_lossy().into_owned())
 }
 
 impl ForeignView {
@@ -217,13 +210,13 @@ impl ForeignView {
         let Some(write_view) = self.extras.write_view.filter(|_| !view.is_null()) else { return Ok(()) };
         SERVED.set(self.takeover);
         // SAFETY: the engine registered this callback with this context, and has pinned the view for one call.
-        unsafe { result_of(write_view(self.context, view, directory)) }.map_err(postponed_if_empty)
+        unsafe { result_of(write_view(self.context, view, directory)) }
     }
 }
 
 impl Drop for ForeignView {
     fn drop(&mut self) {
-        // A view is dropped unwritten only after the takeover has failed for another reason.
+        // No checkpoint depends on a view that is dropped unwritten.
         let _ = self.finish(core::ptr::null());
     }
 }
@@ -292,12 +285,12 @@ impl engine::Engine for ForeignEngine {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
-        self.call_with_directory("save", self.callbacks.save, directory).map_err(postponed_if_empty)
+        self.call_with_directory("save", self.callbacks.save, directory)
     }
 
     fn prepare_save(&mut self) -> io::Result<Option<engine::PinnedView>> {
         let mut view = core::ptr::null_mut();
-        self.call(self.extras.prepare_save, &raw mut view).map_err(postponed_if_empty)?;
+        self.call(self.extras.prepare_save, &raw mut view)?;
         if view.is_null() {
             return Ok(None);
         }
@@ -310,7 +303,7 @@ impl engine::Engine for ForeignEngine {
     fn last_bookmark(&mut self) -> io::Result<Option<engine::Bookmark>> {
         let mut bookmark = Bookmark::default();
         match self.call(self.extras.last_bookmark, &raw mut bookmark) {
-            Err(error) if error.to_string().is_empty() => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
             result => result?,
         }
         let stamp = types::Stamp::new(Epoch(bookmark.stamp.epoch), Timestamp(bookmark.stamp.timestamp));

@@ -6,6 +6,7 @@ use core::ffi::{CStr, c_char};
 use super::barrier::OutArray;
 use super::call_error::{NO_STATUS, status_text};
 use super::last_error;
+use super::takeover_error::TakeoverCause;
 
 /// The version of this header. plimsoll_version returns that of the library.
 pub const PLIMSOLL_VERSION_MAJOR: u32 = 0;
@@ -39,6 +40,13 @@ pub unsafe extern "C" fn plimsoll_last_error(buffer: *mut c_char, capacity: usiz
     let text = last_error::text();
     // SAFETY: the caller has room for `capacity` bytes at a pointer that is not null.
     unsafe { write(&text, buffer, capacity) }
+}
+
+/// Returns the cause of this thread's last error, if a takeover has not opened, has failed, or has not stopped in
+/// order. Success does not clear it.
+#[unsafe(no_mangle)]
+pub extern "C" fn plimsoll_last_takeover_cause() -> TakeoverCause {
+    last_error::cause()
 }
 
 /// # Safety

@@ -7,6 +7,7 @@ use core::cell::RefCell;
 
 use super::Status;
 use super::call_error::{CallError, status_text};
+use super::takeover_error::TakeoverCause;
 
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -15,6 +16,7 @@ const OMISSION: &str = " [..] ";
 
 struct LastError {
     status: Status,
+    cause: TakeoverCause,
     len: usize,
     bytes: [u8; TEXT_BYTES_MAX],
 }
@@ -23,7 +25,7 @@ const _: () = assert!(!core::mem::needs_drop::<RefCell<LastError>>(), "the varia
 
 thread_local! {
     static LAST: RefCell<LastError> =
-        const { RefCell::new(LastError { status: Status::Ok, len: 0, bytes: [0; TEXT_BYTES_MAX] }) };
+        const { RefCell::new(LastError { status: Status::Ok, cause: TakeoverCause::None, len: 0, bytes: [0; TEXT_BYTES_MAX] }) };
 }
 
 impl LastError {
@@ -38,6 +40,7 @@ pub(super) fn set(failure: &CallError) {
     let text: &str = &failure.text;
     LAST.with_borrow_mut(|last| {
         last.status = failure.status;
+        last.cause = failure.cause;
         last.len = 0;
         if text.len() <= TEXT_BYTES_MAX {
             return last.push(text);
@@ -47,6 +50,11 @@ pub(super) fn set(failure: &CallError) {
         last.push(OMISSION);
         last.push(&text[text.ceil_char_boundary(text.len() - half)..]);
     });
+}
+
+/// Returns the cause of this thread's last error.
+pub(super) fn cause() -> TakeoverCause {
+    LAST.with_borrow(|last| last.cause)
 }
 
 /// Returns the text of this thread's last error.

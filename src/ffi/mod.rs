@@ -30,6 +30,7 @@ mod request;
 mod status;
 mod stream;
 mod takeover;
+mod takeover_error;
 mod takeover_options;
 #[cfg(debug_assertions)]
 mod test_hook;
@@ -49,8 +50,8 @@ pub use self::client::{
 };
 pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeBatch, SafeRecord, StopReason};
 pub use self::error::{
-    PLIMSOLL_VERSION_MAJOR, PLIMSOLL_VERSION_MINOR, PLIMSOLL_VERSION_PATCH, plimsoll_last_error, plimsoll_status_text,
-    plimsoll_version,
+    PLIMSOLL_VERSION_MAJOR, PLIMSOLL_VERSION_MINOR, PLIMSOLL_VERSION_PATCH, plimsoll_last_error,
+    plimsoll_last_takeover_cause, plimsoll_status_text, plimsoll_version,
 };
 pub use self::log::{LogCallback, LogLevel, plimsoll_on_log};
 pub use self::mako::{
@@ -91,6 +92,7 @@ pub use self::takeover::{
     plimsoll_takeover_submit, plimsoll_takeover_submit_epoch, plimsoll_takeover_try_submit, plimsoll_takeover_wait,
     plimsoll_takeover_wait_for_log,
 };
+pub use self::takeover_error::TakeoverCause;
 pub use self::takeover_options::{TakeoverOptions, TakeoverTimeouts};
 pub use self::transactions::{
     Transaction, TransactionsHandle, plimsoll_transactions_close, plimsoll_transactions_next,

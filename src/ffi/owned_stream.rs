@@ -44,7 +44,7 @@ pub unsafe extern "C" fn plimsoll_takeover_own_stream(
         // SAFETY: the caller passes valid pointers or null.
         let (handle, mut out) = unsafe { (reference(takeover)?, OutParam::new(owned)?) };
         let stream = handle.takeover.own_stream(ShardId(stream));
-        let stream = stream.map_err(|error| CallError::with_message(Status::Config, &error))?;
+        let stream = stream.map_err(|error| CallError::of_takeover(Status::Config, &error))?;
         let cell = HandleCell::new(OwnerState { stream, room: None });
         out.set(Box::into_raw(Box::new(OwnedStreamHandle { cell })));
         Ok(())

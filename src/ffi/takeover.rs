@@ -119,7 +119,7 @@ impl From<ConfirmError> for CallError {
 
 impl From<TakeoverError> for CallError {
     fn from(error: TakeoverError) -> CallError {
-        CallError::with_message(Status::Ended, &error)
+        CallError::of_takeover(Status::Ended, &error)
     }
 }
 
@@ -141,7 +141,7 @@ impl TakeoverHandle {
         }
         let has_checkpoints = options.checkpoints;
         let batch_records = options.batch_records;
-        let takeover = Takeover::new(options).map_err(|error| CallError::with_message(Status::Config, &error))?;
+        let takeover = Takeover::new(options).map_err(|error| CallError::of_takeover(Status::Config, &error))?;
         let generation = ForkGeneration::current();
         Ok(Box::into_raw(Box::new(TakeoverHandle { takeover, has_checkpoints, batch_records, generation })))
     }
@@ -309,7 +309,10 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
         if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_STORE));
         }
-        Ok(handle.takeover.start(ForeignEngine::new(callbacks, extras, handle.address(), handle.batch_records))?)
+        // The C++ class sets both callbacks, whichever functions an engine overrides.
+        let may_lack_save = callbacks.save.is_some() && extras.prepare_save.is_some();
+        let engine = ForeignEngine::new(callbacks, extras, handle.address(), handle.batch_records);
+        Ok(handle.takeover.start_engine(engine, may_lack_save)?)
     })
 }
 

@@ -19,11 +19,18 @@ fn numbers(prefix: &str) -> Vec<(String, i32)> {
 /// The texts are in a table apart from the enumeration, so one can be forgotten.
 #[test]
 fn every_status_has_a_text() {
-    let others =
-        ["PLIMSOLL_ACKS_", "PLIMSOLL_ROLE_", "PLIMSOLL_EVENT_", "PLIMSOLL_LEVEL_", "PLIMSOLL_FATE_", "PLIMSOLL_STOP_"];
+    let others = [
+        "PLIMSOLL_ACKS_",
+        "PLIMSOLL_ROLE_",
+        "PLIMSOLL_EVENT_",
+        "PLIMSOLL_LEVEL_",
+        "PLIMSOLL_FATE_",
+        "PLIMSOLL_STOP_",
+        "PLIMSOLL_TAKEOVER_CAUSE_",
+    ];
     let other_enums = others.map(numbers).concat();
     let statuses: Vec<_> = numbers("PLIMSOLL_").into_iter().filter(|it| !other_enums.contains(it)).collect();
-    assert!(statuses.len() > 45 && other_enums.len() == 22, "{statuses:?} {other_enums:?}");
+    assert!(statuses.len() > 45 && other_enums.len() == 32, "{statuses:?} {other_enums:?}");
     for (name, number) in statuses {
         assert!(status_text(number).is_some(), "{name}");
     }

@@ -47,7 +47,7 @@ pub unsafe extern "C" fn plimsoll_takeover_watch(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (handle, mut out) = unsafe { (reference(takeover)?, OutParam::new(watch)?) };
-        let watch = handle.takeover.watch().map_err(|error| CallError::with_message(Status::RefusedSystem, &error))?;
+        let watch = handle.takeover.watch().map_err(|error| CallError::of_takeover(Status::RefusedSystem, &error))?;
         out.set(Box::into_raw(Box::new(WatchHandle { watch, generation: ForkGeneration::current() })));
         Ok(())
     })

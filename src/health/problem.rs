@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Occurrence;
+use crate::wire::client::SaveProblem;
 
 /// The consequence of a problem, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +92,11 @@ problems! {
     Unlinked Warning "unlinked" "lacks a link to another member. Check that it runs, then its log and the network"
     StandingDown Warning "standing_down" "tells the leader that it cannot take over: it is stopping, or its disk hangs"
     Behind Warning "behind" "is behind: it lacks committed entries. If it does not catch up, check its log and its disk"
+    CheckpointNoSpace Warning "checkpoint_no_space" "has no space for a checkpoint, so its log cannot drop records. Free space on the filesystem of the directory `checkpoints` in its data_dir"
+    CheckpointNoDescriptors Warning "checkpoint_no_descriptors" "gets no checkpoint, because its engine has too many open files. Lower the engine's number of connections, or raise its limit with `prlimit --nofile`"
+    CheckpointUnwritable Warning "checkpoint_unwritable" "gets no checkpoint, because the files cannot be written or are not allowed. The engine's log names the file; check its rights and the disk"
+    CheckpointFailed Warning "checkpoint_failed" "gets no checkpoint, because its engine's `save` fails or is missing. The engine's log has the error; mend that before the log is full"
+    CheckpointLost Warning "checkpoint_lost" "has lost a checkpoint, and no other has replaced it yet. Stop no engine before `plimsoll checkpoint` has succeeded"
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"
     NoSpace Warning "no_space" "has no disk space for the next segment of its log. Free space on its filesystem"
     LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk. If nothing commits although all nodes run, and its log says that no other node has sent entries, back up each disk, and restore the backup with the most entries"
@@ -122,5 +128,16 @@ impl Problem {
             return Vec::from([format!("{occurrence} {}", self.text())]);
         }
         occurrence.nodes.iter().map(|node| format!("node {node} {}", self.text())).collect()
+    }
+}
+
+impl From<SaveProblem> for Problem {
+    fn from(problem: SaveProblem) -> Problem {
+        match problem {
+            SaveProblem::Engine => Problem::CheckpointFailed,
+            SaveProblem::NoSpace => Problem::CheckpointNoSpace,
+            SaveProblem::NoDescriptors => Problem::CheckpointNoDescriptors,
+            SaveProblem::Files => Problem::CheckpointUnwritable,
+        }
     }
 }

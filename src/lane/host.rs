@@ -71,6 +71,7 @@ impl LaneHost for FixedHost {
             features.set(peer, Feature::LaneFrames, !self.older.contains(peer));
             features.set(peer, Feature::Surveys, !self.older.contains(peer));
             features.set(peer, Feature::CheckedSketches, !self.older.contains(peer));
+            features.set(peer, Feature::StreamReads, !self.older.contains(peer));
             features.set(peer, Feature::Writers, !self.older.contains(peer));
         }
         features

@@ -18,7 +18,7 @@ use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
 use crate::log::RecordClass;
 use crate::log::record::WRITER_SESSION;
-use crate::types::{Acks, ShardId, SharedBytes};
+use crate::types::{Acks, MemberChange, ShardId, SharedBytes};
 use crate::wire;
 use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
 
@@ -193,6 +193,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Leadership { request, shard, .. }
         | Request::Lease { request, shard, .. }
         | Request::Declare { request, shard, .. }
+        | Request::Checkpoint { request, shard }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -270,6 +271,7 @@ fn dispatch<P: Platform>(
         }
         Request::ReadIndex { request, .. } => shard.read_index(cx, client, request),
         Request::Lease { request, lease, .. } => shard.lease(cx, client, request, lease),
+        Request::Checkpoint { request, .. } => engines::request_checkpoint(cx, client, request),
         Request::Confirm { request, token, .. } => shard.confirm(cx, client, request, token),
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),
         Request::Declare { request, streams, .. } => shard.on_declare(cx, client, request, streams),
@@ -284,10 +286,7 @@ fn dispatch<P: Platform>(
         Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Members { request, .. } => report_members(shard, cx, client, request),
-        Request::Change { request, change, .. } => match shard.change_members(cx, change) {
-            Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
-            Err(outcome) => cx.clients.answer(client, request, outcome),
-        },
+        Request::Change { request, change, .. } => on_change(shard, cx, client, request, change),
         Request::Leadership { request, after, .. } => shard.watch_leadership(cx, client, request, after),
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
@@ -296,6 +295,19 @@ fn dispatch<P: Platform>(
         }
     }
     Admission::Done
+}
+
+fn on_change<P: Platform>(
+    shard: &mut Shard,
+    cx: &mut Context<P>,
+    client: ClientRef,
+    request: u64,
+    change: Option<MemberChange>,
+) {
+    match shard.change_members(cx, change) {
+        Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
+        Err(outcome) => cx.clients.answer(client, request, outcome),
+    }
 }
 
 fn report_members<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {

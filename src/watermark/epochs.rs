@@ -346,6 +346,14 @@ impl EpochState {
         (end as usize == floors.len() && self.ended_streams == 0).then_some(end)
     }
 
+    /// Returns the first stream that has neither passed `stamp`, nor ended its epoch. No later record can be safe
+    /// before that stream gets another entry.
+    #[cfg(any(feature = "client", feature = "sim"))]
+    pub(crate) fn stream_at(&self, stamp: Stamp) -> Option<ShardId> {
+        let &(reached, stream) = self.order.first()?;
+        (reached <= stamp && !self.position(stream).has_ended_epoch(stamp.epoch)).then_some(stream)
+    }
+
     /// Adopts another replica's state of the streams that it has read further.
     pub(super) fn merge(&mut self, other: EpochState, is_ahead: impl Fn(ShardId) -> bool) {
         let EpochState { mut registry, positions, .. } = other;

@@ -29,13 +29,16 @@ pub(crate) enum CheckpointOffer {
 }
 
 impl CheckpointNeed {
-    /// Returns the need of a node whose log begins after its checkpoint or fills up, or whose checkpoint is damaged.
+    /// Returns the need of a node whose log begins after its checkpoint or fills up, or whose checkpoint is damaged
+    /// or lost.
     pub(crate) fn take(table: &WatermarkTable, shards: u32, is_damaged: bool) -> Option<CheckpointNeed> {
         let saved: Vec<Index> = (0..shards).map(|shard| table.saved(ShardId(shard))).collect();
         let missing = table.missing_checkpoint();
         let is_missing = missing.is_some();
         let needed = missing.unwrap_or_else(|| saved.clone());
-        (is_missing || is_damaged || table.take_log_filling()).then_some(CheckpointNeed { saved, needed, is_missing })
+        table.look_for_lost_checkpoint();
+        let is_wanted = is_missing || is_damaged || table.has_lost_checkpoint() || table.take_log_filling();
+        is_wanted.then_some(CheckpointNeed { saved, needed, is_missing })
     }
 
     /// Judges a checkpoint that covers these entries.

@@ -46,6 +46,9 @@ pub struct WatermarkTable {
     /// A log fills up with entries that no checkpoint of this node covers.
     is_log_filling: CachePadded<AtomicBool>,
     has_damaged_checkpoint: AtomicBool,
+    has_lost_checkpoint: AtomicBool,
+    /// Whether the filesystem had no room for the last checkpoint that this node has tried to fetch.
+    pub(crate) fetch_lacks_space: AtomicBool,
     /// The number of lanes that cannot scan a stream, because an entry is damaged.
     stuck_scans: AtomicU32,
     pub(crate) hints: CachePadded<EngineHints>,
@@ -74,6 +77,8 @@ struct StreamCells {
     floor: SeqLock,
     /// The last index that the node's newest checkpoint covers.
     saved: AtomicU64,
+    /// The last index that any checkpoint of the node is known to have covered.
+    once_saved: AtomicU64,
     /// The index that a checkpoint must cover before this node's log can begin behind it.
     required: AtomicU64,
 }
@@ -129,6 +134,8 @@ impl WatermarkTable {
             checkpoints: CachePadded::default(),
             is_log_filling: CachePadded::default(),
             has_damaged_checkpoint: AtomicBool::new(false),
+            has_lost_checkpoint: AtomicBool::new(false),
+            fetch_lacks_space: AtomicBool::new(false),
             stuck_scans: AtomicU32::new(0),
             has_bundles: false,
             hints: CachePadded::default(),
@@ -200,8 +207,10 @@ impl WatermarkTable {
         for (shard, index) in through {
             if let Some(cells) = self.streams.get(shard.0 as usize) {
                 cells.saved.store(index.0, Ordering::Relaxed);
+                self.note_once_saved(shard, index);
             }
         }
+        self.look_for_lost_checkpoint();
         self.checkpoints.fetch_add(1, Ordering::Release);
         self.version.fetch_add(1, Ordering::Release);
     }
@@ -209,6 +218,24 @@ impl WatermarkTable {
     /// The last index of a shard that the node's newest checkpoint covers.
     pub fn saved(&self, shard: ShardId) -> Index {
         Index(self.cells(shard).saved.load(Ordering::Relaxed))
+    }
+
+    /// Notes that a checkpoint of this node has covered a shard up to `through`.
+    pub(crate) fn note_once_saved(&self, shard: ShardId, through: Index) {
+        self.cells(shard).once_saved.fetch_max(through.0, Ordering::Relaxed);
+    }
+
+    /// Finds out whether the newest checkpoint of a takeover covers less than an earlier checkpoint did.
+    pub(crate) fn look_for_lost_checkpoint(&self) {
+        let mut all = self.streams.iter();
+        let is_lost = self.has_takeover.load(Ordering::Relaxed)
+            && all.any(|cells| cells.saved.load(Ordering::Relaxed) < cells.once_saved.load(Ordering::Relaxed));
+        self.has_lost_checkpoint.store(is_lost, Ordering::Relaxed);
+    }
+
+    /// Returns the result of the last [`WatermarkTable::look_for_lost_checkpoint`].
+    pub(crate) fn has_lost_checkpoint(&self) -> bool {
+        self.has_lost_checkpoint.load(Ordering::Relaxed)
     }
 
     /// The number of checkpoints that were reported. Read it before [`WatermarkTable::saved`].

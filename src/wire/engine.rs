@@ -1,10 +1,11 @@
 //! The state of the engine beside a node, and the frame with which nodes tell each other about their engines.
 //!
 //! ```text
-//! row  0 kind   u64  1 note, 2 ask for a read index of shard 0, 3 answer
+//! row  0 kind   u64  1 note, 2 ask for a read index, 3 answer
 //!      8 first  u64  1: the note; 2, 3: the token of the engine's round
 //!     16 second u64  1: a number that changes with the sender's newest checkpoint; 2: the sender's term;
 //!                    3: the read index, 0 if the sender has none
+//!     24 shard  u64  2: the stream; 0 before wire version 7
 //!
 //! note bits 0 to 7   0 absent, 1 loading, 2 behind, 3 ready, 4 leading
 //!      bits 8 to 13  the flags of `EngineNote`, in their order; readers ignore later bits
@@ -15,10 +16,13 @@ use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
-use crate::types::{Index, NodeId, NodeSet, Term};
+use crate::types::{Index, NodeId, NodeSet, ShardId, Term};
 
 /// The first wire version with the leases of engines, and with confirmed reads.
 pub(crate) const LEASES_SINCE: u8 = 5;
+
+/// The first wire version in which a node advises its engine on checkpoints, and confirms reads of every stream.
+pub(crate) const ADVICE_SINCE: u8 = 7;
 
 /// The state of the engine beside a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,8 +82,9 @@ pub(crate) enum EngineMessage {
         note: EngineNote,
         checkpoint: u64,
     },
-    /// A follower requests a read index of shard 0 for its engine.
+    /// A follower requests a read index of a stream for its engine.
     Ask {
+        shard: ShardId,
         token: u64,
         term: Term,
     },
@@ -159,20 +164,20 @@ impl EngineSurvey {
 impl EngineMessage {
     /// Encodes the message as a whole frame.
     pub(crate) fn encode(&self) -> [u8; 96] {
-        let [kind, first, second] = match *self {
-            EngineMessage::Note { note, checkpoint } => [1, note.to_word(), checkpoint],
-            EngineMessage::Ask { token, term } => [2, token, term.0],
-            EngineMessage::Answer { token, index } => [3, token, index.unwrap_or_default().0],
+        let [kind, first, second, shard] = match *self {
+            EngineMessage::Note { note, checkpoint } => [1, note.to_word(), checkpoint, 0],
+            EngineMessage::Ask { shard, token, term } => [2, token, term.0, shard.0.into()],
+            EngineMessage::Answer { token, index } => [3, token, index.unwrap_or_default().0, 0],
         };
-        frame::encode_row(FrameKind::Engine, &bytemuck::cast([kind, first, second, 0, 0, 0, 0, 0]))
+        frame::encode_row(FrameKind::Engine, &bytemuck::cast([kind, first, second, shard, 0, 0, 0, 0]))
     }
 
     /// Decodes a whole frame.
     pub(crate) fn decode(frame: &[u8]) -> Result<EngineMessage, DecodeError> {
         let (table, body) = frame::decode_kind(FrameKind::Engine, frame)?;
         let [row] = table else { return Err(DecodeError::Field("count")) };
-        let [kind, first, second, reserved @ ..]: [u64; 8] = bytemuck::pod_read_unaligned(row);
-        if reserved != [0; 5] || !body.is_empty() {
+        let [kind, first, second, shard, reserved @ ..]: [u64; 8] = bytemuck::pod_read_unaligned(row);
+        if reserved != [0; 4] || (shard != 0 && kind != 2) || !body.is_empty() {
             return Err(DecodeError::Field("reserved"));
         }
         if kind == 1 {
@@ -180,8 +185,9 @@ impl EngineMessage {
         }
         let token = check_position("token", first)?;
         let position = check_position("position", second)?;
+        let shard = frame::check_shard(shard.try_into().unwrap_or(u32::MAX))?;
         match kind {
-            2 => Ok(EngineMessage::Ask { token, term: Term(position) }),
+            2 => Ok(EngineMessage::Ask { shard, token, term: Term(position) }),
             3 => Ok(EngineMessage::Answer { token, index: (position > 0).then_some(Index(position)) }),
             _ => Err(DecodeError::Field("kind")),
         }
@@ -202,7 +208,7 @@ mod tests {
             EngineMessage::Note { note, checkpoint: 7 }
         });
         let others = [
-            EngineMessage::Ask { token: 5, term: Term(3) },
+            EngineMessage::Ask { shard: ShardId(4), token: 5, term: Term(3) },
             EngineMessage::Answer { token: 5, index: Some(Index(9)) },
             EngineMessage::Answer { token: 5, index: None },
         ];

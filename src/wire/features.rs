@@ -30,10 +30,12 @@ pub enum Feature {
     AllowsWriters,
     /// Sketches of logs with a checksum.
     CheckedSketches,
+    /// Read indexes of every stream for the engine of a follower.
+    StreamReads,
 }
 
 impl Feature {
-    const ALL: [Feature; 11] = [
+    const ALL: [Feature; 12] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -45,6 +47,7 @@ impl Feature {
         Feature::AllowsJournal2,
         Feature::AllowsWriters,
         Feature::CheckedSketches,
+        Feature::StreamReads,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -59,6 +62,7 @@ impl Feature {
             Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
             Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
             Feature::CheckedSketches => versions.wire_max >= super::repair::CHECKED_SKETCHES_SINCE,
+            Feature::StreamReads => versions.wire_max >= super::engine::ADVICE_SINCE,
             Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
             Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
         }

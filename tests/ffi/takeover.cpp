@@ -80,6 +80,7 @@ class Journal : public plimsoll::Engine {
     }
 
     void save(const std::string &directory) override {
+        if (text().empty()) return;
         if (!std::exchange(has_postponed_, true)) throw plimsoll::NotNow();
         std::ofstream(directory + "/journal") << text();
         saves++;
@@ -223,7 +224,7 @@ std::string records_are_applied_in_the_order_of_submits(const plimsoll::Node &no
     submit_while_a_thread_ends(journal, epoch);
     CHECK(journal.text() == "1:joined,0:waits,1:first,0:last," && journal.own == 4);
 
-    // The first call of `save` postpones the checkpoint.
+    // The first call of `save` with records postpones the checkpoint.
     journal.takeover.request_checkpoint();
     await([&] { return journal.saves > 0; });
     stamp = journal.takeover.submit(1, epoch, "pending").value();
@@ -265,6 +266,7 @@ void durable_engine_continues_and_pins_views(const plimsoll::Node &node) {
         takeover.start(engine);
         const uint32_t epoch = takeover.wait_until_leading(std::chrono::microseconds::max()).value();
         if (start == 2) {
+            engine.pinned = 0;
             takeover.request_checkpoint();
             await([&] { return engine.pinned > 0; });
         }
@@ -274,7 +276,9 @@ void durable_engine_continues_and_pins_views(const plimsoll::Node &node) {
         CHECK(engine.count == before + 1 && engine.loads == 1);
         engine.count = 1;
         engine.may_write = start == 2;
-        if (start == 2) await([&] { return takeover.failure().value_or("").find("the view has no room") != std::string::npos; });
+        // The view fails, and is pinned again.
+        if (start == 2) await([&] { return engine.pinned > 1; });
+        CHECK(takeover.failure_cause() == PLIMSOLL_TAKEOVER_CAUSE_NONE);
     }
 }
 
@@ -287,6 +291,7 @@ void next_engine_loads_the_checkpoint_and_fails_with_its_reason(const char *conf
     CHECK(journal.takeover.wait(stamp) == PLIMSOLL_FATE_UNKNOWN);
     await([&] { return journal.takeover.failure().has_value(); });
     CHECK(journal.takeover.failure()->find("the table is full") != std::string::npos);
+    CHECK(journal.takeover.failure_cause() == PLIMSOLL_TAKEOVER_CAUSE_ENGINE);
     CHECK(fails_with(PLIMSOLL_ENDED, "the table is full", [&] { journal.takeover.stop(); }));
 }
 
@@ -298,6 +303,7 @@ void owner_writes_records_in_place(const plimsoll::Node &node) {
         stream = journal.takeover.own_stream(1);
         epoch = journal.lead();
         CHECK(fails_with(PLIMSOLL_CONFIG, "has an owner", [&] { journal.takeover.own_stream(1); }));
+        CHECK(plimsoll::Error(PLIMSOLL_CONFIG).takeover_cause() == PLIMSOLL_TAKEOVER_CAUSE_OCCUPIED);
         CHECK(fails_with(PLIMSOLL_BAD_ARGUMENT, "has an owner", [&] { journal.takeover.submit(1, epoch, "x"); }));
         CHECK(fails_with(PLIMSOLL_BAD_ARGUMENT, "no room", [&] { stream->publish(1); }));
         CHECK(fails_with(PLIMSOLL_SIZE, "in place", [&] { stream->reserve(epoch, stream->len_max() + 1); }));

@@ -26,6 +26,7 @@ const EXAMPLES: &[&str] = &[
     "members replace 3",
     "members promote 6",
     "release --shard 0 --through 5000",
+    "checkpoint --node 2 --within 10min",
     "backup /backup/monday --config /etc/plimsoll/node.toml",
     "backup /backup/monday --verify",
     "restore /backup/monday --dry-run",

@@ -7,6 +7,7 @@ mod append;
 mod backup;
 mod bench;
 mod cert;
+mod checkpoint;
 mod common;
 mod config;
 mod demo;
@@ -84,6 +85,10 @@ enum Command {
     Members(members::Command),
     /// Let all nodes drop the oldest entries of a shard, once nobody needs them
     Release(release::Arguments),
+    /// Let the engines save a checkpoint, one after the other, and wait for them
+    ///
+    /// Commits wait while a leading engine without `prepare_save` saves. Exits with 1 if an engine has not saved.
+    Checkpoint(checkpoint::Arguments),
     /// Copy the entries and the engine's newest checkpoint from a running or a stopped node, or verify such a copy
     Backup(backup::BackupArguments),
     /// Make the data directory of a new cluster's node from a backup
@@ -153,6 +158,7 @@ fn main() -> ExitCode {
         Command::Transfer(arguments) => transfer::run(&arguments),
         Command::Members(command) => members::run(&command),
         Command::Release(arguments) => release::run(&arguments),
+        Command::Checkpoint(arguments) => checkpoint::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),
         Command::Restore(arguments) => backup::restore(&arguments),
         Command::Import(arguments) => import::run(&arguments),

@@ -11,7 +11,7 @@ use plimsoll::types::{Index, NodeId, ShardId};
 use crate::common::{ClusterArgs, print_error};
 
 /// The warnings with which the stop of one more node could stop commits, or leave an entry with too few copies.
-const OBSTACLES: [&str; 10] = [
+const OBSTACLES: [&str; 11] = [
     "unreachable",
     "empty",
     "unheard",
@@ -19,6 +19,7 @@ const OBSTACLES: [&str; 10] = [
     "standing_down",
     "behind",
     "log_damaged",
+    "checkpoint_lost",
     "no_spare",
     "no_spare_engine",
     "changing",

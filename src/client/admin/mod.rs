@@ -3,3 +3,4 @@
 mod changes;
 pub mod diagnosis;
 pub mod overview;
+pub(super) mod saves;

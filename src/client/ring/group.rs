@@ -12,7 +12,7 @@ use crate::ring::attach::AttachError;
 use crate::types::{ShardId, Stamp};
 use crate::wire::attach::NodeGreeting;
 use crate::wire::client::{LeaseRequest, Reply, Request};
-use crate::wire::engine::LEASES_SINCE;
+use crate::wire::engine::{ADVICE_SINCE, LEASES_SINCE};
 
 /// Attachments that one thread uses: one for each lane, and then the lifelines.
 #[derive(Debug)]
@@ -125,6 +125,11 @@ impl RingGroup {
     /// Whether the node knows leases and confirmed reads.
     pub(crate) fn has_leases(&self) -> bool {
         self.rings[0].has_leases()
+    }
+
+    /// Whether the node takes reports on checkpoints, and confirms reads of every stream.
+    pub(crate) fn has_advice(&self) -> bool {
+        self.rings[0].greeting().wire_version >= ADVICE_SINCE
     }
 
     /// Makes a request to a shard.

@@ -160,7 +160,13 @@ impl Replica {
             |checkpoint: &Checkpoint| self.is_resumed_too_old && self.resumed.as_ref() == Some(checkpoint.manifest());
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
         checkpoint.verify().map_err(|error| store.report_damage(error))?;
-        self.replay = checkpoint.read_replica(self.bytes_max)?;
+        self.continue_after(&checkpoint, checkpoint.read_replica(self.bytes_max)?);
+        Ok(Some(checkpoint))
+    }
+
+    /// Continues after a checkpoint, with the state that it holds.
+    pub(crate) fn continue_after(&mut self, checkpoint: &Checkpoint, replay: ReplayQueue) {
+        self.replay = replay;
         for at in 0..self.readers.len() {
             self.restart_reader(at, checkpoint.covered(self.readers[at].shard()).next());
         }
@@ -168,7 +174,6 @@ impl Replica {
         self.due = (0..self.readers.len()).collect();
         (self.resumed, self.is_resumed_too_old) = (Some(checkpoint.manifest().clone()), false);
         self.watermark = Stamp::ZERO;
-        Ok(Some(checkpoint))
     }
 
     fn restart_reader(&mut self, at: usize, from: Index) {

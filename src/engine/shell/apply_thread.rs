@@ -2,19 +2,18 @@
 
 use core::task::Waker;
 use core::time::Duration;
-use std::io;
-use std::thread::JoinHandle;
 
+use super::SharedTakeover;
 use super::leadership_thread::NODE_ENDED;
+use super::loader::{FoundOrigin, Loader};
 use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
-use super::{SharedTakeover, spawn};
-use crate::checkpoint::{Checkpoint, CheckpointWriter};
+use super::saver::Saver;
 use crate::client::ring::{ReadError, Replica};
-use crate::engine::applier::{Applier, DueSave};
+use crate::engine::applier::Applier;
 use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::shortcut::Shortcut;
-use crate::engine::{Engine, PinnedView};
+use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::log_info;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 
@@ -23,9 +22,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pause between two looks for a checkpoint that the node fetches.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
-
-/// Pause before a checkpoint that has found no room is tried again.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The pause between two looks for the node's answer about its history.
 const HISTORY_PAUSE: Duration = Duration::from_millis(2);
@@ -36,7 +32,8 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct ApplyThread<'a, E> {
     shared: &'a SharedTakeover,
     /// Declared before the engine, whose view it may use.
-    saving: SavingThread,
+    saver: Saver<'a>,
+    loader: Loader,
     replica: Replica,
     applier: Applier<E>,
     shortcut: Shortcut,
@@ -50,43 +47,12 @@ pub(super) struct ApplyThread<'a, E> {
     retries: RetryLog,
 }
 
-/// The thread that writes a pinned view, and makes a checkpoint durable. Dropping it waits for that thread.
-#[derive(Default)]
-struct SavingThread(Option<JoinHandle<io::Result<()>>>);
-
-impl SavingThread {
-    fn start(&mut self, writer: CheckpointWriter, view: Option<PinnedView>) -> Result<(), String> {
-        self.0 = Some(spawn("engine-save", move || {
-            if let Some(view) = view {
-                view.write(writer.path()).map_err(explain("the engine cannot write its pinned view"))?;
-            }
-            writer.save().map(drop).map_err(explain("cannot finish a checkpoint"))
-        })?);
-        Ok(())
-    }
-
-    fn finish(&mut self) -> io::Result<()> {
-        self.0.take().map_or(Ok(()), |thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    }
-}
-
-/// Adds the failed step to an error, and keeps its kind.
-fn explain(step: &str) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{step}: {error}"))
-}
-
-impl Drop for SavingThread {
-    fn drop(&mut self) {
-        // The takeover has failed for another reason already.
-        drop(self.0.take().map(JoinHandle::join));
-    }
-}
-
 impl<E: Engine> ApplyThread<'_, E> {
     pub(super) fn new(shared: &SharedTakeover, replica: Replica, engine: E) -> ApplyThread<'_, E> {
         ApplyThread {
             shared,
-            saving: SavingThread::default(),
+            saver: Saver::new(shared),
+            loader: Loader::default(),
             replica,
             applier: Applier::new(engine, &shared.options.for_leadership()),
             shortcut: Shortcut::new(IDLE_TIMEOUT),
@@ -98,7 +64,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
     }
 
-    pub(super) fn run(&mut self) -> Result<(), String> {
+    pub(super) fn run(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
         if shared.options.checkpoints && !shared.options.keeps_records {
@@ -111,26 +77,37 @@ impl<E: Engine> ApplyThread<'_, E> {
         if !self.find_bookmark()? {
             return Ok(());
         }
-        let newest = if shared.options.checkpoints { self.replica.resume() } else { Ok(None) };
-        // Without a readable checkpoint, the log may still have all records.
-        let checkpoint = newest.unwrap_or_else(|error| {
-            self.retries.report(format_args!("begins with the log, because it cannot read its checkpoint: {error}"));
-            None
-        });
-        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
-        if checkpoint.is_some() || !shared.options.checkpoints || self.may_begin_empty()? {
-            self.load(checkpoint)?;
-        }
+        self.begin(may_lack_save)?;
         self.follow()?;
         if shared.failure.get().is_none() {
             self.applier.announce(&shared.state)?;
         }
-        self.saving.finish().or_else(|error| self.survive_full_disk(&error))
+        self.saver.finish(&mut self.applier);
+        Ok(())
+    }
+
+    /// Gives the engine its first tables.
+    fn begin(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
+        let shared = self.shared;
+        let options = &shared.options;
+        let found = self.search_origin()?;
+        if let Some(error) = &self.loader.unreadable {
+            self.retries.report(format_args!("begins without a checkpoint that it cannot read: {error}"));
+        }
+        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
+        if found == FoundOrigin::Beginning && (!options.checkpoints || self.may_begin_empty()?) {
+            self.applier.load(None, self.replica.replay().epochs(), &shared.state)?;
+            if may_lack_save && options.checkpoints && options.keeps_records && !self.applier.is_ahead() {
+                self.saver.try_out(&mut self.applier.engine, &self.replica);
+            }
+            shared.state.begin(ApplierTask::Applying);
+        }
+        Ok(())
     }
 
     /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node knows its history.
     /// Returns false if the takeover stops meanwhile.
-    fn find_bookmark(&mut self) -> Result<bool, String> {
+    fn find_bookmark(&mut self) -> Result<bool, TakeoverError> {
         let Some(bookmark) = self.applier.ask_bookmark()? else { return Ok(true) };
         while self.history == 0 {
             if lock(&self.shared.state.ledger).is_stopping {
@@ -153,7 +130,7 @@ impl<E: Engine> ApplyThread<'_, E> {
     }
 
     /// Waits until the log shows whether it has all records. Returns false if the takeover ends first.
-    fn may_begin_empty(&mut self) -> Result<bool, String> {
+    fn may_begin_empty(&mut self) -> Result<bool, TakeoverError> {
         let shared = self.shared;
         while shared.failure.get().is_none()
             && !shared.is_overdue()
@@ -176,15 +153,21 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
     }
 
-    fn load(&mut self, checkpoint: Option<Checkpoint>) -> Result<(), String> {
+    fn search_origin(&mut self) -> Result<FoundOrigin, TakeoverError> {
         let state = &self.shared.state;
-        self.saving.finish().or_else(|error| self.survive_full_disk(&error))?;
-        self.applier.load(checkpoint.as_ref().map(Checkpoint::path), self.replica.replay().epochs(), state)?;
-        state.begin(ApplierTask::Applying);
-        Ok(())
+        state.begin(ApplierTask::Loading);
+        if !self.saver.finish(&mut self.applier) {
+            return Ok(FoundOrigin::None);
+        }
+        let found = self.loader.search(self.shared, &mut self.applier, &mut self.replica)?;
+        if found == FoundOrigin::Checkpoint {
+            self.unreadable_since = None;
+            state.begin(ApplierTask::Applying);
+        }
+        Ok(found)
     }
 
-    fn follow(&mut self) -> Result<(), String> {
+    fn follow(&mut self) -> Result<(), TakeoverError> {
         let shared = self.shared;
         while shared.failure.get().is_none() && !shared.is_overdue() {
             shared.state.count_step();
@@ -194,7 +177,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             if shared.final_watermark.get().is_some_and(|last| shared.state.board.applied() >= *last) {
                 break;
             }
-            self.checkpoint_if_due()?;
+            self.saver.step(&mut self.applier, &self.replica);
             self.replica.wait(IDLE_TIMEOUT);
             self.apply()?;
             if self.replica.has_ended() {
@@ -206,7 +189,7 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     /// Applies the safe records that have arrived, and wakes the threads that wait for them, for a new epoch or for a
     /// read.
-    fn apply(&mut self) -> Result<(), String> {
+    fn apply(&mut self) -> Result<(), TakeoverError> {
         let shared = self.shared;
         self.note_history();
         match self.replica.push_received() {
@@ -214,9 +197,16 @@ impl<E: Engine> ApplyThread<'_, E> {
                 self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
                 let (replay, read, received) = self.replica.read_on();
                 self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &shared.state)?;
+                if self.loader.choice.on_read(read) {
+                    lock(&shared.state.ledger).wants_checkpoint = true;
+                }
             }
             Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => {
+                if !self.loader.choice.on_unreadable() || self.search_origin()? != FoundOrigin::Checkpoint {
+                    return Err(TakeoverErrorKind::MissingRecords.error(error.to_string()));
+                }
+            }
         }
         let ledger = lock(&shared.state.ledger);
         let epoch = ledger.applied().map(|applied| applied.epoch);
@@ -227,9 +217,9 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(())
     }
 
-    fn reattach(&mut self) -> Result<(), String> {
+    fn reattach(&mut self) -> Result<(), TakeoverError> {
         if matches!(self.shared.options.target, NodeTarget::Embedded(_)) {
-            return Err(NODE_ENDED.to_owned());
+            return Err(TakeoverErrorKind::NodeAway.error(NODE_ENDED));
         }
         if let Err(error) = self.replica.reattach() {
             self.retries.report_attach(&error)?;
@@ -239,87 +229,43 @@ impl<E: Engine> ApplyThread<'_, E> {
     }
 
     /// Continues from a checkpoint, because the shard's log begins with `first`. The node may have to fetch it first.
-    fn resume(&mut self, shard: ShardId, first: Index) -> Result<(), String> {
+    fn resume(&mut self, shard: ShardId, first: Index) -> Result<(), TakeoverError> {
         let shared = self.shared;
-        shared.state.begin(ApplierTask::Loading);
-        let resumed = if shared.options.checkpoints { self.replica.resume() } else { Ok(None) };
-        match resumed {
-            Ok(Some(checkpoint)) => {
-                self.unreadable_since = None;
-                return self.load(Some(checkpoint));
-            }
-            Ok(None) if shared.options.checkpoints && shared.options.keeps_records => {
+        self.loader.choice.on_dropped(shard, self.replica.next_entry(shard).0.previous());
+        if self.search_origin()? == FoundOrigin::Checkpoint || shared.is_overdue() {
+            return Ok(());
+        }
+        match &self.loader.unreadable {
+            None if shared.options.checkpoints && shared.options.keeps_records => {
                 self.retries.report(format_args!(
                     "waits until its node has fetched a checkpoint, because shard {shard} has dropped records that the \
                      engine lacks"
                 ));
             }
-            Ok(None) if self.applier.is_ahead() => {
-                return Err(format!(
+            None if self.applier.is_ahead() => {
+                return Err(TakeoverErrorKind::MissingRecords.error(format!(
                     "the engine cannot continue after its bookmark, because the log of shard {shard} begins with entry \
                      {first}, and no checkpoint has the state of the streams before it; durable tables need checkpoints \
                      with `log.reclaim = \"saved\"`"
-                ));
+                )));
             }
-            Ok(None) => {
-                return Err(format!(
+            None => {
+                return Err(TakeoverErrorKind::MissingRecords.error(format!(
                     "the log of shard {shard} has dropped records that the engine lacks, and begins with entry \
                      {first}; use checkpoints with `log.reclaim = \"saved\"`, or a larger log"
-                ));
+                )));
             }
-            Err(error) => {
+            Some(error) => {
                 let since = *self.unreadable_since.get_or_insert(shared.now());
                 if shared.now().since(since) >= REPAIR_TIMEOUT {
-                    return Err(format!("cannot continue from a checkpoint: {error}"));
+                    return Err(
+                        TakeoverErrorKind::MissingRecords.error(format!("cannot continue from a checkpoint: {error}"))
+                    );
                 }
                 self.retries.report(format_args!("waits until its node has replaced a checkpoint: {error}"));
             }
         }
         std::thread::sleep(RESUME_PAUSE);
-        Ok(())
-    }
-
-    /// Fails unless a checkpoint was postponed or has lacked room. The disks of all nodes may fill at once.
-    fn survive_full_disk(&mut self, error: &io::Error) -> Result<(), String> {
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                self.retries.report(format_args!("has no new checkpoint: {error}; free space before the log is full"));
-            }
-            io::ErrorKind::WouldBlock => {}
-            _ => return Err(error.to_string()),
-        }
-        self.applier.forget_save(&self.shared.state);
-        self.applier.pause_checkpoints(self.shared.now().plus(FULL_DISK_PAUSE));
-        Ok(())
-    }
-
-    fn checkpoint_if_due(&mut self) -> Result<(), String> {
-        let shared = self.shared;
-        if self.saving.0.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.applier.pause_checkpoints(shared.now());
-            self.saving.finish().or_else(|error| self.survive_full_disk(&error))?;
-        }
-        if let Some(error) = self.applier.lack_of_space.take() {
-            self.survive_full_disk(&error)?;
-        }
-        if !shared.options.checkpoints || self.saving.0.is_some() || self.replica.has_ended() {
-            return Ok(());
-        }
-        let Some(due) = self.applier.due_save(shared.now(), &shared.state)? else { return Ok(()) };
-        shared.leadership_waker.wake();
-        let writer = match self.replica.checkpoint().map_err(explain("cannot begin a checkpoint")) {
-            Ok(writer) => writer,
-            Err(error) => {
-                shared.state.begin(ApplierTask::Applying);
-                return self.survive_full_disk(&error);
-            }
-        };
-        match due {
-            DueSave::Pinned(view) => self.saving.start(writer, Some(view))?,
-            DueSave::Blocking if self.applier.save(writer.path(), &shared.state)? => self.saving.start(writer, None)?,
-            DueSave::Blocking => {}
-        }
-        self.applier.pause_checkpoints(shared.now());
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use core::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use super::rings::RingPort;
-use super::{SharedTakeover, TakeoverError};
+use super::{SharedTakeover, TakeoverErrorKind};
 use crate::os::fork::{ForkGeneration, INHERITED};
 
 /// The state behind a [`Takeover`](super::Takeover). A forked child gets a stand-in, and never uses its copy of the
@@ -27,7 +27,7 @@ impl ForkGuard {
         let streams = options.submit_path(vec![RingPort::default()]);
         let wakers = (leadership_waker.clone(), apply_waker.clone());
         let stand_in = SharedTakeover::new(options.clone(), streams, wakers, None);
-        let _ = stand_in.failure.set(TakeoverError(INHERITED.to_owned()));
+        let _ = stand_in.failure.set(TakeoverErrorKind::Ended.error(INHERITED));
         stand_in.finish();
         Arc::new(stand_in)
     }

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicBool, Ordering, fence};
 use core::task::{Context, Poll, Waker};
 use std::sync::Mutex;
 
-use super::{ConfirmError, ENDED, ReadTicket, Takeover, TakeoverError};
+use super::{ConfirmError, ENDED, ReadTicket, Takeover, TakeoverError, TakeoverErrorKind};
 use crate::engine::SubmitFate;
 use crate::engine::ledger::lock;
 use crate::engine::news::LedgerNews;
@@ -68,7 +68,7 @@ impl Takeover {
         known: Option<Epoch>,
     ) -> impl Future<Output = Result<Option<Epoch>, TakeoverError>> + Send + Unpin + use<> {
         self.when(AwaitedNews::Lead, move |takeover| {
-            let end = takeover.end().map(|end| end.err().unwrap_or_else(|| TakeoverError(ENDED.to_owned())));
+            let end = takeover.end().map(|end| end.err().unwrap_or_else(|| TakeoverErrorKind::Ended.error(ENDED)));
             let leading = takeover.leading().filter(|_| end.is_none());
             if leading == known { end.map(Err) } else { Some(Ok(leading)) }
         })

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
 use super::retries::RetryLog;
-use super::{SharedTakeover, spawn};
+use super::{SharedTakeover, TakeoverError, TakeoverErrorKind, spawn};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -46,7 +46,7 @@ impl LeadershipThread<'_> {
         }
     }
 
-    pub(super) fn run(mut self) -> Result<(), String> {
+    pub(super) fn run(mut self) -> Result<(), TakeoverError> {
         self.introduce()?;
         while !self.shared.is_overdue() {
             self.collect_fetch();
@@ -67,9 +67,10 @@ impl LeadershipThread<'_> {
     }
 
     /// Finds out what the node of new rings supports, and ties the lease to the lifelines.
-    fn introduce(&mut self) -> Result<(), String> {
+    fn introduce(&mut self) -> Result<(), TakeoverError> {
         let has_leases = self.rings.has_leases();
         lock(&self.shared.state.ledger).has_leases = has_leases;
+        lock(&self.shared.state.ledger).has_advice = self.rings.has_advice();
         if !has_leases {
             self.retries.report(format_args!(
                 "has a node of an earlier release, which does not notice the end of this engine and confirms no reads; \
@@ -109,10 +110,10 @@ impl LeadershipThread<'_> {
     }
 
     /// Attaches again to a node in another process. The last step has ended the tenure.
-    fn reattach(&mut self) -> Result<(), String> {
+    fn reattach(&mut self) -> Result<(), TakeoverError> {
         let shared = self.shared;
         if matches!(shared.options.target, NodeTarget::Embedded(_)) {
-            return Err(NODE_ENDED.to_owned());
+            return Err(TakeoverErrorKind::NodeAway.error(NODE_ENDED));
         }
         self.requests.clear();
         self.leadership.on_detached(&mut lock(&shared.state.ledger));
@@ -129,7 +130,7 @@ impl LeadershipThread<'_> {
         Ok(())
     }
 
-    fn send(&mut self, request: LeadershipRequest) -> Result<(), String> {
+    fn send(&mut self, request: LeadershipRequest) -> Result<(), TakeoverError> {
         let options = &self.shared.options;
         let (streams, node, timeout) = (options.stream_shards(), options.node, options.patience);
         match request {
@@ -150,7 +151,9 @@ impl LeadershipThread<'_> {
                 check_sent(self.rings.send(stream, Attachment::subscribe_quietly))
             }
             LeadershipRequest::Lease(lease) => check_sent(self.rings.send(ShardId(0), |ring| ring.lease(lease))),
-            LeadershipRequest::Confirm(token) => check_sent(self.rings.send(ShardId(0), |ring| ring.confirm(token))),
+            LeadershipRequest::Confirm(stream, token) => {
+                check_sent(self.rings.send(stream, |ring| ring.confirm(token)))
+            }
             LeadershipRequest::Report(notice) => {
                 self.report(notice);
                 Ok(())
@@ -222,7 +225,7 @@ impl LeadershipThread<'_> {
     }
 
     /// Renews the attachments for submits that have ended, before a tenure needs them. If that fails, the tenure ends.
-    fn reattach_submits(&mut self) -> Result<(), String> {
+    fn reattach_submits(&mut self) -> Result<(), TakeoverError> {
         let mut result = Ok(());
         self.shared.state.streams.for_each_port(|port| {
             if result.is_ok() {
@@ -235,10 +238,10 @@ impl LeadershipThread<'_> {
 
 /// Checks that a request was sent. A ring has room for the few requests without a reply. If it has ended, the next step
 /// notices that.
-fn check_sent<T>(sent: Result<T, RingError>) -> Result<(), String> {
+fn check_sent<T>(sent: Result<T, RingError>) -> Result<(), TakeoverError> {
     match sent {
         Ok(_) | Err(RingError::Ended(_)) => Ok(()),
-        Err(error) => Err(format!("cannot send a request to the node: {error}")),
+        Err(error) => Err(TakeoverErrorKind::NodeAway.error(format!("cannot send a request to the node: {error}"))),
     }
 }
 

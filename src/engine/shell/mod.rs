@@ -9,11 +9,13 @@ mod confirm;
 mod fork_guard;
 mod futures;
 mod leadership_thread;
+mod loader;
 mod options;
 mod owned_ring;
 mod owned_stream;
 mod retries;
 mod rings;
+mod saver;
 mod sealer_thread;
 mod signals;
 mod turnstile;
@@ -45,7 +47,7 @@ use super::ledger::{Ledger, lock};
 use super::port::CLAIM;
 use super::streams::StreamSet;
 use super::submits::SubmitPath;
-use super::{Engine, SubmitFate, SubmitRefusal};
+use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
 use crate::logging::{Level, log};
@@ -63,11 +65,6 @@ const ENDED: &str = "the takeover has ended; create a new takeover";
 /// failed.
 #[derive(Clone)]
 pub struct Takeover(ForkGuard);
-
-/// The reason why a takeover has not started, has failed, or has not stopped in order.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct TakeoverError(String);
 
 struct SharedTakeover {
     state: TakeoverState<RingPort>,
@@ -109,13 +106,16 @@ impl Takeover {
         let replica = options.attach_replica()?;
         if options.checkpoints {
             let access = replica.checkpoints().and_then(|store| store.check_access());
-            access.map_err(|error| TakeoverError(error.to_string()))?;
+            access.map_err(|error| TakeoverErrorKind::System.error(error.to_string()))?;
         }
         let streams = options.submit_path(submits.into_iter().map(RingPort::new).collect());
         let has_leases = rings.has_leases();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
-        lock(&shared.state.ledger).has_leases = has_leases;
+        let mut ledger = lock(&shared.state.ledger);
+        ledger.has_leases = has_leases;
+        ledger.save_report.takes_requests = shared.options.checkpoints;
+        drop(ledger);
         Ok(Takeover(ForkGuard::new(shared)))
     }
 
@@ -125,17 +125,24 @@ impl Takeover {
     /// # Errors
     /// If the takeover was started or stopped before, or the system provides no thread.
     pub fn start(&self, engine: impl Engine) -> Result<(), TakeoverError> {
+        self.start_engine(engine, true)
+    }
+
+    /// Starts the takeover. With `may_lack_save`, it tries to save empty tables.
+    pub(crate) fn start_engine(&self, engine: impl Engine, may_lack_save: bool) -> Result<(), TakeoverError> {
         let mut apply_thread = lock(&self.0.apply_thread);
         let Some((rings, replica)) = lock(&self.0.unstarted).take() else {
-            return Err(TakeoverError("the takeover was started or stopped before; create a new takeover".to_owned()));
+            return Err(
+                TakeoverErrorKind::Ended.error("the takeover was started or stopped before; create a new takeover")
+            );
         };
         let shared = Arc::clone(&self.0);
-        match spawn("engine-apply", move || shared.run(rings, replica, engine)) {
+        match spawn("engine-apply", move || shared.run(rings, replica, engine, may_lack_save)) {
             Ok(thread) => *apply_thread = Some(thread),
             Err(why) => {
                 self.0.fail(why.clone());
                 self.0.finish();
-                return Err(TakeoverError(why));
+                return Err(why);
             }
         }
         Ok(())
@@ -278,7 +285,9 @@ impl Takeover {
     pub fn stop(&self, timeout: Duration) -> Result<(), TakeoverError> {
         let shared = &self.0;
         if lock(&shared.apply_thread).as_ref().is_some_and(is_current) {
-            return Err(TakeoverError("a callback cannot stop its takeover; return an error instead".to_owned()));
+            return Err(
+                TakeoverErrorKind::Invalid.error("a callback cannot stop its takeover; return an error instead")
+            );
         }
         shared.stopped.get_or_init(|| shared.stop(timeout)).clone()
     }
@@ -321,7 +330,7 @@ impl SharedTakeover {
     }
 
     /// The body of the apply thread, which owns the other threads.
-    fn run(self: Arc<Self>, rings: RingGroup, replica: Replica, engine: impl Engine) {
+    fn run(self: Arc<Self>, rings: RingGroup, replica: Replica, engine: impl Engine, may_lack_save: bool) {
         let sealer = self.start_sealer().unwrap_or_else(|why| {
             self.fail(why);
             None
@@ -335,7 +344,7 @@ impl SharedTakeover {
         match leadership {
             Ok(leadership) => {
                 let mut applying = ApplyThread::new(&self, replica, engine);
-                self.guard(|| applying.run());
+                self.guard(|| applying.run(may_lack_save));
                 // Waits for the writer of a pinned view, so a failure must be reported before.
                 self.guard(|| {
                     drop(applying);
@@ -350,7 +359,7 @@ impl SharedTakeover {
     }
 
     /// Starts the sealer thread, if the takeover has bundles.
-    fn start_sealer(self: &Arc<Self>) -> Result<Option<JoinHandle<()>>, String> {
+    fn start_sealer(self: &Arc<Self>) -> Result<Option<JoinHandle<()>>, TakeoverError> {
         let shared = Arc::clone(self);
         let seal = move || {
             shared.guard(|| {
@@ -362,18 +371,20 @@ impl SharedTakeover {
     }
 
     /// Runs the loop of a thread. An error or a panic fails the takeover.
-    fn guard(&self, run: impl FnOnce() -> Result<(), String>) {
+    fn guard(&self, run: impl FnOnce() -> Result<(), TakeoverError>) {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(())) => {}
             Ok(Err(why)) => self.fail(why),
-            Err(_) => self.fail("the engine or its takeover has panicked; see standard error".to_owned()),
+            Err(_) => self
+                .fail(TakeoverErrorKind::Engine.error("the engine or its takeover has panicked; see standard error")),
         }
     }
 
-    fn fail(&self, why: String) {
-        if self.failure.set(TakeoverError(why.clone())).is_ok() {
+    fn fail(&self, why: TakeoverError) {
+        if self.failure.set(why.clone()).is_ok() {
             log(Level::Error, format_args!("the takeover has failed, and this engine applies no more records: {why}"));
         }
+        self.state.cut_off();
         self.begin_stop(self.options.patience);
     }
 
@@ -407,6 +418,8 @@ impl SharedTakeover {
         if lock(&self.unstarted).take().is_some() {
             self.finish();
         }
+        self.wait_for(&self.signals.lead, timeout, |_| None::<()>);
+        self.state.cut_off();
         self.wait_for(&self.signals.lead, Duration::MAX, |_| None::<()>);
         let apply_thread = lock(&self.apply_thread).take();
         if let Some(thread) = apply_thread {
@@ -429,7 +442,7 @@ impl SharedTakeover {
             }
             _ => return Ok(()),
         };
-        Err(TakeoverError(why))
+        Err(TakeoverErrorKind::Unfinished.error(why))
     }
 
     /// Waits until `find` returns a value. `None` after `timeout`, or if the takeover has ended.
@@ -463,12 +476,15 @@ fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T
     }
 }
 
-fn spawn<T: Send + 'static>(name: &str, run: impl FnOnce() -> T + Send + 'static) -> Result<JoinHandle<T>, String> {
+fn spawn<T: Send + 'static>(
+    name: &str,
+    run: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>, TakeoverError> {
     let spawned = crate::os::thread::spawn_for_callbacks(name, || {
         crate::os::affinity::avoid_lane_cores();
         run()
     });
-    spawned.map_err(|error| format!("cannot start the thread {name}: {error}"))
+    spawned.map_err(|error| TakeoverErrorKind::System.error(format!("cannot start the thread {name}: {error}")))
 }
 
 fn is_current(thread: &JoinHandle<()>) -> bool {

@@ -1,13 +1,12 @@
 //! The options of a takeover, and its attachments to the node.
 
 use core::time::Duration;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use super::TakeoverError;
-use super::retries::RetryLog;
+use super::retries::{RetryLog, kind_of};
 use super::rings::RingPort;
+use super::{TakeoverError, TakeoverErrorKind};
 use crate::client::ClientOptions;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
@@ -63,7 +62,7 @@ pub(super) const RECORD_SPAN_MIN: usize = 128;
 const REQUEST_BYTES_PER_SHARD: usize = 256;
 
 /// Bytes of each stream that may wait for the watermark in the replica.
-const DEFERRED_BYTES_MAX: usize = 16 << 20;
+pub(super) const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The way to the own node.
 #[derive(Clone, Debug)]
@@ -201,7 +200,7 @@ impl TakeoverOptions {
         } else {
             return Ok(());
         };
-        Err(TakeoverError(mistake))
+        Err(TakeoverErrorKind::Invalid.error(mistake))
     }
 
     /// The number of shards that carry the engine's records.
@@ -257,7 +256,7 @@ impl TakeoverOptions {
 
     /// Returns the error for a node whose `engine.bundles` differs from the engine's configuration.
     fn contradicts_node(&self) -> TakeoverError {
-        TakeoverError(format!(
+        TakeoverErrorKind::Invalid.error(format!(
             "the engine's configuration has engine.bundles = {}, but node {} runs with {}; give the engine the node's \
              configuration",
             self.has_bundles, self.node, !self.has_bundles
@@ -348,7 +347,7 @@ impl TakeoverOptions {
                     std::thread::sleep(Duration::from_millis(1));
                 }
                 Err(AttachError::Rejected(AttachRejection::Held)) => {
-                    return Err(TakeoverError(format!(
+                    return Err(TakeoverErrorKind::Occupied.error(format!(
                         "node {} already has a takeover; stop it first, or kill its process if that is frozen",
                         self.node
                     )));
@@ -362,26 +361,13 @@ impl TakeoverOptions {
                     retries.report(format_args!("waits up to {:?} for its node: {error}", self.node_wait));
                     std::thread::sleep(ATTACH_PAUSE);
                 }
-                Err(error) => return Err(TakeoverError(format!("cannot attach to shard {shard}: {error}"))),
+                Err(error) => return Err(kind_of(&error).error(format!("cannot attach to shard {shard}: {error}"))),
             }
         }
     }
 
     /// Whether the error says that a node in another process has not started yet, or is restarting.
     fn is_node_away(&self, error: &AttachError) -> bool {
-        let is_away = match error {
-            AttachError::Rejected(rejection) => *rejection == AttachRejection::Stopping,
-            AttachError::System { error, .. } => {
-                // A node that starts may listen long before it answers.
-                matches!(
-                    error.kind(),
-                    ErrorKind::NotFound
-                        | ErrorKind::ConnectionRefused
-                        | ErrorKind::ConnectionReset
-                        | ErrorKind::TimedOut
-                )
-            }
-        };
-        is_away && matches!(self.target, NodeTarget::Socket(_))
+        kind_of(error) == TakeoverErrorKind::NodeAway && matches!(self.target, NodeTarget::Socket(_))
     }
 }

@@ -1,9 +1,9 @@
 //! The ring into which the owner of a stream writes its records, in a cluster without bundles.
 
 use super::options::{ATTACH_PAUSE, RECORD_SPAN_MIN};
-use super::retries::RetryLog;
+use super::retries::{RetryLog, kind_of};
 use super::rings::RingPort;
-use super::{ENDED, SharedTakeover};
+use super::{ENDED, SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
 use crate::engine::ledger::lock;
@@ -33,17 +33,16 @@ impl SharedTakeover {
     }
 
     /// Gives an owned stream a new ring.
-    fn attach_writer(&self, stream: ShardId) -> Result<RecordWriter, String> {
+    fn attach_writer(&self, stream: ShardId) -> Result<RecordWriter, TakeoverError> {
         let attached = self.options.attach_owned(stream).map_err(|error| match error {
-            AttachError::Rejected(AttachRejection::Memory { .. }) => {
-                format!("{error}; own fewer streams, or lower the takeover's `buffer_bytes`")
-            }
-            _ => error.to_string(),
+            AttachError::Rejected(AttachRejection::Memory { .. }) => TakeoverErrorKind::Invalid
+                .error(format!("{error}; own fewer streams, or lower the takeover's `buffer_bytes`")),
+            _ => kind_of(&error).error(error.to_string()),
         });
         let (writer, keeper) = attached?.split();
         let has_dropped_rings = lock(&self.has_dropped_rings);
         if *has_dropped_rings {
-            return Err(ENDED.to_owned());
+            return Err(TakeoverErrorKind::Ended.error(ENDED));
         }
         self.streams().set_ring(stream, keeper, self.options.owned_ring_records());
         Ok(writer)
@@ -65,7 +64,7 @@ impl RingOwner {
         shared: &SharedTakeover,
         stream: ShardId,
         spare: Option<RecordWriter>,
-    ) -> Result<RingOwner, String> {
+    ) -> Result<RingOwner, TakeoverError> {
         let writer = spare.map_or_else(|| shared.attach_writer(stream), Ok);
         Ok(RingOwner {
             stream,

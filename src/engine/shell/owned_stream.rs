@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::owned_ring::RingOwner;
 use super::rings::RingPort;
-use super::{ENDED, SharedTakeover, Takeover, TakeoverError, while_busy};
+use super::{ENDED, SharedTakeover, Takeover, TakeoverError, TakeoverErrorKind, while_busy};
 use crate::engine::SubmitRefusal;
 use crate::engine::bundles::{BundleMemory, Bundler, SubmittingThread};
 use crate::engine::port::RecordLimits;
@@ -64,18 +64,22 @@ impl Takeover {
     /// If the stream does not exist or has an owner, the takeover has ended, or the node provides no further ring.
     pub fn own_stream(&self, stream: ShardId) -> Result<OwnedStream, TakeoverError> {
         let shared = &self.0;
-        let failed = |why: &dyn fmt::Display| TakeoverError(format!("cannot own stream {stream}: {why}"));
+        let failed =
+            |kind: TakeoverErrorKind, why: &dyn fmt::Display| kind.error(format!("cannot own stream {stream}: {why}"));
         if shared.state.board.has_ended() {
-            return Err(self.failure().unwrap_or_else(|| failed(&ENDED)));
+            return Err(self.failure().unwrap_or_else(|| failed(TakeoverErrorKind::Ended, &ENDED)));
         }
         let refused = |refusal| match refusal {
-            SubmitRefusal::Owned { .. } => failed(&"it has an owner; drop that handle first"),
-            other => failed(&other),
+            SubmitRefusal::Owned { .. } => {
+                failed(TakeoverErrorKind::Occupied, &"it has an owner; drop that handle first")
+            }
+            other => failed(TakeoverErrorKind::Invalid, &other),
         };
         let (rooms, len_max) = match &shared.state.streams {
             SubmitPath::Streams(streams) => {
                 let spare = streams.own(stream, |ring| ring.spare_writer.take()).map_err(refused)?;
-                let mut ring = RingOwner::new(shared, stream, spare.flatten()).map_err(|why| failed(&why))?;
+                let mut ring =
+                    RingOwner::new(shared, stream, spare.flatten()).map_err(|why| failed(why.kind(), &why))?;
                 let len_max = ring.writer().len_max();
                 (RoomSource::Ring(ring), len_max)
             }

@@ -5,6 +5,7 @@ use core::time::Duration;
 use std::io::ErrorKind;
 use std::time::Instant;
 
+use crate::engine::{TakeoverError, TakeoverErrorKind};
 use crate::logging::{Level, log};
 use crate::ring::attach::AttachError;
 use crate::wire::attach::AttachRejection;
@@ -31,7 +32,7 @@ impl RetryLog {
     }
 
     /// Logs a failed attempt to attach again. Returns the error instead if no later attempt can succeed.
-    pub(super) fn report_attach(&mut self, error: &AttachError) -> Result<(), String> {
+    pub(super) fn report_attach(&mut self, error: &AttachError) -> Result<(), TakeoverError> {
         let is_final = match error {
             AttachError::Rejected(rejection) => {
                 matches!(rejection, AttachRejection::Cluster { .. } | AttachRejection::Shard { .. })
@@ -39,7 +40,7 @@ impl RetryLog {
             AttachError::System { error, .. } => error.kind() == ErrorKind::InvalidData,
         };
         if is_final {
-            return Err(error.to_string());
+            return Err(kind_of(error).error(error.to_string()));
         }
         self.report(format_args!("has lost its node, and tries again: {error}"));
         Ok(())
@@ -48,5 +49,23 @@ impl RetryLog {
     /// Forgets the problems, because they have passed.
     pub(super) fn clear(&mut self) {
         self.0.clear();
+    }
+}
+
+/// Returns the cause of a failed attempt to attach.
+pub(super) fn kind_of(error: &AttachError) -> TakeoverErrorKind {
+    match error {
+        AttachError::Rejected(AttachRejection::Stopping) => TakeoverErrorKind::NodeAway,
+        AttachError::Rejected(AttachRejection::Held) => TakeoverErrorKind::Occupied,
+        AttachError::Rejected(AttachRejection::System | AttachRejection::Memory { .. }) => TakeoverErrorKind::System,
+        AttachError::Rejected(_) => TakeoverErrorKind::Invalid,
+        AttachError::System { error, .. } => match error.kind() {
+            // A node that starts may listen long before it answers.
+            ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::TimedOut => {
+                TakeoverErrorKind::NodeAway
+            }
+            ErrorKind::InvalidData => TakeoverErrorKind::ForeignTables,
+            _ => TakeoverErrorKind::System,
+        },
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::{Takeover, TakeoverError};
+use super::{Takeover, TakeoverError, TakeoverErrorKind};
 use crate::engine::ledger::lock;
 
 /// A descriptor for an event loop. It becomes readable when the fate of a record that this takeover has stamped, a
@@ -36,7 +36,8 @@ impl Takeover {
     pub fn watch(&self) -> Result<TakeoverWatch, TakeoverError> {
         let event = crate::os::fork::own(|| eventfd(1, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK));
         let event = Arc::new(event.map_err(|error| {
-            TakeoverError(format!("cannot create a descriptor for a watch: {error}; raise the limit of open files"))
+            TakeoverErrorKind::System
+                .error(format!("cannot create a descriptor for a watch: {error}; raise the limit of open files"))
         })?);
         let watches = &self.0.signals.watches;
         let mut events = lock(&watches.events);

@@ -7,6 +7,7 @@ use core::time::Duration;
 
 use super::Context;
 use super::clients::{ClientRef, Clients};
+use super::save_requests::SaveRequests;
 use crate::io::{ClientTransport as _, PeerTransport};
 use crate::lane::Platform;
 use crate::types::{Index, NodeId, Time};
@@ -32,6 +33,7 @@ pub(crate) struct EngineWatch {
     pub(crate) sent: Option<(EngineMessage, Time)>,
     pub(crate) published: PublishedHints,
     pub(crate) moves: LeadMoves,
+    pub(crate) save_requests: SaveRequests,
     pub(crate) forwarded: VecDeque<ForwardedRead>,
     pub(crate) outgoing: Vec<(NodeId, EngineMessage)>,
     /// The node that is to lead this lane's streams, as of the last run.
@@ -69,6 +71,7 @@ impl Default for EngineWatch {
             sent: None,
             published: PublishedHints::default(),
             moves: LeadMoves::default(),
+            save_requests: SaveRequests::default(),
             forwarded: VecDeque::new(),
             outgoing: Vec::new(),
             home: None,
@@ -158,6 +161,8 @@ pub(crate) struct ForwardedRead {
     pub(crate) client: ClientRef,
     pub(crate) request: u64,
     pub(crate) token: u64,
+    /// The position of the stream among the shards of the lane.
+    pub(crate) position: usize,
     pub(crate) leader: NodeId,
     pub(crate) expires_at: Time,
 }

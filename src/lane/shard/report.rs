@@ -136,8 +136,7 @@ impl Shard {
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         if self.position == 0 && cx.engines.has_takeover() {
-            report.note(Symptom::HasTakeover, true);
-            report.engines = self.survey_engines(cx);
+            self.report_engines(cx, &mut report);
         }
         report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));

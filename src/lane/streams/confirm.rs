@@ -1,4 +1,4 @@
-//! Read indexes of shard 0 for the engine beside any node. A follower asks its leader over their link.
+//! Read indexes of a stream for the engine beside any node. A follower asks its leader over their link.
 //!
 //! The engine chooses the token of each request, so that a late answer cannot be taken for the answer to a later
 //! request, also after a restart of either process.
@@ -27,20 +27,25 @@ impl Shard {
         request: u64,
         token: u64,
     ) {
-        if !self.serves_takeover(cx) {
+        if !cx.is_stream(self.id) {
             return cx.clients.answer(client, request, Outcome::Invalid);
         }
         if self.raft.role() == Role::Leader {
             return self.request_index(cx, IndexAsker::Engine { client, request, token });
         }
+        let feature = if self.serves_takeover(cx) { Feature::Surveys } else { Feature::StreamReads };
         let watch = &mut cx.engines;
-        match self.raft.leader().filter(|it| {
-            cx.connected_peers.with(Feature::Surveys).contains(*it) && watch.forwarded.len() < FORWARDED_MAX
-        }) {
+        match self
+            .raft
+            .leader()
+            .filter(|it| cx.connected_peers.with(feature).contains(*it) && watch.forwarded.len() < FORWARDED_MAX)
+        {
             Some(leader) => {
                 let expires_at = cx.now.plus(cx.options.election_timeout);
-                watch.forwarded.push_back(ForwardedRead { client, request, token, leader, expires_at });
-                watch.outgoing.push((leader, EngineMessage::Ask { token, term: self.raft.term() }));
+                let position = self.position;
+                watch.next_at = watch.next_at.min(expires_at);
+                watch.forwarded.push_back(ForwardedRead { client, request, token, position, leader, expires_at });
+                watch.outgoing.push((leader, EngineMessage::Ask { shard: self.id, token, term: self.raft.term() }));
             }
             None => cx.clients.reply(client, &Reply::confirmation(request, token, None)),
         }
@@ -65,8 +70,10 @@ pub(super) fn on_answer<P: Platform>(cx: &mut Context<P>, token: u64, index: Opt
 }
 
 /// Fails the requests whose answer is late, or whose leader was replaced. The engine repeats them.
-pub(super) fn expire<P: Platform>(first: &Shard, cx: &mut Context<P>) {
-    let has_failed = |read: &mut ForwardedRead| cx.now >= read.expires_at || Some(read.leader) != first.raft.leader();
+pub(super) fn expire<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
+    let has_failed = |read: &mut ForwardedRead| {
+        cx.now >= read.expires_at || Some(read.leader) != shards[read.position].raft.leader()
+    };
     while let Some(read) = cx.engines.forwarded.pop_front_if(has_failed) {
         read.answer(&mut cx.clients, None);
     }

@@ -12,13 +12,13 @@ use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::{HeldLease, PeerNote};
 use crate::lane::events::EngineEvent;
-use crate::lane::shard::Shard;
+use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
 use crate::types::{NodeId, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseRequest, Outcome};
-use crate::wire::engine::{EngineMessage, EngineState};
+use crate::wire::client::{LeaseRequest, Outcome, SaveAdvice, SaveAnswer};
+use crate::wire::engine::{EngineMessage, EngineState, EngineSurvey};
 use crate::wire::features::Feature;
 
 /// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
@@ -64,6 +64,7 @@ pub(crate) fn on_link<P: Platform>(cx: &mut Context<P>, peer: NodeId, is_up: boo
 /// Ends the lease if it depends on a client that has disconnected.
 pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientRef) {
     let watch = &mut cx.engines;
+    watch.save_requests.remove_client(client);
     if !watch.lifelines.contains(&client) && watch.lease.is_none_or(|lease| lease.client != client) {
         return;
     }
@@ -77,6 +78,7 @@ pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientR
 fn end_lease<P: Platform>(cx: &mut Context<P>, why: EngineEvent) {
     let watch = &mut cx.engines;
     watch.lease = None;
+    watch.save_requests.answer(&mut cx.clients, u32::MAX, SaveAnswer::NoEngine);
     watch.owes_cut = watch.has_takeover;
     watch.moves.forget_attempts();
     watch.wake();
@@ -87,9 +89,13 @@ fn end_lease<P: Platform>(cx: &mut Context<P>, why: EngineEvent) {
 
 /// Handles a peer's message. `shards` are the shards of this lane.
 pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, from: NodeId, message: EngineMessage) {
-    let (Some(first), Some(streams)) = (shards.first_mut().filter(|shard| shard.id == REGISTRY_SHARD), &cx.streams)
-    else {
-        return cx.observer.malformed_frame(from, &"it concerns an engine, but this lane has no stream 0");
+    let shard = match message {
+        EngineMessage::Note { .. } => REGISTRY_SHARD,
+        EngineMessage::Ask { shard, .. } => shard,
+        EngineMessage::Answer { token, index } => return confirm::on_answer(cx, token, index),
+    };
+    let (Some(at), Some(streams)) = (position_of(shards, shard), &cx.streams) else {
+        return cx.observer.malformed_frame(from, &"it concerns an engine, but this lane lacks its stream");
     };
     match message {
         EngineMessage::Note { note, checkpoint } => {
@@ -104,18 +110,31 @@ pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>,
             }
             cx.note_takeover();
         }
-        EngineMessage::Ask { token, term } => first.confirm_for_peer(cx, from, token, term),
-        EngineMessage::Answer { token, index } => confirm::on_answer(cx, token, index),
+        EngineMessage::Ask { token, term, .. } => shards[at].confirm_for_peer(cx, from, token, term),
+        EngineMessage::Answer { .. } => {}
     }
+}
+
+/// Passes the request for a checkpoint to the engine, with the next answer to its lease.
+#[cold]
+pub(crate) fn request_checkpoint<P: Platform>(cx: &mut Context<P>, client: ClientRef, request: u64) {
+    let refusal = match (&cx.engines.lease, &cx.streams) {
+        (Some(lease), Some(streams)) if lease.terms.saves.takes_requests => {
+            return cx.engines.save_requests.add(&mut cx.clients, client, request, streams.table.watermark());
+        }
+        (Some(_), _) => SaveAnswer::Unsupported,
+        (None, _) => SaveAnswer::NoEngine,
+    };
+    cx.clients.reply_with_body(client, request, &refusal.encode());
 }
 
 /// Ends a silent lease, tells the peers about the own engine, and moves the leaderships.
 #[cold]
 pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    confirm::expire(shards, cx);
     if cx.engines.has_takeover {
         let first = &mut shards[0];
         expire(cx);
-        confirm::expire(first, cx);
         first.pass_lead_if_better(cx);
         if core::mem::take(&mut cx.engines.owes_cut) && first.raft.transfer_target().is_none() {
             first.cut_claimed_epoch(cx);
@@ -129,7 +148,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         }
     }
     // A stream may be registered later, and a transfer may fail.
-    let has_work = cx.engines.has_takeover || cx.engines.home.is_some();
+    let has_work = cx.engines.has_takeover || cx.engines.home.is_some() || !cx.engines.forwarded.is_empty();
     cx.engines.next_at = if has_work { cx.now.plus(cx.options.heartbeat) } else { Time::NEVER };
 }
 
@@ -193,11 +212,17 @@ impl Shard {
             if before.is_none_or(|before| before.terms != terms) {
                 watch.wake();
             }
+            let answer = terms.saves.answer.map_or(SaveAnswer::Saved, SaveAnswer::Failed);
+            watch.save_requests.answer(&mut cx.clients, terms.saves.answered, answer);
             if before.is_none() {
                 cx.observer.engine_event(EngineEvent::Attached);
             }
         }
-        let survey = self.survey_engines(cx);
-        cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
+        let is_lost = cx.streams.as_ref().is_some_and(|streams| streams.table.has_lost_checkpoint());
+        let mut body = [0; size_of::<EngineSurvey>() + size_of::<SaveAdvice>()];
+        let (survey, advice) = body.split_at_mut(size_of::<EngineSurvey>());
+        survey.copy_from_slice(bytemuck::bytes_of(&self.survey_engines(cx)));
+        advice.copy_from_slice(bytemuck::bytes_of(&cx.engines.save_requests.advice(is_lost)));
+        cx.clients.reply_with_body(client, request, &body);
     }
 }

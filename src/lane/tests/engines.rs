@@ -18,7 +18,7 @@ fn trio() -> Trio {
 
 fn lease(is_lifeline: bool) -> Request<'static> {
     let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
-    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline };
+    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline, ..LeaseRequest::default() };
     Request::Lease { request: 1, shard: FIRST, lease }
 }
 
@@ -51,7 +51,12 @@ fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
     let status = trio.statuses(0).next().unwrap();
     let mut answer_to = |term| {
         let lane = &mut trio.lanes[0];
-        engines::on_message(&mut lane.shards, &mut lane.context, NodeId(2), EngineMessage::Ask { token: 7, term });
+        engines::on_message(
+            &mut lane.shards,
+            &mut lane.context,
+            NodeId(2),
+            EngineMessage::Ask { shard: ShardId(0), token: 7, term },
+        );
         lane.turn().unwrap();
         lane.link_mut().frames.outbox.drain(..).find_map(|(_, frame)| EngineMessage::decode(&frame).ok())
     };
@@ -63,7 +68,8 @@ fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
 fn engine_that_claims_after_its_patience_keeps_the_lead() {
     let mut trio = trio();
     let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
-    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline: false };
+    let lease =
+        LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline: false, ..LeaseRequest::default() };
     trio.request(&Request::Lease { request: 1, shard: FIRST, lease }, &[]);
     trio.request(&Request::Stream { request: 2, shard: FIRST, command: StreamRequest::Register(FIRST) }, &[]);
     trio.run_for(2 * TIMEOUT);

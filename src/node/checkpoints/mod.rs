@@ -4,7 +4,7 @@
 //! The *keeper* reports finished checkpoints to the lanes, whose logs may then drop the covered entries. It deletes old
 //! ones. It fetches a peer's if this node needs a newer one than its engine has saved:
 //! - The leader's log begins behind the newest checkpoint here, so this node cannot catch up from the log alone.
-//! - The own log begins behind it, because a checkpoint was deleted.
+//! - A checkpoint was deleted. The engine then saves again, too.
 //! - The own log fills up. A node whose engine leads or is absent fetches early, because that engine saves none.
 //! - The *scrubber* has found the newest checkpoint damaged. That checkpoint then covers nothing.
 //!
@@ -20,6 +20,7 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -194,6 +195,7 @@ impl Keeper {
         }
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         self.table.set_saved((0..self.config.shards).map(ShardId).map(|shard| (shard, covered(shard))));
+        self.table.fetch_lacks_space.store(false, Ordering::Relaxed);
         self.reported = newest;
         if self.fetcher.is_some()
             && let Some(Err(error)) = checkpoint.map(|checkpoint| self.store.remove_fetched(&checkpoint))
@@ -239,7 +241,9 @@ impl Keeper {
             // The log has room left, and a peer may have a newer checkpoint next time.
             Err(FetchError::NoneNewer(_)) if !need.is_missing => {}
             Err(error) => {
-                if matches!(error, FetchError::Local(_)) {
+                if let FetchError::Local(cause) = &error {
+                    let lacks_space = matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+                    self.table.fetch_lacks_space.store(lacks_space, Ordering::Relaxed);
                     // The next attempt would write just as much.
                     self.next_fetch = Instant::now() + REPORT_INTERVAL;
                 }

@@ -39,6 +39,7 @@ pub(super) enum EngineCall {
 pub(super) struct RecordingEngine {
     pub(super) calls: Vec<EngineCall>,
     pub(super) pins_views: bool,
+    pub(super) refuses_load: bool,
     /// The answer to `last_bookmark`.
     pub(super) bookmark: Option<Bookmark>,
 }
@@ -77,10 +78,6 @@ impl Engine for RecordingEngine {
         self.record(EngineCall::Apply { stream, stamp, crc: payload_crc(bytes), is_own })
     }
 
-    fn save(&mut self, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
     fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
         Ok(self.pins_views.then(|| PinnedView::new(|_| Ok(()))))
     }
@@ -94,7 +91,7 @@ impl Engine for RecordingEngine {
     }
 
     fn load(&mut self, _: Option<&Path>) -> io::Result<()> {
-        self.record(EngineCall::Load)
+        if self.refuses_load { Err(io::ErrorKind::InvalidData.into()) } else { self.record(EngineCall::Load) }
     }
 
     fn start_leading(&mut self, epoch: Epoch) -> io::Result<()> {

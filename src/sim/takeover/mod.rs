@@ -28,9 +28,10 @@ use super::clients::SimClients;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
 use super::plan::Plan;
-use crate::engine::Bookmark;
 use crate::engine::leadership::LeadershipOptions;
 use crate::engine::ledger::lock;
+use crate::engine::saves::{CHECKPOINT_PAUSES, PAUSE_DOUBLINGS_MAX};
+use crate::engine::{Bookmark, TakeoverError};
 use crate::log::Reclaim;
 use crate::types::random::Random;
 use crate::types::{Index, Stamp};
@@ -65,6 +66,10 @@ struct TakeoverWorld {
     checkpoints: SavedCheckpoints,
     /// The share of records that the leader rejects without a cause, in parts per million.
     rejected_ppm: u32,
+    /// For each node, the entries that its checkpoints cover, from the newest on.
+    kept: Vec<Vec<Vec<Index>>>,
+    /// The share of checkpoints that an engine fails to save or to load, in parts per million.
+    failing_ppm: u32,
     pins_views: bool,
     /// Whether the tables of an engine survive its process.
     is_durable: bool,
@@ -108,7 +113,24 @@ impl Plan {
     }
 }
 
+impl From<TakeoverError> for String {
+    fn from(error: TakeoverError) -> String {
+        error.to_string()
+    }
+}
+
 impl TakeoverWorld {
+    /// Notes a node's newest checkpoint. The node keeps the checkpoint before it, too.
+    fn keep(&mut self, node: usize, newest: &[Index]) {
+        let kept = &mut self.kept[node];
+        if kept.first().is_none_or(|known| known != newest) {
+            // A replaced disk has none of its former checkpoints.
+            kept.retain(|known| known.iter().zip(newest).all(|(known, newest)| known <= newest));
+            kept.truncate(1);
+            kept.insert(0, newest.to_vec());
+        }
+    }
+
     fn options(&self, node: usize) -> LeadershipOptions {
         LeadershipOptions { node: node_id(node), ..self.options }
     }
@@ -154,6 +176,8 @@ impl SimTakeovers {
                 checker: TakeoverChecker::default(),
                 checkpoints,
                 rejected_ppm,
+                kept: vec![Vec::new(); nodes],
+                failing_ppm: *Random::new(plan.seed ^ 0x6661_696c).pick(&[0, 0, 100_000, 500_000]),
                 pins_views: random.chance(300_000),
                 is_durable: random.chance(400_000),
                 stored: vec![Default::default(); nodes],
@@ -227,6 +251,7 @@ impl SimTakeovers {
     }
 
     fn on_tick(&mut self, env: &mut Environment, node: usize) -> Result<(), String> {
+        self.world.keep(node, &env.oracle.checkpoints[node]);
         let is_up = env.nodes[node].up;
         let has_committed = self.has_committed();
         if has_committed {
@@ -304,7 +329,10 @@ impl SimTakeovers {
     }
 
     pub(super) fn checkpoint_pause(&self) -> Duration {
-        crate::engine::applier::CHECKPOINT_PAUSES * self.world.options(0).long_pause()
+        let mut running = self.processes.iter().flatten();
+        let has_failed = running.any(|process| lock(&process.state.ledger).save_report.problem.is_some());
+        let doublings = if has_failed { PAUSE_DOUBLINGS_MAX } else { 0 };
+        (CHECKPOINT_PAUSES << doublings) * self.world.options(0).long_pause()
     }
 
     /// Describes each running engine, for the report of a failed run.

@@ -1,7 +1,5 @@
 //! The process of a simulated engine: the production takeover, with simulated threads.
 
-use std::path::Path;
-
 use super::TakeoverWorld;
 use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
@@ -12,6 +10,8 @@ use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
 use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::news::DecidedRecords;
+use crate::engine::origins::OriginChoice;
+use crate::engine::saves::SaveEnd;
 use crate::engine::shortcut::Shortcut;
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
@@ -19,7 +19,7 @@ use crate::engine::{Bookmark, SubmitFate};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
 use crate::types::{Index, ShardId, Stamp, Time};
-use crate::wire::client::{Reply, Request};
+use crate::wire::client::{Reply, Request, SaveProblem};
 
 /// The connections of a process: for submits, for the leadership, and for the replica.
 pub(super) const CONNECTIONS: usize = 3;
@@ -59,6 +59,7 @@ pub(super) struct EngineProcess {
     leadership: Leadership,
     applier: Applier<RecordingEngine>,
     replica: SimReplica,
+    origins: OriginChoice,
     shortcut: Shortcut,
     /// Without bundles: for each stream, the thread that owns it at times.
     owners: Vec<SimOwner>,
@@ -91,7 +92,7 @@ impl EngineProcess {
         let covered = &env.oracle.checkpoints[node];
         let (bookmark, applied) = world.stored[node];
         let bookmark = world.is_durable.then_some(bookmark);
-        let engine = RecordingEngine { calls: Vec::new(), pins_views: world.pins_views, bookmark };
+        let engine = RecordingEngine { pins_views: world.pins_views, bookmark, ..RecordingEngine::default() };
         let mut process = EngineProcess {
             id: env.random.draw(),
             node,
@@ -102,6 +103,7 @@ impl EngineProcess {
             leadership: Leadership::new(options, Time(env.now_ns)),
             applier: Applier::new(engine, &options),
             replica: SimReplica::resume(covered, world.checkpoints.get(covered), deferred_bytes_max),
+            origins: OriginChoice::default(),
             shortcut: Shortcut::new(options.tick * env.random.between(1, 8) as u32),
             owners: (0..rings).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
             gatherers: SimGatherers::new(labels),
@@ -117,6 +119,7 @@ impl EngineProcess {
         };
         let mut ledger = lock(&process.state.ledger);
         ledger.has_leases = !env.plan.is_older_release(node);
+        ledger.has_advice = ledger.has_leases;
         ledger.saves = env.plan.needs_checkpoints();
         ledger.history = HISTORY;
         ledger.wants_log_fates = env.random.chance(300_000);
@@ -128,7 +131,7 @@ impl EngineProcess {
         if let Some(bookmark) = process.applier.ask_bookmark()? {
             process.applier.continue_from(bookmark, HISTORY)?;
         }
-        process.load(world)?;
+        process.load(env, world)?;
         process.attach(env);
         Ok(process)
     }
@@ -326,7 +329,7 @@ impl EngineProcess {
                 Request::SubscribeQuietly { request: request_number(shard, 0), shard }
             }
             LeadershipRequest::Lease(lease) => Request::Lease { request: 0, shard: ShardId(0), lease },
-            LeadershipRequest::Confirm(token) => Request::Confirm { request: 0, shard: ShardId(0), token },
+            LeadershipRequest::Confirm(shard, token) => Request::Confirm { request: 0, shard, token },
             LeadershipRequest::Report(_) => return,
             LeadershipRequest::AskIndexes => {
                 let indexes = streams.map(|shard| {
@@ -344,7 +347,7 @@ impl EngineProcess {
 
     fn run_applier(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<(), String> {
         if let Some(save) = self.saving.take_if(|save| env.now_ns >= save.until_ns) {
-            self.finish_save(env, world, save)?;
+            self.finish_save(env, world, save);
         }
         if self.saving.as_ref().is_some_and(|save| save.is_blocking) {
             return Ok(());
@@ -355,21 +358,21 @@ impl EngineProcess {
             self.shortcut.feed(Time(env.now_ns), &self.state, &mut self.replica);
         }
         self.replica.read_on(env, &self.connections[REPLAY]);
-        let newest = &env.oracle.checkpoints[self.node];
-        if !self.replica.is_compacted() {
+        if let Some(shard) = self.replica.compacted {
+            self.state.begin(ApplierTask::Loading);
+            self.origins.on_dropped(shard, self.replica.read[shard.0 as usize]);
+            if self.saving.is_none() {
+                self.load(env, world)?;
+            }
+        } else {
             let (replay, read, received) = self.replica.pushed();
             self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &self.state)?;
-        } else {
-            self.state.begin(ApplierTask::Loading);
-            if *newest != self.replica.resumed && self.saving.is_none() {
-                self.replica = SimReplica::resume(newest, world.checkpoints.get(newest), self.deferred_bytes_max);
-                self.load(world)?;
-            }
+            lock(&self.state.ledger).wants_checkpoint |= self.origins.on_read(read);
         }
         self.applier.announce(&self.state)?;
         self.check_calls(world)?;
         let may_save = env.plan.needs_checkpoints() && self.saving.is_none() && !self.replica.is_compacted();
-        if may_save && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state)? {
+        if may_save && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state) {
             let timeouts = if env.calm { 1 } else { SAVE_TIMEOUTS_MAX };
             self.saving = Some(UnfinishedSave {
                 until_ns: env.now_ns + env.random.skewed(1, timeouts * env.plan.election_ns),
@@ -381,29 +384,44 @@ impl EngineProcess {
         Ok(())
     }
 
-    fn finish_save(
-        &mut self,
-        env: &mut Environment,
-        world: &mut TakeoverWorld,
-        save: UnfinishedSave,
-    ) -> Result<(), String> {
+    fn finish_save(&mut self, env: &mut Environment, world: &mut TakeoverWorld, save: UnfinishedSave) {
         if save.is_blocking {
-            self.applier.save(Path::new(""), &self.state)?;
+            self.state.begin(ApplierTask::Applying);
         }
-        self.applier.pause_checkpoints(Time(env.now_ns));
-        let newest = &mut env.oracle.checkpoints[self.node];
-        if save.covered.iter().zip(&*newest).all(|(own, newest)| own >= newest) {
-            newest.clone_from(&save.covered);
+        let end = if fails(env, world) {
+            *env.random.pick(&[SaveEnd::Postponed, SaveEnd::Failed(SaveProblem::NoSpace)])
+        } else if save.covered.iter().zip(&env.oracle.checkpoints[self.node]).all(|(own, newest)| own >= newest) {
+            env.oracle.checkpoints[self.node].clone_from(&save.covered);
             world.checkpoints.insert(save.covered, save.tables);
             env.oracle.counts.checkpoints += 1;
-        }
-        Ok(())
+            SaveEnd::Saved
+        } else {
+            SaveEnd::Overtaken
+        };
+        self.applier.saves.end(Time(env.now_ns), end, &mut lock(&self.state.ledger));
     }
 
-    /// Loads the checkpoint from which the replica has resumed, unless the engine's own tables are ahead of it.
-    fn load(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
-        self.applier.load(None, self.replica.replay.epochs(), &self.state)?;
-        self.state.begin(ApplierTask::Applying);
+    /// Continues from the best origin, if the log may reach any. The engine may refuse all origins but the last.
+    fn load(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<(), String> {
+        let newest = env.oracle.checkpoints[self.node].clone();
+        world.keep(self.node, &newest);
+        let beginning = vec![env.plan.age.last.index; newest.len()];
+        let mut origins = Vec::new();
+        for covered in world.kept[self.node].iter().chain([&beginning]).filter(|it| self.origins.may_reach(it)) {
+            origins.push(SimReplica::resume(covered, world.checkpoints.get(covered), self.deferred_bytes_max));
+        }
+        OriginChoice::rank(&mut origins, |replica| self.applier.keeps_tables(replica.replay.epochs()));
+        let count = origins.len();
+        for (refused, replica) in origins.into_iter().enumerate() {
+            self.applier.leave_tables(&self.state)?;
+            self.applier.engine.refuses_load = refused + 1 < count && fails(env, world);
+            if self.applier.load(None, replica.replay.epochs(), &self.state).is_ok() {
+                self.origins.on_chosen(&replica.resumed, &newest, refused > 0);
+                self.replica = replica;
+                self.state.begin(ApplierTask::Applying);
+                break;
+            }
+        }
         self.check_calls(world)
     }
 
@@ -457,6 +475,11 @@ impl EngineProcess {
 /// The probability that an owner takes its next step, or that the node takes the next record of a ring, without delay.
 pub(super) fn prompt_ppm(env: &Environment) -> u32 {
     if env.calm { super::ALWAYS_PPM } else { 700_000 }
+}
+
+/// Draws whether an engine fails to save or to load a checkpoint.
+fn fails(env: &mut Environment, world: &TakeoverWorld) -> bool {
+    !env.calm && env.plan.needs_checkpoints() && world.failing_ppm > 0 && env.random.chance(world.failing_ppm)
 }
 
 fn draw_submit_path(env: &mut Environment, options: &LeadershipOptions) -> SubmitPath<SimPort> {

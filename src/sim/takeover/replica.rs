@@ -33,7 +33,8 @@ pub(super) struct SimReplica {
     /// The last entry of each shard that was pushed.
     pub(super) read: Vec<Index>,
     readers: Vec<ShardReader>,
-    is_compacted: bool,
+    /// A shard that has dropped entries that the replica needs.
+    pub(super) compacted: Option<ShardId>,
     /// The entries that the last loaded checkpoint covers.
     pub(super) resumed: Vec<Index>,
     /// Whether the node is to report its watermark at once, and whether it was asked to.
@@ -88,7 +89,7 @@ impl SimReplica {
             replay: saved.replay(bytes_max),
             read: covered.to_vec(),
             readers: readers.collect(),
-            is_compacted: false,
+            compacted: None,
             resumed: covered.to_vec(),
             wants_watermark: false,
             follows_watermark: false,
@@ -108,7 +109,7 @@ impl SimReplica {
 
     /// Whether the log has dropped entries that the replica needs.
     pub(super) fn is_compacted(&self) -> bool {
-        self.is_compacted
+        self.compacted.is_some()
     }
 
     /// Pushes the received entries into the replay queue. Fails if a bundle cannot be read.
@@ -122,12 +123,12 @@ impl SimReplica {
         self.readers[0].accepts_bundles = has_bundles;
         // The reader of bundles comes last, and only if its bundles will be applied.
         for (reader, read) in self.readers.iter_mut().zip(&mut self.read).rev() {
-            if self.is_compacted && reader.accepts_bundles {
+            if self.compacted.is_some() && reader.accepts_bundles {
                 break;
             }
             let was_damaged = reader.tail.is_damaged();
             match reader.poll(&mut self.replay) {
-                Err(ReadError::Compacted { .. }) => self.is_compacted = true,
+                Err(ReadError::Compacted { shard, .. }) => self.compacted = Some(shard),
                 // A damaged entry is requested again.
                 Err(error) if reader.accepts_bundles && !was_damaged => return Err(error.to_string()),
                 _ => {}

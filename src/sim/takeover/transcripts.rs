@@ -253,7 +253,7 @@ impl Script {
                     format!("cut epoch {epoch} in shard {shard}")
                 }
                 LeadershipRequest::Declare(streams) => format!("declare bundles with {streams} streams"),
-                LeadershipRequest::Confirm(_) => "ask for a read index".to_owned(),
+                LeadershipRequest::Confirm(..) => "ask for a read index".to_owned(),
                 _ => continue,
             };
             self.output.push(format!("  -> {text}"));
@@ -388,7 +388,7 @@ impl Script {
                 self.replay.declare_bundles(streams);
                 self.register(FIRST);
             }
-            LeadershipRequest::Confirm(token) => reply = Reply::confirmation(0, token, Some(self.last)),
+            LeadershipRequest::Confirm(_, token) => reply = Reply::confirmation(0, token, Some(self.last)),
             _ => unreachable!("no other request waits"),
         }
         self.leadership.on_reply(self.now, shard, &reply, &mut lock(&self.state.ledger));

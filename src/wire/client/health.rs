@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use super::{GatewayReport, NodeFacts};
+use super::{GatewayReport, NodeFacts, SaveProblem};
 use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
@@ -62,6 +62,27 @@ pub(crate) enum Symptom {
     LogWorn = 27,
     /// The filesystem has had no room for the log's journal, so the node runs without a journal.
     NoJournal = 28,
+    /// The node's newest checkpoint covers less than an earlier checkpoint did.
+    CheckpointLost = 29,
+    /// The last checkpoint has failed in a function of the engine.
+    SaveFails = 30,
+    /// The filesystem has had no room for the last checkpoint that was saved or fetched.
+    SaveLacksSpace = 31,
+    /// The engine's process has had no descriptor for the last checkpoint.
+    SaveLacksDescriptors = 32,
+    /// The files of the last checkpoint could not be written for another reason.
+    SaveCannotWrite = 33,
+}
+
+impl From<SaveProblem> for Symptom {
+    fn from(problem: SaveProblem) -> Symptom {
+        match problem {
+            SaveProblem::Engine => Symptom::SaveFails,
+            SaveProblem::NoSpace => Symptom::SaveLacksSpace,
+            SaveProblem::NoDescriptors => Symptom::SaveLacksDescriptors,
+            SaveProblem::Files => Symptom::SaveCannotWrite,
+        }
+    }
 }
 
 /// Observations of one node about a shard. They contain no judgement.

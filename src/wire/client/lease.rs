@@ -1,4 +1,5 @@
-//! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5.
+//! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5. Since
+//! version 7, a confirmation may go to any stream, and a lease and its answer have the fields of `saves.rs`.
 //!
 //! ```text
 //! 25 lease    position: the note (`wire/engine.rs`); session: the timeout in ns; serial: the patience in ns;
@@ -10,7 +11,7 @@
 
 use core::time::Duration;
 
-use super::{LEASE, Reply, RequestRow};
+use super::{LEASE, Reply, RequestRow, SaveReport};
 use crate::types::Index;
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineNote;
@@ -19,6 +20,8 @@ use crate::wire::engine::EngineNote;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseRequest {
     pub(crate) note: EngineNote,
+    /// Empty for a node before wire version 7, which rejects unknown bits.
+    pub(crate) saves: SaveReport,
     /// The time after which the lease ends, unless it is renewed.
     pub(crate) timeout: Duration,
     /// The time after which the node passes the lead on if the engine has caught up and does not begin to lead.
@@ -33,7 +36,7 @@ impl LeaseRequest {
         RequestRow {
             kind: LEASE,
             flag: u8::from(self.is_lifeline),
-            position: self.note.to_word(),
+            position: self.note.to_word() | self.saves.to_word(),
             session: nanoseconds(self.timeout),
             serial: nanoseconds(self.patience),
             ..RequestRow::default()
@@ -43,6 +46,7 @@ impl LeaseRequest {
     pub(super) fn from_row(row: &RequestRow) -> Result<LeaseRequest, DecodeError> {
         Ok(LeaseRequest {
             note: EngineNote::from_word(row.position)?,
+            saves: SaveReport::from_word(row.position),
             timeout: Duration::from_nanos(row.session),
             patience: Duration::from_nanos(row.serial),
             is_lifeline: row.flag == 1,

@@ -8,7 +8,7 @@
 //!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
-//!                              33 registry (both since wire version 7)
+//!                              33 registry, 34 dropped records, 35 checkpoint (all since wire version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -68,6 +68,7 @@ mod outcome;
 mod relay;
 mod role;
 mod rows;
+mod saves;
 mod status;
 mod stream;
 mod submit;
@@ -91,6 +92,7 @@ use self::members::{change_from_row, change_row, set_members_row};
 pub(crate) use self::relay::relayed_messages;
 pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 use self::rows::{ReplyRow, RequestRow};
+pub(crate) use self::saves::{SaveAdvice, SaveAnswer, SaveProblem, SaveReport};
 pub use self::status::ShardStatus;
 #[cfg(feature = "client")]
 pub(crate) use self::stream::BUNDLES_SINCE;
@@ -198,6 +200,8 @@ pub enum Request<'a> {
     /// Requests a stamp that no dropped record of a stream exceeds. The answer is [`Reply::Records`], with an
     /// [encoded](crate::watermark::encoding) bound instead of records.
     DroppedRecords { request: u64, shard: ShardId },
+    /// Lets the engine beside the node save a checkpoint. Answered when that has ended, as `saves.rs` documents.
+    Checkpoint { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -299,6 +303,7 @@ const NUMBERED: u8 = 31;
 const DECLARE: u8 = 32;
 const REGISTRY: u8 = 33;
 const DROPPED_RECORDS: u8 = 34;
+const CHECKPOINT: u8 = 35;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -368,6 +373,7 @@ impl Request<'_> {
                 RequestRow { term: after.0, ..plain(LEADERSHIP, request, shard) }
             }
             Request::Health { request, shard } => plain(HEALTH, request, shard),
+            Request::Checkpoint { request, shard } => plain(CHECKPOINT, request, shard),
             Request::Registry { request, shard } => plain(REGISTRY, request, shard),
             Request::DroppedRecords { request, shard } => plain(DROPPED_RECORDS, request, shard),
             Request::SubscribeQuietly { request, shard } => plain(SUBSCRIBE_QUIETLY, request, shard),
@@ -454,6 +460,7 @@ fn decode_request_row<'a>(
         ADDRESSES => Request::Addresses { request, shard },
         LATENCIES => Request::Latencies { request, shard },
         HEALTH => Request::Health { request, shard },
+        CHECKPOINT => Request::Checkpoint { request, shard },
         REGISTRY => Request::Registry { request, shard },
         DROPPED_RECORDS => Request::DroppedRecords { request, shard },
         SUBSCRIBE_QUIETLY => Request::SubscribeQuietly { request, shard },

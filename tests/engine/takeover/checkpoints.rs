@@ -156,8 +156,17 @@ fn durable_tables_continue_without_a_copy_unless_they_are_too_old() {
     drop(members);
 
     let bookmark = old.bookmark.unwrap();
-    let members = start(old);
+    let members = start(Observed { digest: old.digest, bookmark: old.bookmark, ..Observed::default() });
     assert_equal_tables(&members, 11);
+    assert_eq!(members[0].digest(), digest);
+    assert_eq!(members[0].observed().loads, 0, "the log still has all records");
+    // The log wraps around.
+    commit(&members, 1, 150, LONG_BYTES);
+    let digest = members[0].digest();
+    drop(members);
+
+    let members = start(old);
+    assert_equal_tables(&members, 161);
     assert_eq!(members[0].digest(), digest);
     assert_eq!(members[0].observed().loads, 1);
     drop(members);
@@ -172,6 +181,7 @@ fn durable_tables_continue_without_a_copy_unless_they_are_too_old() {
     let members = start(Observed { bookmark: Some(foreign), ..Observed::default() });
     let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();
     assert!(failure.starts_with("the engine's tables have history"), "{failure}");
+    assert_eq!(members[0].takeover.failure().unwrap().kind(), plimsoll::TakeoverErrorKind::ForeignTables);
     assert_eq!(members[0].observed().loads, 0);
 }
 

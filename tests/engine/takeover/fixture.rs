@@ -33,6 +33,14 @@ pub(super) struct Observed {
     pub(super) stops: Vec<StopCause>,
     pub(super) ends: Vec<Stamp>,
     pub(super) saves: u32,
+    /// The calls of `save` directly after a load of empty tables. `saves` does not count them.
+    pub(super) trial_saves: u32,
+    pub(super) is_trial_due: bool,
+    pub(super) fails_saves: bool,
+    pub(super) panics_in_save: bool,
+    /// The format of the engine's checkpoints. It refuses to load a later format.
+    pub(super) format: u8,
+    pub(super) apply_time: Duration,
     pub(super) loads: u32,
     pub(super) postpones_saves: bool,
     pub(super) pins_views: bool,
@@ -55,7 +63,14 @@ fn pass(observed: &Mutex<Observed>, function: &str) {
     }
 }
 
-fn write_digest(directory: &Path, digest: Digest) -> io::Result<()> {
+fn write_digest(directory: &Path, digest: Digest, observed: &Observed) -> io::Result<()> {
+    if observed.fails_saves {
+        // The text must not decide which problem is reported.
+        return Err(io::Error::other("No space left on device"));
+    }
+    if observed.format > 0 {
+        fs::write(directory.join("format"), [observed.format])?;
+    }
     fs::write(directory.join("digest"), format!("{} {}", digest.records, digest.crc))
 }
 
@@ -67,9 +82,12 @@ impl Engine for Counter {
             return Err(io::Error::other("poisoned"));
         }
         pass(&self.0, "apply");
+        let apply_time = self.0.lock().unwrap().apply_time;
+        std::thread::sleep(apply_time);
         let mut observed = self.0.lock().unwrap();
         assert!(observed.applied.last() < Some(&record.stamp));
         assert!(observed.ends.last().is_none_or(|last| last.epoch < record.stamp.epoch));
+        observed.is_trial_due = false;
         observed.applied.push(record.stamp);
         observed.streams.push(record.stream);
         observed.own += u64::from(record.is_own);
@@ -79,6 +97,12 @@ impl Engine for Counter {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
+        if std::mem::take(&mut self.0.lock().unwrap().is_trial_due) {
+            self.0.lock().unwrap().trial_saves += 1;
+            return Ok(());
+        }
+        let panics = self.0.lock().unwrap().panics_in_save;
+        assert!(!panics, "the test wants a panic");
         pass(&self.0, "save");
         let mut observed = self.0.lock().unwrap();
         observed.saves += 1;
@@ -88,7 +112,7 @@ impl Engine for Counter {
         if observed.postpones_saves {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        write_digest(directory, observed.digest)
+        write_digest(directory, observed.digest, &observed)
     }
 
     fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
@@ -99,8 +123,9 @@ impl Engine for Counter {
             if std::mem::take(&mut observed.lock().unwrap().lacks_space) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            observed.lock().unwrap().saves += 1;
-            write_digest(directory, digest)
+            let mut observed = observed.lock().unwrap();
+            observed.saves += 1;
+            write_digest(directory, digest, &observed)
         });
         Ok(pins_views.then_some(view))
     }
@@ -115,7 +140,11 @@ impl Engine for Counter {
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
+        self.0.lock().unwrap().is_trial_due = directory.is_none();
         let Some(directory) = directory else { return Ok(()) };
+        if fs::read(directory.join("format")).is_ok_and(|format| format[0] > self.0.lock().unwrap().format) {
+            return Err(io::Error::other("unknown format"));
+        }
         let text = fs::read_to_string(directory.join("digest"))?;
         let (records, crc) = text.split_once(' ').unwrap();
         let mut observed = self.0.lock().unwrap();

@@ -25,13 +25,15 @@ mod failures;
 mod fixture;
 mod import;
 mod many_streams;
+mod origins;
 mod owned;
 mod process;
 mod reads;
+mod saves;
 mod transactions;
 mod users;
 
-use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverOptions};
+use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverErrorKind, TakeoverOptions};
 use plimsoll::limits::RECORD_BYTES_MAX;
 use plimsoll::node::Node;
 use plimsoll::types::Stamp;
@@ -195,7 +197,9 @@ fn mistakes_are_named() {
     let refusal = |change: fn(&mut TakeoverOptions)| {
         let mut options = node.takeover_options();
         change(&mut options);
-        Takeover::new(options).unwrap_err().to_string()
+        let error = Takeover::new(options).unwrap_err();
+        assert_eq!(error.kind(), TakeoverErrorKind::Invalid);
+        error.to_string()
     };
     assert_eq!(refusal(|it| it.streams = 3), "`streams` is 3; give 1 to 2, the number of shards");
     assert!(refusal(|it| it.buffer_bytes = 0).starts_with("`buffer_bytes` is 0"));
@@ -211,7 +215,8 @@ fn mistakes_are_named() {
     assert_eq!(takeover.submit(ShardId(2), epoch, b"x"), Err(no_stream));
     assert_eq!(takeover.submit(SHARD, epoch.next(), b"x"), Err(SubmitRefusal::NotLeading));
     assert_eq!(takeover.fate(Stamp::new(epoch.next(), Timestamp(2))), SubmitFate::Unknown);
-    assert!(takeover.start(Counter(Default::default())).is_err());
+    assert_eq!(takeover.start(Counter(Default::default())).unwrap_err().kind(), TakeoverErrorKind::Ended);
+    assert_eq!(Takeover::new(node.takeover_options()).unwrap_err().kind(), TakeoverErrorKind::Occupied);
     assert_eq!(takeover.stop(PATIENCE), Ok(()));
 
     let mut options = node.takeover_options();
@@ -224,6 +229,7 @@ fn mistakes_are_named() {
     let orphan = Member::beside(node.takeover_options());
     drop(node);
     assert!(wait_for_some("the failure", || orphan.takeover.failure()).to_string().starts_with("the node has stopped"));
+    assert_eq!(orphan.takeover.failure().unwrap().kind(), TakeoverErrorKind::NodeAway);
 }
 
 #[test]

@@ -58,6 +58,28 @@ fn engine_that_lacks_a_record_confirms_no_read() {
     members[0].takeover.confirm_read(PATIENCE).unwrap();
 }
 
+#[test]
+fn reads_are_confirmed_while_a_full_log_holds_one_stream_back() {
+    let cluster = with_streams("takeover-full-reads", ClusterOptions { lanes: 2, ..small(3, 2) });
+    let members: Vec<Member> = (1..=3).map(|id| Member::start(&cluster, id, |it| it.may_lead = id == 1)).collect();
+    for member in &members {
+        member.observed().postpones_saves = true;
+    }
+    let last = commit(&members, 1, 25, 1_000_000)[24];
+    let takeover = &members[0].takeover;
+    // The long record has no room, and stream 0 passes it.
+    let waiting = takeover.submit(ShardId(1), last.epoch, &vec![1; 22 << 20]).unwrap();
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    crate::support::wait_for("its rejection", || {
+        client.status(NODE, ShardId(1), PATIENCE).unwrap().log_used_permille >= 750
+    });
+    for member in members.iter().cycle().take(30) {
+        assert!(member.takeover.confirm_read(PATIENCE).unwrap() >= last);
+        assert_eq!(member.digest().records, 25);
+    }
+    assert_ne!(takeover.fate(waiting), plimsoll::SubmitFate::Safe);
+}
+
 /// Whether the lanes of a node are stopped.
 pub(super) fn is_stopped(pid: u32) -> bool {
     std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().all(|thread| {

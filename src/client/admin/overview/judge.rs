@@ -212,6 +212,9 @@ impl Overview {
         let holds_state = self.reports.get(&(node.node, shard)).is_some_and(|report| report.has(Symptom::HoldsState));
         let advice = if let Some(advice) = self.advise_on_kafka_shard(shard) {
             advice
+        } else if !self.engines().is_empty() {
+            "The log drops only what a checkpoint covers: `plimsoll checkpoint` saves one, or says why it cannot"
+                .to_owned()
         } else if holds_state {
             format!(
                 "A state machine needs the entries of shard {shard}: let it store its state again, with `plimsoll kv store \

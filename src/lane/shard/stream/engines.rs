@@ -1,5 +1,7 @@
 //! The events of shard 0 that concern the engines' leases.
 
+use core::sync::atomic::Ordering;
+
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
@@ -7,7 +9,7 @@ use crate::lane::context::engines::HeldLease;
 use crate::lane::shard::Shard;
 use crate::raft::Role;
 use crate::watermark::REGISTRY_SHARD;
-use crate::wire::client::LeaseRequest;
+use crate::wire::client::{HealthReport, LeaseRequest, Symptom};
 use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
 use crate::wire::features::Feature;
 
@@ -36,6 +38,19 @@ impl Shard {
             }
         }
         cx.engines.wake();
+    }
+
+    /// Adds the engines, and the problems of this node's checkpoints, to the report of shard 0.
+    pub(crate) fn report_engines<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
+        report.note(Symptom::HasTakeover, true);
+        report.engines = self.survey_engines(cx);
+        if let Some(problem) = cx.engines.lease.and_then(|lease| lease.terms.saves.problem) {
+            report.note(problem.into(), true);
+        }
+        if let Some(table) = cx.streams.as_ref().map(|streams| &streams.table) {
+            report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
+            report.note(Symptom::CheckpointLost, table.has_lost_checkpoint() && !table.has_damaged_checkpoint());
+        }
     }
 
     /// Returns the states of all engines. This is shard 0.

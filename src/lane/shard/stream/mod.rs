@@ -133,7 +133,10 @@ impl Shard {
         let Some(streams) = &mut cx.streams else { return };
         let Some(base) = StreamBase::decode(cx.log.base_state(self.id)) else { return };
         // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
-        streams.covers(&cx.log, self.id, last_dropped(&cx.log, self.id));
+        let dropped = last_dropped(&cx.log, self.id);
+        if !streams.covers(&cx.log, self.id, dropped) {
+            streams.table.note_once_saved(self.id, dropped);
+        }
         let StreamBase { scanned, last_used, open_epoch, position, registry } = base;
         let is_idle = last_used < cx.log.first(self.id).previous();
         self.stream.idle =

@@ -384,6 +384,15 @@ mod tests {
     }
 
     #[test]
+    fn certificate_of_the_authority_is_named_as_such() {
+        let directory = temp_dir();
+        let files = Authority::open(directory.path(), "books").unwrap().issue_for_client("app").unwrap();
+        let certificate = files.authorities[0].clone();
+        let error = Credentials { key: certificate.with_extension("key"), certificate, ..files }.check().unwrap_err();
+        assert!(error.0.contains("is the certificate of an authority"), "{error}");
+    }
+
+    #[test]
     fn concurrent_withdrawals_all_count() {
         let directory = temp_dir();
         let authority = Authority::open(directory.path(), "books").unwrap();

@@ -95,7 +95,9 @@ impl Engine for TableEngine {
         let table = lock(&self.report).table.to_line();
         fs::write(directory.join("table"), table)?;
         fs::write(directory.join("node"), self.node.to_string())?;
-        lock(&self.report).checkpoints += 1;
+        let mut report = lock(&self.report);
+        // The takeover discards its trial with the empty table.
+        report.checkpoints += u64::from(report.table != RecordTable::default());
         Ok(())
     }
 

@@ -1,0 +1,62 @@
+//! An operator's request for a checkpoint.
+
+use core::time::Duration;
+
+use crate::client::requests::{Response, unexpected_response};
+use crate::client::{Client, ClientError, after};
+use crate::health::Problem;
+use crate::types::{NodeId, ShardId};
+use crate::wire::client::{Request, SaveAnswer};
+use crate::wire::engine::ADVICE_SINCE;
+
+/// The reason why [`Client::save_checkpoint`] does not know of a new checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckpointRequestError {
+    /// No engine runs beside the node, or it has ended meanwhile.
+    #[error("no engine runs beside node {0}; start it")]
+    NoEngine(NodeId),
+    /// The engine saves no checkpoints, or the node or the engine's library is of an earlier release.
+    #[error(
+        "node {0} takes no request for a checkpoint; upgrade it and its engine, and turn on the engine's `checkpoints`"
+    )]
+    Unsupported(NodeId),
+    /// The attempt has failed for this reason. The engine goes on, and repeats it.
+    #[error("node {0} {1}")]
+    Failed(NodeId, &'static str),
+    /// The checkpoint has not ended in time. If it has begun, it goes on.
+    #[error("node {0} has no new checkpoint after {1:?}; wait longer, or see `plimsoll status` and its engine's log")]
+    TimedOut(NodeId, Duration),
+    /// The node cannot be reached, or rejects the request.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+impl Client {
+    /// Lets the engine beside a node save a checkpoint, and waits until that is durable. The checkpoint holds all
+    /// records that the node knew to be safe at the call.
+    ///
+    /// # Errors
+    /// If the node has no engine that takes the request, the attempt fails, or `timeout` passes.
+    pub fn save_checkpoint(&mut self, node: NodeId, timeout: Duration) -> Result<(), CheckpointRequestError> {
+        let shard = ShardId(0);
+        let until = after(timeout);
+        // An older node would close the connection. Its greeting states the version.
+        self.status(node, shard, self.options.deadline)?;
+        if self.versions(node).is_none_or(|versions| versions.wire_max < ADVICE_SINCE) {
+            return Err(CheckpointRequestError::Unsupported(node));
+        }
+        let body = match self.request(node, shard, until, |request| Request::Checkpoint { request, shard }) {
+            Ok(Response::Records(body)) => body.bytes,
+            Ok(other) => return Err(unexpected_response(node, other).into()),
+            Err(ClientError::Timeout { .. }) => return Err(CheckpointRequestError::TimedOut(node, timeout)),
+            Err(error) => return Err(error.into()),
+        };
+        match SaveAnswer::decode(&body).ok_or_else(|| ClientError::malformed(node, "an unknown end of a checkpoint"))? {
+            SaveAnswer::Saved => Ok(()),
+            SaveAnswer::Failed(problem) => Err(CheckpointRequestError::Failed(node, Problem::from(problem).text())),
+            SaveAnswer::NoEngine => Err(CheckpointRequestError::NoEngine(node)),
+            SaveAnswer::Unsupported => Err(CheckpointRequestError::Unsupported(node)),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides when an engine saves a checkpoint.
+//!
+//! A checkpoint is *needed* if the log fills up, if the node has lost a checkpoint, or if the last attempt has failed.
+//! It is *requested* if the program or an operator has asked for it. Only a needed checkpoint waits for the engine's
+//! [turn](super::turns).
+
+use core::time::Duration;
+
+use super::leadership::LeadershipOptions;
+use super::ledger::Ledger;
+use super::turns::SaveTurns;
+use crate::limits::CHECKPOINT_FROM_PERMILLE;
+use crate::types::{Index, NodeId, Time};
+use crate::wire::client::SaveProblem;
+
+/// The pause after a checkpoint, in looks at the use of the log. The node needs time to notice the checkpoint, and the
+/// takeover needs time to see the space that it has freed.
+pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
+
+/// The pause doubles with each failure in a row, at most this many times.
+pub(crate) const PAUSE_DOUBLINGS_MAX: u32 = 4;
+
+/// The way in which an attempt to save has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SaveEnd {
+    Saved,
+    /// The node has discarded the checkpoint, because it has a checkpoint that covers more.
+    Overtaken,
+    /// The engine has answered "not now".
+    Postponed,
+    Failed(SaveProblem),
+}
+
+/// The times of an engine's checkpoints.
+#[derive(Debug)]
+pub(crate) struct SaveSchedule {
+    node: NodeId,
+    pause: Duration,
+    turns: SaveTurns,
+    /// The entries that the last checkpoint covers. Empty if that checkpoint has failed or is lost.
+    saved: Vec<Index>,
+    /// Whether the node lacked a checkpoint at the last look.
+    was_lost: bool,
+    /// Whether the program has requested the last checkpoint.
+    was_wanted: bool,
+    doublings: u32,
+    begun_at: Time,
+    next_at: Time,
+}
+
+/// Returns the operator's request that the tables satisfy now, unless it has its answer.
+fn open_request(ledger: &Ledger) -> Option<u32> {
+    let advice = &ledger.advice;
+    (advice.request > ledger.save_report.answered && ledger.applied() >= Some(advice.through()))
+        .then_some(advice.request)
+}
+
+impl SaveSchedule {
+    pub(crate) fn new(options: &LeadershipOptions) -> SaveSchedule {
+        SaveSchedule {
+            node: options.node,
+            pause: CHECKPOINT_PAUSES * options.long_pause(),
+            turns: SaveTurns::new(options),
+            saved: Vec::new(),
+            was_lost: false,
+            was_wanted: false,
+            doublings: 0,
+            begun_at: Time(0),
+            next_at: Time(0),
+        }
+    }
+
+    /// Returns whether an attempt must begin now. Call it repeatedly while no attempt runs.
+    pub(super) fn is_due(&mut self, now: Time, ledger: &mut Ledger) -> bool {
+        let is_lost = ledger.advice.is_lost();
+        if !core::mem::replace(&mut self.was_lost, is_lost) && is_lost {
+            self.saved.clear();
+        }
+        let is_lacking = (is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE) && ledger.read != self.saved;
+        let request = open_request(ledger);
+        let is_requested = ledger.wants_checkpoint || request.is_some();
+        let has_reason = is_requested || is_lacking || ledger.save_report.problem.is_some();
+        let is_paused = now < self.next_at && request.is_none_or(|request| request <= ledger.begun_request);
+        if !has_reason || is_paused || ledger.applied().is_none() {
+            self.turns.leave(ledger);
+            return false;
+        }
+        if is_requested || !ledger.has_blocking_save || self.turns.is_own_turn(now, ledger) {
+            return true;
+        }
+        // Commits must not wait for an attempt that would only show whether a problem has passed.
+        if !is_lacking && ledger.is_home(self.node) {
+            ledger.save_report.problem = None;
+        }
+        false
+    }
+
+    /// Notes that an attempt begins, with the records that the engine has applied.
+    pub(super) fn begin(&mut self, now: Time, ledger: &mut Ledger) {
+        self.turns.leave(ledger);
+        self.saved.clone_from(&ledger.read);
+        self.was_wanted = core::mem::take(&mut ledger.wants_checkpoint);
+        self.begun_at = now;
+        ledger.begun_request = open_request(ledger).unwrap_or(0);
+    }
+
+    /// Notes the end of the attempt.
+    pub(crate) fn end(&mut self, now: Time, end: SaveEnd, ledger: &mut Ledger) {
+        let report = &mut ledger.save_report;
+        let mut pause = self.pause;
+        match end {
+            SaveEnd::Saved | SaveEnd::Overtaken => {
+                report.problem = None;
+                self.doublings = 0;
+            }
+            SaveEnd::Postponed => self.saved.clear(),
+            SaveEnd::Failed(problem) => {
+                report.problem = Some(problem);
+                self.saved.clear();
+                self.doublings = PAUSE_DOUBLINGS_MAX.min(self.doublings + 1);
+                // An engine whose attempts fail late still gets half of its time for records.
+                pause = (pause * (1 << self.doublings)).max(now.since(self.begun_at));
+            }
+        }
+        if matches!(end, SaveEnd::Saved | SaveEnd::Failed(_)) && ledger.begun_request > report.answered {
+            report.answered = ledger.begun_request;
+            report.answer = report.problem;
+        }
+        ledger.saves = matches!(end, SaveEnd::Saved | SaveEnd::Overtaken);
+        ledger.wants_checkpoint |= self.was_wanted && !ledger.saves;
+        self.next_at = now.plus(pause);
+    }
+}

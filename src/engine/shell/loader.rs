@@ -1,0 +1,112 @@
+//! Offers the node's checkpoints to an engine, in the order of their [choice](crate::engine::origins).
+
+use std::io;
+
+use super::SharedTakeover;
+use super::options::DEFERRED_BYTES_MAX;
+use crate::checkpoint::{Checkpoint, CheckpointStore, Manifest};
+use crate::client::ring::Replica;
+use crate::engine::applier::Applier;
+use crate::engine::origins::OriginChoice;
+use crate::engine::{Engine, TakeoverError};
+use crate::logging::{Level, log};
+use crate::watermark::replay::ReplayQueue;
+
+/// The result of a search for an origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FoundOrigin {
+    /// The engine and the replica continue from a checkpoint.
+    Checkpoint,
+    /// The log's beginning is the best origin. The caller loads it, if the log has its first entry.
+    Beginning,
+    None,
+}
+
+/// The apply thread's search for an origin.
+#[derive(Default)]
+pub(super) struct Loader {
+    pub(super) choice: OriginChoice,
+    /// The checkpoints that the engine has refused to load, and its errors.
+    refused: Vec<(Manifest, TakeoverError)>,
+    /// The first error of the last search.
+    pub(super) unreadable: Option<io::Error>,
+}
+
+impl Loader {
+    /// Lets the engine and the replica continue from the best origin.
+    pub(super) fn search(
+        &mut self,
+        shared: &SharedTakeover,
+        applier: &mut Applier<impl Engine>,
+        replica: &mut Replica,
+    ) -> Result<FoundOrigin, TakeoverError> {
+        self.unreadable = None;
+        self.refused.retain(|(manifest, _)| self.choice.may_reach(&manifest.covered));
+        let store = shared.options.checkpoints.then(|| replica.checkpoints());
+        let store = store.and_then(|store| self.check(None, store));
+        let checkpoints = store.as_ref().map_or_else(Vec::new, |store| self.list(store));
+        let newest = checkpoints.first().map_or_else(Vec::new, |(newest, _)| newest.manifest().covered.clone());
+        let mut origins: Vec<_> = checkpoints.into_iter().map(|(found, replay)| (Some(found), replay)).collect();
+        origins.extend(self.choice.may_reach(&[]).then(|| (None, ReplayQueue::new(0))));
+        OriginChoice::rank(&mut origins, |(_, replay)| applier.keeps_tables(replay.epochs()));
+        for (checkpoint, replay) in origins {
+            let Some(checkpoint) = checkpoint else {
+                self.choice.on_chosen(&[], &newest, !self.refused.is_empty());
+                return Ok(FoundOrigin::Beginning);
+            };
+            let is_usable = applier.keeps_tables(replay.epochs())
+                || self.refused.iter().all(|(refused, _)| refused != checkpoint.manifest())
+                    && self.check(store.as_ref(), checkpoint.verify_while(&mut |_| !shared.is_overdue())).is_some();
+            if shared.is_overdue() {
+                break;
+            }
+            if !is_usable {
+                continue;
+            }
+            applier.leave_tables(&shared.state)?;
+            if let Err(error) = applier.load(Some(checkpoint.path()), replay.epochs(), &shared.state) {
+                let path = checkpoint.path().display();
+                log(Level::Warning, format_args!("the takeover looks for an earlier start than {path}: {error}"));
+                self.refused.push((checkpoint.manifest().clone(), error));
+                continue;
+            }
+            self.choice.on_chosen(&checkpoint.manifest().covered, &newest, !self.refused.is_empty());
+            replica.continue_after(&checkpoint, replay);
+            return Ok(FoundOrigin::Checkpoint);
+        }
+        // The node may yet replace a checkpoint that cannot be read.
+        let Some((_, error)) = self.refused.first().filter(|_| self.unreadable.is_none()) else {
+            return Ok(FoundOrigin::None);
+        };
+        Err(error.kind().error(format!(
+            "{error}; the log reaches no earlier checkpoint, so start a build of the engine that can load it"
+        )))
+    }
+
+    /// Returns the checkpoints that the log may reach, from the newest on, each with the state of its streams.
+    fn list(&mut self, store: &CheckpointStore) -> Vec<(Checkpoint, ReplayQueue)> {
+        let mut found = Vec::new();
+        for (age, opened) in self.check(None, store.open_all()).into_iter().flatten().enumerate() {
+            // The node replaces only its newest checkpoint, so the engine must not wait for an older checkpoint.
+            if (age == 0 || opened.is_ok())
+                && let Some(checkpoint) = self.check(Some(store), opened)
+                && self.choice.may_reach(&checkpoint.manifest().covered)
+                && let Some(replay) = self.check(Some(store), checkpoint.read_verified_replica(DEFERRED_BYTES_MAX))
+            {
+                found.push((checkpoint, replay));
+            }
+        }
+        found
+    }
+
+    /// Keeps an error, and tells the node if it is damage in this store.
+    fn check<T>(&mut self, store: Option<&CheckpointStore>, result: io::Result<T>) -> Option<T> {
+        let error = match (result, store) {
+            (Ok(value), _) => return Some(value),
+            (Err(error), Some(store)) => store.report_damage(error),
+            (Err(error), None) => error,
+        };
+        self.unreadable.get_or_insert(error);
+        None
+    }
+}

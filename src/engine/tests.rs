@@ -1,0 +1,95 @@
+//! The rules for checkpoints and detours that whole processes cannot show without timing.
+
+use core::time::Duration;
+
+use super::leadership::LeadershipOptions;
+use super::ledger::Ledger;
+use super::reads::ReadRounds;
+use super::saves::{SaveEnd, SaveSchedule};
+use crate::types::{Index, NodeId, ShardId, Stamp, Time};
+use crate::wire::client::{SaveAdvice, SaveProblem};
+
+const FAILED: SaveEnd = SaveEnd::Failed(SaveProblem::Engine);
+
+fn at(milliseconds: u64) -> Time {
+    Time(0).plus(Duration::from_millis(milliseconds))
+}
+
+fn idle_engine() -> (SaveSchedule, Ledger) {
+    let second = Duration::from_secs(1);
+    let options = LeadershipOptions {
+        node: NodeId(1),
+        streams: 1,
+        bundled_streams: None,
+        lanes: 1,
+        may_lead: true,
+        first_leader: None,
+        first_leader_wait: second,
+        patience: second,
+        timeout: second,
+        batch_records: 1,
+        first_token: 0,
+        tick: Duration::from_millis(5),
+    };
+    let mut ledger = Ledger::default();
+    ledger.set_applied(Some(Stamp::ZERO));
+    ledger.read.push(Index(5));
+    (SaveSchedule::new(&options), ledger)
+}
+
+#[test]
+fn pauses_grow_with_failures_and_with_their_duration() {
+    let (mut schedule, mut ledger) = idle_engine();
+    let mut now = 0;
+    for (took, pause) in [(0, 400), (0, 800), (0, 1600), (0, 3200), (0, 3200), (9000, 9000)] {
+        schedule.begin(at(now), &mut ledger);
+        schedule.end(at(now + took), FAILED, &mut ledger);
+        now += took + pause;
+        assert!(!schedule.is_due(at(now - 1), &mut ledger) && schedule.is_due(at(now), &mut ledger), "{pause}");
+    }
+}
+
+#[test]
+fn idle_engine_saves_once_for_a_lost_checkpoint() {
+    let (mut schedule, mut ledger) = idle_engine();
+    ledger.advice = SaveAdvice::new(true, 0, Stamp::ZERO);
+    for is_due in [true, false] {
+        schedule.begin(at(0), &mut ledger);
+        schedule.end(at(0), SaveEnd::Saved, &mut ledger);
+        assert_eq!(schedule.is_due(at(1000), &mut ledger), is_due);
+    }
+}
+
+#[test]
+fn request_is_answered_only_by_a_checkpoint_that_began_after_it() {
+    let (mut schedule, mut ledger) = idle_engine();
+    let request = SaveAdvice::new(false, 1, Stamp::ZERO);
+    ledger.advice = request;
+    schedule.begin(at(0), &mut ledger);
+    ledger.forget_node();
+    ledger.advice = request;
+    for (end, answered) in [(SaveEnd::Saved, 0), (SaveEnd::Overtaken, 0), (SaveEnd::Postponed, 0), (SaveEnd::Saved, 1)]
+    {
+        schedule.end(at(0), end, &mut ledger);
+        assert_eq!(ledger.save_report.answered, answered, "{end:?}");
+        schedule.begin(at(0), &mut ledger);
+    }
+}
+
+#[test]
+fn detour_confirms_only_if_its_stream_is_hindmost_after_its_index() {
+    let stream = Some(ShardId(1));
+    for (read, hindmost, is_confirmed) in
+        [(6, stream, false), (7, None, false), (7, Some(ShardId(2)), false), (7, stream, true)]
+    {
+        let mut rounds = ReadRounds::default();
+        let earlier = rounds.request();
+        let (_, round) = rounds.begin_detour(at(0), Duration::ZERO, stream).expect("a caller waits");
+        let later = rounds.request();
+        rounds.advance_detour(stream, &[Index(9), Index(read)]);
+        rounds.on_index(round, Some(Index(7)));
+        rounds.advance_detour(hindmost, &[Index(9), Index(read)]);
+        assert_eq!(rounds.confirmed() >= earlier, is_confirmed, "{read} {hindmost:?}");
+        assert!(rounds.confirmed() < later);
+    }
+}

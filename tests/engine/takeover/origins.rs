@@ -1,0 +1,71 @@
+//! The tables with which an engine starts, and with which it stops.
+
+use plimsoll::{Bookmark, CheckpointStore, Node, TakeoverErrorKind};
+
+use super::fixture::{Member, Observed, assert_equal_tables, commit};
+use super::{LONG_BYTES, small};
+use crate::support::{wait_for, wait_for_some};
+use crate::*;
+
+also_with_bundles!(
+    engine_loads_the_newest_checkpoint_that_it_accepts_or_reads_the_whole_log,
+    stop_ends_a_batch_and_stores_its_bookmark,
+);
+
+#[test]
+fn engine_loads_the_newest_checkpoint_that_it_accepts_or_reads_the_whole_log() {
+    let cluster = with_streams("takeover-formats", small(1, 2));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let start = |format| [Member::with_tables(node.takeover_options(), Observed { format, ..Observed::default() })];
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
+    let mut records = 0;
+    for loads in [0, 1] {
+        let upgraded = start(1);
+        records += commit(&upgraded, 1, 5, 10).len() as u64;
+        client.save_checkpoint(NODE, PATIENCE).unwrap();
+        let digest = upgraded[0].digest();
+        drop(upgraded);
+
+        let former = start(0);
+        assert_equal_tables(&former, records);
+        assert_eq!(former[0].digest(), digest);
+        assert_eq!(former[0].observed().loads, loads);
+        assert_eq!(former[0].observed().trial_saves, 1 - loads, "only empty tables are saved for a trial");
+        wait_for("a checkpoint in the former format", || {
+            !store.newest().unwrap().unwrap().path().join("format").exists()
+        });
+    }
+
+    // The log wraps around.
+    commit(&start(1), 1, 150, LONG_BYTES);
+    let [former] = start(0);
+    let failure = wait_for_some("the failure", || former.takeover.failure());
+    assert!(failure.to_string().contains("unknown format; the log reaches no earlier checkpoint"), "{failure}");
+    assert_eq!(failure.kind(), TakeoverErrorKind::Engine);
+}
+
+#[test]
+fn stop_ends_a_batch_and_stores_its_bookmark() {
+    const RECORDS: usize = 600;
+    let cluster = with_streams("takeover-cut-off", small(1, 1));
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let start = |tables| [Member::with_tables(node.takeover_options(), tables)];
+    let first = start(Observed::default());
+    let stamps = commit(&first, 0, RECORDS, 10);
+    let digest = first[0].digest();
+    drop(first);
+
+    let apply_time = Duration::from_millis(100);
+    let [slow] = start(Observed { bookmark: Some(Bookmark::default()), apply_time, ..Observed::default() });
+    wait_for("the first records", || slow.digest().records >= 3);
+    let stopped = slow.takeover.stop(Duration::from_millis(200));
+    assert_eq!(stopped.unwrap_err().kind(), TakeoverErrorKind::Unfinished);
+    let Observed { digest: partial, bookmark, .. } = *slow.observed();
+    assert!(partial.records < RECORDS as u64 / 2, "{partial:?}");
+    assert_eq!(bookmark.unwrap().stamp, stamps[partial.records as usize - 1]);
+
+    let next = start(Observed { digest: partial, bookmark, ..Observed::default() });
+    assert_equal_tables(&next, RECORDS as u64);
+    assert_eq!(next[0].digest(), digest);
+}
