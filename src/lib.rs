@@ -12,6 +12,7 @@
 //! | replicate a transaction engine | [`Engine`], [`Takeover`] | [`engine`] | `client` |
 //! | keep the same state in many processes | [`StateMachine`], [`Replicated`] | [`machine`] | `client` |
 //! | submit through shared memory | [`Attachment`], [`EngineStream`] | [`client::ring`] | `client` |
+//! | get the log lines through the `log` crate | [`forward_log`] | | `log` |
 //! | start a cluster for a test | [`Cluster`] | [`local`] | `node` |
 //! | call Plimsoll from C or C++ | `include/plimsoll.h` | [`ffi`] | `node` |
 //!
@@ -50,6 +51,9 @@ extern crate alloc;
 #[cfg(feature = "async")]
 #[doc(inline)]
 pub use self::client::{AppendError, AsyncClient, AsyncWriter};
+#[cfg(feature = "log")]
+#[doc(inline)]
+pub use self::logging::{flush_log, forward_log};
 #[doc(inline)]
 pub use self::types::{Acks, ClusterId, EntryId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
 #[cfg(feature = "client")]

@@ -1,6 +1,6 @@
 //! The log: lines for the operator, on standard error.
 //!
-//! Standard error may be closed, full, or a pipe that nobody reads. [`log`] therefore only queues a line, and one
+//! Standard error may be closed, full, or a pipe that nobody reads. [`log()`] therefore only queues a line, and one
 //! thread of the process writes. The queue is bounded. Lines that do not fit or cannot be written are counted
 //! ([`dropped_lines`]), and the next line written reports how many are missing. Lines that other processes can trigger
 //! also go through a [`Reporter`].
@@ -87,6 +87,22 @@ pub fn set_log_sink(sink: Option<LogSink>) {
     *SINK.lock() = sink;
 }
 
+/// Passes all further lines of Plimsoll to the `log` crate, with the target `plimsoll`, instead of standard error.
+///
+/// A thread of the library calls the logger, so a slow logger delays no commit. Call [`flush_log`] before the process
+/// ends.
+#[cfg(feature = "log")]
+pub fn forward_log() {
+    set_log_sink(Some(Box::new(|level, line| {
+        let level = match level {
+            Level::Error => ::log::Level::Error,
+            Level::Warning => ::log::Level::Warn,
+            Level::Info => ::log::Level::Info,
+        };
+        ::log::log!(target: "plimsoll", level, "{line}");
+    })));
+}
+
 /// Rewrites each line before it is written, on the writing thread.
 pub(crate) type Translation = Box<dyn Fn(&str) -> String + Send>;
 
@@ -102,7 +118,7 @@ pub fn start_log_writer(prepare: impl FnOnce() + Send + 'static) {
     output(prepare);
 }
 
-/// Waits until the lines queued so far are written, for [`FLUSH_BOUND`] at most.
+/// Waits until the lines queued so far are written, for one second at most.
 pub fn flush_log() {
     if let Some(output) = OUTPUT.get() {
         output.flush(FLUSH_BOUND);

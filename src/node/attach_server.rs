@@ -23,6 +23,8 @@ use rustix::net::{
     SocketType,
 };
 
+use super::roster::Roster;
+use super::settings::encode_settings;
 use super::store::founding::SharedFounding;
 use crate::limits::ATTACHMENTS_MAX;
 use crate::logging::{Level, log};
@@ -31,6 +33,7 @@ use crate::ring::attach::AttachPoint;
 use crate::ring::transport::{AttachGuard, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
 use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, NodeGreeting, encode_reply};
+use crate::wire::node_settings::SETTINGS_QUESTION;
 
 /// Time limit for the hello of a new connection.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,11 +96,17 @@ impl AttachListener {
         Ok(AttachListener { socket, path: path.to_owned(), uids: uids.to_vec() })
     }
 
-    pub(super) fn serve(self, attach_point: AttachPoint, founding: SharedFounding) -> io::Result<AttachServer> {
+    pub(super) fn serve(
+        self,
+        attach_point: AttachPoint,
+        founding: SharedFounding,
+        roster: &Arc<Roster>,
+    ) -> io::Result<AttachServer> {
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let attach_loop = AttachLoop {
             attach_point,
             founding,
+            roster: Arc::clone(roster),
             uids: self.uids,
             reported_uids: BTreeSet::new(),
             listener: self.socket,
@@ -130,6 +139,7 @@ impl Drop for AttachServer {
 struct AttachLoop {
     attach_point: AttachPoint,
     founding: SharedFounding,
+    roster: Arc<Roster>,
     uids: Vec<u32>,
     /// Users for which the log says that they may not attach.
     reported_uids: BTreeSet<u32>,
@@ -264,6 +274,11 @@ impl AttachLoop {
         let (socket, process) = (Arc::clone(&connection.socket), connection.process);
         if !self.is_allowed(process.uid()) {
             reject(&socket, AttachRejection::User { uid: process.uid() });
+            return false;
+        }
+        if &packet[..len_bytes] == SETTINGS_QUESTION {
+            // An engine that gets no answer asks again.
+            let _ = net::send(&socket, &encode_settings(&self.roster.config()), SendFlags::NOSIGNAL);
             return false;
         }
         let guard = Arc::new(OnceLock::new());

@@ -47,6 +47,7 @@ mod reload;
 mod restore;
 mod roster;
 mod running;
+mod settings;
 mod stopper;
 pub(crate) mod store;
 mod supervisor;
@@ -193,8 +194,8 @@ impl Node {
         )
         .with_bundles(config.engine.bundles);
         if let Some(listener) = engine_listener {
-            let founding = supervisor.data_dir.peers.founding.clone();
-            supervisor.attach_server = Some(listener.serve(attach_point.clone(), founding).map_err(socket_failed)?);
+            let server = listener.serve(attach_point.clone(), supervisor.data_dir.peers.founding.clone(), &roster);
+            supervisor.attach_server = Some(server.map_err(socket_failed)?);
         }
         let start_gateway = |it| kafka::start(&roster, it, &attach_point, watermarks.clone(), security.clone());
         supervisor.gateway = kafka_listener.map(start_gateway).transpose()?;

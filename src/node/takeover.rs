@@ -1,9 +1,9 @@
 //! The options for the takeover of an engine beside a node.
 
 use super::Node;
+use super::settings::settings_of;
 use crate::config::{Config, ConfigError, invalid};
 use crate::engine::{NodeTarget, TakeoverOptions};
-use crate::log::{Reclaim, record_bytes_max};
 
 impl Node {
     /// Returns the options for the [takeover](crate::engine) of an engine in this process.
@@ -26,15 +26,5 @@ impl Config {
 }
 
 fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
-    let keeps_records = config.log.reclaim != Reclaim::Oldest;
-    let capacity_mib = config.log.known_capacity_mib().filter(|_| keeps_records);
-    let room_bytes = capacity_mib.map(|mib| record_bytes_max(mib << 20, config.log.segment_mib << 20));
-    TakeoverOptions {
-        has_streams: config.engine.streams,
-        has_bundles: config.engine.bundles,
-        lanes: config.lanes.into(),
-        keeps_records,
-        log_room_bytes: room_bytes.map_or(usize::MAX, |bytes| bytes as usize),
-        ..TakeoverOptions::new(target, config.node_id(), config.first_reserved_shard().0, config.client_options())
-    }
+    TakeoverOptions::of_node(target, &settings_of(config), config.client_options())
 }

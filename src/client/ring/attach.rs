@@ -23,7 +23,11 @@ use crate::ring::attach::{AttachError, AttachPoint, AttachedRings};
 use crate::ring::doorbell::Doorbell;
 use crate::ring::transport::AttachGuard;
 use crate::ring::{EngineEnd, shared};
-use crate::wire::attach::{AttachHello, NodeGreeting, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
+use crate::wire::attach::{AttachHello, AttachRejection, NodeGreeting, PATH_BYTES_MAX, REPLY_BYTES, decode_reply};
+use crate::wire::node_settings::SETTINGS_QUESTION;
+
+/// Room for the settings, and for the longest addresses of all members.
+const SETTINGS_BYTES_MAX: usize = 32 << 10;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,14 +79,37 @@ impl AttachTarget {
     }
 }
 
-type AttachResult = Result<(EngineEnd, LaneConnection), crate::wire::attach::AttachRejection>;
+type AttachResult = Result<(EngineEnd, LaneConnection), AttachRejection>;
 
-fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<AttachResult> {
+/// Asks a node for its [settings](crate::wire::node_settings). Returns the body of its answer.
+pub(crate) fn ask_settings(path: &Path) -> Result<Vec<u8>, AttachError> {
+    let failed = |error| AttachError::System { action: "is a node with this engine.socket running?".to_owned(), error };
+    let (socket, deadline) = send_first(path, SETTINGS_QUESTION).map_err(failed)?;
+    let mut packet = vec![0; SETTINGS_BYTES_MAX];
+    let receive = || net::recv(&socket, &mut packet[..], RecvFlags::empty());
+    let (len_bytes, _) = call_until(deadline, &socket, Timeout::Recv, receive).map_err(failed)?;
+    decode_answer(&packet[..len_bytes]).map_err(failed)?.map(<[u8]>::to_vec).map_err(AttachError::Rejected)
+}
+
+/// Connects to a node, and sends a packet. Returns the socket, and the time by which the node must answer.
+fn send_first(path: &Path, packet: &[u8]) -> io::Result<(OwnedFd, Instant)> {
     let socket =
         fork::own(|| net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None))?;
     let address = SocketAddrUnix::new(path)?;
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     call_until(deadline, &socket, Timeout::Send, || net::connect(&socket, &address))?;
+    call_until(deadline, &socket, Timeout::Send, || net::send(&socket, packet, SendFlags::NOSIGNAL))?;
+    Ok((socket, deadline))
+}
+
+fn decode_answer(packet: &[u8]) -> io::Result<Result<&[u8], AttachRejection>> {
+    if packet.is_empty() {
+        return Err(io::Error::new(io::ErrorKind::ConnectionReset, "the node has closed the socket without an answer"));
+    }
+    decode_reply(packet).map_err(|malformed| io::Error::other(format!("invalid answer from the node: {malformed}")))
+}
+
+fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<AttachResult> {
     let hello = AttachHello {
         cluster: options.cluster,
         shard: options.shard,
@@ -90,19 +117,14 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
         submit_bytes: options.sizes.submit_bytes as u64,
         completion_bytes: options.sizes.completion_bytes as u64,
     };
-    call_until(deadline, &socket, Timeout::Send, || net::send(&socket, &hello.encode(), SendFlags::NOSIGNAL))?;
+    let (socket, deadline) = send_first(path, &hello.encode())?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut packet = [0; REPLY_BYTES + PATH_BYTES_MAX];
     let mut parts = [io::IoSliceMut::new(&mut packet)];
     let receive = || net::recvmsg(&socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC);
     let received = call_until(deadline, &socket, Timeout::Recv, receive)?;
-    if received.bytes == 0 {
-        return Err(io::Error::other("the node has closed the socket without an answer"));
-    }
-    let answer = decode_reply(&packet[..received.bytes])
-        .map_err(|malformed| io::Error::other(format!("invalid answer from the node: {malformed}")))?;
-    let checkpoints = match answer {
+    let checkpoints = match decode_answer(&packet[..received.bytes])? {
         Ok(path) => PathBuf::from(OsStr::from_bytes(path)),
         Err(rejection) => return Ok(Err(rejection)),
     };

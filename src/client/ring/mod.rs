@@ -45,6 +45,7 @@ use core::time::Duration;
 use std::path::Path;
 use std::time::Instant;
 
+pub(crate) use self::attach::ask_settings;
 use self::attach::{AttachTarget, LaneConnection};
 use self::outstanding::OutstandingRequests;
 pub use self::replica::Replica;

@@ -17,6 +17,7 @@ mod retries;
 mod rings;
 mod saver;
 mod sealer_thread;
+mod settings;
 mod signals;
 mod turnstile;
 mod waiters;

@@ -86,7 +86,8 @@ pub(super) enum RingPurpose {
     Bundles = BUNDLE_SESSION,
 }
 
-/// The options of a [`Takeover`](super::Takeover). `Node::takeover_options` and `Config::takeover_options` create them.
+/// The options of a [`Takeover`](super::Takeover). [`TakeoverOptions::for_socket`], `Node::takeover_options` and
+/// `Config::takeover_options` create them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TakeoverOptions {

@@ -23,6 +23,7 @@ mod documented;
 mod events;
 mod failures;
 mod fixture;
+mod host;
 mod import;
 mod many_streams;
 mod origins;
