@@ -21,7 +21,7 @@ use crate::link::datagram::DatagramSession;
 use crate::log::DoubtfulStarts;
 use crate::log::record::RecordHeader;
 use crate::types::random::{Random, mix};
-use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId};
+use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId, StoreTags};
 
 /// Shared by everything that a lane is given.
 pub(super) type SharedEnvironment = Rc<RefCell<Environment>>;
@@ -109,6 +109,8 @@ pub(super) struct NodeState {
     /// The number of process starts. Events for earlier processes are ignored.
     pub(super) generation: u32,
     pub(super) up: bool,
+    /// The data directory of each peer at its last connection, if the network carries frames.
+    pub(super) connected_stores: StoreTags,
     /// The number of the data directory.
     pub(super) number: u32,
     /// The number when the present process started.
@@ -268,6 +270,7 @@ impl NodeState {
         let mut state = NodeState {
             generation: 0,
             up: false,
+            connected_stores: StoreTags::default(),
             number: plan.age.incarnation,
             number_at_start: plan.age.incarnation,
             doubtful_starts: DoubtfulStarts::default(),

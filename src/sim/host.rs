@@ -15,7 +15,13 @@ pub(super) struct SimHost {
 
 impl LaneHost for SimHost {
     fn tag_of(&self, peer: NodeId) -> u32 {
-        self.env.borrow().nodes[node_index(peer)].store(node_index(peer)).tag()
+        let env = self.env.borrow();
+        let node = &env.nodes[self.node];
+        if env.plan.net.datagrams.is_some() {
+            node.registry.borrow().store_tag(peer)
+        } else {
+            node.connected_stores.of(peer)
+        }
     }
 
     fn own_incarnation(&self) -> u32 {

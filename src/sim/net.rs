@@ -377,6 +377,7 @@ impl FrameLink {
             let connected = FramePeer { store_tag, generation: env.nodes[peer].generation, is_connected: true };
             let is_cut = env.net.is_cut(self.node, peer) || env.net.is_cut(peer, self.node);
             if self.peers[peer] != connected && env.nodes[peer].up && !is_cut && env.connect(self.node, peer) {
+                env.nodes[self.node].connected_stores.set(node_id(peer), store_tag);
                 drop(env);
                 self.peers[peer] = connected;
                 sink(PeerEvent::Up(node_id(peer)));
@@ -403,6 +404,7 @@ impl PeerTransport for FrameLink {
                         let generation = generation.max(known.generation);
                         let connected = FramePeer { store_tag, generation, is_connected: true };
                         if core::mem::replace(known, connected) != connected {
+                            self.env.borrow_mut().nodes[self.node].connected_stores.set(from, store_tag);
                             sink(PeerEvent::Up(from));
                         }
                         sink(PeerEvent::Frame { from, bytes: &bytes });
@@ -435,5 +437,29 @@ impl PeerTransport for FrameLink {
 
     fn next_wake(&self) -> Time {
         Time::NEVER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lane::LaneHost as _;
+    use crate::sim::Bounds;
+    use crate::sim::host::SimHost;
+    use crate::sim::simulator::Simulator;
+
+    #[test]
+    fn late_frame_of_a_replaced_disk_does_not_count_for_the_new_disk() {
+        let mut plan = Plan::draw(1, &Bounds { nodes: Some(3), ..Bounds::default() });
+        plan.net.datagrams = None;
+        let simulator = Simulator::new(plan, false);
+        let env = simulator.env.clone();
+        let from = node_id(1);
+        env.borrow_mut().nodes[1].replacements = 1;
+        let store_tag = env.borrow().nodes[1].store(1).tag();
+        env.borrow_mut().nodes[0].inbox.push(NetEvent::Frame { from, store_tag, generation: 1, bytes: Vec::new() });
+        env.borrow_mut().nodes[1].replacements = 2;
+        SimLink::new(env.clone(), 0, &BufferPool::new(1)).poll(Time(0), &mut |_| {});
+        assert_eq!(SimHost { env, node: 0 }.tag_of(from), store_tag);
     }
 }
