@@ -99,9 +99,9 @@ pub(in crate::log) fn offsets(header: &BatchHeader) -> Range<u32> {
 }
 
 /// Returns whether a later process has written a batch into this batch, which was torn in a crash. Restoring the torn
-/// batch would destroy the later batch. `bytes` begin with the header.
+/// batch would destroy the later batch. `bytes` begin with the header, and are whole blocks.
 pub(in crate::log) fn is_overwritten(header: &BatchHeader, bytes: &[u8], identity: &LogIdentity) -> bool {
-    let blocks = bytes[..record_end(header).min(bytes.len())].chunks(BLOCK_BYTES_MIN);
+    let blocks = bytes.chunks(BLOCK_BYTES_MIN).take(record_end(header).div_ceil(BLOCK_BYTES_MIN));
     let offsets = (u64::from(header.offset)..).step_by(BLOCK_BYTES_MIN);
     blocks.zip(offsets).any(|(block, offset)| {
         let inner = decode_header(block, identity, ScanPosition { segment: header.segment.into(), offset });

@@ -108,3 +108,23 @@ fn torn_batch_that_returns_before_a_hole_does_not_keep_the_log_from_opening() {
     let log = super::repair::open_with_peers(image, &pool).unwrap().0;
     assert_eq!(log.sketch(ShardId(1), u32::MAX).last, id(1, 7));
 }
+
+/// A lost write brings back the first block of a torn batch, whose last bytes lay in the place of a later header.
+#[test]
+fn repair_sees_a_later_batch_under_the_last_bytes_of_a_torn_batch() {
+    use crate::log::format::batch::{BatchHeader, HEADER_BYTES};
+
+    let pool = BufferPool::new(4);
+    let mut log = empty(&pool);
+    append_durably(&mut log, 1, 1, b"first");
+    let mut log = open(close(log), &pool).unwrap().0;
+    append_durably(&mut log, 1, 1, b"of a later process");
+    let identity = log.head.identity;
+    let bytes = &close(log).0[&0];
+    let first = BatchHeader::sealed(bytes).unwrap();
+    for overlap_bytes in (0..=512).step_by(8) {
+        let torn = BatchHeader { len_bytes: 512 + overlap_bytes - HEADER_BYTES as u32, ..first };
+        let is_overwritten = crate::log::repair::mend::is_overwritten(&torn, bytes, &identity);
+        assert_eq!(is_overwritten, overlap_bytes > 0, "{overlap_bytes} bytes");
+    }
+}
