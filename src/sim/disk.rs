@@ -226,6 +226,9 @@ impl DiskState {
             match op {
                 DiskOp::Write(write) => {
                     self.note_sectors(PlacedBytes::of(&write));
+                    if self.tracks_sectors && write.sequence.0 < u64::MAX - 1 {
+                        self.sectors.note_interrupted(PlacedBytes::of(&write));
+                    }
                     if self.tracks_sectors && write.sequence.0 < u64::MAX {
                         self.rot.finish_write(PlacedBytes::of(&write));
                     }
@@ -319,6 +322,7 @@ impl DiskState {
     /// Forgets the batches after the last batch that a start has found.
     pub(super) fn cut_off(&mut self, last: u64) {
         if self.tracks_sectors {
+            self.forget_torn();
             self.sectors.cut_off(last);
             self.rot.cut_off(last);
         }

@@ -39,6 +39,8 @@ pub(super) struct SectorState {
     /// The segment and the offset of each shard's first vote in each term.
     votes: BTreeMap<(ShardId, Term), (u64, usize)>,
     losses: Vec<LostRange>,
+    /// The place and the bytes of each batch that was in flight at the last crash, without its padding.
+    interrupted: Vec<(DiskRange, Vec<u8>)>,
 }
 
 /// The part of a log that an aimed fault destroys, from the batch with its aim on.
@@ -84,6 +86,12 @@ impl SectorState {
         }
     }
 
+    /// Notes a batch that a crash may tear.
+    pub(super) fn note_interrupted(&mut self, PlacedBytes { segment, offset, bytes, .. }: PlacedBytes<'_>) {
+        let len_bytes = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        self.interrupted.push(((segment, offset..offset + len_bytes), bytes[..len_bytes].to_vec()));
+    }
+
     /// Forgets the records that begin in this range.
     pub(super) fn forget(&mut self, (segment, offsets): &DiskRange) {
         let gone = self.records.extract_if((*segment, offsets.start)..(*segment, offsets.end), |_, _| true);
@@ -108,6 +116,7 @@ impl SectorState {
         self.forget(&(segment, 0..usize::MAX));
         self.earlier.retain(|(other, _), _| *other != segment);
         self.losses.retain(|loss| loss.place.0 != segment);
+        self.interrupted.retain(|(place, _)| place.0 != segment);
     }
 
     /// Returns the segment and the offset of a shard's first vote in a term.
@@ -151,6 +160,15 @@ impl DiskState {
         let mut bytes = vec![0; offsets.len()];
         self.read_into(*segment, offsets.start as u64, &mut bytes);
         bytes
+    }
+
+    /// Forgets the batches that the last crash has torn. A start may continue behind such a batch, as behind a hole.
+    pub(super) fn forget_torn(&mut self) {
+        for (place, bytes) in core::mem::take(&mut self.sectors.interrupted) {
+            if self.read(&place) != bytes {
+                self.sectors.forget(&place);
+            }
+        }
     }
 
     pub(super) fn has_losses(&self) -> bool {
