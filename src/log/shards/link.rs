@@ -90,6 +90,10 @@ impl Shards {
         let committed = firm.id_at(fragments.committed.min(firm.last().index));
         let is_sound = |chain: &TermChain| {
             let keeps_committed = committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
+            // A log without peers, a base and entries has nothing that a guess could replace.
+            if peers.is_empty() && firm.last().index == Index::ZERO {
+                return true;
+            }
             // Without peers nothing is gained by leaving entries out.
             let may_guess = (firm.is_guessed || peers.is_empty()) && chain.before == firm.before;
             // No guess may replace whole entries. A guess that both chains share replaces nothing.
@@ -256,6 +260,18 @@ mod tests {
             let chain = shards.find_chain(0, &[&peer], ChainMeans::Entries);
             assert_eq!(chain.map(|chain| chain.last()), Some(id(3, 2)), "{stale_term}");
         }
+    }
+
+    /// A hole has taken the base and all entries of an old shard. Only a patch is left.
+    #[test]
+    fn patch_is_kept_without_a_base() {
+        let id = EntryId { term: Term(7), index: Index(1 << 40) };
+        let place = |offset| LogPosition { segment: 0, offset };
+        let mut shards = Shards::new(&[ShardId(0)]);
+        shards.add_hole(place(0)..place(512));
+        push_copy(&mut shards.logs[0].patches.extents, id, place(576), 64);
+        shards.logs[0].unlink();
+        assert_eq!(shards.find_chain(0, &[], ChainMeans::All).map(|chain| chain.last()), Some(id));
     }
 
     /// A hole has taken entries 1 and 2. Another hole has replaced entry 4, and has left some replacements whole.
