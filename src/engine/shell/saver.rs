@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
@@ -131,22 +132,25 @@ impl Saver<'_> {
 
     /// Warns if the engine cannot save its tables, which are empty. Keeps no checkpoint.
     pub(super) fn try_out(&mut self, engine: &mut impl Engine, replica: &Replica) {
-        let result = match engine.prepare_save() {
-            Ok(None) => {
-                lock(&self.shared.state.ledger).has_blocking_save = true;
-                replica.checkpoint().and_then(|writer| {
-                    let saved = engine.save(writer.path());
-                    writer.discard();
-                    saved
-                })
-            }
-            pinned => pinned.map(drop),
-        };
+        // An engine whose `save` is a stub runs until its log needs a checkpoint, so only a later panic ends it.
+        let result = catch_unwind(AssertUnwindSafe(|| self.save_and_discard(engine, replica)))
+            .unwrap_or_else(|_| Err(io::Error::other("the engine has panicked; see standard error")));
         if let Some(error) = result.err().filter(|error| error.kind() != ErrorKind::WouldBlock) {
             self.retries.report(format_args!(
                 "cannot save the engine's empty tables, and without checkpoints the log fills up: {error}"
             ));
         }
+    }
+
+    fn save_and_discard(&self, engine: &mut impl Engine, replica: &Replica) -> io::Result<()> {
+        if engine.prepare_save()?.is_some() {
+            return Ok(());
+        }
+        lock(&self.shared.state.ledger).has_blocking_save = true;
+        let writer = replica.checkpoint()?;
+        let saved = engine.save(writer.path());
+        writer.discard();
+        saved
     }
 
     #[cold]

@@ -97,12 +97,12 @@ impl Engine for Counter {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
+        let panics = self.0.lock().unwrap().panics_in_save;
+        assert!(!panics, "the test wants a panic");
         if std::mem::take(&mut self.0.lock().unwrap().is_trial_due) {
             self.0.lock().unwrap().trial_saves += 1;
             return Ok(());
         }
-        let panics = self.0.lock().unwrap().panics_in_save;
-        assert!(!panics, "the test wants a panic");
         pass(&self.0, "save");
         let mut observed = self.0.lock().unwrap();
         observed.saves += 1;

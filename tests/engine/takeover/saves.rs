@@ -26,7 +26,7 @@ impl Drop for Mounted<'_> {
     }
 }
 
-fn overview(cluster: &Cluster) -> Overview {
+pub(super) fn overview(cluster: &Cluster) -> Overview {
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let shards = 0..client.shards();
     Overview::collect(&mut client, shards, PATIENCE)
@@ -149,9 +149,11 @@ fn command_waits_for_a_checkpoint_of_each_engine() {
 #[test]
 fn panic_in_save_ends_the_takeover_and_the_request() {
     let cluster = with_streams("takeover-save-panic", small(1, 1));
-    let members = [Member::start(&cluster, 1, |_| {})];
+    let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
+    let members =
+        [Member::with_tables(node.takeover_options(), Observed { panics_in_save: true, ..Observed::default() })];
+    // The trial with empty tables has panicked, too.
     commit(&members, 0, 1, 10);
-    members[0].observed().panics_in_save = true;
     assert_command(&cluster, &[], 1, "no engine runs beside node 1");
     assert_eq!(wait_for_some("the failure", || members[0].takeover.failure()).kind(), TakeoverErrorKind::Engine);
 }
