@@ -463,6 +463,12 @@ typedef struct plimsoll_takeover_timeouts {
     uint32_t node_wait_ms;
     // The most records in one call of `apply_batch`, at most 1,048,576. Default: 1,024.
     size_t batch_records;
+    // The leading engine delays its submits, so that a spare engine could catch up within this time. At least 200.
+    // UINT32_MAX turns it off. Default: 5 s.
+    uint32_t spare_within_ms;
+    // The leading engine yields to a spare that keeps up, once it has lagged by `patience_ms` for this time. At least
+    // 200. UINT32_MAX turns it off. Default: 10 s.
+    uint32_t yield_after_ms;
 } plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.

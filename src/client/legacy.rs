@@ -16,8 +16,13 @@ impl Client {
         request: &Request<'_>,
         answer: Response,
     ) -> Result<Response, ClientError> {
-        let is_change =
-            matches!(request, Request::Release { .. } | Request::SetMembers { .. } | Request::Change { .. });
+        let is_change = matches!(
+            request,
+            Request::Release { .. }
+                | Request::SetMembers { .. }
+                | Request::Change { .. }
+                | Request::GuardedChange { .. }
+        );
         match answer {
             Response::Status(status) if Dialect::Legacy.request(*request) != *request && self.is_legacy(node) => {
                 self.answer_from_status(node, request, &status)

@@ -7,13 +7,14 @@ use std::sync::{Arc, Mutex};
 use crossbeam_utils::CachePadded;
 
 use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
+use super::brake::SubmitAllowance;
 use super::fates::FateBoard;
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger, lock};
 use super::port::StreamPort;
 use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
-use super::{Bookmark, Engine, PinnedView, StopCause, TakeoverError, TakeoverErrorKind};
+use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::Bundle;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
@@ -25,7 +26,8 @@ pub(crate) struct TakeoverState<P: StreamPort> {
     pub(crate) streams: SubmitPath<P>,
     /// The ledger's board, which needs no lock.
     pub(crate) board: Arc<FateBoard>,
-    progress: CachePadded<ApplyProgress>,
+    pub(super) progress: CachePadded<ApplyProgress>,
+    pub(super) allowance: CachePadded<SubmitAllowance>,
 }
 
 /// A checkpoint that is due now.
@@ -40,11 +42,19 @@ impl<P: StreamPort> TakeoverState<P> {
     pub(crate) fn new(streams: SubmitPath<P>) -> TakeoverState<P> {
         let ledger = Ledger::default();
         let board = Arc::clone(&ledger.board);
-        TakeoverState { ledger: Mutex::new(ledger), streams, board, progress: CachePadded::default() }
+        TakeoverState {
+            ledger: Mutex::new(ledger),
+            streams,
+            board,
+            progress: CachePadded::default(),
+            allowance: CachePadded::default(),
+        }
     }
 
-    pub(crate) fn steps(&self) -> u64 {
-        self.progress.steps()
+    /// Refuses a submit that must wait for a spare engine. A submit outside of its tenure gets its refusal elsewhere.
+    #[inline]
+    pub(crate) fn admit(&self, epoch: Epoch) -> Result<(), SubmitRefusal> {
+        if self.allowance.take() || self.board.leading() != Some(epoch) { Ok(()) } else { Err(SubmitRefusal::Busy) }
     }
 
     /// Shows that the applier makes progress.

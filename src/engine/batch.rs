@@ -3,12 +3,12 @@
 use core::fmt;
 use core::iter::Peekable;
 use core::ops::Deref;
-use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::io;
 
 use super::{Engine, SafeRecord, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::{Bundle, BundledTransaction};
-use crate::types::{Epoch, ShardId, Stamp};
+use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// Consecutive safe records of one epoch, in the order of their stamps. It dereferences to a slice, which is never
 /// empty and has at most [`TakeoverOptions::batch_records`](super::TakeoverOptions::batch_records) records. The records
@@ -22,8 +22,13 @@ pub struct SafeBatch<'a> {
 /// The signs of life of the applier, and the order to give up.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyProgress {
-    /// Counts the applier's steps: each record or batch, and each turn of its loop.
+    /// Counts the applier's steps other than records, such as the turns of its loop.
     steps: AtomicU64,
+    /// Counts the records that the engine has applied.
+    records: AtomicU64,
+    /// The stamp of the last of these records. One batch of the applier can take minutes.
+    epoch: AtomicU32,
+    timestamp: AtomicU64,
     /// The number of the record in its batch for which `apply` has failed, counted from 1.
     failed_record: AtomicUsize,
     /// Whether the engine must get no further record.
@@ -75,12 +80,39 @@ impl ApplyProgress {
     }
 
     pub(super) fn steps(&self) -> u64 {
-        self.steps.load(Ordering::Relaxed)
+        self.steps.load(Ordering::Relaxed) + self.records()
     }
 
     #[inline]
     pub(super) fn count_step(&self) {
-        self.steps.store(self.steps() + 1, Ordering::Relaxed);
+        self.steps.store(self.steps.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn records(&self) -> u64 {
+        self.records.load(Ordering::Relaxed)
+    }
+
+    /// The stamp of the last record that the engine has applied, or an earlier stamp.
+    pub(super) fn last_record(&self) -> Stamp {
+        let epoch = self.epoch.load(Ordering::Acquire);
+        let timestamp = self.timestamp.load(Ordering::Acquire);
+        let is_torn = self.epoch.load(Ordering::Relaxed) != epoch;
+        Stamp::new(Epoch(epoch), Timestamp(if is_torn { 0 } else { timestamp }))
+    }
+
+    #[inline]
+    fn begin_batch(&self, Epoch(epoch): Epoch) {
+        if self.epoch.load(Ordering::Relaxed) != epoch {
+            self.timestamp.store(0, Ordering::Relaxed);
+            self.epoch.store(epoch, Ordering::Release);
+        }
+    }
+
+    #[inline]
+    fn note_applied(&self, records: u64, last: Timestamp) {
+        self.records.store(records, Ordering::Relaxed);
+        self.timestamp.store(last.0, Ordering::Release);
     }
 }
 
@@ -90,7 +122,7 @@ impl<'a> SafeBatch<'a> {
     pub(crate) fn apply_each(self, mut apply: impl FnMut(SafeRecord<'a>) -> io::Result<()>) -> io::Result<()> {
         for (at, record) in self.records.iter().enumerate() {
             apply(*record).inspect_err(|_| self.progress.failed_record.store(at + 1, Ordering::Relaxed))?;
-            self.progress.count_step();
+            self.progress.note_applied(self.progress.records() + 1, record.stamp.timestamp);
             if self.progress.is_cut_off.load(Ordering::Relaxed) && at + 1 < self.records.len() {
                 self.progress.passed_records.store(at + 1, Ordering::Relaxed);
                 return Err(io::ErrorKind::Interrupted.into());
@@ -201,10 +233,13 @@ impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
     fn pass(&mut self) -> Result<(), ApplyHalt> {
         debug_assert!(self.records.is_sorted_by(|one, next| one.stamp <= next.stamp), "stamps ascend in a batch");
         let batch = SafeBatch { records: &self.records, progress: self.progress };
+        let last = self.records[self.records.len() - 1].stamp;
+        let before = self.progress.records();
+        self.progress.begin_batch(last.epoch);
         self.engine.apply_batch(batch).map_err(|error| batch.halt(&error))?;
-        self.progress.count_step();
+        self.progress.note_applied(before + self.records.len() as u64, last.timestamp);
         if self.progress.is_cut_off.load(Ordering::Relaxed) {
-            return Err(ApplyHalt::CutOff(self.records[self.records.len() - 1].stamp));
+            return Err(ApplyHalt::CutOff(last));
         }
         self.records.clear();
         self.has_passed = true;

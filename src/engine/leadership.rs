@@ -13,6 +13,8 @@
 use core::time::Duration;
 
 use super::applier::TakeoverState;
+use super::batch::ApplyProgress;
+use super::brake::SubmitBrake;
 use super::fetch::LeadershipFetch;
 use super::lease::Lease;
 use super::ledger::{ApplierTask, Ledger};
@@ -20,8 +22,10 @@ use super::port::{CLAIM, StreamPort};
 use super::submits::SubmitPath;
 use crate::raft::Role;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
-use crate::wire::client::{LeaseRequest, Outcome, Reply, SaveAdvice, SaveReport, StreamRequest, StreamStatus};
-use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
+use crate::wire::client::{
+    LeaseAnswer, LeaseRequest, Outcome, PaceReport, Reply, SaveReport, StreamRequest, StreamStatus,
+};
+use crate::wire::engine::{EngineNote, EngineState};
 
 /// Ticks between two looks at the use of the log, two renewals of the lease, and two transfers of one shard.
 const LONG_PAUSE_TICKS: u32 = 10;
@@ -44,6 +48,8 @@ pub(crate) struct LeadershipOptions {
     pub(crate) first_leader_wait: Duration,
     pub(crate) patience: Duration,
     pub(crate) timeout: Duration,
+    pub(crate) spare_within: Option<Duration>,
+    pub(crate) yield_after: Option<Duration>,
     pub(crate) batch_records: usize,
     /// The token of a round of reads is this number plus the round's number. It must be random, and have 56 bits.
     pub(crate) first_token: u64,
@@ -136,6 +142,7 @@ pub(crate) struct Leadership {
     views: Vec<StreamView>,
     stage: TenureStage,
     lease: Lease,
+    brake: SubmitBrake,
     /// No round of reads begins before this time, because the last one has failed.
     next_round: Time,
     /// The round that shows whether the engine has caught up, and when it was requested.
@@ -188,6 +195,7 @@ impl Leadership {
             views: vec![StreamView::default(); options.streams as usize],
             stage: TenureStage::Following,
             lease: Lease::new(now),
+            brake: SubmitBrake::new(),
             next_round: now,
             probe: None,
             rejection: None,
@@ -218,8 +226,10 @@ impl Leadership {
             }
             Reply::Records { records, .. } => {
                 self.lease.on_answer();
-                ledger.engines = EngineSurvey::decode(records).unwrap_or_default();
-                ledger.advice = SaveAdvice::decode(records);
+                let answer = LeaseAnswer::decode(records);
+                ledger.engines = answer.engines;
+                ledger.advice = answer.advice;
+                ledger.spares = answer.spares;
             }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);
@@ -308,7 +318,7 @@ impl Leadership {
         state: &TakeoverState<impl StreamPort>,
         requests: &mut Vec<LeadershipRequest>,
     ) {
-        self.watch(now, ledger, state.steps(), requests);
+        self.watch(now, ledger, &state.progress, requests);
         self.registered = self.registered.max(ledger.registered);
         if ledger.has_claim || self.views[0].status.is_some_and(|status| status.stands_at >= CLAIM) {
             self.first_leader_until = Time(0);
@@ -316,13 +326,17 @@ impl Leadership {
         ledger.leader = self.leader();
         ledger.log_used_permille = self.views.iter().map(|view| view.log_used_permille).max().unwrap_or(0);
         self.update_stage(now, ledger, &state.streams);
+        let submitted = ledger.granted.map(|epoch| state.streams.mark(now, epoch));
+        self.brake.step(submitted, &self.options, ledger, &state.allowance);
         self.subscribe(ledger, requests);
         self.watermark = ledger.watermark;
         if ledger.has_leases {
             self.confirm_reads(now, ledger, requests);
             let note = self.note(now, ledger);
             let saves = if ledger.has_advice { ledger.save_report } else { SaveReport::default() };
-            requests.extend(self.lease.renew(now, &self.options, note, saves).map(LeadershipRequest::Lease));
+            let progress = self.lease.progress(ledger, &state.progress);
+            let pace = ledger.has_advice.then_some(PaceReport { progress, slow_spares: self.brake.slow_spares() });
+            requests.extend(self.lease.renew(now, &self.options, note, saves, pace).map(LeadershipRequest::Lease));
         }
         if self.stage == TenureStage::Following {
             for stream in 0..self.views.len() {
@@ -374,11 +388,17 @@ impl Leadership {
     }
 
     /// Watches the applier and the node, and reports what has changed.
-    fn watch(&mut self, now: Time, ledger: &mut Ledger, steps: u64, requests: &mut Vec<LeadershipRequest>) {
+    fn watch(
+        &mut self,
+        now: Time,
+        ledger: &mut Ledger,
+        applier: &ApplyProgress,
+        requests: &mut Vec<LeadershipRequest>,
+    ) {
         let was_hung = self.lease.is_hung();
-        self.lease.watch(now, &self.options, ledger, steps, self.views[0].awaits_status);
+        let sample = self.lease.watch(now, &self.options, ledger, applier, self.views[0].awaits_status);
         if self.views[0].status.is_some() {
-            self.lease.measure_lag(now, self.options.patience, ledger);
+            self.lease.lag.measure(sample, &self.options, ledger);
         }
         if self.lease.is_hung() != was_hung {
             requests.push(LeadershipRequest::Report(TakeoverNotice::Hung(!was_hung)));
@@ -431,6 +451,10 @@ impl Leadership {
             awaits_turn: ledger.awaits_turn && is_working,
             is_saving: ledger.task == ApplierTask::Saving,
             wants_copy: ledger.has_blocking_save && ledger.is_home(node),
+            has_lagged: ledger.has_advice && self.lease.lag.has_lagged(),
+            is_crawling: ledger.has_advice && self.lease.lag.is_crawling(),
+            is_braking: self.brake.is_braking(now),
+            has_impaired_lane: false,
         }
     }
 

@@ -4,11 +4,13 @@
 
 use core::time::Duration;
 
+use super::batch::ApplyProgress;
+use super::lag::{ApplierSample, LagWatch};
 use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger};
-use crate::types::{Stamp, Time};
-use crate::wire::client::{LeaseRequest, SaveReport};
-use crate::wire::engine::{EngineNote, EngineState};
+use crate::types::Time;
+use crate::wire::client::{LeaseRequest, PaceReport, SaveReport};
+use crate::wire::engine::{EngineNote, EngineProgress, EngineState};
 
 /// The most renewals without an answer.
 const UNANSWERED_MAX: u32 = 8;
@@ -33,9 +35,7 @@ pub(crate) struct Lease {
     slow_starts: u32,
     /// For how long the node has owed a reply.
     silent_for: Duration,
-    /// A watermark that the engine has yet to apply, and when the node reported it.
-    goal: Option<(Stamp, Time)>,
-    has_caught_up: bool,
+    pub(super) lag: LagWatch,
     sent: Option<(EngineNote, SaveReport)>,
     unanswered: u32,
     renew_at: Time,
@@ -58,8 +58,7 @@ impl Lease {
         self.sent = None;
         self.unanswered = 0;
         self.silent_for = Duration::ZERO;
-        self.goal = None;
-        self.has_caught_up = false;
+        self.lag.on_detached();
     }
 
     /// Whether a callback has made no progress for the timeout.
@@ -72,8 +71,16 @@ impl Lease {
         self.silent_for
     }
 
-    /// Watches the applier and the node. `steps` is the applier's count of steps.
-    pub(crate) fn watch(&mut self, now: Time, options: &LeadershipOptions, ledger: &Ledger, steps: u64, is_owed: bool) {
+    /// Watches the applier and the node. `is_owed`: the node owes a reply.
+    pub(super) fn watch(
+        &mut self,
+        now: Time,
+        options: &LeadershipOptions,
+        ledger: &Ledger,
+        applier: &ApplyProgress,
+        is_owed: bool,
+    ) -> ApplierSample {
+        let steps = applier.steps();
         let passed = now.since(self.stepped_at).min(options.long_pause());
         self.stepped_at = now;
         self.silent_for = if is_owed { self.silent_for + passed } else { Duration::ZERO };
@@ -98,20 +105,15 @@ impl Lease {
         } else if core::mem::take(&mut self.hangs_at_start) {
             self.slow_starts += 1;
         }
+        ApplierSample { now, passed, stalled_for: self.stalled_for, records: applier.records() }
     }
 
-    /// Compares the engine with the node's watermark. It has caught up if it needs at most `patience` to reach it.
-    pub(crate) fn measure_lag(&mut self, now: Time, patience: Duration, ledger: &Ledger) {
-        let (goal, since) = *self.goal.get_or_insert((ledger.watermark, now));
-        if ledger.applied() >= Some(ledger.watermark) {
-            self.has_caught_up = true;
-            self.goal = None;
-        } else if ledger.applied() >= Some(goal) {
-            self.has_caught_up = now.since(since) <= patience;
-            self.goal = None;
-        } else if now.since(since) > patience {
-            self.has_caught_up = false;
-        }
+    /// Returns the engine's place and speed.
+    pub(super) fn progress(&self, ledger: &Ledger, applier: &ApplyProgress) -> EngineProgress {
+        let is_applying = ledger.task == ApplierTask::Applying && !self.is_hung;
+        let stamp = ledger.applied().unwrap_or_default().max(applier.last_record());
+        let is_counted = is_applying && ledger.applied().is_some();
+        EngineProgress::new(stamp, if is_counted { self.lag.record_ns() } else { 0 })
     }
 
     /// Returns the engine's state. `has_tenure`: its records may still commit.
@@ -122,7 +124,7 @@ impl Lease {
             EngineState::Behind
         } else if has_tenure {
             EngineState::Leading
-        } else if self.has_caught_up {
+        } else if self.lag.has_caught_up() {
             EngineState::Ready
         } else {
             EngineState::Behind
@@ -136,6 +138,7 @@ impl Lease {
         options: &LeadershipOptions,
         note: EngineNote,
         saves: SaveReport,
+        pace: Option<PaceReport>,
     ) -> Option<LeaseRequest> {
         if (self.sent == Some((note, saves)) && now < self.renew_at) || self.unanswered == UNANSWERED_MAX {
             return None;
@@ -143,7 +146,14 @@ impl Lease {
         self.sent = Some((note, saves));
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
-        Some(LeaseRequest { note, saves, timeout: options.timeout, patience: options.patience, is_lifeline: false })
+        Some(LeaseRequest {
+            note,
+            saves,
+            pace,
+            timeout: options.timeout,
+            patience: options.patience,
+            is_lifeline: false,
+        })
     }
 }
 
@@ -160,20 +170,7 @@ mod tests {
     /// Lets a `save` run for this many seconds, with a timeout of one second. Returns whether the engine then hangs.
     fn hangs_after(seconds: u64, leads: bool, has_successor: bool) -> bool {
         let second = Duration::from_secs(1);
-        let options = LeadershipOptions {
-            node: NodeId(1),
-            streams: 1,
-            bundled_streams: None,
-            lanes: 1,
-            may_lead: true,
-            first_leader: None,
-            first_leader_wait: second,
-            patience: second,
-            timeout: second,
-            batch_records: 1,
-            first_token: 0,
-            tick: second,
-        };
+        let options = LeadershipOptions { timeout: second, tick: second, ..crate::engine::tests::options() };
         let mut ledger = Ledger::default();
         ledger.task = ApplierTask::Saving;
         ledger.granted = leads.then_some(Epoch(1));
@@ -183,7 +180,7 @@ mod tests {
         }
         let mut lease = Lease::new(Time(0));
         for passed in 1..=seconds {
-            lease.watch(Time(0).plus(Duration::from_secs(passed)), &options, &ledger, 0, false);
+            lease.watch(Time(0).plus(Duration::from_secs(passed)), &options, &ledger, &ApplyProgress::default(), false);
             ledger.granted = ledger.granted.filter(|_| !lease.is_hung());
         }
         lease.is_hung()

@@ -9,7 +9,7 @@ use super::port::StreamPort;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time};
-use crate::wire::client::{SaveAdvice, SaveReport};
+use crate::wire::client::{SaveAdvice, SaveReport, SpareTable};
 use crate::wire::engine::EngineSurvey;
 
 /// The work of the apply thread.
@@ -47,9 +47,10 @@ pub(crate) struct Ledger {
     pub(crate) engines: EngineSurvey,
     /// Whether the node knows leases and confirms reads. A node of an earlier release does not.
     pub(crate) has_leases: bool,
-    /// Whether the node takes reports on checkpoints, and confirms reads of every stream.
+    /// Whether the node takes reports on checkpoints and on progress, and confirms reads of every stream.
     pub(crate) has_advice: bool,
     pub(crate) advice: SaveAdvice,
+    pub(crate) spares: SpareTable,
     pub(crate) save_report: SaveReport,
     /// The node's request for which the last checkpoint has begun, or 0.
     pub(crate) begun_request: u32,
@@ -161,6 +162,7 @@ impl Ledger {
         self.engines = EngineSurvey::default();
         self.caught_up_until = Time(0);
         self.advice = SaveAdvice::default();
+        self.spares = SpareTable::default();
         self.begun_request = 0;
         self.save_report.answered = 0;
     }

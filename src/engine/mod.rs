@@ -25,6 +25,8 @@
 // port.rs        the way to the node
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
+// lag.rs         the engine's lag and speed, and the time at which a leader yields
+// brake.rs       slowing a leader down, so that a spare stays near
 // fetch.rs       fetching the leaderships from nodes of an earlier release
 // reads.rs       confirmed reads
 // applier.rs     the order of the callbacks
@@ -43,11 +45,13 @@
 
 pub(crate) mod applier;
 mod batch;
+mod brake;
 pub(crate) mod buffer;
 pub(crate) mod bundles;
 mod error;
 pub(crate) mod fates;
 pub(crate) mod fetch;
+mod lag;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
@@ -60,6 +64,8 @@ pub(crate) mod saves;
 #[cfg(feature = "client")]
 mod shell;
 pub(crate) mod shortcut;
+#[cfg(test)]
+mod slowness_tests;
 pub(crate) mod streams;
 pub(crate) mod submits;
 #[cfg(test)]
@@ -105,7 +111,8 @@ pub trait Engine: Send + 'static {
     /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock` postpones the
     /// checkpoint. Any other error is reported, and the checkpoint is tried again after a pause.
     ///
-    /// An engine that starts with empty tables saves or pins them once, so that the takeover can warn early.
+    /// An engine that starts with empty tables saves or pins them once, so that the takeover can warn early. A panic in
+    /// that call is only logged.
     fn save(&mut self, directory: &Path) -> io::Result<()> {
         let _ = directory;
         Err(io::Error::new(io::ErrorKind::Unsupported, "the engine has no `save`; add it, or turn off `checkpoints`"))
@@ -261,7 +268,7 @@ pub enum SubmitRefusal {
     /// The engine does not lead in this epoch. Once it has led, all later submits in the epoch are refused, too.
     #[error("the engine does not lead in this epoch; wait until it leads")]
     NotLeading,
-    /// The stream's buffer is full, or earlier records must be resubmitted first.
+    /// The stream's buffer is full, earlier records must be resubmitted first, or the leader waits for a spare engine.
     #[error("the stream's buffer is full; submit the record again")]
     Busy,
     /// The record is empty or too long.

@@ -1,10 +1,11 @@
 //! The one interface between the two ways of an engine's records and the rest of the takeover.
 
 use super::SubmitRefusal;
+use super::brake::SubmitMark;
 use super::bundles::{Bundler, SubmittingThread};
 use super::port::StreamPort;
 use super::streams::StreamSet;
-use crate::types::{Epoch, ShardId, Stamp, Timestamp};
+use crate::types::{Epoch, ShardId, Stamp, Time, Timestamp};
 
 /// The submitted records of an engine, until they have committed.
 #[allow(clippy::large_enum_variant, reason = "a takeover has only one value")]
@@ -55,6 +56,13 @@ impl<P: StreamPort> SubmitPath<P> {
             SubmitPath::Streams(streams) => streams.clock(),
             SubmitPath::Bundles(bundler) => bundler.sealed(),
         }
+    }
+
+    /// Counts the records that the tenure in `epoch` has sent. The count may be too low for a moment.
+    pub(super) fn mark(&self, now: Time, epoch: Epoch) -> SubmitMark {
+        let last = self.clock();
+        let records = last.0.saturating_sub(self.sharded().map_or(0, StreamSet::skipped));
+        SubmitMark { at: now, last: Stamp::new(epoch, last), records }
     }
 
     /// The timestamp of the last entry for a shard.

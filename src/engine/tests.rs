@@ -15,9 +15,9 @@ fn at(milliseconds: u64) -> Time {
     Time(0).plus(Duration::from_millis(milliseconds))
 }
 
-fn idle_engine() -> (SaveSchedule, Ledger) {
+pub(super) fn options() -> LeadershipOptions {
     let second = Duration::from_secs(1);
-    let options = LeadershipOptions {
+    LeadershipOptions {
         node: NodeId(1),
         streams: 1,
         bundled_streams: None,
@@ -27,14 +27,19 @@ fn idle_engine() -> (SaveSchedule, Ledger) {
         first_leader_wait: second,
         patience: second,
         timeout: second,
+        spare_within: Some(5 * second),
+        yield_after: Some(10 * second),
         batch_records: 1,
         first_token: 0,
         tick: Duration::from_millis(5),
-    };
+    }
+}
+
+fn idle_engine() -> (SaveSchedule, Ledger) {
     let mut ledger = Ledger::default();
     ledger.set_applied(Some(Stamp::ZERO));
     ledger.read.push(Index(5));
-    (SaveSchedule::new(&options), ledger)
+    (SaveSchedule::new(&options()), ledger)
 }
 
 #[test]

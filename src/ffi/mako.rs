@@ -259,7 +259,7 @@ pub unsafe extern "C" fn plimsoll_mako_node_open(
                 first.display()
             ));
         }
-        out.set(NodeHandle::start(config)?);
+        out.set(NodeHandle::start_for_mako(config)?);
         column.set(at as u32);
         Ok(())
     })
@@ -312,7 +312,7 @@ fn open_run(
     for note in &start.notes {
         log_info(format_args!("{note}"));
     }
-    Ok((locale, NodeHandle::start(config)?, start.continues))
+    Ok((locale, NodeHandle::start_for_mako(config)?, start.continues))
 }
 
 /// Records whether the run has ended. The next plimsoll_mako_run_open after an end begins with an empty log. Any thread

@@ -43,10 +43,24 @@ const _: () = {
 
 impl NodeHandle {
     pub(super) fn start(config: Config) -> Result<*mut NodeHandle, CallError> {
+        NodeHandle::start_with(config, |_| {})
+    }
+
+    /// Starts a node for Mako, whose leader must neither wait for its followers nor be replaced. The library decides
+    /// that, because programs contain the drop-in of their own release.
+    pub(super) fn start_for_mako(config: Config) -> Result<*mut NodeHandle, CallError> {
+        NodeHandle::start_with(config, |options| {
+            options.spare_within = None;
+            options.yield_after = None;
+        })
+    }
+
+    fn start_with(config: Config, tune: impl FnOnce(&mut TakeoverOptions)) -> Result<*mut NodeHandle, CallError> {
         let shards = config.first_reserved_shard().0;
         let node = Node::start(config)?;
         let (attach_point, watermarks) = (node.attach_point(), node.watermarks());
-        let takeover_options = node.takeover_options();
+        let mut takeover_options = node.takeover_options();
+        tune(&mut takeover_options);
         let reloader = node.reloader();
         Ok(Box::into_raw(Box::new(NodeHandle {
             node,

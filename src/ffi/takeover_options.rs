@@ -47,6 +47,12 @@ pub struct TakeoverTimeouts {
     pub node_wait_ms: u32,
     /// The most records in one call of `apply_batch`, at most 1,048,576. Default: 1,024.
     pub batch_records: usize,
+    /// The leading engine delays its submits, so that a spare engine could catch up within this time. At least 200.
+    /// UINT32_MAX turns it off. Default: 5 s.
+    pub spare_within_ms: u32,
+    /// The leading engine yields to a spare that keeps up, once it has lagged by `patience_ms` for this time. At least
+    /// 200. UINT32_MAX turns it off. Default: 10 s.
+    pub yield_after_ms: u32,
 }
 
 impl TakeoverOptions {
@@ -87,5 +93,15 @@ impl TakeoverTimeouts {
         if self.batch_records != 0 {
             options.batch_records = self.batch_records;
         }
+        options.spare_within = optional_time(self.spare_within_ms, options.spare_within);
+        options.yield_after = optional_time(self.yield_after_ms, options.yield_after);
+    }
+}
+
+fn optional_time(milliseconds: u32, default: Option<Duration>) -> Option<Duration> {
+    match milliseconds {
+        0 => default,
+        u32::MAX => None,
+        _ => Some(Duration::from_millis(milliseconds.into())),
     }
 }

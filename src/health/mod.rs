@@ -15,7 +15,8 @@ mod verdict;
 
 pub(crate) use self::problem::{Effect, Problem};
 pub(crate) use self::verdict::{Occurrence, Verdict};
-use crate::raft::Role;
+use crate::raft::succession::{self, Contender, EngineRank, HandoverReason};
+use crate::raft::{Fitness, Role};
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, ShardMembers, ShardStatus, Symptom};
 
@@ -106,13 +107,41 @@ pub(crate) fn successors(evidence: &ShardEvidence<'_>, verdict: &Verdict) -> Nod
         Problem::OtherDirectory,
         Problem::Empty,
         Problem::StandingDown,
-        Problem::Behind,
     ]);
-    let able = report.voters.intersection(report.heard).difference(unable);
     let full = verdict.blamed_for([Problem::LogFull, Problem::NoSpace]);
-    let with_room = able.difference(full);
-    // A shard loses nothing by a move from one full log to another.
-    if with_room.is_empty() && full.contains(leader.node) { able } else { with_room }
+    let behind = verdict.blamed_for([Problem::Behind]);
+    let voter = |node: NodeId| Contender { is_behind: behind.contains(node), ..contender(&report, node, full) };
+    let followers = report.voters.difference(unable).without(leader.node).iter().map(voter);
+    let found = succession::successors(HandoverReason::Evacuation, &voter(leader.node), followers);
+    found.iter().map(|next| next.node).collect()
+}
+
+/// Describes a voter from the report of its leader.
+fn contender(report: &HealthReport, node: NodeId, unfit: NodeSet) -> Contender {
+    let is_heard = report.heard.contains(node);
+    let engine = if report.engines.eligible.contains(node) {
+        EngineRank::Ready
+    } else if report.engines.unknown.contains(node) {
+        EngineRank::Unknown
+    } else {
+        EngineRank::Unable
+    };
+    Contender {
+        is_heard,
+        is_responsive: is_heard,
+        fitness: if unfit.contains(node) { Fitness::Impaired } else { Fitness::Fit },
+        has_impaired_lane: report.impaired.contains(node),
+        engine,
+        ..Contender::sound(node)
+    }
+}
+
+/// Whether a leader with a full log can pass the shard on.
+fn has_successor_with_room(report: &HealthReport, leader: NodeId, full: NodeSet) -> bool {
+    let unfit = report.unfit.union(full);
+    let own = contender(report, leader, unfit);
+    let mut voters = report.voters.iter().map(|node| contender(report, node, unfit));
+    voters.any(|next| succession::is_admitted(HandoverReason::LogFull(Index::ZERO), &own, &next))
 }
 
 /// Notes what each witness reports about its own disk.
@@ -148,6 +177,9 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let is_leading = engines.leading.contains(leader);
     verdict.note(Problem::NoEngine, !is_leading && !engines.unknown.contains(leader));
     verdict.note(Problem::EngineSaving, is_leading && engines.saving.contains(leader));
+    verdict.blame(Problem::EngineLags, evidence.select(|witness| witness.has(Symptom::EngineCrawls)));
+    verdict.blame(Problem::EngineThrottled, evidence.select(|witness| witness.has(Symptom::EngineBrakes)));
+    verdict.blame(Problem::EngineSlow, report.slow_engines);
     // A follower does not see the engines of the nodes that it has no link to.
     let spare = engines.eligible.union(engines.unknown).intersection(report.voters).without(leader);
     verdict.note(Problem::NoSpareEngine, is_leading && witness.leads() && report.voters.len() > 1 && spare.is_empty());
@@ -220,12 +252,11 @@ fn assess_leader(evidence: &ShardEvidence<'_>, leader: &Witness, verdict: &mut V
     let frozen = verdict.blamed_for([Problem::DiskStalled, Problem::EntriesLost]);
     let writing = report.heard.union(only(leader.node)).difference(frozen);
     let full = verdict.blamed_for([Problem::LogFull]);
-    let successors = report.voters.intersection(report.heard).difference(report.unfit.union(full));
     if spare_voters(&report, writing).is_none() {
         // An inferred report rests on the caller's own connections.
         let is_certain = leader.report.is_some() || evidence.silent.is_empty();
         verdict.note(if is_certain { Problem::NoMajority } else { Problem::NoLeaderReached }, true);
-    } else if full.contains(leader.node) && successors.is_empty() {
+    } else if full.contains(leader.node) && !has_successor_with_room(&report, leader.node, full) {
         verdict.note(Problem::NoRoom, true);
     } else if report.has(Symptom::CommitStalled) {
         verdict.note(Problem::CommitStalled, true);

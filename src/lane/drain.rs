@@ -18,6 +18,7 @@ use super::context::Context;
 use super::context::drain::{Closing, DrainState, DrainSummary};
 use super::shard::Shard;
 use crate::log::NoRoom;
+use crate::raft::succession::HandoverReason;
 use crate::raft::{Input, Role};
 use crate::types::Time;
 
@@ -131,12 +132,11 @@ fn transfer_all<P: Platform>(
     let retry_at = cx.now.plus(cx.options.election_timeout);
     cx.drain = DrainState::Transferring { until, retry_at, attempts };
     for shard in shards.iter_mut().filter(|shard| shard.raft.role() == Role::Leader) {
-        let mut successors = shard.raft.transfer_targets(cx.now);
-        shard.prefer_engines(cx, &mut successors, false);
-        // A node can send acknowledgements and still not receive, so the next attempt asks another one.
-        if let Some(&to) = successors.get(attempts % successors.len().max(1)) {
-            let steps_down = attempts > 0 && (is_disk_stalled || is_blocked(shard, cx, until));
-            shard.step(cx, if steps_down { Input::StepDown } else { Input::Transfer { to } }, &[]);
+        let steps_down = attempts > 0 && (is_disk_stalled || is_blocked(shard, cx, until));
+        if !steps_down {
+            shard.hand_over(cx, HandoverReason::Stopping, attempts);
+        } else if shard.successor(cx, HandoverReason::Stopping, 0).is_some() {
+            shard.step(cx, Input::StepDown, &[]);
         }
     }
 }

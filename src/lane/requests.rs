@@ -18,7 +18,7 @@ use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
 use crate::log::RecordClass;
 use crate::log::record::WRITER_SESSION;
-use crate::types::{Acks, MemberChange, ShardId, SharedBytes};
+use crate::types::{Acks, ChangeStatus, ShardId, SharedBytes};
 use crate::wire;
 use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
 
@@ -189,6 +189,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Addresses { request, shard }
         | Request::Latencies { request, shard }
         | Request::Change { request, shard, .. }
+        | Request::GuardedChange { request, shard, .. }
         | Request::Founding { request, shard }
         | Request::Leadership { request, shard, .. }
         | Request::Lease { request, shard, .. }
@@ -224,6 +225,10 @@ fn on_request<P: Platform>(
         cx.clients.answer(client, number, Outcome::Invalid);
         return Admission::Done;
     };
+    if shards[at].awaits_upgrade(cx, request) {
+        cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
+        return Admission::Done;
+    }
     dispatch(shards, at, cx, peers, (client, number), request)
 }
 
@@ -253,11 +258,6 @@ fn dispatch<P: Platform>(
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);
             shard.read(cx, LogRead { client, request, from, bytes_max, wait, content });
         }
-        Request::Release { .. } | Request::SetMembers { .. } | Request::Change { .. }
-            if shard.awaits_upgrade(cx, request) =>
-        {
-            cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
-        }
         Request::Base { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Base)),
         Request::Addresses { request, .. } => shard.report_addresses(cx, client, request),
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
@@ -286,7 +286,10 @@ fn dispatch<P: Platform>(
         Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Members { request, .. } => report_members(shard, cx, client, request),
-        Request::Change { request, change, .. } => on_change(shard, cx, client, request, change),
+        Request::Change { change, .. } => answer_change(shard.change_members(cx, change), cx, client, number),
+        Request::GuardedChange { voters, learners, .. } => {
+            answer_change(shard.change_keeping_engine(cx, voters, learners), cx, client, number);
+        }
         Request::Leadership { request, after, .. } => shard.watch_leadership(cx, client, request, after),
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
@@ -297,14 +300,13 @@ fn dispatch<P: Platform>(
     Admission::Done
 }
 
-fn on_change<P: Platform>(
-    shard: &mut Shard,
+fn answer_change<P: Platform>(
+    result: Result<ChangeStatus, Outcome>,
     cx: &mut Context<P>,
     client: ClientRef,
     request: u64,
-    change: Option<MemberChange>,
 ) {
-    match shard.change_members(cx, change) {
+    match result {
         Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
         Err(outcome) => cx.clients.answer(client, request, outcome),
     }

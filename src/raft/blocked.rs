@@ -6,7 +6,7 @@
 use super::message::Fitness;
 use super::progress::Progress;
 use super::{Raft, RoleState, quorum};
-use crate::types::{Index, NodeId, Term, Time};
+use crate::types::{Index, Term, Time};
 
 /// Election timeouts without progress before the first trial.
 const BLOCKED_TIMEOUTS: u32 = 3;
@@ -26,8 +26,8 @@ pub(crate) struct BlockedWatch {
 }
 
 impl BlockedWatch {
-    /// Returns the follower that should lead now, if there is one. Call it once per heartbeat.
-    pub(crate) fn successor(&mut self, raft: &Raft, now: Time) -> Option<NodeId> {
+    /// Returns the number of earlier trials, if another node should lead now. Call it once per heartbeat.
+    pub(crate) fn due_trial(&mut self, raft: &Raft, now: Time) -> Option<usize> {
         if self.commit != raft.commit {
             *self = BlockedWatch { commit: raft.commit, ..BlockedWatch::default() };
         }
@@ -39,10 +39,11 @@ impl BlockedWatch {
             self.unchanged = Some((progress, since));
             return None;
         }
-        let successors = raft.fit_transfer_targets(now, false);
-        let successor = *successors.get(self.trials as usize % successors.len().max(1))?;
+        Some(self.trials as usize)
+    }
+
+    pub(crate) fn count_trial(&mut self) {
         self.trials += 1;
-        Some(successor)
     }
 }
 

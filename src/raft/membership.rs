@@ -135,11 +135,14 @@ impl Raft {
         are_ready.then(|| members.next_step())
     }
 
+    /// Whether this leader is no voter, or will not be one, and can begin a transfer now.
+    pub(crate) fn must_leave(&self) -> bool {
+        !self.members.voters.contains(self.id) && self.has_committed_step() && self.can_propose().is_ok()
+    }
+
     /// As leader that is no voter, or will not be one, returns a successor: the best one, or after an attempt another.
     pub fn successor_of_leaving(&self, now: Time) -> Option<NodeId> {
-        let is_leaving = !self.members.voters.contains(self.id);
-        let is_due = is_leaving && self.has_committed_step() && self.can_propose().is_ok();
-        if !is_due {
+        if !self.must_leave() {
             return None;
         }
         let targets = self.transfer_targets(now);

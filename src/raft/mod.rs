@@ -40,6 +40,7 @@ mod read_index;
 mod recovery;
 mod replication;
 mod rest;
+pub(crate) mod succession;
 mod suspicion;
 mod terms;
 mod transfer;

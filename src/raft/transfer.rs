@@ -7,6 +7,7 @@ use core::cmp::Reverse;
 use super::effects::Effects;
 use super::message::{Fitness, Message};
 use super::progress::{Progress, ProgressState};
+use super::succession::Contender;
 use super::{Raft, RoleState};
 use crate::types::{NodeId, NodeSet, Time};
 
@@ -32,6 +33,21 @@ impl Raft {
         let is_heard = |it: &Progress| self.is_responsive(it, now) || !must_respond && self.is_peer_alive(it.id, now);
         let fit = self.ranked_followers(now).into_iter().filter(|it| it.fitness == Fitness::Fit && is_heard(it));
         fit.map(|follower| follower.id).collect()
+    }
+
+    /// As leader, returns the other voters, with the facts that the protocol knows.
+    pub(crate) fn contenders(&self, now: Time) -> impl Iterator<Item = Contender> {
+        let followers = match &self.state {
+            RoleState::Leader(leader) => &leader.followers[..],
+            _ => &[],
+        };
+        followers.iter().filter(|it| self.members.voters.contains(it.id)).map(move |follower| Contender {
+            is_heard: self.is_peer_alive(follower.id, now),
+            is_responsive: self.is_responsive(follower, now),
+            durable: follower.matched(),
+            fitness: follower.fitness,
+            ..Contender::sound(follower.id)
+        })
     }
 
     fn ranked_followers(&self, now: Time) -> Vec<&Progress> {

@@ -54,6 +54,7 @@ impl Simulator {
             self.check_hung_disks();
         }
         self.settle();
+        self.drill_slow_engines();
         self.check_repairs();
         self.audit();
         self.check_restore();
@@ -288,7 +289,7 @@ impl Simulator {
         self.await_settled();
     }
 
-    fn await_settled(&mut self) {
+    pub(super) fn await_settled(&mut self) {
         let now_ns = self.env.borrow().now_ns;
         let settle_ns = SETTLE_TIMEOUTS * self.plan.election_ns;
         let until_ns =

@@ -33,6 +33,9 @@ pub struct ChangeStatus {
     pub strangers: NodeSet,
     /// A checksum of the data directories that the members name for the voters. 0 if the leader does not state it.
     pub directories: u32,
+    /// The voters with a running engine, if the leader has refused to remove them all. Only
+    /// `Client::change_members_keeping_engine` is refused in this way.
+    pub last_engines: NodeSet,
 }
 
 /// The reason why a leader refuses a change of the members.

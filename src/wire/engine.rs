@@ -6,9 +6,10 @@
 //!     16 second u64  1: a number that changes with the sender's newest checkpoint; 2: the sender's term;
 //!                    3: the read index, 0 if the sender has none
 //!     24 shard  u64  2: the stream; 0 before wire version 7
+//!     32 progress    1: the 16 bytes of `EngineProgress`; 0 before wire version 7
 //!
 //! note bits 0 to 7   0 absent, 1 loading, 2 behind, 3 ready, 4 leading
-//!      bits 8 to 13  the flags of `EngineNote`, in their order; readers ignore later bits
+//!      bits 8 to 13, and 24 to 27: the flags of `EngineNote`, in their order; readers ignore other bits
 //! ```
 //! A peer gets this frame only if it speaks wire version 5.
 
@@ -16,13 +17,16 @@ use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
-use crate::types::{Index, NodeId, NodeSet, ShardId, Term};
+use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, Stamp, Term, Timestamp};
 
 /// The first wire version with the leases of engines, and with confirmed reads.
 pub(crate) const LEASES_SINCE: u8 = 5;
 
 /// The first wire version in which a node advises its engine on checkpoints, and confirms reads of every stream.
 pub(crate) const ADVICE_SINCE: u8 = 7;
+
+/// The bits of the flags in a note. A lease has the last four only since wire version 7.
+const FLAG_BITS: [u32; 10] = [8, 9, 10, 11, 12, 13, 24, 25, 26, 27];
 
 /// The state of the engine beside a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +60,35 @@ pub struct EngineNote {
     pub(crate) is_saving: bool,
     /// The engine leaves checkpoints to other engines, so its node must fetch them.
     pub(crate) wants_copy: bool,
+    /// The engine has lagged a moment ago.
+    pub(crate) has_lagged: bool,
+    /// The engine leads, and has lagged for so long that it should yield.
+    pub(crate) is_crawling: bool,
+    /// The engine leads, and delays submits for a spare engine.
+    pub(crate) is_braking: bool,
+    /// A lane with streams is full, slow or damaged. The node adds this flag.
+    pub(crate) has_impaired_lane: bool,
+}
+
+/// The place and the speed of an engine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct EngineProgress {
+    timestamp: u64,
+    epoch: u32,
+    /// The time for one record while records wait. 0 if the engine loads, saves or hangs, or does not tell.
+    pub(crate) record_ns: u32,
+}
+
+impl EngineProgress {
+    pub(crate) fn new(stamp: Stamp, record_ns: u32) -> EngineProgress {
+        EngineProgress { timestamp: stamp.timestamp.0, epoch: stamp.epoch.0, record_ns }
+    }
+
+    /// The engine has got the safe records up to this stamp. It need not have flushed them.
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp::new(Epoch(self.epoch), Timestamp(self.timestamp))
+    }
 }
 
 /// A node's knowledge of all engines. The engine of a node in none of the first four sets is absent.
@@ -81,6 +114,7 @@ pub(crate) enum EngineMessage {
     Note {
         note: EngineNote,
         checkpoint: u64,
+        progress: EngineProgress,
     },
     /// A follower requests a read index of a stream for its engine.
     Ask {
@@ -117,16 +151,34 @@ impl EngineNote {
         self.may_lead && self.state >= EngineState::Ready
     }
 
-    pub(crate) fn to_word(self) -> u64 {
-        let flags = [self.may_lead, self.wants_lead, self.saves, self.awaits_turn, self.is_saving, self.wants_copy];
-        (8..).zip(flags).fold(self.state as u64, |word, (bit, flag)| word | u64::from(flag) << bit)
+    /// Returns each flag with the number of its bit.
+    fn flags(&mut self) -> impl Iterator<Item = (u32, &mut bool)> {
+        FLAG_BITS.into_iter().zip([
+            &mut self.may_lead,
+            &mut self.wants_lead,
+            &mut self.saves,
+            &mut self.awaits_turn,
+            &mut self.is_saving,
+            &mut self.wants_copy,
+            &mut self.has_lagged,
+            &mut self.is_crawling,
+            &mut self.is_braking,
+            &mut self.has_impaired_lane,
+        ])
+    }
+
+    pub(crate) fn to_word(mut self) -> u64 {
+        let state = self.state as u64;
+        self.flags().fold(state, |word, (bit, flag)| word | u64::from(*flag) << bit)
     }
 
     pub(crate) fn from_word(word: u64) -> Result<EngineNote, DecodeError> {
         let state = *EngineState::ALL.get(usize::from(word as u8)).ok_or(DecodeError::Field("state"))?;
-        let [may_lead, wants_lead, saves, awaits_turn, is_saving, wants_copy] =
-            core::array::from_fn(|at| word >> (8 + at) & 1 == 1);
-        Ok(EngineNote { state, may_lead, wants_lead, saves, awaits_turn, is_saving, wants_copy })
+        let mut note = EngineNote { state, ..EngineNote::default() };
+        for (bit, flag) in note.flags() {
+            *flag = word >> bit & 1 == 1;
+        }
+        Ok(note)
     }
 }
 
@@ -154,34 +206,32 @@ impl EngineSurvey {
         let sets = [self.loading, self.behind, self.ready, self.leading];
         sets.iter().position(|set| set.contains(node)).map_or(EngineState::Absent, |at| EngineState::ALL[at + 1])
     }
-
-    /// Decodes the answer to a lease. A later build may append fields.
-    pub(crate) fn decode(body: &[u8]) -> Option<EngineSurvey> {
-        body.get(..size_of::<EngineSurvey>()).map(bytemuck::pod_read_unaligned)
-    }
 }
 
 impl EngineMessage {
     /// Encodes the message as a whole frame.
     pub(crate) fn encode(&self) -> [u8; 96] {
-        let [kind, first, second, shard] = match *self {
-            EngineMessage::Note { note, checkpoint } => [1, note.to_word(), checkpoint, 0],
-            EngineMessage::Ask { shard, token, term } => [2, token, term.0, shard.0.into()],
-            EngineMessage::Answer { token, index } => [3, token, index.unwrap_or_default().0, 0],
+        let row = match *self {
+            EngineMessage::Note { note, checkpoint, progress } => {
+                [[1, note.to_word()], [checkpoint, 0], bytemuck::cast(progress), [0; 2]]
+            }
+            EngineMessage::Ask { shard, token, term } => [[2, token], [term.0, shard.0.into()], [0; 2], [0; 2]],
+            EngineMessage::Answer { token, index } => [[3, token], [index.unwrap_or_default().0, 0], [0; 2], [0; 2]],
         };
-        frame::encode_row(FrameKind::Engine, &bytemuck::cast([kind, first, second, shard, 0, 0, 0, 0]))
+        frame::encode_row(FrameKind::Engine, &bytemuck::cast(row))
     }
 
     /// Decodes a whole frame.
     pub(crate) fn decode(frame: &[u8]) -> Result<EngineMessage, DecodeError> {
         let (table, body) = frame::decode_kind(FrameKind::Engine, frame)?;
         let [row] = table else { return Err(DecodeError::Field("count")) };
-        let [kind, first, second, shard, reserved @ ..]: [u64; 8] = bytemuck::pod_read_unaligned(row);
-        if reserved != [0; 4] || (shard != 0 && kind != 2) || !body.is_empty() {
+        let [[kind, first], [second, shard], progress, reserved]: [[u64; 2]; 4] = bytemuck::pod_read_unaligned(row);
+        if reserved != [0; 2] || (progress != [0; 2] && kind != 1) || (shard != 0 && kind != 2) || !body.is_empty() {
             return Err(DecodeError::Field("reserved"));
         }
         if kind == 1 {
-            return Ok(EngineMessage::Note { note: EngineNote::from_word(first)?, checkpoint: second });
+            let progress = bytemuck::cast(progress);
+            return Ok(EngineMessage::Note { note: EngineNote::from_word(first)?, checkpoint: second, progress });
         }
         let token = check_position("token", first)?;
         let position = check_position("position", second)?;
@@ -201,11 +251,11 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let notes = (8..14).zip(EngineState::ALL.into_iter().cycle()).map(|(bit, state)| {
+        let notes = FLAG_BITS.into_iter().zip(EngineState::ALL.into_iter().cycle()).map(|(bit, state)| {
             let word = 1 << bit | state as u64;
             let note = EngineNote::from_word(word).unwrap();
             assert_eq!((note.state, note.to_word()), (state, word));
-            EngineMessage::Note { note, checkpoint: 7 }
+            EngineMessage::Note { note, checkpoint: 7, progress: EngineProgress::new(Stamp::MAX, bit) }
         });
         let others = [
             EngineMessage::Ask { shard: ShardId(4), token: 5, term: Term(3) },

@@ -32,10 +32,12 @@ pub enum Feature {
     CheckedSketches,
     /// Read indexes of every stream for the engine of a follower.
     StreamReads,
+    /// Notes with the progress of an engine.
+    EngineProgress,
 }
 
 impl Feature {
-    const ALL: [Feature; 12] = [
+    const ALL: [Feature; 13] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -48,6 +50,7 @@ impl Feature {
         Feature::AllowsWriters,
         Feature::CheckedSketches,
         Feature::StreamReads,
+        Feature::EngineProgress,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -62,7 +65,7 @@ impl Feature {
             Feature::Surveys => versions.wire_max >= super::engine::LEASES_SINCE,
             Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
             Feature::CheckedSketches => versions.wire_max >= super::repair::CHECKED_SKETCHES_SINCE,
-            Feature::StreamReads => versions.wire_max >= super::engine::ADVICE_SINCE,
+            Feature::StreamReads | Feature::EngineProgress => versions.wire_max >= super::engine::ADVICE_SINCE,
             Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
             Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
         }

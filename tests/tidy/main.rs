@@ -51,7 +51,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("watermark",       &["log::bundle", "log::record"]),
     ("checkpoint",      &["os::flock", "watermark"]),
     ("lane",            &["identity", "io", "log", "raft", "watermark", "wire"]),
-    ("health",          &["raft::Role", "wire::client"]),
+    ("health",          &["raft::Fitness", "raft::Role", "raft::succession", "wire::client"]),
     ("metrics",         &["health", "os::affinity", "wire::engine"]),
     ("client",          &["address", "health", "log::assemble", "log::bundle", "log::record", "raft::Role", "security", "watermark", "wire"]),
     ("client::ring",    &["checkpoint", "log::bundle", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),

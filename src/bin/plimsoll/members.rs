@@ -58,6 +58,9 @@ pub(crate) struct SetArguments {
     /// Do not ask, even if the cluster then survives fewer failures
     #[arg(short, long)]
     yes: bool,
+    /// Go on even if no remaining voter has a running engine
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: WaitArguments,
 }
@@ -82,6 +85,9 @@ pub(crate) struct RemoveArguments {
     /// Do not ask, even if the cluster then survives fewer failures
     #[arg(short, long)]
     yes: bool,
+    /// Go on even if no remaining voter has a running engine
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: WaitArguments,
 }
@@ -135,6 +141,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             if !is_interactive() {
                 change.known = None;
             }
+            change.keeps_engine = !arguments.force;
             change.set(voters, learners)
         }
         Command::Add(arguments) => {
@@ -158,6 +165,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
                 return Err(CommandError("no voter would be left; add the new voters first".to_owned()));
             }
             confirm(&mut change.client, present, (voters, learners), arguments.yes)?;
+            change.keeps_engine = !arguments.force;
             change.set(voters, learners)
         }
         Command::Replace(arguments) => {
@@ -242,6 +250,8 @@ struct Change {
     /// Time at which the command says why it waits. `None` once it has said so.
     explain_at: Option<Instant>,
     json: bool,
+    /// Whether the leader must refuse to remove the last running engine.
+    keeps_engine: bool,
     /// Whether some shard was not as requested when this command asked.
     has_changed: bool,
     /// The last answer of a leader.
@@ -266,6 +276,7 @@ impl Change {
             until,
             explain_at,
             json: arguments.json,
+            keeps_engine: false,
             has_changed: false,
             status: ChangeStatus::default(),
             known: None,
@@ -436,6 +447,9 @@ impl Change {
             }
             // Another request would begin another replacement.
             (Progress::Begun, MemberChange::Replace(_)) => self.client.change_status(shard, self.options.deadline),
+            _ if self.keeps_engine && shard == ShardId(0) => {
+                self.client.change_members_keeping_engine(change, self.options.deadline)
+            }
             _ => self.client.change_members(shard, change, self.options.deadline),
         };
         self.status = match answer {
@@ -458,6 +472,13 @@ impl Change {
         // Shard 0 has begun, and the others will follow it. A refusal would claim that nothing changes.
         if shard != ShardId(0) && matches!(self.status.refusal, Some(Refusal::NoMajority(_))) {
             return Ok(before);
+        }
+        if !self.status.last_engines.is_empty() {
+            return Err(CommandError(format!(
+                "nothing has changed, because no transaction would commit: engines run only beside the voters {}. Start an \
+                 engine beside a remaining voter, or add --force",
+                self.status.last_engines
+            )));
         }
         if let Some(why) = self.status.describe_refusal() {
             return Err(CommandError(format!("shard {shard}: {why}")));

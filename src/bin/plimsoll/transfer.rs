@@ -35,6 +35,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let options = arguments.target.options_with(arguments.to.or(arguments.all_from).as_slice())?;
     let mut client = Client::connect(options.clone())?;
     if let (Some(shard), Some(to)) = (arguments.shard, arguments.to) {
+        if let Some(why) = reason_to_return(&mut client, ShardId(shard), NodeId(to)) {
+            print_error(&why);
+            return Ok(CommandResult::Failed);
+        }
         return transfer(&mut client, ShardId(shard), NodeId(to), options.deadline);
     }
     let from = NodeId(arguments.all_from.expect("the parser requires one of the two"));
@@ -42,7 +46,28 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     drain(&mut client, from, options.deadline)
 }
 
-/// Transfers each shard of a node to the successor that leads the fewest shards.
+/// Explains why the nodes would move an engine's stream back from the node `to`, if they would.
+fn reason_to_return(client: &mut Client, shard: ShardId, to: NodeId) -> Option<String> {
+    if shard.0 >= client.shards() {
+        return None;
+    }
+    let overview = Overview::collect(client, shard.0..shard.0 + 1, STATUS_TIMEOUT);
+    let leader = overview.leader(shard).filter(|leader| *leader != to && overview.follows_engine(shard))?;
+    if shard != ShardId(0) {
+        let home = client.status(leader, ShardId(0), STATUS_TIMEOUT).ok()?.leader.filter(|home| *home != to)?;
+        return Some(format!(
+            "shard {shard} is an engine's stream, and stays with shard 0 on node {home}; transfer shard 0 instead"
+        ));
+    }
+    (!overview.successors(shard).contains(to)).then(|| {
+        format!(
+            "shard 0 stays on node {leader}, because node {to} has no ready engine, is behind, or has a full, slow or \
+             damaged lane; see `plimsoll status`"
+        )
+    })
+}
+
+/// Transfers each shard of a node to the successor that leads the fewest shards. An engine's streams follow shard 0.
 fn drain(client: &mut Client, from: NodeId, deadline: Duration) -> Result<CommandResult, CommandError> {
     let overview = Overview::collect(client, 0..client.shards(), deadline);
     let answering = overview.nodes.iter().filter(|node| node.answers());
@@ -54,9 +79,12 @@ fn drain(client: &mut Client, from: NodeId, deadline: Duration) -> Result<Comman
         print_line(&format!("node {from} leads no shard"));
     }
     let mut result = CommandResult::Passed;
+    let mut home = overview.leader(ShardId(0));
     for shard in shards {
+        let follows = shard != ShardId(0) && overview.follows_engine(shard);
         loop {
             let able = led.iter_mut().filter(|(node, _)| overview.successors(shard).contains(**node));
+            let able = able.filter(|(node, _)| !follows || Some(**node) == home);
             let Some((&to, of_target)) = able.min_by_key(|(_, shards)| shards.len()) else {
                 print_error(&format!("no voter can take shard {shard} from node {from}; see `plimsoll status`"));
                 result = CommandResult::Failed;
@@ -64,6 +92,9 @@ fn drain(client: &mut Client, from: NodeId, deadline: Duration) -> Result<Comman
             };
             if matches!(transfer(client, shard, to, deadline)?, CommandResult::Passed) {
                 of_target.push(shard);
+                if shard == ShardId(0) {
+                    home = Some(to);
+                }
                 break;
             }
             // Each offer stops the shard's commits for a while, so this node gets no further offer.

@@ -8,6 +8,7 @@ use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError};
 use crate::types::{ChangeStatus, Index, MemberChange, NodeId, NodeSet, Refusal, ShardId};
 use crate::wire::client::{CHANGES_SINCE, Outcome, Request};
+use crate::wire::engine::ADVICE_SINCE;
 
 /// Pause before a refused change is requested again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -31,7 +32,20 @@ impl Client {
         change: MemberChange,
         timeout: Duration,
     ) -> Result<ChangeStatus, ClientError> {
-        self.request_change(shard, Some(change), timeout).map(|(_, status)| status)
+        self.request_change(shard, Some(change), false, timeout).map(|(_, status)| status)
+    }
+
+    /// Requests a change of shard 0 like [`Client::change_members`]. The leader also refuses to remove the last voter
+    /// with a running engine: see [`ChangeStatus::last_engines`]. A leader before 0.1.3 does not check that.
+    ///
+    /// # Errors
+    /// As [`Client::change_members`].
+    pub fn change_members_keeping_engine(
+        &mut self,
+        change: MemberChange,
+        timeout: Duration,
+    ) -> Result<ChangeStatus, ClientError> {
+        self.request_change(ShardId(0), Some(change), true, timeout).map(|(_, status)| status)
     }
 
     /// Returns the state of the shard's members, as its leader sees them.
@@ -39,7 +53,7 @@ impl Client {
     /// # Errors
     /// If no leader answers within `timeout`.
     pub fn change_status(&mut self, shard: ShardId, timeout: Duration) -> Result<ChangeStatus, ClientError> {
-        self.request_change(shard, None, timeout).map(|(_, status)| status)
+        self.request_change(shard, None, false, timeout).map(|(_, status)| status)
     }
 
     /// Requests these members, and returns the leader. A refusal becomes an error that names an absent node.
@@ -49,7 +63,8 @@ impl Client {
         (voters, learners): (NodeSet, NodeSet),
         timeout: Duration,
     ) -> Result<(NodeId, ChangeStatus), ClientError> {
-        let (leader, status) = self.request_change(shard, Some(MemberChange::Set { voters, learners }), timeout)?;
+        let (leader, status) =
+            self.request_change(shard, Some(MemberChange::Set { voters, learners }), false, timeout)?;
         let Some(why) = status.describe_refusal() else { return Ok((leader, status)) };
         let node = status.absent().intersection(voters).iter().next().unwrap_or(leader);
         let address = self.options.address(self.member_index(node)?, shard.lane(self.lanes));
@@ -60,12 +75,13 @@ impl Client {
         &mut self,
         shard: ShardId,
         change: Option<MemberChange>,
+        keeps_engine: bool,
         timeout: Duration,
     ) -> Result<(NodeId, ChangeStatus), ClientError> {
         let until = after(timeout);
         loop {
             let answer = self.request_leader(shard, timeout, |client, node, until| {
-                client.ask_for_change(node, shard, change, until).map(|status| (node, status))
+                client.ask_for_change(node, shard, change, keeps_engine, until).map(|status| (node, status))
             })?;
             let retry_at = Instant::now() + RETRY_PAUSE;
             if !matches!(answer.1.refusal, Some(Refusal::NoMajority(_))) || retry_at > until {
@@ -82,6 +98,7 @@ impl Client {
         node: NodeId,
         shard: ShardId,
         change: Option<MemberChange>,
+        keeps_engine: bool,
         until: Instant,
     ) -> Result<ChangeStatus, ClientError> {
         // An older node would close the connection. The greeting of lane 0 states the version.
@@ -89,7 +106,14 @@ impl Client {
         if self.versions(node).is_some_and(|versions| versions.wire_max < CHANGES_SINCE) {
             return self.ask_older_leader(node, shard, change, until);
         }
-        match self.request(node, shard, until, |request| Request::Change { request, shard, change })? {
+        let is_guarded = keeps_engine && self.versions(node).is_some_and(|versions| versions.wire_max >= ADVICE_SINCE);
+        let answer = self.request(node, shard, until, |request| match change {
+            Some(MemberChange::Set { voters, learners }) if is_guarded => {
+                Request::GuardedChange { request, shard, voters, learners }
+            }
+            _ => Request::Change { request, shard, change },
+        });
+        match answer? {
             Response::Records(answer) => {
                 ChangeStatus::decode(&answer.bytes).map_err(|error| ClientError::malformed(node, error))
             }

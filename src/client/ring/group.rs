@@ -49,7 +49,8 @@ impl Attachment {
 
     /// Begins or renews the engine's lease.
     pub(crate) fn lease(&mut self, lease: LeaseRequest) -> Result<RequestId, RingError> {
-        self.send_request(|request, shard| Request::Lease { request, shard, lease })
+        let shard = self.shard;
+        self.send(|request| Request::Lease { request, shard, lease }, lease.body())
     }
 
     /// Declares bundles with this number of streams.

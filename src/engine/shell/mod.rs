@@ -169,7 +169,9 @@ impl Takeover {
     /// instead of waiting for room.
     #[inline]
     pub fn try_submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        self.0.state.streams.submit(stream, epoch, parts)
+        let state = &self.0.state;
+        state.admit(epoch)?;
+        state.streams.submit(stream, epoch, parts)
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.

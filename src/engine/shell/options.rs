@@ -111,6 +111,12 @@ pub struct TakeoverOptions {
     /// Time after which another engine leads, if this engine's process is frozen or a callback does not return. `load`
     /// may take any time, and `save` four times as long. The default is 5 s, and the minimum is 200 ms.
     pub timeout: Duration,
+    /// The leading engine delays its submits, so that a spare engine could catch up within this time. It does not wait
+    /// for a spare below a tenth of its own rate. The default is 5 s, and the minimum is 200 ms. `None` turns it off.
+    pub spare_within: Option<Duration>,
+    /// The leading engine yields to a spare that keeps up, once it has lagged by `patience` for this time. The default
+    /// is 10 s, and the minimum is 200 ms. `None` turns it off.
+    pub yield_after: Option<Duration>,
     /// Time for which [`Takeover::new`](super::Takeover::new) waits for a node in another process to start. The default
     /// is 10 s.
     pub node_wait: Duration,
@@ -150,6 +156,8 @@ impl TakeoverOptions {
             first_leader_wait: Duration::from_secs(30),
             patience: Duration::from_secs(1),
             timeout: Duration::from_secs(5),
+            spare_within: Some(Duration::from_secs(5)),
+            yield_after: Some(Duration::from_secs(10)),
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),
@@ -192,6 +200,10 @@ impl TakeoverOptions {
             format!("`patience` is {patience:?}; give {PATIENCE_MIN:?} to {PATIENCE_MAX:?}")
         } else if *timeout < TIMEOUT_MIN {
             format!("`timeout` is {timeout:?}; give {TIMEOUT_MIN:?} or more")
+        } else if let Some(time) = self.spare_within.filter(|time| *time < TIMEOUT_MIN) {
+            format!("`spare_within` is {time:?}; give {TIMEOUT_MIN:?} or more, or turn it off")
+        } else if let Some(time) = self.yield_after.filter(|time| *time < TIMEOUT_MIN) {
+            format!("`yield_after` is {time:?}; give {TIMEOUT_MIN:?} or more, or turn it off")
         } else if !(1..=RING_BYTES_MAX).contains(buffer_bytes) {
             format!("`buffer_bytes` is {buffer_bytes}; give 1 to {RING_BYTES_MAX}")
         } else if !(1..=BATCH_RECORDS_MAX).contains(batch_records) {
@@ -221,6 +233,8 @@ impl TakeoverOptions {
             first_leader_wait: self.first_leader_wait,
             patience: self.patience,
             timeout: self.timeout,
+            spare_within: self.spare_within,
+            yield_after: self.yield_after,
             batch_records: self.batch_records,
             first_token: random_u64() >> 8,
             tick: TICK,

@@ -145,6 +145,7 @@ impl OwnedStream {
     #[inline]
     pub fn try_submit(&mut self, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
         let shared = &self.takeover.0;
+        shared.state.admit(epoch)?;
         match &mut self.rooms {
             RoomSource::Ring(ring) => ring.submit(shared, epoch, record, self.len_max),
             RoomSource::Private(_) => shared.bundler().submit(SubmittingThread::Owner, self.stream, epoch, &[record]),
@@ -166,6 +167,7 @@ impl OwnedStream {
             limits.check(self.stream, len_bytes)?;
             return Err(SubmitRefusal::ExceedsRing { len_bytes, max: self.len_max });
         }
+        shared.state.admit(epoch)?;
         match &mut self.rooms {
             RoomSource::Ring(ring) => ring.make_room(shared, epoch, len_bytes),
             RoomSource::Private(room) => shared.bundler().reserve(self.stream, epoch, len_bytes, room),

@@ -77,6 +77,8 @@ pub(crate) struct StreamSet<P: StreamPort> {
     uses: Box<[CachePadded<StreamUse>]>,
     /// The timestamp of the last record of the tenure.
     clock: CachePadded<AtomicU64>,
+    /// The number of timestamps that the clock has passed over in the tenure.
+    skipped: AtomicU64,
     rounds: CachePadded<NoticeRounds>,
 }
 
@@ -107,6 +109,7 @@ impl<P: StreamPort> StreamSet<P> {
             ports: ports.collect(),
             uses: (0..options.streams).map(|_| CachePadded::default()).collect(),
             clock: CachePadded::default(),
+            skipped: AtomicU64::new(0),
             rounds: CachePadded::new(NoticeRounds::new(options.streams)),
         }
     }
@@ -275,9 +278,16 @@ impl<P: StreamPort> StreamSet<P> {
         Timestamp(self.clock.load(Ordering::Acquire))
     }
 
+    /// The number of timestamps of the tenure without a record. Read it after the clock: it may then be too high for a
+    /// moment, and is never too low.
+    pub(crate) fn skipped(&self) -> u64 {
+        self.skipped.load(Ordering::Relaxed)
+    }
+
     /// Begins a tenure. All streams are cleared. No stream accepts records at the time of the call.
     pub(crate) fn open(&self, epoch: Epoch) {
         let _rounds = self.begin_rounds(epoch);
+        self.skipped.store(0, Ordering::Relaxed);
         self.clock.store(CLAIM.0, Ordering::Release);
         self.for_each(|buffer| buffer.open(epoch));
     }

@@ -127,7 +127,11 @@ impl<P: StreamPort> StreamSet<P> {
     #[cold]
     fn unpark(&self, stream: usize) {
         self.rounds.set_active(stream, true);
-        self.clock.fetch_max(self.last(stream).0, Ordering::AcqRel);
+        let promise = self.last(stream).0;
+        let most = promise.saturating_sub(self.clock().0);
+        self.skipped.fetch_add(most, Ordering::Relaxed);
+        let before = self.clock.fetch_max(promise, Ordering::AcqRel);
+        self.skipped.fetch_sub(most.saturating_sub(promise.saturating_sub(before)), Ordering::Relaxed);
     }
 
     /// Notes the watermark, and begins the round that has waited for it.

@@ -10,10 +10,10 @@ use super::clients::{ClientRef, Clients};
 use super::save_requests::SaveRequests;
 use crate::io::{ClientTransport as _, PeerTransport};
 use crate::lane::Platform;
-use crate::types::{Index, NodeId, Time};
+use crate::types::{Index, NodeId, NodeSet, Time};
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseRequest, Reply, Request, StreamRequest};
-use crate::wire::engine::{EngineMessage, EngineNote};
+use crate::wire::client::{LeaseRequest, PaceReport, Reply, Request, SpareTable, StreamRequest};
+use crate::wire::engine::{EngineMessage, EngineNote, EngineProgress, EngineState};
 
 /// The pauses between moves double at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
@@ -56,6 +56,7 @@ pub(crate) struct PeerNote {
     pub(crate) peer: NodeId,
     pub(crate) note: EngineNote,
     pub(crate) checkpoint: u64,
+    pub(crate) progress: EngineProgress,
     pub(crate) heard_at: Time,
 }
 
@@ -119,6 +120,25 @@ impl EngineWatch {
         self.notes.iter().find(|it| it.peer == peer).map(|it| it.note).unwrap_or_default()
     }
 
+    /// Returns the figures of the own engine, or zeros.
+    pub(crate) fn own_pace(&self) -> PaceReport {
+        self.lease.and_then(|lease| lease.terms.pace).unwrap_or_default()
+    }
+
+    /// Returns the progress of the engines beside the other voters.
+    pub(crate) fn spares(&self, voters: NodeSet) -> SpareTable {
+        let mut table = SpareTable::default();
+        for known in voters.iter().filter_map(|voter| self.notes.iter().find(|it| it.peer == voter)) {
+            if known.note.state == EngineState::Leading && known.progress.stamp() > table.leader.stamp() {
+                table.leader = known.progress;
+            }
+            if known.note.may_lead {
+                table.push(known.peer, known.progress);
+            }
+        }
+        table
+    }
+
     /// Answers a peer's request for a read index.
     pub(crate) fn answer_peer(&mut self, peer: NodeId, token: u64, index: Option<Index>) {
         self.outgoing.push((peer, EngineMessage::Answer { token, index }));
@@ -149,9 +169,20 @@ impl<P: Platform> Context<P> {
 
     /// Returns the note of the engine beside this node.
     pub(crate) fn own_note(&self) -> EngineNote {
-        let note = self.engines.lease.map(|lease| lease.terms.note).unwrap_or_default();
-        let can_serve = self.streams.as_ref().is_some_and(|streams| !streams.table.has_stuck_scan());
-        EngineNote { may_lead: note.may_lead && can_serve && !self.drain.is_requested(), ..note }
+        let Some(table) = self.streams.as_ref().map(|streams| &streams.table) else { return EngineNote::default() };
+        let mut note = self.engines.lease.map(|lease| lease.terms.note).unwrap_or_default();
+        note.may_lead &= !table.has_stuck_scan() && !self.drain.is_requested();
+        note.has_impaired_lane = table.hints.impaired_lanes.has_any();
+        if note.state == EngineState::Ready && table.hints.stalled_lanes.has_any() {
+            note.state = EngineState::Behind;
+        }
+        note
+    }
+
+    /// Returns the nodes whose note satisfies a condition, among this node and its peers.
+    pub(crate) fn engines_where(&self, is_wanted: impl Fn(&EngineNote) -> bool) -> NodeSet {
+        let peers = self.engines.notes.iter().filter(|it| is_wanted(&it.note)).map(|it| it.peer);
+        peers.chain(is_wanted(&self.own_note()).then_some(self.options.node)).collect()
     }
 }
 

@@ -10,10 +10,12 @@
 pub(super) mod idle;
 pub(super) mod space;
 pub(super) mod stall;
+mod streams;
 
 use core::time::Duration;
 
 use self::space::{SpaceWatch, report_due_releases};
+use self::streams::StreamFitness;
 use super::context::Context;
 use super::events::Impairment;
 use super::shard::Shard;
@@ -22,7 +24,8 @@ use super::shard::transfer::is_full;
 use super::{LaneOptions, Observer, Platform};
 use crate::io::Disk;
 use crate::log::Log;
-use crate::raft::{Fitness, Input, Role};
+use crate::raft::succession::HandoverReason;
+use crate::raft::{Fitness, Role};
 use crate::types::Time;
 
 /// Election timeouts for which a disk must be slow before it counts as slow.
@@ -92,6 +95,7 @@ pub(crate) struct HealthCheck {
     next_commit_note: Time,
     next_commit_sample: Time,
     space: SpaceWatch,
+    streams: StreamFitness,
 }
 
 impl HealthCheck {
@@ -192,6 +196,7 @@ impl HealthCheck {
         if self.impairment != before {
             self.update_fitness(shards);
         }
+        self.streams.review(shards, cx);
         let Some(why) = self.impairment else { return };
         let is_backing_off = why.is_slowness() && cx.now < self.backoff_until;
         let is_early = why == Impairment::LogFull && self.full_time < FULL_HEARTBEATS * cx.options.heartbeat;
@@ -243,9 +248,11 @@ fn pass_blocked_shards<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     let mut from = 0;
     while let Some(at) = cx.timers.awake.next(from) {
         let shard = &mut shards[at];
-        if let Some(to) = shard.blocked.successor(&shard.raft, cx.now) {
+        if let Some(trials) = shard.blocked.due_trial(&shard.raft, cx.now)
+            && let Some(to) = shard.hand_over(cx, HandoverReason::Blocked, trials)
+        {
+            shard.blocked.count_trial();
             cx.observer.leader_blocked(shard.id, to);
-            shard.step(cx, Input::Transfer { to }, &[]);
         }
         from = at + 1;
     }

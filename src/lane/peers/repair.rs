@@ -16,8 +16,9 @@ use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::{LogEvent, OVERDUE_TICKS, ShardDamage};
+use crate::raft::succession::HandoverReason;
 use crate::raft::{Fitness, Input, Role, Span};
-use crate::types::{EntryId, Index, NodeId, NodeSet, ShardId, Time};
+use crate::types::{EntryId, Index, NodeId, ShardId, Time};
 use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
@@ -227,16 +228,15 @@ impl Shard {
         let is_stuck = commit == state.commit && commit < self.raft.last().index;
         state.commit = commit;
         state.stuck_ticks = if is_stuck { state.stuck_ticks + 1 } else { 0 };
-        let holders: NodeSet = self.raft.progress().filter(|(_, last)| *last >= index).map(|(node, _)| node).collect();
-        let successor = self.raft.fit_transfer_targets(cx.now, false).into_iter().find(|node| holders.contains(*node));
         if state.stuck_ticks >= STUCK_TICKS && !self.is_only_elector(cx) {
             cx.observer.leadership_released(self.id, None, Impairment::LogDamaged);
             self.step(cx, Input::StepDown, &[]);
             self.raft.abstain_until(cx.now.plus(ABSTAIN_TIMEOUTS * cx.options.election_timeout));
-        } else if let Some(to) = successor.filter(|_| cx.now >= state.next_transfer) {
+        } else if cx.now >= state.next_transfer
+            && let Some(to) = self.hand_over(cx, HandoverReason::LogDamaged(index), 0)
+        {
             state.next_transfer = cx.now.plus(RETRY_TIMEOUTS * cx.options.election_timeout);
             cx.observer.leadership_released(self.id, Some(to), Impairment::LogDamaged);
-            self.step(cx, Input::Transfer { to }, &[]);
         }
     }
 }

@@ -13,7 +13,8 @@ use core::time::Duration;
 use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::raft::{Input, Role};
+use crate::raft::Role;
+use crate::raft::succession::HandoverReason;
 use crate::types::{NodeId, NodeSet, Time};
 
 /// Election timeouts for which the preferred leader must have been present.
@@ -104,7 +105,7 @@ impl Shard {
         if self.raft.can_propose().is_ok() && self.raft.is_ready_to_lead(to, cx.now) {
             (self.balance.last, self.balance.present_since) = ((wait, cx.now), cx.now);
             cx.timers.next_balance_at = cx.now.plus(cx.options.heartbeat);
-            self.step(cx, Input::Transfer { to }, &[]);
+            self.hand_over(cx, HandoverReason::Balance(to), 0);
         }
     }
 }

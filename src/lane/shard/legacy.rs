@@ -11,16 +11,17 @@ use crate::wire::features::Feature;
 impl Shard {
     /// Whether this leader must refuse a release or a change of members, because a connected peer would reject its
     /// entry. If such peers are a majority, the shard would commit nothing any more.
-    #[cold]
+    #[inline]
     pub(crate) fn awaits_upgrade<P: Platform>(&self, cx: &Context<P>, request: &Request<'_>) -> bool {
         let members = self.raft.members();
         let needs_entry = match *request {
             Request::SetMembers { voters, learners, .. }
+            | Request::GuardedChange { voters, learners, .. }
             | Request::Change { change: Some(MemberChange::Set { voters, learners }), .. } => {
                 (voters, learners) != (members.target, members.learners)
             }
-            Request::Change { change: None, .. } => false,
-            _ => true,
+            Request::Release { .. } | Request::Change { change: Some(_), .. } => true,
+            _ => false,
         };
         needs_entry && self.raft.role() == Role::Leader && cx.has_legacy_peer()
     }

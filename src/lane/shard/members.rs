@@ -6,9 +6,11 @@ use crate::lane::context::Context;
 use crate::lane::{Observer, Platform};
 use crate::log::record::RecordKind;
 use crate::log::{NamedMembers, NewEntry, record};
-use crate::raft::{ChangeError, Decision, Input, Role};
+use crate::raft::succession::HandoverReason;
+use crate::raft::{ChangeError, Decision, Role};
 use crate::types::{ChangeStatus, Index, MemberChange, Members, NodeSet, Refusal};
 use crate::wire::client::{BusyReason, Outcome, ShardMembers};
+use crate::wire::features::Feature;
 
 impl Shard {
     /// Starts a change of the shard's members, unless it is refused, and returns their state. The leader, and any later
@@ -25,6 +27,23 @@ impl Shard {
         };
         let status = self.raft.change_status(cx.now, change, |node| cx.connected_peers.store_tag(node));
         Ok(ChangeStatus { refusal, ..status })
+    }
+
+    /// Starts to change the shard's voters and learners, unless that removes the last running engine from the voters.
+    pub(crate) fn change_keeping_engine<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        voters: NodeSet,
+        learners: NodeSet,
+    ) -> Result<ChangeStatus, Outcome> {
+        let members = self.raft.members();
+        let running = cx.engines_where(|note| note.may_lead);
+        let last_engines = running.intersection(members.voters);
+        let kept = running.union(cx.connected_peers.without(Feature::Surveys)).intersection(voters);
+        if last_engines.is_empty() || !kept.is_empty() || voters == members.target {
+            return self.change_members(cx, Some(MemberChange::Set { voters, learners }));
+        }
+        Ok(ChangeStatus { last_engines, ..self.change_members(cx, None)? })
     }
 
     /// Starts to change the shard's voters and learners, for a client that knows no refusals.
@@ -89,8 +108,9 @@ impl Shard {
         }
         if let Some(members) = self.raft.next_safe_members(cx.now, |node| cx.connected_peers.store_tag(node)) {
             self.append_members(cx, members);
-        } else if let Some(to) = self.raft.successor_of_leaving(cx.now) {
-            self.step(cx, Input::Transfer { to }, &[]);
+        } else if self.raft.must_leave() {
+            self.hand_over(cx, HandoverReason::Leaving, self.transfer_attempts.made);
+            self.transfer_attempts.made += 1;
         }
     }
 

@@ -13,6 +13,7 @@ mod backlog;
 mod balance;
 mod class;
 mod follower;
+mod handover;
 pub(super) mod large_records;
 mod legacy;
 mod members;
@@ -47,6 +48,7 @@ use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::bundle::BUNDLE_SESSION;
 use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard, record};
+use crate::raft::succession::HandoverReason;
 use crate::raft::{AppendPlan, BlockedWatch, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
@@ -489,10 +491,9 @@ impl Shard {
         if !self.raft.members().voters.contains(to) {
             return Outcome::Invalid;
         }
-        if to != cx.options.node && !self.raft.can_take_over(to, cx.now) {
+        if to != cx.options.node && self.hand_over(cx, HandoverReason::Requested(to), 0).is_none() {
             return Outcome::Busy(BusyReason::Target);
         }
-        self.step(cx, Input::Transfer { to }, &[]);
         Outcome::Accepted
     }
 }

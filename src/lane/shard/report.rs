@@ -135,6 +135,7 @@ impl Shard {
         report.note(Symptom::LacksEntries, !self.is_recovering() && raft.lacks_entries());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
+        self.report_contenders(cx, &mut report);
         if self.position == 0 && cx.engines.has_takeover() {
             self.report_engines(cx, &mut report);
         }

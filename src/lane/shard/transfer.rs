@@ -1,15 +1,14 @@
 //! Transfer of a shard's leadership while this node cannot serve.
 
-use alloc::vec::Vec;
-
 use super::Shard;
 use crate::io::Disk;
 use crate::lane::context::Context;
 use crate::lane::events::Impairment;
 use crate::lane::{LaneOptions, Observer, Platform};
 use crate::log::{Log, NoRoom, RecordClass};
+use crate::raft::succession::HandoverReason;
 use crate::raft::{Input, Role};
-use crate::types::{NodeId, Time};
+use crate::types::{Index, Time};
 use crate::wire::client::Outcome;
 
 /// Minimum time, in election timeouts, that a new leader keeps leadership although its disk or its core is slow.
@@ -57,20 +56,17 @@ impl Shard {
             self.step(cx, Input::StepDown, &[]);
             return true;
         }
-        let mut successors = self.raft.fit_transfer_targets(cx.now, why.is_slowness());
-        if why == Impairment::LogFull {
-            // The entries that a follower has not acknowledged yet may fill its log, too.
-            let last = self.raft.last().index;
-            successors.retain(|node| self.raft.progress().any(|progress| progress == (*node, last)));
-        }
-        // A slow node that serves is better than a fast node without an engine.
-        self.prefer_engines(cx, &mut successors, why.is_slowness());
-        let Some(&to) = successors.get(made % successors.len().max(1)) else { return false };
+        let reason = match why {
+            Impairment::LogFull => HandoverReason::LogFull(self.raft.last().index),
+            Impairment::LogDamaged => HandoverReason::LogDamaged(Index::ZERO),
+            Impairment::DiskStalled => HandoverReason::DiskStalled,
+            Impairment::DiskSlow | Impairment::CoreOverloaded => HandoverReason::Slow,
+        };
+        let Some(to) = self.hand_over(cx, reason, made) else { return false };
         let pause = if why == Impairment::DiskStalled { 1 } else { RETRY_TIMEOUTS };
         let next_at = cx.now.plus(pause * cx.options.election_timeout);
         self.transfer_attempts = TransferAttempts { made: made + 1, next_at };
         cx.observer.leadership_released(self.id, Some(to), why);
-        self.step(cx, Input::Transfer { to }, &[]);
         true
     }
 
@@ -85,7 +81,7 @@ impl Shard {
         // An immediate transfer saves the client an error.
         self.transfer_leadership(cx, Impairment::LogFull);
         let leader = self.raft.transfer_target();
-        let has_successor = leader.is_some() || !self.raft.fit_transfer_targets(cx.now, false).is_empty();
+        let has_successor = leader.is_some() || self.successor(cx, HandoverReason::LogFull(Index::ZERO), 0).is_some();
         if has_successor { Outcome::NotLeader { leader } } else { Outcome::LogFull }
     }
 
@@ -101,22 +97,6 @@ impl Shard {
         let since = full.map_or(cx.now, |(since, _)| since);
         self.stream.full_during = Some((since, cx.now));
         cx.now.since(since) < COPY_TIMEOUTS * timeout
-    }
-
-    /// Moves the successors with an eligible engine to the front. With `must_have_engine` and an eligible engine on
-    /// this node, removes the others.
-    pub(crate) fn prefer_engines<P: Platform>(
-        &self,
-        cx: &Context<P>,
-        successors: &mut Vec<NodeId>,
-        must_have_engine: bool,
-    ) {
-        let Some(streams) = cx.streams.as_ref().filter(|_| cx.is_stream(self.id)) else { return };
-        let eligible = streams.table.hints.eligible();
-        if must_have_engine && eligible.contains(cx.options.node) {
-            successors.retain(|node| eligible.contains(*node));
-        }
-        successors.sort_by_key(|node| !(eligible.contains(*node) && self.raft.can_take_over(*node, cx.now)));
     }
 }
 

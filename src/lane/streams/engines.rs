@@ -17,8 +17,8 @@ use crate::lane::{Observer, Platform};
 use crate::types::{NodeId, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseRequest, Outcome, SaveAdvice, SaveAnswer};
-use crate::wire::engine::{EngineMessage, EngineState, EngineSurvey};
+use crate::wire::client::{LeaseAnswer, LeaseRequest, Outcome, SaveAnswer};
+use crate::wire::engine::{EngineMessage, EngineProgress, EngineState};
 use crate::wire::features::Feature;
 
 /// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
@@ -98,10 +98,10 @@ pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>,
         return cx.observer.malformed_frame(from, &"it concerns an engine, but this lane lacks its stream");
     };
     match message {
-        EngineMessage::Note { note, checkpoint } => {
+        EngineMessage::Note { note, checkpoint, progress } => {
             let watch = &mut cx.engines;
             let known = watch.notes.iter().position(|it| it.peer == from).map(|at| watch.notes.swap_remove(at));
-            watch.notes.push(PeerNote { peer: from, note, checkpoint, heard_at: cx.now });
+            watch.notes.push(PeerNote { peer: from, note, checkpoint, progress, heard_at: cx.now });
             if known.is_none_or(|known| known.checkpoint != checkpoint) {
                 streams.table.hints.report_peer_checkpoint();
             }
@@ -165,19 +165,31 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 /// Sends the own engine's note to the peers, and publishes the hints for the other lanes.
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), first.survey_engines(cx).eligible);
+    let impaired = cx.engines_where(|note| note.has_impaired_lane);
     let guess = first.guess_home(cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
-    let message = EngineMessage::Note { note, checkpoint: streams.table.saved(REGISTRY_SHARD).0 };
+    let checkpoint = streams.table.saved(REGISTRY_SHARD).0;
+    let message = EngineMessage::Note { note, checkpoint, progress: watch.own_pace().progress };
     if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
         watch.sent = Some((message, cx.now.plus(cx.options.election_timeout / 2)));
-        watch.outgoing.extend(cx.connected_peers.with(Feature::Surveys).iter().map(|peer| (peer, message)));
+        let plain = EngineMessage::Note { note, checkpoint, progress: EngineProgress::default() };
+        let current = cx.connected_peers.with(Feature::EngineProgress);
+        for peer in cx.connected_peers.with(Feature::Surveys).iter() {
+            watch.outgoing.push((peer, if current.contains(peer) { message } else { plain }));
+        }
     }
     let leader = first.raft.transfer_target().or(first.raft.leader());
     // The streams that a leading engine has left get its last records first.
     let home =
         leader.filter(|it| *it != cx.options.node && eligible.contains(*it) && note.state != EngineState::Leading);
     let is_absent = note.state == EngineState::Absent;
-    let hints = PublishedHints { home: home.or(guess), eligible, is_absent, wants_copy: is_absent || note.wants_copy };
+    let hints = PublishedHints {
+        home: home.or(guess),
+        eligible,
+        impaired,
+        is_absent,
+        wants_copy: is_absent || note.wants_copy,
+    };
     if core::mem::replace(&mut watch.published, hints) != hints {
         streams.table.hints.publish(hints);
     }
@@ -209,7 +221,7 @@ impl Shard {
             watch.lifelines.truncate(LIFELINES_MAX);
         } else if watch.ended != Some(client) {
             let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
-            if before.is_none_or(|before| before.terms != terms) {
+            if before.is_none_or(|before| before.terms.note != terms.note) {
                 watch.wake();
             }
             let answer = terms.saves.answer.map_or(SaveAnswer::Saved, SaveAnswer::Failed);
@@ -219,10 +231,11 @@ impl Shard {
             }
         }
         let is_lost = cx.streams.as_ref().is_some_and(|streams| streams.table.has_lost_checkpoint());
-        let mut body = [0; size_of::<EngineSurvey>() + size_of::<SaveAdvice>()];
-        let (survey, advice) = body.split_at_mut(size_of::<EngineSurvey>());
-        survey.copy_from_slice(bytemuck::bytes_of(&self.survey_engines(cx)));
-        advice.copy_from_slice(bytemuck::bytes_of(&cx.engines.save_requests.advice(is_lost)));
-        cx.clients.reply_with_body(client, request, &body);
+        let answer = LeaseAnswer {
+            engines: self.survey_engines(cx),
+            advice: cx.engines.save_requests.advice(is_lost),
+            spares: cx.engines.spares(self.raft.members().voters),
+        };
+        cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&answer));
     }
 }

@@ -2,22 +2,22 @@
 //!
 //! The leader of shard 0 passes that shard to a peer whose engine is eligible, if
 //! - its own engine is not eligible, or is saving while the peer's engine is not,
+//! - its own engine does not lead, and one of its lanes is impaired,
+//! - its own engine leads, and has lagged for long while the peer's engine keeps up,
 //! - the peer's engine has requested the lead, or
 //! - its own engine is eligible, but has not begun to lead within its patience.
 //!
 //! All other streams follow shard 0. Without an eligible engine nothing moves. The pauses double while moves bring no
 //! leading engine.
 
-use alloc::vec::Vec;
-use core::cmp::Reverse;
-
 use crate::lane::context::Context;
 use crate::lane::events::EngineEvent;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
-use crate::raft::{Input, Role};
+use crate::raft::Role;
+use crate::raft::succession::HandoverReason;
 use crate::types::NodeId;
-use crate::wire::engine::{EngineNote, EngineState};
+use crate::wire::engine::EngineState;
 
 /// Election timeouts that an engine of an earlier release has for its claim, after it has fetched shard 0.
 const CLAIM_TIMEOUTS: u32 = 6;
@@ -27,12 +27,6 @@ const FOLLOW_TIMEOUTS: u32 = 2;
 
 /// Election timeouts without a leader of shard 0 after which a node gives its streams away, and tries the next voter.
 const GUESS_TIMEOUTS: u32 = 8;
-
-/// Orders engines by how soon they could lead, and whether they have asked for it.
-fn rank(note: &EngineNote) -> (bool, bool, bool) {
-    let is_eligible = note.is_eligible();
-    (is_eligible, is_eligible && !note.is_saving, is_eligible && note.wants_lead)
-}
 
 impl Shard {
     /// As leader of shard 0, transfers it to a peer whose engine should lead instead.
@@ -46,7 +40,7 @@ impl Shard {
         let own = cx.own_note();
         if own.state == EngineState::Leading {
             cx.engines.moves.led_at = cx.now;
-            if !cx.engines.notes.iter().any(|peer| peer.note.wants_lead) {
+            if !own.is_crawling && !cx.engines.notes.iter().any(|peer| peer.note.wants_lead) {
                 return cx.engines.moves.forget_attempts();
             }
         }
@@ -59,13 +53,20 @@ impl Shard {
         }
         // A resting shard does not know when it has heard its followers.
         self.wake(cx);
-        let successors = self.better_engines(cx, &own);
+        let moves = cx.engines.moves;
+        let patience = cx.engines.lease.map(|lease| lease.terms.patience).unwrap_or_default();
+        let is_overdue = cx.now.since(moves.led_at) >= patience.saturating_mul(moves.factor());
+        let reason = match own.state {
+            EngineState::Leading if own.is_crawling => HandoverReason::EngineCrawls,
+            EngineState::Leading => HandoverReason::EngineRequests,
+            _ => HandoverReason::NoLeadingEngine { is_overdue },
+        };
+        let Some(to) = self.hand_over(cx, reason, moves.made as usize) else { return };
         let moves = &mut cx.engines.moves;
-        let Some(&to) = successors.get(moves.made as usize % successors.len().max(1)) else { return };
         moves.next_at = cx.now.plus(moves.factor() * cx.options.election_timeout);
         moves.made = moves.made.saturating_add(1);
-        cx.observer.engine_event(EngineEvent::LeadPassed(to, own.state));
-        self.step(cx, Input::Transfer { to }, &[]);
+        let state = if own.is_crawling { EngineState::Behind } else { own.state };
+        cx.observer.engine_event(EngineEvent::LeadPassed(to, state));
     }
 
     /// Whether an engine of an earlier release may have fetched this shard, and is about to claim an epoch.
@@ -76,28 +77,6 @@ impl Shard {
             && !cx.engines.owes_cut
             && self.raft.election_requested_by().is_some()
             && self.stream.has_subscriber(|client| cx.clients.id(client).is_some() && cx.engines.ended != Some(client))
-    }
-
-    /// Returns the peers whose engine should lead instead of the own engine, best first.
-    fn better_engines<P: Platform>(&self, cx: &Context<P>, own: &EngineNote) -> Vec<NodeId> {
-        let watch = &cx.engines;
-        let patience = watch.lease.map(|lease| lease.terms.patience).unwrap_or_default();
-        let is_vacant = cx.now.since(watch.moves.led_at) >= patience.saturating_mul(watch.moves.factor());
-        let is_better = |note: &EngineNote| match own.state {
-            EngineState::Leading => rank(note) == (true, true, true),
-            _ => rank(note) > rank(own) || (is_vacant && note.is_eligible()),
-        };
-        let is_sound = |node: &NodeId| {
-            self.raft.is_fit_follower(*node, cx.now) && self.followers_behind().all(|behind| behind != *node)
-        };
-        let mut successors = self.raft.transfer_targets(cx.now);
-        successors.retain(|node| is_better(&watch.note_of(*node)) && self.raft.can_take_over(*node, cx.now));
-        // A node that is slow or behind is still better than no engine at all.
-        if own.is_eligible() || successors.iter().any(is_sound) {
-            successors.retain(is_sound);
-        }
-        successors.sort_by_key(|node| Reverse(rank(&watch.note_of(*node))));
-        successors
     }
 
     /// Returns each other voter in turn, once shard 0 has had no known leader for long. Only this lane's link may be
@@ -118,10 +97,9 @@ impl Shard {
         }
         self.wake(cx);
         let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
-        if is_due && !cx.drain.is_requested() && self.raft.can_take_over(home, cx.now) {
+        if is_due && !cx.drain.is_requested() && self.hand_over(cx, HandoverReason::Following(home), 0).is_some() {
             self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
             self.stream.follows_again_at = cx.now.plus(cx.options.heartbeat);
-            self.step(cx, Input::Transfer { to: home }, &[]);
         }
     }
 }

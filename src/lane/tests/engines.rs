@@ -4,6 +4,7 @@ use super::trio::{HEARTBEAT, TIMEOUT, Trio};
 use super::*;
 use crate::lane::streams::engines;
 use crate::limits::CLAIM_TIMESTAMP;
+use crate::raft::Fitness;
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::wire::client::{LeaseRequest, StreamRequest};
 use crate::wire::engine::{EngineMessage, EngineNote, EngineState};
@@ -78,7 +79,12 @@ fn engine_that_claims_after_its_patience_keeps_the_lead() {
     trio.run_for(HEARTBEAT);
 
     let lane = &mut trio.lanes[0];
-    engines::on_message(&mut lane.shards, &mut lane.context, NodeId(2), EngineMessage::Note { note, checkpoint: 0 });
+    engines::on_message(
+        &mut lane.shards,
+        &mut lane.context,
+        NodeId(2),
+        EngineMessage::Note { note, checkpoint: 0, progress: Default::default() },
+    );
     lane.turn().unwrap();
     assert_eq!(lane.shards[0].raft.transfer_target(), None);
 }
@@ -95,4 +101,21 @@ fn node_that_is_cut_off_from_shard_0_offers_its_streams_to_each_voter() {
     }
     homes.dedup();
     assert_eq!(homes, [None, Some(NodeId(2)), Some(NodeId(3))]);
+}
+
+#[test]
+fn peers_learn_of_an_impaired_or_stalled_stream() {
+    let mut trio = trio();
+    let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
+    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, ..LeaseRequest::default() };
+    trio.request(&Request::Lease { request: 1, shard: FIRST, lease }, &[]);
+    for (fitness, state) in [
+        (Fitness::Impaired, EngineState::Ready),
+        (Fitness::Stalled, EngineState::Behind),
+        (Fitness::Fit, EngineState::Ready),
+    ] {
+        trio.lanes[0].shards[0].raft.set_fitness(fitness);
+        assert_eq!(state_at_follower(&mut trio), state);
+        assert_eq!(trio.lanes[2].context.engines.published.impaired.contains(NodeId(1)), fitness != Fitness::Fit);
+    }
 }

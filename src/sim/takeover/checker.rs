@@ -38,6 +38,8 @@ pub(super) enum EngineCall {
 #[derive(Debug, Default)]
 pub(super) struct RecordingEngine {
     pub(super) calls: Vec<EngineCall>,
+    /// Counts the calls of `apply`.
+    pub(super) records: u64,
     pub(super) pins_views: bool,
     pub(super) refuses_load: bool,
     /// The answer to `last_bookmark`.
@@ -75,6 +77,7 @@ impl RecordingEngine {
 impl Engine for RecordingEngine {
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
         let SafeRecord { stream, stamp, bytes, is_own } = record;
+        self.records += 1;
         self.record(EngineCall::Apply { stream, stamp, crc: payload_crc(bytes), is_own })
     }
 

@@ -12,6 +12,7 @@ mod mishaps;
 mod owners;
 mod process;
 mod replica;
+mod slowness;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use self::checker::TakeoverChecker;
 use self::mishaps::LastMishap;
 use self::process::{CONNECTIONS, EngineProcess};
 use self::replica::{SavedCheckpoints, SavedTables};
+use self::slowness::SlowEngines;
 use super::clients::SimClients;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
@@ -50,6 +52,12 @@ const PATIENCE_TIMEOUTS: u64 = 6;
 /// The length of a lease, in election timeouts.
 const LEASE_TIMEOUTS: u64 = 10;
 
+/// The time within which a spare must be able to take over, in election timeouts.
+const SPARE_TIMEOUTS: u64 = 30;
+
+/// The time after which a lagging leader yields, in election timeouts.
+const YIELD_TIMEOUTS: u64 = 20;
+
 /// The probability that an engine begins a read when it gets a reply, or at a tick, in parts per million.
 const READS_PPM: u32 = 50_000;
 
@@ -75,6 +83,8 @@ struct TakeoverWorld {
     is_durable: bool,
     /// For each node, the bookmark on its engine's disk, and the number of records there.
     stored: Vec<(Bookmark, usize)>,
+    /// The engines that a drill slows down.
+    slow: Option<SlowEngines>,
 }
 
 /// The engines of all nodes. There are none unless the plan has a takeover.
@@ -161,6 +171,8 @@ impl SimTakeovers {
             first_leader_wait: Duration::from_nanos(15 * plan.election_ns),
             patience: Duration::from_nanos(PATIENCE_TIMEOUTS * plan.election_ns),
             timeout: Duration::from_nanos(LEASE_TIMEOUTS * plan.election_ns),
+            spare_within: Some(Duration::from_nanos(SPARE_TIMEOUTS * plan.election_ns)),
+            yield_after: Some(Duration::from_nanos(YIELD_TIMEOUTS * plan.election_ns)),
             batch_records: Random::new(plan.seed ^ 0x6261_7463).skewed(1, 64) as usize,
             first_token: 0,
             tick: Duration::from_nanos(plan.election_ns / TICKS_PER_ELECTION),
@@ -181,6 +193,7 @@ impl SimTakeovers {
                 pins_views: random.chance(300_000),
                 is_durable: random.chance(400_000),
                 stored: vec![Default::default(); nodes],
+                slow: None,
             },
             is_embedded: random.chance(600_000),
             mishap_ppm: *random.pick(&[0, 2_000, 10_000]),
@@ -271,6 +284,9 @@ impl SimTakeovers {
         if is_up && process.is_detached() && !self.is_embedded {
             process.detach(env);
             process.attach(env);
+        }
+        if let Some(slow) = self.world.slow {
+            return slow.submit(process, env, &mut self.world);
         }
         if self.quiet {
             // An engine that hangs may still submit, but answers nobody.

@@ -188,7 +188,12 @@ impl EngineProcess {
             self.on_submit(env, world, stream, stamp, &bytes)?;
         }
         if env.now_ns >= self.stalled_until_ns && env.random.chance(runs_ppm) {
+            let record_ns = world.slow.map_or(0, |slow| slow.record_ns(&env.plan, self.node, &self.tables));
+            self.replica.reads_little = record_ns > 0;
+            self.applier.engine.records = 0;
             self.run_applier(env, world)?;
+            let from_ns = self.stalled_until_ns.max(env.now_ns.saturating_sub(world.options.tick.as_nanos() as u64));
+            self.stalled_until_ns = from_ns + self.applier.engine.records * record_ns;
         }
         if env.random.chance(runs_ppm) {
             self.run_leadership(env, operator);
@@ -222,7 +227,9 @@ impl EngineProcess {
 
     /// Submits a record if the engine believes that it leads. Returns its stamp.
     pub(super) fn submit(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<Option<Stamp>, String> {
-        let Some(epoch) = self.tables.leading() else { return Ok(None) };
+        let Some(epoch) = self.tables.leading().filter(|epoch| self.state.admit(*epoch).is_ok()) else {
+            return Ok(None);
+        };
         // The last streams are often idle.
         let stream = ShardId(env.random.skewed(1, self.labels.into()) as u32 - 1);
         let bytes: Vec<u8> = (0..env.random.skewed(1, RECORD_BYTES_MAX)).map(|_| env.random.draw() as u8).collect();
@@ -328,7 +335,10 @@ impl EngineProcess {
             LeadershipRequest::FollowQuietly(shard) => {
                 Request::SubscribeQuietly { request: request_number(shard, 0), shard }
             }
-            LeadershipRequest::Lease(lease) => Request::Lease { request: 0, shard: ShardId(0), lease },
+            LeadershipRequest::Lease(lease) => {
+                let request = Request::Lease { request: 0, shard: ShardId(0), lease };
+                return self.connections[LEADERSHIP].send(env, &request, lease.body());
+            }
             LeadershipRequest::Confirm(shard, token) => Request::Confirm { request: 0, shard, token },
             LeadershipRequest::Report(_) => return,
             LeadershipRequest::AskIndexes => {

@@ -37,6 +37,8 @@ pub(super) struct SimReplica {
     pub(super) compacted: Option<ShardId>,
     /// The entries that the last loaded checkpoint covers.
     pub(super) resumed: Vec<Index>,
+    /// Whether each read gets only one entry. A simulated applier takes no pause between the records that it has.
+    pub(super) reads_little: bool,
     /// Whether the node is to report its watermark at once, and whether it was asked to.
     wants_watermark: bool,
     follows_watermark: bool,
@@ -91,6 +93,7 @@ impl SimReplica {
             readers: readers.collect(),
             compacted: None,
             resumed: covered.to_vec(),
+            reads_little: false,
             wants_watermark: false,
             follows_watermark: false,
             watermark: Stamp::ZERO,
@@ -157,7 +160,8 @@ impl SimReplica {
         for reader in self.readers.iter_mut().filter(|reader| reader.wants_entries()) {
             let Ok(()) = reader.tail.send_read::<Infallible>(|shard, from, _| {
                 let request = request_number(shard, env.random.below(1 << 50));
-                let bytes_max = env.random.skewed(100, APPEND_BYTES_MAX as u64) as u32;
+                let bytes_max =
+                    if self.reads_little { 100 } else { env.random.skewed(100, APPEND_BYTES_MAX as u64) as u32 };
                 connection.send(env, &Request::Read { request, shard, from, bytes_max, wait: true }, &[]);
                 Ok(RequestId(request))
             });

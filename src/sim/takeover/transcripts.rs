@@ -125,6 +125,8 @@ impl Script {
             first_leader_wait: long,
             patience: long,
             timeout: long,
+            spare_within: None,
+            yield_after: None,
             batch_records: 100,
             first_token: 0,
             tick: TICK,

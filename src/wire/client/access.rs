@@ -18,9 +18,10 @@ impl Request<'_> {
             | Request::Transfer { shard, .. }
             | Request::Release { shard, .. } => operates || writes(shard),
             Request::Stream { shard, .. } | Request::Idle { shard, .. } => writes(shard),
-            Request::SetMembers { .. } | Request::Change { change: Some(_), .. } | Request::Checkpoint { .. } => {
-                operates
-            }
+            Request::SetMembers { .. }
+            | Request::GuardedChange { .. }
+            | Request::Change { change: Some(_), .. }
+            | Request::Checkpoint { .. } => operates,
             Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,
             Request::Lease { .. } | Request::Confirm { .. } | Request::Declare { .. } => *access == Access::All,
             Request::Read { .. }

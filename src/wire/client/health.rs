@@ -72,6 +72,12 @@ pub(crate) enum Symptom {
     SaveLacksDescriptors = 32,
     /// The files of the last checkpoint could not be written for another reason.
     SaveCannotWrite = 33,
+    /// The shard is a stream, and an engine is eligible. The report names the eligible and the unknown engines.
+    FollowsEngine = 34,
+    /// The node's engine leads, and has lagged for long.
+    EngineCrawls = 35,
+    /// The node's engine leads, and delays submits for a spare engine.
+    EngineBrakes = 36,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -129,6 +135,10 @@ pub(crate) struct HealthReport {
     pub(crate) node: NodeFacts,
     /// With [`Symptom::Suspended`]: the nodes for whose answer the shard waits.
     pub(crate) awaited: NodeSet,
+    /// With [`Symptom::FollowsEngine`]: the nodes with an impaired lane that has streams.
+    pub(crate) impaired: NodeSet,
+    /// The spare engines for which the node's leading engine does not wait, because they are too slow.
+    pub(crate) slow_engines: NodeSet,
 }
 
 impl HealthReport {

@@ -1,5 +1,6 @@
 //! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5. Since
-//! version 7, a confirmation may go to any stream, and a lease and its answer have the fields of `saves.rs`.
+//! version 7, a confirmation may go to any stream, and a lease and its answer have the fields of `saves.rs` and
+//! `spares.rs`.
 //!
 //! ```text
 //! 25 lease    position: the note (`wire/engine.rs`); session: the timeout in ns; serial: the patience in ns;
@@ -11,8 +12,8 @@
 
 use core::time::Duration;
 
-use super::{LEASE, Reply, RequestRow, SaveReport};
-use crate::types::Index;
+use super::{LEASE, PaceReport, Reply, RequestRow, SaveReport};
+use crate::types::{Index, SharedBytes};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineNote;
 
@@ -22,6 +23,8 @@ pub struct LeaseRequest {
     pub(crate) note: EngineNote,
     /// Empty for a node before wire version 7, which rejects unknown bits.
     pub(crate) saves: SaveReport,
+    /// `None` for a node before wire version 7, which rejects a body.
+    pub(crate) pace: Option<PaceReport>,
     /// The time after which the lease ends, unless it is renewed.
     pub(crate) timeout: Duration,
     /// The time after which the node passes the lead on if the engine has caught up and does not begin to lead.
@@ -31,6 +34,11 @@ pub struct LeaseRequest {
 }
 
 impl LeaseRequest {
+    /// The bytes that follow the request's row.
+    pub(crate) fn body(&self) -> &[u8] {
+        bytemuck::cast_slice(self.pace.as_slice())
+    }
+
     pub(super) fn row(&self) -> RequestRow {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         RequestRow {
@@ -39,12 +47,18 @@ impl LeaseRequest {
             position: self.note.to_word() | self.saves.to_word(),
             session: nanoseconds(self.timeout),
             serial: nanoseconds(self.patience),
+            body_bytes: self.body().len() as u32,
             ..RequestRow::default()
         }
     }
 
-    pub(super) fn from_row(row: &RequestRow) -> Result<LeaseRequest, DecodeError> {
+    pub(super) fn from_row(row: &RequestRow, body: SharedBytes<'_>) -> Result<LeaseRequest, DecodeError> {
+        let mut pace = (body.len() == size_of::<PaceReport>()).then(PaceReport::default);
+        if let Some(pace) = &mut pace {
+            body.copy_to(bytemuck::bytes_of_mut(pace));
+        }
         Ok(LeaseRequest {
+            pace,
             note: EngineNote::from_word(row.position)?,
             saves: SaveReport::from_word(row.position),
             timeout: Duration::from_nanos(row.session),

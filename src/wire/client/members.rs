@@ -10,8 +10,8 @@
 //! of the others.
 //!
 //! ```text
-//! change   0 refusal: 0 none, 1 no majority, 2 strangers, 3 no member; 1 its nodes; 2 settled; 3 the silent nodes;
-//!          4 the strangers; 5 checksum of the voters' directories
+//! change   0 refusal: 0 none, 1 no majority, 2 strangers, 3 no member, 4 last engines; 1 its nodes; 2 settled;
+//!          3 the silent nodes; 4 the strangers; 5 checksum of the voters' directories
 //! founding 0 its id
 //! ```
 
@@ -95,7 +95,8 @@ impl ChangeStatus {
     /// Returns the body of the answer to a change.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (code, nodes) = match self.refusal {
-            None => (0, NodeSet::default()),
+            None if self.last_engines.is_empty() => (0, NodeSet::default()),
+            None => (4, self.last_engines),
             Some(Refusal::NoMajority(nodes)) => (1, nodes),
             Some(Refusal::Strangers(nodes)) => (2, nodes),
             Some(Refusal::NoMember(node)) => (3, NodeSet::from_iter([node])),
@@ -108,14 +109,22 @@ impl ChangeStatus {
     pub(crate) fn decode(body: &[u8]) -> Result<ChangeStatus, DecodeError> {
         let [code, nodes, settled, silent, strangers, directories] = decode_words(body)?;
         let refusal = match (code, NodeSet(nodes).iter().next()) {
-            (0, _) => None,
+            (0, _) | (4, Some(_)) => None,
             (1, _) => Some(Refusal::NoMajority(NodeSet(nodes))),
             (2, _) => Some(Refusal::Strangers(NodeSet(nodes))),
             (3, Some(node)) => Some(Refusal::NoMember(node)),
             _ => return Err(DecodeError::Field("refusal")),
         };
         let (silent, strangers) = (NodeSet(silent), NodeSet(strangers));
-        Ok(ChangeStatus { refusal, is_settled: settled == 1, silent, strangers, directories: directories as u32 })
+        let last_engines = NodeSet(if code == 4 { nodes } else { 0 });
+        Ok(ChangeStatus {
+            refusal,
+            last_engines,
+            is_settled: settled == 1,
+            silent,
+            strangers,
+            directories: directories as u32,
+        })
     }
 }
 
@@ -161,7 +170,9 @@ mod tests {
         let refusals = [Refusal::NoMajority(NodeSet(5)), Refusal::Strangers(NodeSet(4)), Refusal::NoMember(NodeId(7))];
         for refusal in refusals.map(Some).into_iter().chain([None]) {
             let (silent, strangers) = (NodeSet(1), NodeSet(4));
-            let status = ChangeStatus { refusal, is_settled: true, silent, strangers, directories: u32::MAX };
+            let last_engines = NodeSet(refusal.map_or(2, |_| 0));
+            let status =
+                ChangeStatus { refusal, last_engines, is_settled: true, silent, strangers, directories: u32::MAX };
             let mut body = status.encode();
             assert_eq!(ChangeStatus::decode(&body), Ok(status));
             body[16] ^= 1;

@@ -8,20 +8,20 @@
 //!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
-//!                              33 registry, 34 dropped records, 35 checkpoint (all since wire version 7)
+//!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change (all since version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
 //!          4 shard        u32
 //!          8 request      u64
-//!         16 position     u64  1, advance, 17: timestamp; 2: from; 8: through; 11: the voters
-//!         24 session      u64  1; 11: the learners
+//!         16 position     u64  1, advance, 17: timestamp; 2: from; 8: through; 11, 36: the voters
+//!         24 session      u64  1; 11, 36: the learners
 //!         32 serial       u64  1
 //!         40 number       u32  1, advance, end of epoch, cut epoch, 17: epoch; 2: bytes_max; 4: the next leader;
 //!                              register: the stream; 32: the number of streams
 //!         44 payload_crc  u32  1: CRC32C of the bytes in the body
 //!         48 more_bytes   u32  1: of the same record, in later submits
-//!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message
+//!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message; 25: of the report
 //!         56 term         u64  1: since wire version 2: only a leader of this term accepts the record; 0: any
 //!                              24: only a later term is reported
 //!
@@ -69,6 +69,7 @@ mod relay;
 mod role;
 mod rows;
 mod saves;
+mod spares;
 mod status;
 mod stream;
 mod submit;
@@ -93,6 +94,7 @@ pub(crate) use self::relay::relayed_messages;
 pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 use self::rows::{ReplyRow, RequestRow};
 pub(crate) use self::saves::{SaveAdvice, SaveAnswer, SaveProblem, SaveReport};
+pub(crate) use self::spares::{LeaseAnswer, PaceReport, SpareTable};
 pub use self::status::ShardStatus;
 #[cfg(feature = "client")]
 pub(crate) use self::stream::BUNDLES_SINCE;
@@ -202,6 +204,8 @@ pub enum Request<'a> {
     DroppedRecords { request: u64, shard: ShardId },
     /// Lets the engine beside the node save a checkpoint. Answered when that has ended, as `saves.rs` documents.
     Checkpoint { request: u64, shard: ShardId },
+    /// Like [`Request::Change`] with these members, but shard 0 refuses to remove the last running engine.
+    GuardedChange { request: u64, shard: ShardId, voters: NodeSet, learners: NodeSet },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -304,6 +308,7 @@ const DECLARE: u8 = 32;
 const REGISTRY: u8 = 33;
 const DROPPED_RECORDS: u8 = 34;
 const CHECKPOINT: u8 = 35;
+const GUARDED_CHANGE: u8 = 36;
 
 const OUTCOME: u8 = 1;
 const RECORDS: u8 = 2;
@@ -363,6 +368,9 @@ impl Request<'_> {
             Request::SetMembers { request, shard, voters, learners } => {
                 RequestRow { kind: SET_MEMBERS, shard: shard.0, request, ..set_members_row(voters, learners) }
             }
+            Request::GuardedChange { request, shard, voters, learners } => {
+                RequestRow { kind: GUARDED_CHANGE, shard: shard.0, request, ..set_members_row(voters, learners) }
+            }
             Request::Addresses { request, shard } => plain(ADDRESSES, request, shard),
             Request::Latencies { request, shard } => plain(LATENCIES, request, shard),
             Request::Change { request, shard, change } => {
@@ -399,6 +407,7 @@ pub fn decode_request<'a>(row: &[u8; 64], body: SharedBytes<'a>) -> Result<Reque
     let found = decode_request_row(row, whole)?;
     let has_body =
         matches!(found, Request::Submit(_) | Request::Shrink(_) | Request::Numbered(_) | Request::Relay { .. });
+    let has_body = has_body || matches!(found, Request::Lease { .. });
     if body.is_empty() || has_body { Ok(found) } else { Err(DecodeError::Truncated) }
 }
 
@@ -457,6 +466,9 @@ fn decode_request_row<'a>(
             let (voters, learners) = (NodeSet(row.position), NodeSet(row.session));
             Request::SetMembers { request, shard, voters, learners }
         }
+        GUARDED_CHANGE => {
+            Request::GuardedChange { request, shard, voters: NodeSet(row.position), learners: NodeSet(row.session) }
+        }
         ADDRESSES => Request::Addresses { request, shard },
         LATENCIES => Request::Latencies { request, shard },
         HEALTH => Request::Health { request, shard },
@@ -468,7 +480,7 @@ fn decode_request_row<'a>(
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },
         FOUNDING => Request::Founding { request, shard },
         LEADERSHIP => Request::Leadership { request, shard, after: Term(check_position("term", row.term)?) },
-        LEASE => Request::Lease { request, shard, lease: LeaseRequest::from_row(&row)? },
+        LEASE => Request::Lease { request, shard, lease: LeaseRequest::from_row(&row, next_bytes(row.body_bytes)?)? },
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };

@@ -111,12 +111,6 @@ impl SaveAdvice {
     pub(crate) fn through(&self) -> Stamp {
         Stamp::new(Epoch(self.epoch), Timestamp(self.timestamp))
     }
-
-    /// Decodes the answer to a lease. A node of an earlier release gives no advice.
-    pub(crate) fn decode(body: &[u8]) -> SaveAdvice {
-        let at = size_of::<crate::wire::engine::EngineSurvey>();
-        body.get(at..at + size_of::<SaveAdvice>()).map(bytemuck::pod_read_unaligned).unwrap_or_default()
-    }
 }
 
 impl SaveAnswer {

@@ -31,6 +31,7 @@ mod owned;
 mod process;
 mod reads;
 mod saves;
+mod succession;
 mod transactions;
 mod users;
 
@@ -206,6 +207,8 @@ fn mistakes_are_named() {
     assert!(refusal(|it| it.buffer_bytes = 0).starts_with("`buffer_bytes` is 0"));
     assert!(refusal(|it| it.patience = Duration::ZERO).starts_with("`patience` is 0ns"));
     assert!(refusal(|it| it.timeout = Duration::ZERO).starts_with("`timeout` is 0ns"));
+    assert!(refusal(|it| it.spare_within = Some(Duration::ZERO)).starts_with("`spare_within` is 0ns"));
+    assert!(refusal(|it| it.yield_after = Some(Duration::ZERO)).starts_with("`yield_after` is 0ns"));
     assert!(refusal(|it| it.first_leader = Some(NodeId(9))).starts_with("`first_leader` is node 9"));
 
     let members = [Member::beside(node.takeover_options())];

@@ -90,9 +90,16 @@ impl Overview {
         self.unserved.clone()
     }
 
-    /// Returns the voters that could take a shard over now: they answer, are not behind, and can write.
+    /// Returns the voters that could take a shard over now: they answer, are not behind, and can write. If the
+    /// shard [follows an engine](Overview::follows_engine), they also have a ready engine and no impaired lane.
     pub fn successors(&self, shard: ShardId) -> NodeSet {
         self.successors.get(&shard).copied().unwrap_or_default()
+    }
+
+    /// Returns whether the shard is a stream that the nodes keep beside a ready engine, together with shard 0.
+    pub fn follows_engine(&self, shard: ShardId) -> bool {
+        let report = self.leader(shard).and_then(|leader| self.reports.get(&(leader, shard)));
+        report.is_some_and(|report| report.has(Symptom::FollowsEngine))
     }
 
     /// Returns whether records commit, would still commit after one more failure, and no node has a problem.

@@ -40,10 +40,22 @@ impl Shard {
         cx.engines.wake();
     }
 
+    /// Adds the facts that decide where a stream can go, if an engine could lead.
+    pub(crate) fn report_contenders<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
+        let Some(hints) = self.engine_hints(cx).filter(|hints| !hints.eligible().is_empty()) else { return };
+        report.note(Symptom::FollowsEngine, true);
+        report.engines.eligible = hints.eligible();
+        report.engines.unknown = cx.connected_peers.without(Feature::Surveys);
+        report.impaired = hints.impaired();
+    }
+
     /// Adds the engines, and the problems of this node's checkpoints, to the report of shard 0.
     pub(crate) fn report_engines<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
         report.note(Symptom::HasTakeover, true);
         report.engines = self.survey_engines(cx);
+        report.slow_engines = cx.engines.own_pace().slow_spares;
+        report.note(Symptom::EngineCrawls, cx.own_note().is_crawling);
+        report.note(Symptom::EngineBrakes, cx.own_note().is_braking);
         if let Some(problem) = cx.engines.lease.and_then(|lease| lease.terms.saves.problem) {
             report.note(problem.into(), true);
         }
