@@ -217,6 +217,15 @@ mod tests {
     }
 
     #[test]
+    fn floor_is_empty_if_a_whole_log_has_only_later_terms() {
+        let mut peer = LogSketch { last: id(2, 3), is_linked: true, ..LogSketch::default() };
+        peer.push(2, 1..4, Index::ZERO, 0);
+        assert_eq!([0, 1, 2].map(|term| peer.last_up_to(Term(term))), [id(0, 0), id(0, 0), id(2, 3)]);
+        peer.leave_out(core::slice::from_ref(&(1..2)));
+        assert_eq!([0, 1].map(|term| peer.last_up_to(Term(term))), [id(0, 0), id(2, 3)]);
+    }
+
+    #[test]
     fn only_outgoing_voter_gets_no_floor() {
         let alone = Members::of_voters([NodeId(1)]);
         let mut own = LogSketch::default();

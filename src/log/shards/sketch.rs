@@ -183,6 +183,10 @@ impl LogSketch {
     /// Returns the last entry of a linked log in this term or an earlier term. Returns the last of all its entries if
     /// the sketch does not show where the later terms begin.
     pub(in crate::log) fn last_up_to(&self, Term(term): Term) -> EntryId {
+        // A log without a base has no run for the place before its first entry.
+        if term == 0 || self.runs.first().is_some_and(|run| run.first == 1 && !run.has(NAMED) && run.term > term) {
+            return EntryId::default();
+        }
         let mut pairs = self.runs.windows(2).filter(|pair| pair[1].has(CONTINUES) && !pair[1].has(NAMED));
         let border = pairs.find(|pair| (pair[0].term..pair[1].term).contains(&term));
         border.map_or(self.last, |pair| pair[0].id_at(pair[0].last))
