@@ -83,7 +83,8 @@ impl Shards {
             return None;
         }
         // A leader may yet append other entries in the place of entries that it does not have.
-        let term_max = sketches.iter().map(|sketch| sketch.term.0).max().unwrap_or(0) + LOST_TERMS_MAX;
+        let journaled = fragments.highest_branch.first().map_or(0, |run| run.term);
+        let term_max = sketches.iter().map(|sketch| sketch.term.0).fold(journaled, u64::max) + LOST_TERMS_MAX;
         let holds = |sketch: &LogSketch, id| sketch.runs.iter().any(|run| run.contains(id) && !run.has(LOOSE | BASE));
         later.retain(|id| id.term.0 <= term_max && peers.iter().all(|peer| !peer.is_leader || holds(peer, *id)));
         later.sort_unstable();
@@ -232,7 +233,7 @@ mod tests {
     use bytemuck::Zeroable;
 
     use super::super::rewritten::push_copy;
-    use super::super::sketch::CONTINUES;
+    use super::super::sketch::{CONTINUES, TermRun};
     use super::*;
     use crate::log::record::{RecordHeader, RecordKind};
     use crate::types::{ShardId, Term};
@@ -272,6 +273,21 @@ mod tests {
         push_copy(&mut shards.logs[0].patches.extents, id, place(576), 64);
         shards.logs[0].unlink();
         assert_eq!(shards.find_chain(0, &[], ChainMeans::All).map(|chain| chain.last()), Some(id));
+    }
+
+    /// A hole has taken the vote with which the node followed a jump of the terms.
+    #[test]
+    fn loose_entry_of_a_far_term_counts_if_the_journal_knows_that_term() {
+        let id = EntryId { term: Term(200_000), index: Index(1) };
+        let place = |offset| LogPosition { segment: 0, offset };
+        for (branch, last) in [(None, EntryId::default()), (Some(TermRun::of(id, 0)), id)] {
+            let mut shards = Shards::new(&[ShardId(0)]);
+            shards.add_hole(place(0)..place(512));
+            push_copy(&mut shards.logs[0].patches.loose, id, place(64), 64);
+            shards.logs[0].fragments.get_or_insert_default().highest_branch.extend(branch);
+            shards.logs[0].unlink();
+            assert_eq!(shards.find_chain(0, &[], ChainMeans::All).map(|chain| chain.last()), Some(last));
+        }
     }
 
     /// A hole has taken entries 1 and 2. Another hole has replaced entry 4, and has left some replacements whole.
