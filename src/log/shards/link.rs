@@ -314,6 +314,8 @@ mod tests {
 
             let chain = shards.find_chain(0, &[], ChainMeans::All);
             assert_eq!(chain.map(|chain| chain.last()), Some(last), "loose from entry {first_loose} on");
+            shards.link_by_guess(0, ClusterId(1));
+            assert_eq!(shards.logs[0].contested(), (first_loose == 5).then_some(1..5));
         }
     }
 }

@@ -34,10 +34,10 @@ impl ShardLog {
         Some(TermChain { runs, is_guessed: false, uncertain: Vec::new(), ..*chain })
     }
 
-    /// Returns the uncommitted entries of a linked shard, if a rival of an earlier term may have replaced them.
+    /// Returns the uncommitted entries of a linked shard, if a rival of another term may have replaced them.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
     pub(in crate::log) fn contested(&self) -> Option<Range<u64>> {
-        let is_rival = |id: EntryId| id.index > self.committed && id.term < self.last.term && !self.holds(id);
+        let is_rival = |id: EntryId| id.index > self.committed && id.term != self.last.term && !self.holds(id);
         let uncommitted = self.committed.next().0..self.last.index.next().0;
         (!uncommitted.is_empty() && self.others_behind(self.last).any(is_rival)).then_some(uncommitted)
     }
