@@ -59,6 +59,19 @@ fn one_read_serves_all_shards() {
     }
 }
 
+#[test]
+fn follower_catches_up_although_its_backlog_exceeds_a_segment() {
+    let mut trio = Trio::with_segments(1, 128 << 10, |_, _| log::ClosingMark::default()).led_by_first();
+    trio.isolate(2);
+    for _ in 0..24 {
+        trio.submit(0, &[7; 8192]);
+        trio.run_for(TIMEOUT / 10);
+    }
+    assert_eq!(trio.lag(2), 24);
+    trio.cuts.clear();
+    trio.run_until(10 * TIMEOUT, |trio| trio.lag(2) == 0);
+}
+
 /// Sweeps end at damage, so each shard needs a read of its own. With memory for one read, they evicted each other.
 #[test]
 fn shards_catch_up_past_damage_in_another_shard() {

@@ -89,11 +89,19 @@ impl Trio {
     /// Opens three lanes on empty disks. `prepare` may change the host of a node, and returns the mark of its last
     /// stop.
     pub(super) fn open(shards: u32, prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark) -> Trio {
+        Trio::with_segments(shards, SEGMENT_BYTES, prepare)
+    }
+
+    pub(super) fn with_segments(
+        shards: u32,
+        segment_bytes: u64,
+        prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
+    ) -> Trio {
         let clients = MockClientTransport::default();
         let clock = MockClock::default();
         clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
         let transports = [clients.clone(), MockClientTransport::default(), MockClientTransport::default()];
-        let open_empty = |(node, it)| open((node, MemDisk::new(512, SEGMENT_BYTES)), shards, &prepare, it, &clock);
+        let open_empty = |(node, it)| open((node, MemDisk::new(512, segment_bytes)), shards, &prepare, it, &clock);
         let lanes = (0..3).zip(transports).map(open_empty).collect();
         let step = Duration::from_millis(1);
         Trio {
@@ -110,17 +118,21 @@ impl Trio {
     }
 
     pub(super) fn new(shards: u32, old: NodeSet) -> Trio {
-        let mut trio = Trio::open(shards, |_, host| {
+        let trio = Trio::open(shards, |_, host| {
             host.older = old;
             log::ClosingMark::default()
         });
-        let Lane { shards: own, context: cx, .. } = &mut trio.lanes[0];
+        trio.led_by_first()
+    }
+
+    pub(super) fn led_by_first(mut self) -> Trio {
+        let Lane { shards: own, context: cx, .. } = &mut self.lanes[0];
         for shard in own {
             shard.step(cx, Input::Peer { from: id(1), message: Message::TimeoutNow { term: Term(0) } }, &[]);
         }
-        trio.run_until(TIMEOUT, |trio| trio.statuses(2).all(|status| status.commit == Index(1)));
-        assert!(trio.leads_all(0));
-        trio
+        self.run_until(TIMEOUT, |trio| trio.statuses(2).all(|status| status.commit == Index(1)));
+        assert!(self.leads_all(0));
+        self
     }
 
     /// Makes the shards streams of an engine.

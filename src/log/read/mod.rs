@@ -56,6 +56,13 @@ impl<D: Disk> Log<D> {
         if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
     }
 
+    /// Returns the length of the longest append that a log like this one can store, because a batch lies within one
+    /// segment. Only the simulator has segments so small that this is below the protocol's limit.
+    #[inline]
+    pub(crate) fn append_bytes_max(&self) -> usize {
+        self.head.segment_bytes as usize / 2
+    }
+
     /// Returns whether a read of this entry from the disk has found damage that is not repaired yet.
     pub fn is_unreadable(&self, shard: ShardId, index: Index) -> bool {
         let position = self.shards.position_of(shard);
