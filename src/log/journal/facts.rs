@@ -92,8 +92,14 @@ impl JournalFact {
     }
 }
 
+/// Returns whether a node can have stored `vote` only before `other`.
+pub(super) fn precedes(vote: Vote, other: Vote) -> bool {
+    (vote.term, vote.candidate.is_some()) < (other.term, other.candidate.is_some())
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardFacts {
+    /// No batch that the log has ever written has a later vote.
     pub(super) vote: Vote,
     /// For each term, the first index from which the journal knows it, and the term of the previous entry.
     starts: BTreeMap<Term, (Index, Term)>,
@@ -119,6 +125,8 @@ impl ShardFacts {
     /// Adds a fact. Returns false if it is known already.
     pub(super) fn apply(&mut self, fact: JournalFact) -> bool {
         match fact {
+            // A start may cut off the batch with a vote, and a lost write may bring that batch back.
+            JournalFact::Vote(vote) if precedes(vote, self.vote) => false,
             JournalFact::Vote(vote) => core::mem::replace(&mut self.vote, vote) != vote,
             // A later beginning follows a base, before which the journal may lack members.
             JournalFact::TermStart { first, .. } if self.starts.contains_key(&first.term) => false,
@@ -146,7 +154,7 @@ impl ShardFacts {
     }
 
     /// Returns the first known entry of each term, and the entry before it.
-    fn term_starts(&self) -> impl Iterator<Item = (EntryId, EntryId)> {
+    pub(super) fn term_starts(&self) -> impl Iterator<Item = (EntryId, EntryId)> {
         self.starts.iter().map(|(&term, &(index, previous))| {
             (EntryId { term, index }, EntryId { term: previous, index: index.previous() })
         })
@@ -156,23 +164,6 @@ impl ShardFacts {
         self.members
             .iter()
             .map(|(id, &members)| TermMembers { term: id.term.0, named: NamedMembers { index: id.index.0, members } })
-    }
-
-    /// Returns all known entries that lead to the highest term, descending. That term has no end.
-    #[cfg(any(feature = "node", feature = "sim"))]
-    pub(super) fn highest_branch(&self) -> Vec<TermRun> {
-        let mut runs = Vec::new();
-        let mut root = None;
-        let mut next = self.starts.keys().next_back().map(|term| (*term, INDEX_MAX));
-        while let Some((term, last)) = next
-            && let Some(&(first, previous)) = self.starts.get(&term)
-        {
-            runs.push(TermRun { term: term.0, first: first.0, last, flags: 0 });
-            root = Some(TermRun::of(EntryId { term: previous, index: first.previous() }, 0));
-            next = (previous < term).then_some((previous, first.previous().0));
-        }
-        runs.extend(root);
-        runs
     }
 
     /// Describes the facts for a search backwards from an entry that the log has had. No term in the sketch ends.

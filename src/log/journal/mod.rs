@@ -12,9 +12,10 @@ mod frames;
 
 use alloc::vec::Vec;
 
-use self::facts::{JournalFact, ShardFacts};
+use self::facts::{JournalFact, ShardFacts, precedes};
 use self::frames::{FRAME_ALIGNMENT, FactsKind};
 use super::shards::sketch::{LogSketch, TermMembers};
+use super::shards::term_tree::TermTree;
 use super::shards::{ShardLog, Shards};
 use super::{Log, LogIdentity, RecoveredShard};
 use crate::io::{Disk, JournalWrite};
@@ -95,9 +96,8 @@ impl LogJournal {
                 self.shards[position].get_or_insert_default().apply(fact);
             }
         }
-        let order = |vote: Vote| (vote.term, vote.candidate.is_some());
         let is_older = |(facts, log): (&Option<ShardFacts>, &ShardLog)| {
-            facts.as_ref().is_some_and(|facts| order(facts.vote) < order(log.vote))
+            facts.as_ref().is_some_and(|facts| precedes(facts.vote, log.vote))
         };
         if !bytes.is_empty() || self.shards.iter().zip(&shards.logs).any(is_older) {
             self.shards.fill(None);
@@ -105,16 +105,13 @@ impl LogJournal {
     }
 }
 
-/// Tells each shard of a salvaged log which of its entries lead to the highest term in these copies of its journal.
-#[cfg(any(feature = "node", feature = "sim"))]
-pub(super) fn note_highest_branches(copies: [&[u8]; 2], owner: &LogIdentity, shards: &mut Shards) {
+/// Returns the terms that these copies of a journal know of each shard.
+#[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
+pub(super) fn term_trees(copies: [&[u8]; 2], owner: &LogIdentity, shards: &Shards) -> Vec<TermTree> {
     let mut journal = LogJournal { shards: alloc::vec![None; shards.logs.len()], ..LogJournal::default() };
     journal.replay(&frames::read(owner, copies).1.unwrap_or_default(), shards);
-    for (facts, log) in journal.shards.iter().zip(&mut shards.logs) {
-        if let Some((facts, fragments)) = facts.as_ref().zip(log.fragments.as_mut()) {
-            fragments.highest_branch = facts.highest_branch();
-        }
-    }
+    let starts = journal.shards.iter().map(|facts| facts.iter().flat_map(ShardFacts::term_starts));
+    starts.map(|starts| TermTree(starts.map(|(first, root)| (first.term, root)).collect())).collect()
 }
 
 impl<D: Disk> Log<D> {

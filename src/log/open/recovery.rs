@@ -38,6 +38,7 @@ use crate::log::format::batch::CIRCULAR_LOG;
 use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
 use crate::log::{ClosingMark, LogIdentity, LogOptions, OpenError, RecoveredShard};
 use crate::types::{ClusterId, Durable, FlushProof, Index, Term, WriteSequence};
@@ -72,7 +73,7 @@ impl RecoveredLog {
         let mut positions = 0..self.shards.logs.len();
         let is_whole = |position: usize| {
             let base = self.shards.logs[position].newest_base;
-            let uncertain = self.shards.link_by_guess(position, cluster);
+            let uncertain = self.shards.link_by_guess(position, cluster, &TermTree::default());
             let log = &self.shards.logs[position];
             let lost = log.disk_extents.iter().filter(|extent| extent.is_lost());
             let mut lost = lost.flat_map(|lost| log.patches.uncovered(lost.term, lost.indexes())).chain(uncertain);

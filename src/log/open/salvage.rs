@@ -11,7 +11,7 @@ use core::ops::Range;
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
 use crate::log::format::index::IndexTrust;
-use crate::log::journal::note_highest_branches;
+use crate::log::journal::term_trees;
 use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::EndKind;
 use crate::log::open::gap::Gap;
@@ -143,9 +143,13 @@ impl<D: SegmentSource> SalvagedLog<D> {
         let claimed = shards.logs.iter().map(|log| log.fragments.as_ref().map_or(Index::ZERO, |it| it.claimed_commit));
         let claimed = claimed.collect();
         let cluster = ClusterId(identity.cluster);
-        note_highest_branches(journal, &identity, &mut shards);
-        finish_replay(&mut shards, cluster, begins_with).map_err(|error| error.to_string())?;
-        let uncertain = (0..shards.logs.len()).map(|position| shards.link_by_guess(position, cluster)).collect();
+        let trees = term_trees(journal, &identity, &shards);
+        if shards.holes.is_empty() {
+            finish_replay(&mut shards, cluster, begins_with).map_err(|error| error.to_string())?;
+        } else {
+            shards.logs.iter_mut().for_each(ShardLog::unlink);
+        }
+        let uncertain = trees.iter().enumerate().map(|(at, tree)| shards.link_by_guess(at, cluster, tree)).collect();
         let torn = (end.kind == EndKind::Torn).then(|| end.describe());
         Ok(SalvagedLog { disk, identity, shards, claimed, uncertain, torn, damage, is_cut_short })
     }
@@ -159,7 +163,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
             released: log.retention.released.min(log.last.index),
             committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
             claimed: self.claimed[position],
-            uncertain: self.uncertain[position].iter().cloned().chain(log.contested()).collect(),
+            uncertain: self.uncertain[position].clone(),
             last: log.last,
             has_records: log.retention.last_data > log.retention.released.max(log.before.index),
             is_in_doubt: log.is_in_doubt || self.is_cut_short,

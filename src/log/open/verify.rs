@@ -15,6 +15,7 @@ use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
 use crate::log::repair::mend::MendedBatch;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
 use crate::log::{ClosingMark, LogOptions, OpenError, record};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
@@ -139,7 +140,7 @@ fn judge<D: SegmentSource>(
     recovery::finish_replay(&mut replay.shards, cluster, begins_with)?;
     let mut losses = Vec::new();
     for position in 0..replay.shards.logs.len() {
-        replay.shards.link_by_guess(position, cluster);
+        replay.shards.link_by_guess(position, cluster, &TermTree::default());
         losses.extend(describe_losses(&replay.shards.logs[position]));
     }
     let has_damaged_batch = replay.mended.iter().any(|batch| {

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::sketch::{BASE, COMMITTED, CONTINUES, LOOSE, LogSketch, NAMED, TermRun};
+use super::term_tree::TermTree;
 use crate::types::{EntryId, Index, Term};
 
 /// The means that a search may use.
@@ -75,6 +76,11 @@ pub(crate) struct ChainSearch<'a> {
 impl ChainSearch<'_> {
     /// Returns the chain that ends with this entry, if the sketches and the means suffice.
     pub(crate) fn ending_with(&self, last: EntryId) -> Option<TermChain> {
+        self.along(&TermTree::default(), last)
+    }
+
+    /// Like [`ChainSearch::ending_with`], but follows this tree through the entries that no sketch has.
+    pub(super) fn along(&self, tree: &TermTree, last: EntryId) -> Option<TermChain> {
         let mut chain = TermChain {
             before: self.before,
             base_of: None,
@@ -99,7 +105,7 @@ impl ChainSearch<'_> {
                 Some(previous) => previous,
                 None if self.take_base(first.index, &mut chain) => break,
                 None if self.means == ChainMeans::All && (known.is_none() || !self.is_ambiguous(first)) => {
-                    self.guess_before(first, &mut chain)
+                    self.guess_before(first, tree.root_of(first), &mut chain)
                 }
                 None => return None,
             };
@@ -164,19 +170,26 @@ impl ChainSearch<'_> {
     }
 
     /// Returns the highest entry that can come before this one. The entries in between get the term of this one.
-    fn guess_before(&self, id: EntryId, chain: &mut TermChain) -> EntryId {
+    /// `root` is the entry that this term continues, if that is known.
+    fn guess_before(&self, id: EntryId, root: Option<EntryId>, chain: &mut TermChain) -> EntryId {
         let previous = id.index.previous();
         let earlier = || self.runs().filter(|run| run.first <= previous.0 && run.term <= id.term.0);
         let end = |run: &TermRun| run.id_at(run.last.min(previous.0));
         // Nothing has replaced a committed entry, so only later entries can beat it.
         let committed = earlier().filter(|run| run.has(COMMITTED)).map(end).max().unwrap_or_default().max(self.before);
         let later = earlier().map(end).filter(|id| id.index > committed.index && !self.is_refuted(*id));
-        let mut highest = later.fold(committed, EntryId::max);
+        let mut highest = match root {
+            Some(root) => {
+                let lowest = if root.index > self.before.index { root } else { self.before };
+                earlier().filter(|run| run.term == id.term.0).map(end).fold(lowest, EntryId::max)
+            }
+            None => later.fold(committed, EntryId::max),
+        };
         if previous.0 - highest.index.0 > self.lost_max {
             highest = EntryId { term: Term(id.term.0), index: Index(previous.0 - self.lost_max) };
             chain.before = highest;
         }
-        if highest.term < id.term {
+        if highest.term < id.term && root.is_none() {
             // The replacements would all lie in the holes.
             let first = committed.index.0.max(previous.0.saturating_sub(self.lost_max)) + 1;
             chain.uncertain.extend((first <= highest.index.0).then_some(first..highest.index.next().0));

@@ -49,8 +49,6 @@ pub(in crate::log) struct ShardFragments {
     last_seen: EntryId,
     /// The highest index that any record names as committed, even if the fragments do not reach it.
     pub(in crate::log) claimed_commit: Index,
-    /// The entries that lead to the journal's highest term, descending. Only a salvage needs them, for lack of peers.
-    pub(in crate::log) highest_branch: Vec<TermRun>,
     /// The following fields are set at the end of the scan.
     pub(super) is_unlinked: bool,
     pub(super) last: EntryId,
@@ -211,7 +209,7 @@ impl ShardLog {
     }
 
     /// Ends the scan: moves all knowledge of the shard into its fragments, and leaves its log empty.
-    pub(super) fn unlink(&mut self) {
+    pub(in crate::log) fn unlink(&mut self) {
         let mut last = if self.disk_extents.is_empty() { self.newest_base } else { self.last };
         let mut committed = self.committed.max(self.newest_base.index);
         let copies = self.copies.take().map_or_else(ReplayedCopies::default, |copies| *copies);

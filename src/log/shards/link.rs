@@ -29,22 +29,23 @@ impl Shards {
         }
     }
 
-    /// Links a shard without any peer, if it is unlinked. Returns the entries that a hole may have replaced.
-    pub(in crate::log) fn link_by_guess(&mut self, position: usize, cluster: ClusterId) -> Vec<Range<u64>> {
-        let Some(chain) = self.find_chain(position, &[], ChainMeans::All) else { return Vec::new() };
-        self.link(position, cluster, &chain, &[]);
-        // A later patch with other entries shows that the node has learnt better from its peers.
+    /// Prepares a search for the terms of a shard, if it is unlinked.
+    pub(super) fn chain_search<'a>(
+        &self,
+        position: usize,
+        sketches: &'a [&'a LogSketch],
+        means: ChainMeans,
+    ) -> Option<ChainSearch<'a>> {
         let log = &self.logs[position];
-        let is_rival = |patch: &&DiskExtent| {
-            let mut overlapping = log.disk_extents.iter().filter(|it| it.first < patch.end() && patch.first < it.end());
-            chain.is_guessed && overlapping.any(|it| !it.is_lost() && it.term != patch.term && it.place < patch.place)
-        };
-        let rivals = log.patches.extents.iter().filter(is_rival).map(|patch| {
-            let term = chain.id_at(patch.last().index).map(|id| id.term.0);
-            let successors = chain.runs.iter().filter(|run| Some(run.term) == term);
-            patch.first..successors.map(|run| run.last + 1).fold(patch.end(), u64::max)
-        });
-        chain.uncertain.iter().cloned().chain(rivals).collect()
+        let hole_bytes: u64 = self.holes.iter().map(|hole| u64::from(hole.end.offset - hole.start.offset)).sum();
+        let lost_max = (hole_bytes / RECORD_HEADER_BYTES as u64).min(u32::MAX.into());
+        Some(ChainSearch {
+            sketches,
+            before: log.newest_base,
+            committed: log.fragments.as_ref()?.committed,
+            lost_max,
+            means,
+        })
     }
 
     /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
@@ -58,51 +59,29 @@ impl Shards {
         means: ChainMeans,
     ) -> Option<TermChain> {
         let log = &self.logs[position];
-        let fragments = log.fragments.as_ref()?;
         let own = log.sketch();
         let sketches: Vec<&LogSketch> = peers.iter().copied().chain([&own]).collect();
-        let hole_bytes: u64 = self.holes.iter().map(|hole| u64::from(hole.end.offset - hole.start.offset)).sum();
-        let lost_max = (hole_bytes / RECORD_HEADER_BYTES as u64).min(u32::MAX.into());
-        let search = ChainSearch {
-            sketches: &sketches,
-            before: log.newest_base,
-            committed: fragments.committed,
-            lost_max,
-            means,
-        };
-        let mut firm = search.ending_with(fragments.last)?;
-        // A copy is committed. If the last entries follow another entry in its place, a hole has replaced them.
-        let copy = fragments.copies.highest().filter(|copy| log.is_in_doubt && copy.index > firm.before.index);
-        if let Some(copy) = copy.filter(|copy| !firm.contains(*copy)) {
-            firm = search.ending_with(copy)?;
-        }
-
-        let others = log.patches.extents.iter().chain(&log.patches.loose).map(DiskExtent::last);
-        let mut later: Vec<EntryId> = others.filter(|id| log.is_in_doubt && *id > firm.last()).collect();
+        let search = self.chain_search(position, &sketches, means)?;
+        let firm = log.firm_chain(|last| search.ending_with(last))?;
+        let mut later: Vec<EntryId> = log.other_ends().filter(|id| *id > firm.last()).collect();
         if !later.is_empty() && means < ChainMeans::Loose {
             return None;
         }
         // A leader may yet append other entries in the place of entries that it does not have.
-        let journaled = fragments.highest_branch.first().map_or(0, |run| run.term);
-        let term_max = sketches.iter().map(|sketch| sketch.term.0).fold(journaled, u64::max) + LOST_TERMS_MAX;
+        let term_max = sketches.iter().map(|sketch| sketch.term.0).max().unwrap_or(0) + LOST_TERMS_MAX;
         let holds = |sketch: &LogSketch, id| sketch.runs.iter().any(|run| run.contains(id) && !run.has(LOOSE | BASE));
         later.retain(|id| id.term.0 <= term_max && peers.iter().all(|peer| !peer.is_leader || holds(peer, *id)));
         later.sort_unstable();
-        let committed = firm.id_at(fragments.committed.min(firm.last().index));
+        let committed = firm.id_at(search.committed.min(firm.last().index));
         let is_sound = |chain: &TermChain| {
             let keeps_committed = committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
-            // A log without peers, a base and entries has nothing that a guess could replace.
-            if peers.is_empty() && firm.last().index == Index::ZERO {
-                return true;
-            }
             // Without peers nothing is gained by leaving entries out.
             let may_guess = (firm.is_guessed || peers.is_empty()) && chain.before == firm.before;
             // No guess may replace whole entries. A guess that both chains share replaces nothing.
             let shares_guesses = chain.guesses(&sketches).iter().all(|run| firm.contains(run.id_at(run.last)));
             keeps_committed && (!chain.is_guessed || may_guess && (shares_guesses || chain.contains(firm.last())))
         };
-        let chain = later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).unwrap_or(firm);
-        log.chain_of_rival(&chain).or(Some(chain))
+        later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).or(Some(firm))
     }
 
     /// Builds the log of an unlinked shard. `peers` are those with which the chain was found; a base that it takes from
@@ -205,6 +184,24 @@ fn fill_gaps(mut extents: Vec<DiskExtent>, chain: &TermChain, holes: &[Range<Log
 }
 
 impl ShardLog {
+    /// Returns the chain of an unlinked shard's last entry that is neither loose nor a patch.
+    pub(super) fn firm_chain(&self, ending_with: impl Fn(EntryId) -> Option<TermChain>) -> Option<TermChain> {
+        let fragments = self.fragments.as_ref()?;
+        let firm = ending_with(fragments.last)?;
+        // A copy is committed. If the last entries follow another entry in its place, a hole has replaced them.
+        match fragments.copies.highest() {
+            Some(copy) if self.is_in_doubt && copy.index > firm.before.index && !firm.contains(copy) => {
+                ending_with(copy)
+            }
+            _ => Some(firm),
+        }
+    }
+
+    /// Returns the last entry of each patch and loose extent, unless a vote has stated the log's end.
+    pub(super) fn other_ends(&self) -> impl Iterator<Item = EntryId> {
+        self.patches.extents.iter().chain(&self.patches.loose).filter(|_| self.is_in_doubt).map(DiskExtent::last)
+    }
+
     /// Restores the facts about the content of the entries. A lost entry counts as a record, and as a part of a stored
     /// state unless it comes after `last_state`.
     fn restore_retention(&mut self, fragments: ShardFragments, last_state: Index) {
@@ -233,7 +230,7 @@ mod tests {
     use bytemuck::Zeroable;
 
     use super::super::rewritten::push_copy;
-    use super::super::sketch::{CONTINUES, TermRun};
+    use super::super::sketch::CONTINUES;
     use super::*;
     use crate::log::record::{RecordHeader, RecordKind};
     use crate::types::{ShardId, Term};
@@ -263,33 +260,6 @@ mod tests {
         }
     }
 
-    /// A hole has taken the base and all entries of an old shard. Only a patch is left.
-    #[test]
-    fn patch_is_kept_without_a_base() {
-        let id = EntryId { term: Term(7), index: Index(1 << 40) };
-        let place = |offset| LogPosition { segment: 0, offset };
-        let mut shards = Shards::new(&[ShardId(0)]);
-        shards.add_hole(place(0)..place(512));
-        push_copy(&mut shards.logs[0].patches.extents, id, place(576), 64);
-        shards.logs[0].unlink();
-        assert_eq!(shards.find_chain(0, &[], ChainMeans::All).map(|chain| chain.last()), Some(id));
-    }
-
-    /// A hole has taken the vote with which the node followed a jump of the terms.
-    #[test]
-    fn loose_entry_of_a_far_term_counts_if_the_journal_knows_that_term() {
-        let id = EntryId { term: Term(200_000), index: Index(1) };
-        let place = |offset| LogPosition { segment: 0, offset };
-        for (branch, last) in [(None, EntryId::default()), (Some(TermRun::of(id, 0)), id)] {
-            let mut shards = Shards::new(&[ShardId(0)]);
-            shards.add_hole(place(0)..place(512));
-            push_copy(&mut shards.logs[0].patches.loose, id, place(64), 64);
-            shards.logs[0].fragments.get_or_insert_default().highest_branch.extend(branch);
-            shards.logs[0].unlink();
-            assert_eq!(shards.find_chain(0, &[], ChainMeans::All).map(|chain| chain.last()), Some(last));
-        }
-    }
-
     /// A hole has taken entries 1 and 2. Another hole has replaced entry 4, and has left some replacements whole.
     #[test]
     fn loose_entries_replace_the_last_entry_unless_that_needs_a_guess() {
@@ -314,8 +284,6 @@ mod tests {
 
             let chain = shards.find_chain(0, &[], ChainMeans::All);
             assert_eq!(chain.map(|chain| chain.last()), Some(last), "loose from entry {first_loose} on");
-            shards.link_by_guess(0, ClusterId(1));
-            assert_eq!(shards.logs[0].contested(), (first_loose == 5).then_some(1..5));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Index of the entries' positions. For entries in memory, a shard has memory extents. For others, it has disk extents
 //! of up to a megabyte. Memory extents are merged into disk extents when their batch leaves memory.
 
+mod branches;
 pub(super) mod chain;
 pub(super) mod disk_extent;
 mod fragments;
@@ -11,8 +12,8 @@ pub(super) mod memory_extent;
 pub(super) mod non_records;
 pub(super) mod patches;
 pub(super) mod rewritten;
-mod rivals;
 pub(super) mod sketch;
+pub(super) mod term_tree;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

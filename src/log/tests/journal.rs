@@ -148,6 +148,23 @@ fn start_with_a_whole_log_adds_the_facts_that_the_journal_lacks() {
 }
 
 #[test]
+fn journal_outlasts_a_vote_that_a_start_has_not_found_and_that_comes_back() {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    let cut_off = written_by(&mut log, |log| log.append_vote(SHARD, vote(2, 3)));
+    let journal = log.disk().journal.clone();
+    let whole = close(log);
+    let mut torn = whole.clone();
+    torn.0.get_mut(&0).unwrap()[cut_off.start..].fill(0);
+
+    let (mut log, shards) = open_with_journal(torn, [&journal; 2]);
+    assert_eq!(*shards[0].vote.get(), vote(1, 1));
+    flush(&mut log);
+    let (mut next, mut shards) = open_with_peers(whole, &BufferPool::new(4)).unwrap();
+    assert_eq!(next.open_journal([&log.disk().journal; 2], &mut shards), shards.len());
+}
+
+#[test]
 fn start_overwrites_the_only_whole_copy_last() {
     let (image, journal) = history_with_a_hole();
     let stale = &journal[..4 * BLOCK];
