@@ -36,8 +36,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let mut client = Client::connect(options.clone())?;
     if let (Some(shard), Some(to)) = (arguments.shard, arguments.to) {
         if let Some(why) = reason_to_return(&mut client, ShardId(shard), NodeId(to)) {
-            print_error(&why);
-            return Ok(CommandResult::Failed);
+            print_error(&format!("warning: {why}"));
         }
         return transfer(&mut client, ShardId(shard), NodeId(to), options.deadline);
     }
@@ -56,12 +55,12 @@ fn reason_to_return(client: &mut Client, shard: ShardId, to: NodeId) -> Option<S
     if shard != ShardId(0) {
         let home = client.status(leader, ShardId(0), STATUS_TIMEOUT).ok()?.leader.filter(|home| *home != to)?;
         return Some(format!(
-            "shard {shard} is an engine's stream, and stays with shard 0 on node {home}; transfer shard 0 instead"
+            "shard {shard} is an engine's stream, and returns to shard 0 on node {home} unless you transfer shard 0, too"
         ));
     }
     (!overview.successors(shard).contains(to)).then(|| {
         format!(
-            "shard 0 stays on node {leader}, because node {to} has no ready engine, is behind, or has a full, slow or \
+            "shard 0 may return to node {leader}, because node {to} has no ready engine, is behind, or has a full, slow or \
              damaged lane; see `plimsoll status`"
         )
     })
@@ -125,8 +124,8 @@ fn transfer(
     let from = match client.transfer(shard, to, deadline) {
         Err(ClientError::Rejected { node, outcome: SubmitOutcome::Busy(_) }) => {
             print_error(&format!(
-                "node {node} leads shard {shard}, and node {to} cannot take over: it is down or stopping, or its disk hangs; \
-                 see `plimsoll status`"
+                "node {node} leads shard {shard}, and node {to} cannot take over: it is down or stopping, or its disk hangs, \
+                 is full or is damaged; see `plimsoll status`"
             ));
             return Ok(CommandResult::Failed);
         }

@@ -113,13 +113,13 @@ fn commands_keep_the_streams_beside_an_engine() {
     start_with_sockets(&mut cluster);
     let first = [Member::attach(&cluster, 1, |_| {})];
     commit(&first, 1, 1, 10);
-    for (words, reason) in [
-        ("transfer --shard 0 --to 2", "node 2 has no ready engine"),
-        ("transfer --shard 1 --to 2", "stays with shard 0 on node 1"),
-        ("transfer --all-from 1", "no voter can take shard 0"),
+    for (words, succeeds, reason) in [
+        ("transfer --shard 0 --to 2", true, "node 2 has no ready engine"),
+        ("transfer --shard 1 --to 2", true, "returns to shard 0 on node 1"),
+        ("transfer --all-from 1", false, "no voter can take shard 0"),
     ] {
         // An election may move a stream for a moment.
-        wait_for(reason, || matches!(run(&cluster, words), (false, errors) if errors.contains(reason)));
+        wait_for(reason, || matches!(run(&cluster, words), (it, errors) if it == succeeds && errors.contains(reason)));
     }
     for words in ["members remove 1 --yes", "members set 2 3"] {
         let (has_succeeded, errors) = run(&cluster, words);
