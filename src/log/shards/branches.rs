@@ -67,7 +67,8 @@ impl ShardLog {
 
     /// Returns the uncommitted entries of a chain, if entries of another branch may have replaced them.
     fn contested(&self, chain: &TermChain) -> Option<Range<u64>> {
-        let (committed, last) = (self.fragments.as_ref()?.committed.max(chain.before.index), chain.last());
+        let committed = self.fragments.as_ref()?.committed.max(chain.before.index);
+        let last = chain.last();
         let is_rival = |id: EntryId| id.index > committed && id.term != last.term && !chain.contains(id);
         (committed < last.index && self.ends_behind(last).any(is_rival)).then_some(committed.0 + 1..last.index.0 + 1)
     }
