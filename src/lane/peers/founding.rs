@@ -4,7 +4,8 @@
 //! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed.
 //! 2. A node without an id asks its peers once per heartbeat, and takes theirs. It may never get that entry.
 //! 3. A cluster of an earlier release has no such number. The leader of shard 0 draws one after every other voter has
-//!    stated, in the leader's term, that it has none. No earlier leader can draw another one afterwards.
+//!    stated, in the leader's term, that it has none. No earlier leader can draw another one afterwards. A leader
+//!    that cannot tell whether its first entry has a number awaits every configured peer, because any may have a copy.
 //!
 //! None of this runs once the node has an id and entries.
 
@@ -33,6 +34,8 @@ pub(crate) struct FoundingSearch {
     askers: NodeSet,
     /// The peers that have stated in this term that their logs name no founding.
     unnamed: (Term, NodeSet),
+    /// The peers that have stated that in any term. A node that is no member does not follow the terms.
+    ever_unnamed: NodeSet,
     /// Requests of clients that wait for the id, at most one per client.
     waiting: Vec<(ClientRef, u64)>,
 }
@@ -49,7 +52,8 @@ impl FoundingSearch {
         let entry = first.filter(|_| self.known.is_none()).map_or(FirstEntry::Pending, |it| it.first_entry(cx));
         let found = match entry {
             FirstEntry::Names(founding) => Some(founding),
-            FirstEntry::Unnamed => first.and_then(|shard| shard.draw_founding(cx, self.unnamed)),
+            FirstEntry::Unknown if !cx.options.peers.iter().all(|peer| self.ever_unnamed.contains(*peer)) => None,
+            FirstEntry::Unnamed | FirstEntry::Unknown => first.and_then(|shard| shard.draw_founding(cx, self.unnamed)),
             FirstEntry::Pending => None,
         };
         let updated = cx.with_founding(|state| {
@@ -65,7 +69,7 @@ impl FoundingSearch {
         let askers = core::mem::take(&mut self.askers);
         self.is_done = origin.founding.is_some() && has_entries;
         if let Some(first) = first {
-            let is_unnamed = origin.founding.is_none() && entry == FirstEntry::Unnamed;
+            let is_unnamed = origin.founding.is_none() && matches!(entry, FirstEntry::Unnamed | FirstEntry::Unknown);
             let frame = FoundingNote { origin, unnamed_in: is_unnamed.then(|| first.raft.term()) }.encode();
             for peer in if is_new { recipients } else { recipients.intersection(askers) }.iter() {
                 // A peer that lacks the id asks again.
@@ -90,6 +94,9 @@ impl FoundingSearch {
         });
         if note.origin.founding.is_none() {
             self.askers.insert(from);
+        }
+        if note.unnamed_in.is_some() {
+            self.ever_unnamed.insert(from);
         }
         match note.unnamed_in {
             Some(term) if term > self.unnamed.0 => self.unnamed = (term, NodeSet::from_iter([from])),
@@ -116,6 +123,8 @@ enum FirstEntry {
     Pending,
     Names(FoundingId),
     Unnamed,
+    /// The entry may name the founding, but this node has dropped it, or cannot read or trust it.
+    Unknown,
 }
 
 /// Returns whether this message would help to found a second cluster: it concerns the election of a node with an empty
@@ -148,7 +157,7 @@ impl Shard {
         let index = Index(1);
         // A node that joins cannot know whether the entry is from a backup, and so from another founding.
         if cx.options.store_tag != 0 || self.raft.before().index >= index {
-            return FirstEntry::Unnamed;
+            return FirstEntry::Unknown;
         }
         if self.raft.commit() < index {
             return FirstEntry::Pending;
@@ -157,7 +166,7 @@ impl Shard {
             return FoundingId::new(header.session).map_or(FirstEntry::Unnamed, FirstEntry::Names);
         }
         if self.is_repair_overdue(cx, index, false) {
-            return FirstEntry::Unnamed;
+            return FirstEntry::Unknown;
         }
         cx.log.span(self.id, index, ENTRY_BYTES_MAX);
         FirstEntry::Pending

@@ -9,10 +9,12 @@ mod bundles;
 mod catch_up;
 mod engines;
 mod fairness;
+mod founding;
 mod health;
 mod heartbeats;
 mod latencies;
 mod link;
+mod observer;
 mod order;
 mod peers;
 mod proofs;
@@ -35,6 +37,7 @@ use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
 use self::link::MockLink;
+use self::observer::MockObserver;
 use super::context::clients::AcceptedSubmit;
 use super::*;
 use crate::io::pool::BufferPool;
@@ -71,18 +74,6 @@ impl Parker for MockParker {
     fn poll(&mut self) {}
     fn submit_io(&mut self) {}
     fn park(&mut self, _: Duration) {}
-}
-
-#[derive(Default)]
-struct MockObserver(Vec<LostCommit>, Option<NodeId>);
-
-impl Observer for MockObserver {
-    fn committed_entries_lost(&mut self, _: ShardId, loss: LostCommit) {
-        self.0.push(loss);
-    }
-    fn is_legacy(&self, peer: NodeId) -> bool {
-        self.1 == Some(peer)
-    }
 }
 
 #[derive(Clone, Default)]
