@@ -249,7 +249,7 @@ impl Oracle {
             }
         }
         // The term of an uncommitted entry may be lost with its only copy.
-        if seen.durable.index > self.shards[shard.0 as usize].last_index() && is_lost(seen.durable) {
+        if !self.shards[shard.0 as usize].contains(seen.durable) && is_lost(seen.durable) {
             seen.durable = EntryId::default();
         }
         self.counts.surveys += 1;
@@ -273,7 +273,7 @@ impl Oracle {
         let (durable, sent_term, known_members) = (seen.durable, seen.announced_term, seen.members);
         // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms. In the
         // turn in which it resumes, a later leader may also replace an entry that no node has committed.
-        let is_replaced = status.last.term > durable.term && durable.index > self.shards[shard.0 as usize].last_index();
+        let is_replaced = status.last.term > durable.term && !self.shards[shard.0 as usize].contains(durable);
         let is_superseded =
             seen.is_suspended && (is_replaced || term_at(before).is_some_and(|term| term > durable.term));
         (seen.commit, seen.before_first, seen.is_suspended) = (before, before, false);
@@ -552,5 +552,42 @@ impl Oracle {
 
     pub(super) fn committed_index(&self, shard: ShardId) -> Index {
         self.shards[shard.0 as usize].last_index()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::Bounds;
+
+    #[test]
+    fn resuming_shard_may_lack_a_durable_entry_only_if_that_entry_has_not_committed() {
+        for (term, is_violation) in [(Term(1), true), (Term(2), false)] {
+            let mut oracle = Oracle::new(&Plan::draw(0, &Bounds::default()));
+            let index = oracle.shards[0].last_index().next();
+            let watermark_before = oracle.max_watermark;
+            oracle.shards[0].push(CommittedEntry {
+                term,
+                in_term: term,
+                watermark_before,
+                content: None,
+                dropped_unseen: false,
+            });
+            oracle.observed[0][0].durable = EntryId { term: Term(1), index };
+            oracle.observed[0][0].is_suspended = true;
+            let status = ShardStatus {
+                shard: ShardId(0),
+                role: Role::Follower,
+                term: Term(2),
+                leader: None,
+                last: EntryId { term: Term(2), index },
+                commit: Index::ZERO,
+                durable: Index::ZERO,
+                elections: 0,
+                log_used_permille: 0,
+            };
+            oracle.on_started(0, &status, (Index::ZERO, Index::ZERO), |at| (at == index).then_some(Term(2)));
+            assert_eq!(oracle.violation.is_some(), is_violation, "{:?}", oracle.violation);
+        }
     }
 }
