@@ -72,6 +72,20 @@ fn follower_catches_up_although_its_backlog_exceeds_a_segment() {
     trio.run_until(10 * TIMEOUT, |trio| trio.lag(2) == 0);
 }
 
+#[test]
+fn entry_above_half_a_segment_reaches_near_and_lagging_followers() {
+    let mut trio = Trio::with_segments(1, 128 << 10, |_, _| log::ClosingMark::default()).led_by_first();
+    trio.isolate(2);
+    for _ in 0..3 {
+        trio.submit(0, &vec![7; 70 << 10]);
+        trio.run_for(TIMEOUT / 2);
+    }
+    assert_eq!([trio.lag(1), trio.lag(2)], [0, 3]);
+    trio.lanes[0].evict_durable();
+    trio.cuts.clear();
+    trio.run_until(10 * TIMEOUT, |trio| trio.lag(2) == 0);
+}
+
 /// Sweeps end at damage, so each shard needs a read of its own. With memory for one read, they evicted each other.
 #[test]
 fn shards_catch_up_past_damage_in_another_shard() {

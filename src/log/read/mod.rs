@@ -12,14 +12,46 @@ use crate::log::{Health, Log, record};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId, Term};
 
+/// Counts consecutive entries up to a limit of bytes, extent by extent.
+struct GrowingSpan {
+    from: Index,
+    bytes_max: usize,
+    count: u32,
+    bytes: usize,
+}
+
+impl GrowingSpan {
+    #[inline]
+    fn new(from: Index, bytes_max: usize) -> GrowingSpan {
+        GrowingSpan { from, bytes_max, count: 0, bytes: 0 }
+    }
+
+    /// Adds the entries of `extent` that fit, and the first entry in any case. Returns whether more may fit.
+    #[inline]
+    fn take(&mut self, extent: &MemoryExtent, memory: &[u8]) -> bool {
+        let skip = (self.from.0 + u64::from(self.count)) - extent.first;
+        let (more, range) = extent.part(memory, skip, u64::from(u32::MAX - self.count), self.bytes_max - self.bytes);
+        self.count += more;
+        self.bytes += range.len();
+        let is_whole = skip + u64::from(more) == u64::from(extent.count);
+        if !is_whole && self.count == 0 {
+            self.count = 1;
+            self.bytes = extent.part(memory, skip, 1, usize::MAX).1.len();
+        }
+        is_whole
+    }
+}
+
 impl<D: Disk> Log<D> {
     /// Returns how many entries from `from` on can be read from memory. The span ends at `bytes_max` or where the term
     /// changes, and is valid until the next [`Log::poll`]. Starts to fetch entries that are only on the disk.
     ///
+    /// A first entry that is longer than `bytes_max` is a span by itself.
+    ///
     /// A damaged entry is being fetched until it is repaired. [`Log::is_unreadable`] tells the difference.
     ///
     /// # Panics
-    /// If the shard has no entry `from`, or that entry alone is longer than `bytes_max`.
+    /// If the shard has no entry `from`.
     pub fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
         if !matches!(self.health, Health::Good) {
             // Entries that were appended after the failure are not in memory.
@@ -27,20 +59,10 @@ impl<D: Disk> Log<D> {
         }
         let position = self.shards.position_of(shard);
         let term = self.shards.logs[position].term_of(from);
-        let mut count = 0;
-        let mut bytes = 0;
-        let missing = self.visit_extents(position, from, |extent, memory| {
-            if extent.term != term.0 {
-                return false;
-            }
-            let skip = (from.0 + u64::from(count)) - extent.first;
-            let (more, range) = extent.part(memory, skip, u64::from(u32::MAX - count), bytes_max - bytes);
-            count += more;
-            bytes += range.len();
-            let is_whole = skip + u64::from(more) == u64::from(extent.count);
-            assert!(is_whole || count > 0, "entry {from} of shard {shard} alone is longer than {bytes_max} bytes");
-            is_whole
-        });
+        let mut span = GrowingSpan::new(from, bytes_max);
+        let missing =
+            self.visit_extents(position, from, |extent, memory| extent.term == term.0 && span.take(extent, memory));
+        let GrowingSpan { count, bytes, .. } = span;
         // This must come before the next read starts, because a read evicts everything that is not pinned in this turn.
         self.read_cache.pin(position, EntryId { term, index: from }, Index(from.0 + u64::from(count)));
         let log = &self.shards.logs[position];

@@ -14,6 +14,7 @@ use crate::io::pool::Slice;
 use crate::io::{Disk, DiskRead, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
+use crate::log::read::GrowingSpan;
 use crate::log::record::{self, RecordError, RecordHeader};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
@@ -105,18 +106,11 @@ impl<D: Disk> Log<D> {
         }
         let position = self.shards.position_of(shard);
         let term = self.shards.logs[position].term_of(from);
-        let mut count = 0;
-        let mut bytes = 0;
+        let mut span = GrowingSpan::new(from, bytes_max);
         self.visit_extents(position, from, |extent, memory| {
-            if extent.term != term.0 || self.offset_at(extent.place) >= end {
-                return false;
-            }
-            let skip = (from.0 + u64::from(count)) - extent.first;
-            let (more, range) = extent.part(memory, skip, u64::from(u32::MAX - count), bytes_max - bytes);
-            count += more;
-            bytes += range.len();
-            skip + u64::from(more) == u64::from(extent.count)
+            extent.term == term.0 && self.offset_at(extent.place) < end && span.take(extent, memory)
         });
+        let GrowingSpan { count, bytes, .. } = span;
         self.read_cache.pin(position, EntryId { term, index: from }, Index(from.0 + u64::from(count)));
         if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
     }
