@@ -84,6 +84,9 @@
 // The most parts that plimsoll_takeover_try_submit joins.
 #define PLIMSOLL_PARTS_MAX 8
 
+// The room for the longest advertised address and its NUL.
+#define PLIMSOLL_ADDRESS_BYTES 256
+
 // When the node answers a submit.
 enum plimsoll_acks
 #ifdef __cplusplus
@@ -469,6 +472,11 @@ typedef struct plimsoll_takeover_timeouts {
     // The leading engine yields to a spare that keeps up, once it has lagged by `patience_ms` for this time. At least
     // 200. UINT32_MAX turns it off. Default: 10 s.
     uint32_t yield_after_ms;
+    // The pause between two comparisons of the engines' digests. At least 200. UINT32_MAX leaves this engine out.
+    // Default: 60 s.
+    uint32_t digest_every_ms;
+    // Always 0.
+    uint32_t reserved;
 } plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.
@@ -540,8 +548,18 @@ typedef struct plimsoll_safe_batch {
     bool is_declined;
 } plimsoll_safe_batch;
 
+// A checksum of an engine's tables.
+typedef struct plimsoll_table_digest {
+    // Names the method of the checksum. Only digests of one version are compared.
+    uint32_t version;
+    // False at the call. A callback sets it if the engine has no digests, and is then not called again.
+    bool is_declined;
+    // The checksum.
+    uint64_t value;
+} plimsoll_table_digest;
+
 // Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
-// its context. Each pair may be null, and so may `apply_batch`.
+// its context. Each pair may be null, and so may `apply_batch` and `digest_tables`.
 typedef struct plimsoll_engine_extras {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;
@@ -565,6 +583,11 @@ typedef struct plimsoll_engine_extras {
     // that are safe at that moment, and waits for none. The whole call has `timeout_ms`. The threads that it waits for
     // must not wait for the takeover: this is not detected.
     const char *(*apply_batch)(void *context, struct plimsoll_safe_batch *batch);
+    // Sets `*digest` to a checksum of the tables, with exactly the records applied so far. All engines are asked after
+    // the same record. Equal content must give an equal value, whatever its layout or the checkpoint that it came
+    // from. No record is applied during the call. A failure only skips one comparison, and an empty text does so
+    // silently.
+    const char *(*digest_tables)(void *context, struct plimsoll_table_digest *digest);
 } plimsoll_engine_extras;
 
 // A part of a record.
@@ -945,6 +968,24 @@ plimsoll_status plimsoll_takeover_stop(const struct plimsoll_takeover *takeover,
 // with PLIMSOLL_REENTERED does the handle stay. No other thread of the engine may use it: this is not detected.
 plimsoll_status plimsoll_takeover_close(struct plimsoll_takeover *takeover);
 
+// Tells the other engines and operators where this engine serves its clients, for example "db1:5432". Plimsoll never
+// connects to it. An empty text withdraws the address. PLIMSOLL_BAD_ARGUMENT: the text has more than 255 bytes, or
+// other characters than visible ASCII.
+plimsoll_status plimsoll_takeover_advertise(const struct plimsoll_takeover *takeover,
+                                            const char *address);
+
+// Writes the address that the leading engine advertises, as far as the own node knows, and a NUL. The text is empty if
+// no engine leads, or it advertises no address. PLIMSOLL_TOO_SMALL: the text does not fit. PLIMSOLL_ADDRESS_BYTES is
+// always enough.
+plimsoll_status plimsoll_takeover_leader_address(const struct plimsoll_takeover *takeover,
+                                                 char *buffer,
+                                                 size_t capacity);
+
+// Writes whether the engine's digest has differed from the digests of a majority. The engine then does not lead, saves
+// no checkpoint and confirms no read, until `plimsoll resync` has replaced its tables or they agree again.
+plimsoll_status plimsoll_takeover_diverged(const struct plimsoll_takeover *takeover,
+                                           bool *has_diverged);
+
 // Creates a descriptor for an event loop. Each loop needs a watch of its own. A new watch is readable. On PLIMSOLL_OK,
 // `*watch` is a new handle: free it with plimsoll_watch_close, before or after the takeover. PLIMSOLL_REFUSED_SYSTEM:
 // the system provides no descriptor.
@@ -1309,6 +1350,19 @@ plimsoll_status plimsoll_client_poll(struct plimsoll_client *client,
 plimsoll_status plimsoll_client_release(struct plimsoll_client *client,
                                         uint32_t shard,
                                         uint64_t through);
+
+// Lets the engine beside a node save a checkpoint, and waits for at most `timeout_us` until that is durable.
+// PLIMSOLL_BUSY: the node has no new checkpoint; plimsoll_last_error says why.
+plimsoll_status plimsoll_client_save_checkpoint(struct plimsoll_client *client,
+                                                uint32_t node,
+                                                uint64_t timeout_us);
+
+// Replaces the tables of the engine beside `node` by the tables of the engine beside `source`, as `plimsoll resync`
+// does, and waits for at most `timeout_us`. PLIMSOLL_BUSY: a step has not succeeded; plimsoll_last_error says why.
+plimsoll_status plimsoll_client_resync_engine(struct plimsoll_client *client,
+                                              uint32_t node,
+                                              uint32_t source,
+                                              uint64_t timeout_us);
 
 // Writes a descriptor that is readable when plimsoll_client_poll has work, for an event loop. It does not signal
 // timers: poll every few milliseconds while records are outstanding, and again after a poll that filled its array.

@@ -65,7 +65,7 @@ pub use self::{
     client::{Client, ClientError, ClientOptions, CommittedItem, CommittedRecord, Reader},
     client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome, Writer, WriterError},
     client::{SafeTransaction, TransactionReadError, TransactionReader},
-    engine::{Bookmark, ConfirmError, EngineState, PinnedView, ReadTicket, SafeBatch, TakeoverWatch},
+    engine::{Bookmark, ConfirmError, EngineState, PinnedView, ReadTicket, SafeBatch, TableDigest, TakeoverWatch},
     engine::{
         Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,
         TakeoverErrorKind, TakeoverOptions,

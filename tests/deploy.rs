@@ -82,11 +82,16 @@ fn templates_differ_from_their_units_only_in_the_places_of_each_cluster() {
 
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() {
-    // These have no `Family`. `tests/cluster/` finds them on real nodes.
+    // These have no `Family`. `tests/cluster/` and `tests/engine/` find them on real nodes.
     let verdicts = [
         "plimsoll_health_ready",
         "plimsoll_health_problem",
         "plimsoll_health_engine",
+        "plimsoll_engine_transactions_total",
+        "plimsoll_engine_safe_seconds_bucket",
+        "plimsoll_engine_lag_seconds",
+        "plimsoll_engine_checkpoint_age_seconds",
+        "plimsoll_engine_checkpoint_duration_seconds",
         "plimsoll_client_certificate_validity_seconds",
     ];
     let names: BTreeSet<&str> = Family::ALL.iter().map(|family| family.name()).chain(verdicts).collect();

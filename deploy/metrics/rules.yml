@@ -52,7 +52,7 @@ groups:
         expr: sum by (job, instance) (plimsoll_health_engine{state=~"loading|behind"}) == 1
         for: 1m
         labels: { severity: warning }
-        annotations: { summary: "The engine beside {{ $labels.instance }} loads, lags or hangs, and cannot take over. See its log." }
+        annotations: { summary: "The engine beside {{ $labels.instance }} loads, lags, hangs or has diverged, and cannot take over. See its log." }
       - alert: PlimsollCertificateExpires
         expr: plimsoll_certificate_validity_seconds < 30 * 86400
         labels: { severity: warning }
@@ -118,6 +118,10 @@ groups:
         expr: increase(plimsoll_raft_contradictions_total[5m]) > 0
         labels: { severity: critical }
         annotations: { summary: "A member contradicts what it acknowledged. Was an old copy of its data restored?" }
+      - alert: PlimsollTablesDiffer
+        expr: max by (job, problem, member) (plimsoll_health_problem{problem=~"engine_diverged|tables_differ"})
+        labels: { severity: critical }
+        annotations: { summary: "The engine of node {{ $labels.member }} of {{ $labels.job }} has other tables than its peers. Run `plimsoll status`." }
       - alert: PlimsollTwoClusters
         expr: max by (job) (plimsoll_health_problem{problem="two_clusters"})
         labels: { severity: critical }

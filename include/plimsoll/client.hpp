@@ -172,6 +172,16 @@ class Client {
     /// Lets all nodes drop the shard's entries up to this index.
     void release(uint32_t shard, uint64_t through) { check(plimsoll_client_release(get(), shard, through)); }
 
+    /// Lets the engine beside a node save a checkpoint, and waits until that is durable.
+    void save_checkpoint(uint32_t node, std::chrono::microseconds timeout) {
+        check(plimsoll_client_save_checkpoint(get(), node, std::max<int64_t>(timeout.count(), 0)));
+    }
+
+    /// Replaces the tables of the engine beside `node` by the tables of the engine beside `source`, and waits for that.
+    void resync_engine(uint32_t node, uint32_t source, std::chrono::microseconds timeout) {
+        check(plimsoll_client_resync_engine(get(), node, source, std::max<int64_t>(timeout.count(), 0)));
+    }
+
     /// Opens the writer of a shard, which replaces the earlier writer.
     Writer writer(uint32_t shard) {
         plimsoll_writer *writer = nullptr;

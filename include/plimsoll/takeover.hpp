@@ -29,6 +29,12 @@ struct NotNow {};
 /// Writes the tables as they were at `Engine::prepare_save` into a directory. Runs on another thread.
 using PinnedView = std::function<void(const std::string &directory)>;
 
+/// A checksum of an engine's tables. Only digests of one version are compared.
+struct TableDigest {
+    uint32_t version;
+    uint64_t value;
+};
+
 /// Consecutive safe records of one epoch, in the order of their stamps: at least one, and at most the option
 /// `batch_records`. Any thread may read them and their bytes until `Engine::apply_batch` returns.
 class SafeBatch {
@@ -83,6 +89,10 @@ class Engine {
         if (directory) throw std::logic_error("the engine cannot load " + *directory + "; override Engine::load");
     }
 
+    /// Returns a checksum of the tables, with exactly the records applied so far. No record is applied during the call. An
+    /// engine that returns nothing is not asked again. An exception only skips one comparison, and `NotNow` does so silently.
+    virtual std::optional<TableDigest> digest_tables() { return std::nullopt; }
+
     /// The engine leads: the tables hold all earlier epochs, and submits with `epoch` are accepted.
     virtual void start_leading(uint32_t /*epoch*/) {}
 
@@ -123,6 +133,7 @@ class Engine {
         table.last_bookmark = on_last_bookmark;
         table.store_bookmark = on<plimsoll_bookmark, &Engine::store_bookmark>;
         table.apply_batch = on_apply_batch;
+        table.digest_tables = on_digest_tables;
         return table;
     }
 
@@ -187,6 +198,13 @@ class Engine {
         const std::unique_ptr<PinnedView> pinned(static_cast<PinnedView *>(view));
         if (directory == nullptr) return nullptr;
         return postponable(context, [&](Engine & /*engine*/) { (*pinned)(directory); }, &Engine::view_error_);
+    }
+
+    static const char *on_digest_tables(void *context, plimsoll_table_digest *digest) {
+        return postponable(context, [&](Engine &engine) {
+            const std::optional<TableDigest> found = engine.digest_tables();
+            *digest = found ? plimsoll_table_digest{found->version, false, found->value} : plimsoll_table_digest{0, true, 0};
+        });
     }
 
     static const char *on_last_bookmark(void *context, plimsoll_bookmark *bookmark) {
@@ -452,6 +470,23 @@ class Takeover {
         uint32_t node = 0;
         check(plimsoll_takeover_leader(get(), &node));
         return node;
+    }
+
+    /// Tells the other engines and operators where this engine serves its clients: at most 255 visible ASCII characters.
+    void advertise(const std::string &address) { check(plimsoll_takeover_advertise(get(), address.c_str())); }
+
+    /// Returns the address that the leading engine advertises, as far as this node knows.
+    std::optional<std::string> leader_address() const {
+        char address[PLIMSOLL_ADDRESS_BYTES] = {};
+        check(plimsoll_takeover_leader_address(get(), address, sizeof address));
+        return address[0] == '\0' ? std::nullopt : std::make_optional<std::string>(address);
+    }
+
+    /// Returns whether the engine's digest has differed from a majority, so that it neither leads, saves nor confirms reads.
+    bool has_diverged() const {
+        bool has_diverged = false;
+        check(plimsoll_takeover_diverged(get(), &has_diverged));
+        return has_diverged;
     }
 
     /// Returns the stamp up to which all live records are applied and flushed.

@@ -80,7 +80,8 @@ fn write_once(
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
     // The checkpoint comes first: it must cover no entry that the backup lacks. Shard 0 is the next, because it says
     // which epochs are closed, and the ends of these epochs are in the other shards.
-    let newest = source.checkpoints.as_ref().map(CheckpointStore::newest).transpose();
+    let newest =
+        source.checkpoints.as_ref().map(|store| store.check_standing().and_then(|()| store.newest())).transpose();
     let checkpoint = newest.map_err(|error| error.to_string())?.flatten();
     if let Some(checkpoint) = &checkpoint {
         checkpoint.verify().map_err(|error| error.to_string())?;

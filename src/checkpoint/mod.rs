@@ -7,6 +7,7 @@
 //!             0000000043.unfinished/   being written, in a subdirectory with a random name
 //!             fetched.unfinished/      being fetched from another node
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
+//!             diverged/ or disputed/   empty: the engine's tables differ from the majority, or from a peer
 //! ```
 //! `manifest` lists all files with their checksums, and says up to which entry the checkpoint covers each shard.
 //! `replica` holds the state of a [`Replica`](crate::client::ring::Replica), which continues there.
@@ -22,6 +23,7 @@
 
 mod access;
 mod damage;
+mod divergence;
 mod manifest;
 mod merge;
 mod path_error;
@@ -183,9 +185,14 @@ impl CheckpointStore {
 
     /// Deletes checkpoints that are neither among the newest nor in use, and those whose writer has ended.
     pub(crate) fn remove_unused(&self) -> io::Result<()> {
+        self.remove_all_but(KEPT)
+    }
+
+    /// Deletes the unused checkpoints, except this number of the newest finished checkpoints.
+    pub(crate) fn remove_all_but(&self, kept: usize) -> io::Result<()> {
         let finished = self.finished()?;
         let mut result = Ok(());
-        for path in &finished[..finished.len().saturating_sub(KEPT)] {
+        for path in &finished[..finished.len().saturating_sub(kept)] {
             result = result.and(remove_if_unused(path));
         }
         for path in self.unfinished()? {

@@ -85,6 +85,8 @@ use std::time::Instant;
 use rustix::event::epoll;
 
 use self::addresses::MemberAddresses;
+pub use self::admin::changes::GuardedChangeError;
+pub use self::admin::resync::ResyncError;
 pub use self::admin::saves::CheckpointRequestError;
 pub use self::admin::{diagnosis, overview};
 #[cfg(feature = "async")]

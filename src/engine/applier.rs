@@ -9,8 +9,9 @@ use crossbeam_utils::CachePadded;
 use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
 use super::brake::SubmitAllowance;
 use super::fates::FateBoard;
-use super::leadership::LeadershipOptions;
+use super::latency::SafeLatencies;
 use super::ledger::{ApplierTask, Ledger, lock};
+use super::options::LeadershipOptions;
 use super::port::StreamPort;
 use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
@@ -19,6 +20,7 @@ use crate::log::bundle::Bundle;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
+use crate::wire::engine::DigestRound;
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {
@@ -28,6 +30,7 @@ pub(crate) struct TakeoverState<P: StreamPort> {
     pub(crate) board: Arc<FateBoard>,
     pub(super) progress: CachePadded<ApplyProgress>,
     pub(super) allowance: CachePadded<SubmitAllowance>,
+    pub(crate) latencies: SafeLatencies,
 }
 
 /// A checkpoint that is due now.
@@ -48,6 +51,7 @@ impl<P: StreamPort> TakeoverState<P> {
             board,
             progress: CachePadded::default(),
             allowance: CachePadded::default(),
+            latencies: SafeLatencies::default(),
         }
     }
 
@@ -99,7 +103,7 @@ pub(crate) struct Applier<E> {
 }
 
 /// The stamp up to which a replica delivers the safe records.
-fn replayable(epochs: &EpochState) -> Stamp {
+pub(super) fn replayable(epochs: &EpochState) -> Stamp {
     epochs.replayable_watermark().min(Stamp::epoch_end(epochs.registry().open_epoch()))
 }
 
@@ -159,6 +163,11 @@ impl<E: Engine> Applier<E> {
         self.ahead_until.is_some_and(|stamp| stamp >= replayable(epochs))
     }
 
+    /// Lets the next load replace durable tables, too.
+    pub(super) fn give_up_bookmark(&mut self) {
+        self.ahead_until = None;
+    }
+
     /// Ends all use of the present tables, so that [`Applier::load`] may replace them.
     pub(crate) fn leave_tables(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
         let mut ledger = lock(&state.ledger);
@@ -181,6 +190,7 @@ impl<E: Engine> Applier<E> {
         lock(&state.ledger).has_claim |= has_claim(epochs);
         if !self.keeps_tables(epochs) {
             self.ahead_until = None;
+            lock(&state.ledger).audit.on_load();
             self.engine.load(directory).map_err(|error| TakeoverError::of_function("load", &error))?;
             self.flushed = Bookmark::default();
         }
@@ -297,7 +307,15 @@ impl<E: Engine> Applier<E> {
     ) -> Result<(), ApplyHalt> {
         let ledger = lock(&state.ledger);
         let (own_epoch, bookmark) = (ledger.last_tenure(), Bookmark::new(ledger.history, through));
+        // A round of an earlier epoch is given up, because its digest would delay a failover.
+        let is_reached = |stamp: Stamp| {
+            stamp.epoch == through.epoch && ledger.applied().is_some_and(|applied| (applied..=through).contains(&stamp))
+        };
+        let round = ledger.audit.due.is_some_and(is_reached).then_some(ledger.audit.round);
         drop(ledger);
+        if let Some(round) = round {
+            self.take_digest(round, safe, own_epoch, state)?;
+        }
         let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &mut self.batch);
         safe.pass(through, own_epoch, &mut batch)?;
         let has_applied = batch.finish(&mut self.batch)?;
@@ -309,6 +327,29 @@ impl<E: Engine> Applier<E> {
         }
         self.flush(bookmark)?;
         state.count_step();
+        Ok(())
+    }
+
+    /// Applies and flushes the entries up to the stamp of a round, and asks the engine for its digest.
+    #[cold]
+    fn take_digest<'a, 'b: 'a>(
+        &mut self,
+        round: DigestRound,
+        safe: &mut SafeRecords<'a, impl Iterator<Item = Bundle<'b>>>,
+        own_epoch: Option<Epoch>,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Result<(), ApplyHalt> {
+        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &mut self.batch);
+        safe.pass(round.stamp(), own_epoch, &mut batch)?;
+        if batch.finish(&mut self.batch)? {
+            // The round's stamp may lie within the next bundle.
+            let bookmark = Bookmark::new(lock(&state.ledger).history, state.progress.last_record());
+            self.flush(bookmark)?;
+            state.count_step();
+        }
+        let answer = self.engine.digest_tables();
+        state.count_step();
+        lock(&state.ledger).audit.on_digest(round, answer);
         Ok(())
     }
 

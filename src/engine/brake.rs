@@ -9,8 +9,8 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::leadership::LeadershipOptions;
 use super::ledger::Ledger;
+use super::options::LeadershipOptions;
 use crate::types::{NodeId, NodeSet, Stamp, Time};
 use crate::wire::engine::EngineProgress;
 

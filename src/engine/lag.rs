@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger};
+use super::options::LeadershipOptions;
 use crate::types::{Stamp, Time};
 
 /// The time after which a leader yields doubles at most this many times.

@@ -10,59 +10,24 @@
 //! The nodes bring shard 0 to an engine that can lead, and know the engines from their leases: see [`super::lease`].
 //! Nodes of an earlier release do not. An engine then fetches the leaderships itself: see [`super::fetch`].
 
-use core::time::Duration;
-
 use super::applier::TakeoverState;
 use super::batch::ApplyProgress;
 use super::brake::SubmitBrake;
+use super::digests::RoundClock;
 use super::fetch::LeadershipFetch;
 use super::lease::Lease;
 use super::ledger::{ApplierTask, Ledger};
+use super::options::LeadershipOptions;
 use super::port::{CLAIM, StreamPort};
 use super::submits::SubmitPath;
 use crate::raft::Role;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
-use crate::wire::client::{
-    LeaseAnswer, LeaseRequest, Outcome, PaceReport, Reply, SaveReport, StreamRequest, StreamStatus,
-};
-use crate::wire::engine::{EngineNote, EngineState};
-
-/// Ticks between two looks at the use of the log, two renewals of the lease, and two transfers of one shard.
-const LONG_PAUSE_TICKS: u32 = 10;
+use crate::watermark::hints::TableStanding;
+use crate::wire::client::{LeaseAnswer, LeaseRequest, Outcome, Reply, StreamRequest, StreamStatus};
+use crate::wire::engine::{EngineNote, EngineState, padded, trimmed};
 
 /// The patience doubles after each fetch that has brought no leader, at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
-
-/// The settings of a [`Leadership`]. `TakeoverOptions` describes them.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LeadershipOptions {
-    pub(crate) node: NodeId,
-    /// The number of shards that are streams: 1 with bundles.
-    pub(crate) streams: u32,
-    /// The number of the engine's streams, if they share bundles.
-    pub(crate) bundled_streams: Option<u32>,
-    /// The number of lanes that have streams. Each of the first streams is in another lane.
-    pub(crate) lanes: u32,
-    pub(crate) may_lead: bool,
-    pub(crate) first_leader: Option<NodeId>,
-    pub(crate) first_leader_wait: Duration,
-    pub(crate) patience: Duration,
-    pub(crate) timeout: Duration,
-    pub(crate) spare_within: Option<Duration>,
-    pub(crate) yield_after: Option<Duration>,
-    pub(crate) batch_records: usize,
-    /// The token of a round of reads is this number plus the round's number. It must be random, and have 56 bits.
-    pub(crate) first_token: u64,
-    /// The pause before a rejected request is repeated, and the longest time between two steps.
-    pub(crate) tick: Duration,
-}
-
-impl LeadershipOptions {
-    /// The pause between two looks at the use of the log, and between two renewals of the lease.
-    pub(crate) fn long_pause(&self) -> Duration {
-        LONG_PAUSE_TICKS * self.tick
-    }
-}
 
 /// An event that the program's log must show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +36,8 @@ pub(crate) enum TakeoverNotice {
     Hung(bool),
     /// The node has fallen silent, or answers again.
     Silent(bool),
+    /// The tables differ from the majority, or no longer do.
+    Diverged(bool),
     /// The node has rejected a control record for a reason that does not pass by itself.
     ControlRejected(ShardId, StreamRequest, Outcome),
     /// The node has rejected the declaration of bundles for a reason that does not pass by itself.
@@ -96,7 +63,7 @@ pub(crate) enum LeadershipRequest {
     Follow(ShardId),
     /// A subscription that reports mere progress late, so that a commit does not wake the thread.
     FollowQuietly(ShardId),
-    /// A renewal of the lease, for shard 0 on the own node.
+    /// A renewal of the lease, for shard 0 on the own node. Its body is [`Leadership::lease_report`].
     Lease(LeaseRequest),
     /// A read index with this token, for a stream on the own node.
     Confirm(ShardId, u64),
@@ -143,6 +110,9 @@ pub(crate) struct Leadership {
     stage: TenureStage,
     lease: Lease,
     brake: SubmitBrake,
+    rounds: RoundClock,
+    /// Whether the tables had diverged at the last step.
+    has_diverged: bool,
     /// No round of reads begins before this time, because the last one has failed.
     next_round: Time,
     /// The round that shows whether the engine has caught up, and when it was requested.
@@ -196,6 +166,8 @@ impl Leadership {
             stage: TenureStage::Following,
             lease: Lease::new(now),
             brake: SubmitBrake::new(),
+            rounds: RoundClock::default(),
+            has_diverged: false,
             next_round: now,
             probe: None,
             rejection: None,
@@ -226,10 +198,9 @@ impl Leadership {
             }
             Reply::Records { records, .. } => {
                 self.lease.on_answer();
-                let answer = LeaseAnswer::decode(records);
-                ledger.engines = answer.engines;
-                ledger.advice = answer.advice;
-                ledger.spares = answer.spares;
+                let answer: LeaseAnswer = padded(records.into());
+                ledger.note_answer(&answer);
+                ledger.audit.on_answer(now, &self.options, &answer);
             }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);
@@ -249,6 +220,11 @@ impl Leadership {
     /// Handles the answer to [`LeadershipRequest::AskIndexes`]. `None`: a leader has not answered.
     pub(crate) fn on_indexes(&mut self, now: Time, indexes: Option<Vec<Index>>) {
         self.fetch.on_indexes(now.plus(self.options.long_pause()), indexes);
+    }
+
+    /// The body of the last [`LeadershipRequest::Lease`].
+    pub(crate) fn lease_report(&self) -> &[u8] {
+        trimmed(&self.lease.report)
     }
 
     /// Handles the end of the own node. No reply to an earlier request may follow.
@@ -332,11 +308,12 @@ impl Leadership {
         self.watermark = ledger.watermark;
         if ledger.has_leases {
             self.confirm_reads(now, ledger, requests);
-            let note = self.note(now, ledger);
-            let saves = if ledger.has_advice { ledger.save_report } else { SaveReport::default() };
-            let progress = self.lease.progress(ledger, &state.progress);
-            let pace = ledger.has_advice.then_some(PaceReport { progress, slow_spares: self.brake.slow_spares() });
-            requests.extend(self.lease.renew(now, &self.options, note, saves, pace).map(LeadershipRequest::Lease));
+            let applied = ledger.applied().filter(|_| ledger.has_advice && self.lease.lag.has_caught_up());
+            self.rounds.step(now, &self.options, &mut ledger.audit, applied, ledger.watermark);
+            if let Some(lease) = self.lease.renew(now, &self.options, self.note(now, ledger), ledger) {
+                self.lease.update_report(now, ledger, state, self.brake.slow_spares());
+                requests.push(LeadershipRequest::Lease(lease));
+            }
         }
         if self.stage == TenureStage::Following {
             for stream in 0..self.views.len() {
@@ -408,6 +385,9 @@ impl Leadership {
             ledger.set_node_silent(is_silent);
             requests.push(LeadershipRequest::Report(TakeoverNotice::Silent(is_silent)));
         }
+        if core::mem::replace(&mut self.has_diverged, ledger.audit.has_diverged()) != self.has_diverged {
+            requests.push(LeadershipRequest::Report(TakeoverNotice::Diverged(self.has_diverged)));
+        }
         requests.extend(self.rejection.take().map(LeadershipRequest::Report));
     }
 
@@ -442,19 +422,23 @@ impl Leadership {
     fn note(&self, now: Time, ledger: &Ledger) -> EngineNote {
         let LeadershipOptions { node, may_lead, .. } = self.options;
         let state = self.lease.state(ledger, matches!(self.stage, TenureStage::Leading(_) | TenureStage::Ending(..)));
-        let is_working = state > EngineState::Loading && !self.lease.is_hung() && !ledger.is_stopping;
+        let is_working = state > EngineState::Loading && !self.lease.is_hung() && !ledger.must_follow();
         EngineNote {
             state,
-            may_lead: may_lead && !ledger.is_stopping && self.first_leader(now).is_none_or(|first| first == node),
+            may_lead: may_lead && !ledger.must_follow() && self.first_leader(now).is_none_or(|first| first == node),
             wants_lead: ledger.wants_lead && ledger.granted.is_none() && now < ledger.caught_up_until,
-            saves: ledger.saves && is_working,
+            saves: ledger.saves && is_working && ledger.audit.standing == TableStanding::Sound,
             awaits_turn: ledger.awaits_turn && is_working,
             is_saving: ledger.task == ApplierTask::Saving,
-            wants_copy: ledger.has_blocking_save && ledger.is_home(node),
+            wants_copy: self.has_diverged || ledger.has_blocking_save && ledger.is_home(node),
             has_lagged: ledger.has_advice && self.lease.lag.has_lagged(),
             is_crawling: ledger.has_advice && self.lease.lag.is_crawling(),
             is_braking: self.brake.is_braking(now),
             has_impaired_lane: false,
+            fails_digests: ledger.has_advice && ledger.audit.has_failed,
+            has_diverged: ledger.has_advice && self.has_diverged,
+            is_disputed: ledger.has_advice && ledger.audit.is_disputed(),
+            is_changing_over: ledger.has_advice && state == EngineState::Leading && ledger.board.leading().is_none(),
         }
     }
 
@@ -486,13 +470,13 @@ impl Leadership {
         let is_node_lost = self.lease.silence() >= self.options.timeout;
         if let TenureStage::Claimed(epoch) = self.stage {
             self.stage = TenureStage::Following;
-            if self.can_lead_in(epoch) && !ledger.is_stopping {
+            if self.can_lead_in(epoch) && !ledger.must_follow() {
                 ledger.grant(epoch, streams);
                 self.stage = TenureStage::Leading(epoch);
             }
         }
         if let TenureStage::Leading(epoch) = self.stage
-            && (!self.can_lead_in(epoch) || ledger.granted.is_none() || ledger.is_stopping || is_node_lost)
+            && (!self.can_lead_in(epoch) || ledger.granted.is_none() || ledger.must_follow() || is_node_lost)
         {
             ledger.revoke(streams);
             self.stage = TenureStage::Ending(epoch, now.plus(self.options.patience));
@@ -527,7 +511,7 @@ impl Leadership {
             None
         } else if home != self.options.node {
             Some(LeadershipRequest::Transfer(stream, home))
-        } else if stream.0 > 0 || !self.options.may_lead {
+        } else if stream.0 > 0 || !self.options.may_lead || ledger.must_follow() {
             None
         } else if let Some(streams) = self.options.bundled_streams.filter(|streams| self.registered < *streams) {
             Some(LeadershipRequest::Declare(streams))
@@ -583,7 +567,7 @@ impl Leadership {
             && ledger.has_earlier_node()
             && may_lead
             && !leads_all
-            && !ledger.is_stopping
+            && !ledger.must_follow()
             && ledger.applied().is_some()
             && self.leader().is_some()
             && self.first_leader(now).is_none_or(|first| first == node);

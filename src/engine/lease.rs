@@ -4,13 +4,16 @@
 
 use core::time::Duration;
 
+use super::applier::TakeoverState;
 use super::batch::ApplyProgress;
+use super::figures::FigureMeter;
 use super::lag::{ApplierSample, LagWatch};
-use super::leadership::LeadershipOptions;
 use super::ledger::{ApplierTask, Ledger};
-use crate::types::Time;
-use crate::wire::client::{LeaseRequest, PaceReport, SaveReport};
-use crate::wire::engine::{EngineNote, EngineProgress, EngineState};
+use super::options::LeadershipOptions;
+use super::port::StreamPort;
+use crate::types::{NodeSet, Time};
+use crate::wire::client::{LeaseReport, LeaseRequest, PaceReport, SaveReport};
+use crate::wire::engine::{EngineCard, EngineNote, EngineProgress, EngineState};
 
 /// The most renewals without an answer.
 const UNANSWERED_MAX: u32 = 8;
@@ -36,6 +39,9 @@ pub(crate) struct Lease {
     /// For how long the node has owed a reply.
     silent_for: Duration,
     pub(super) lag: LagWatch,
+    meter: FigureMeter,
+    /// The body of the last renewal.
+    pub(super) report: LeaseReport,
     sent: Option<(EngineNote, SaveReport)>,
     unanswered: u32,
     renew_at: Time,
@@ -43,7 +49,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     pub(crate) fn new(now: Time) -> Lease {
-        Lease { stepped_at: now, ..Lease::default() }
+        Lease { stepped_at: now, meter: FigureMeter::new(now), ..Lease::default() }
     }
 
     pub(crate) fn on_reply(&mut self) {
@@ -108,8 +114,25 @@ impl Lease {
         ApplierSample { now, passed, stalled_for: self.stalled_for, records: applier.records() }
     }
 
+    /// Prepares the body of a renewal.
+    pub(super) fn update_report(
+        &mut self,
+        now: Time,
+        ledger: &Ledger,
+        state: &TakeoverState<impl StreamPort>,
+        slow_spares: NodeSet,
+    ) {
+        let report = LeaseReport {
+            pace: PaceReport { progress: self.progress(ledger, &state.progress), slow_spares },
+            resync: ledger.resync_receipt,
+            figures: self.meter.measure(now, ledger, &state.progress, &state.latencies),
+            card: EngineCard { round: ledger.audit.round, digest: ledger.audit.own, address: ledger.address },
+        };
+        self.report = if ledger.has_advice { report } else { LeaseReport::default() };
+    }
+
     /// Returns the engine's place and speed.
-    pub(super) fn progress(&self, ledger: &Ledger, applier: &ApplyProgress) -> EngineProgress {
+    fn progress(&self, ledger: &Ledger, applier: &ApplyProgress) -> EngineProgress {
         let is_applying = ledger.task == ApplierTask::Applying && !self.is_hung;
         let stamp = ledger.applied().unwrap_or_default().max(applier.last_record());
         let is_counted = is_applying && ledger.applied().is_some();
@@ -124,7 +147,7 @@ impl Lease {
             EngineState::Behind
         } else if has_tenure {
             EngineState::Leading
-        } else if self.lag.has_caught_up() {
+        } else if self.lag.has_caught_up() && !ledger.audit.has_diverged() {
             EngineState::Ready
         } else {
             EngineState::Behind
@@ -137,23 +160,16 @@ impl Lease {
         now: Time,
         options: &LeadershipOptions,
         note: EngineNote,
-        saves: SaveReport,
-        pace: Option<PaceReport>,
+        ledger: &Ledger,
     ) -> Option<LeaseRequest> {
+        let saves = if ledger.has_advice { ledger.save_report } else { SaveReport::default() };
         if (self.sent == Some((note, saves)) && now < self.renew_at) || self.unanswered == UNANSWERED_MAX {
             return None;
         }
         self.sent = Some((note, saves));
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
-        Some(LeaseRequest {
-            note,
-            saves,
-            pace,
-            timeout: options.timeout,
-            patience: options.patience,
-            is_lifeline: false,
-        })
+        Some(LeaseRequest { note, saves, timeout: options.timeout, patience: options.patience, is_lifeline: false })
     }
 }
 

@@ -1,16 +1,18 @@
 //! The state that the parts of a takeover share, and the fate of each submitted record.
 
+use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::SubmitFate;
+use super::digests::TableAudit;
 use super::fates::{FateBoard, TenureFates};
 use super::news::{LedgerNews, LedgerView};
 use super::port::StreamPort;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
 use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time};
-use crate::wire::client::{SaveAdvice, SaveReport, SpareTable};
-use crate::wire::engine::EngineSurvey;
+use crate::wire::client::{LeaseAnswer, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
+use crate::wire::engine::{AdvertisedAddress, EngineSurvey};
 
 /// The work of the apply thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +54,14 @@ pub(crate) struct Ledger {
     pub(crate) advice: SaveAdvice,
     pub(crate) spares: SpareTable,
     pub(crate) save_report: SaveReport,
+    /// The duration of the last checkpoint that has succeeded.
+    pub(crate) save_took: Option<Duration>,
+    pub(crate) audit: TableAudit,
+    pub(crate) resync_order: ResyncOrder,
+    pub(crate) resync_receipt: ResyncReceipt,
+    pub(crate) address: AdvertisedAddress,
+    /// The node whose engine accepts transactions, and that engine's address, as the own node has last reported them.
+    pub(crate) serving: Option<(NodeId, AdvertisedAddress)>,
     /// The node's request for which the last checkpoint has begun, or 0.
     pub(crate) begun_request: u32,
     /// Whether the node has not answered for the patience.
@@ -156,20 +166,35 @@ impl Ledger {
         !self.has_leases || !self.engines.unknown.is_empty()
     }
 
+    /// Whether the engine must neither lead nor begin to lead.
+    pub(crate) fn must_follow(&self) -> bool {
+        self.is_stopping || self.audit.has_diverged()
+    }
+
+    /// Takes the node's answer to the lease.
+    pub(crate) fn note_answer(&mut self, answer: &LeaseAnswer) {
+        self.engines = answer.engines;
+        self.advice = answer.advice;
+        self.spares = answer.spares;
+        self.resync_order = answer.resync;
+        self.serving = answer.serving.iter().next().map(|node| (node, answer.address));
+    }
+
     /// Forgets the statements of a node that has ended. Its next process counts the requests for checkpoints anew.
     pub(crate) fn forget_node(&mut self) {
         self.reads.on_detached();
-        self.engines = EngineSurvey::default();
+        self.note_answer(&LeaseAnswer::default());
         self.caught_up_until = Time(0);
-        self.advice = SaveAdvice::default();
-        self.spares = SpareTable::default();
+        self.resync_receipt = ResyncReceipt::default();
         self.begun_request = 0;
         self.save_report.answered = 0;
     }
 
-    /// Confirms the reads that the tables satisfy.
+    /// Confirms the reads that the tables satisfy. Diverged tables satisfy none.
     pub(crate) fn advance_reads(&mut self) {
-        if let (Some(applied), Some(&read)) = (self.applied, self.read.first()) {
+        if let (Some(applied), Some(&read)) = (self.applied, self.read.first())
+            && !self.audit.has_diverged()
+        {
             self.reads.advance_detour(self.hindmost, &self.read);
             self.reads.advance(ReadProgress { read, position: self.first_position, applied });
         }

@@ -32,6 +32,9 @@
 // applier.rs     the order of the callbacks
 // origins.rs     the choice between durable tables, checkpoints and the whole log
 // saves.rs       the time for a checkpoint, also after a failure
+// digests.rs     the comparison of the engines' tables
+// resync.rs      an operator's replacement of the tables
+// figures.rs     the figures for operators; `latency.rs` samples the time until a record is safe
 // batch.rs       the batches in which the engine gets its records
 // shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
@@ -48,18 +51,23 @@ mod batch;
 mod brake;
 pub(crate) mod buffer;
 pub(crate) mod bundles;
+mod digests;
 mod error;
 pub(crate) mod fates;
 pub(crate) mod fetch;
+mod figures;
 mod lag;
+mod latency;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
 pub(crate) mod news;
+pub(crate) mod options;
 pub(crate) mod origins;
 pub(crate) mod owned;
 pub(crate) mod port;
 pub(crate) mod reads;
+pub(crate) mod resync;
 pub(crate) mod saves;
 #[cfg(feature = "client")]
 mod shell;
@@ -77,6 +85,7 @@ use std::io;
 use std::path::Path;
 
 pub use self::batch::SafeBatch;
+pub use self::digests::TableDigest;
 pub use self::error::{TakeoverError, TakeoverErrorKind};
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
@@ -90,7 +99,7 @@ pub use crate::wire::engine::EngineState;
 /// The functions that an engine supplies to a [`Takeover`].
 ///
 /// One thread of the takeover calls them, one at a time. A panic ends the takeover: no further function is called, and
-/// the engine of another node starts to lead. So does an error, except while a checkpoint is saved or loaded.
+/// the engine of another node starts to lead. So does an error, except in a checkpoint, a load or a digest.
 /// `last_bookmark` and `load` may take any time. If another function takes longer than [`TakeoverOptions::timeout`],
 /// another engine starts to lead, too. `save` gets four times as long.
 pub trait Engine: Send + 'static {
@@ -147,13 +156,24 @@ pub trait Engine: Send + 'static {
     /// any bookmark in the loaded tables.
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
-    /// engine lacks, but never while the engine leads. After an error, it is repeated with an earlier checkpoint or
-    /// with empty tables, and must discard whatever the failed call has loaded.
+    /// engine lacks, or for `plimsoll resync`, but never while the engine leads. After an error, it may be repeated
+    /// with an earlier checkpoint or with empty tables, and must discard whatever the failed call has loaded.
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         match directory {
             None => Ok(()),
             Some(_) => Err(io::Error::new(io::ErrorKind::Unsupported, "the engine has no `load`; add it")),
         }
+    }
+
+    /// Returns a checksum of the tables, with exactly the records applied so far. All engines are asked after the same
+    /// record, and an engine that differs from a majority [has diverged](Takeover::has_diverged). Equal content must
+    /// give an equal value, whatever its layout or the checkpoint that it came from.
+    ///
+    /// No record is applied during the call, so an engine with large tables updates the value with each write. An
+    /// engine that returns `None` is not asked again. An error skips one comparison, and is logged unless its kind is
+    /// `WouldBlock`.
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        Ok(None)
     }
 
     /// Reports that the engine may submit in `epoch`. All earlier epochs are applied.

@@ -6,8 +6,8 @@
 
 use core::time::Duration;
 
-use super::leadership::LeadershipOptions;
 use super::ledger::Ledger;
+use super::options::LeadershipOptions;
 use super::turns::SaveTurns;
 use crate::limits::CHECKPOINT_FROM_PERMILLE;
 use crate::types::{Index, NodeId, Time};
@@ -19,6 +19,9 @@ pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The pause doubles with each failure in a row, at most this many times.
 pub(crate) const PAUSE_DOUBLINGS_MAX: u32 = 4;
+
+/// The longest wait of a checkpoint for a comparison of the tables, in pauses after a checkpoint.
+pub(crate) const COMPARISON_PAUSES: u32 = 25;
 
 /// The way in which an attempt to save has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,11 @@ fn open_request(ledger: &Ledger) -> Option<u32> {
         .then_some(advice.request)
 }
 
+/// Whether the engine has tables that have not diverged, and that no operator replaces.
+fn has_usable_tables(ledger: &Ledger) -> bool {
+    ledger.applied().is_some() && !ledger.audit.has_diverged() && ledger.open_resync().is_none()
+}
+
 impl SaveSchedule {
     pub(crate) fn new(options: &LeadershipOptions) -> SaveSchedule {
         SaveSchedule {
@@ -72,16 +80,27 @@ impl SaveSchedule {
 
     /// Returns whether an attempt must begin now. Call it repeatedly while no attempt runs.
     pub(super) fn is_due(&mut self, now: Time, ledger: &mut Ledger) -> bool {
+        if self.is_wanted(now, ledger) {
+            return ledger.audit.clears_save(now, COMPARISON_PAUSES * self.pause);
+        }
+        ledger.audit.before_save = None;
+        false
+    }
+
+    fn is_wanted(&mut self, now: Time, ledger: &mut Ledger) -> bool {
         let is_lost = ledger.advice.is_lost();
         if !core::mem::replace(&mut self.was_lost, is_lost) && is_lost {
             self.saved.clear();
         }
         let is_lacking = (is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE) && ledger.read != self.saved;
         let request = open_request(ledger);
-        let is_requested = ledger.wants_checkpoint || request.is_some();
+        // The node of a leader whose `save` blocks fetches a follower's checkpoint instead.
+        ledger.audit.owes_checkpoint =
+            ledger.audit.owes_checkpoint && !(ledger.has_blocking_save && ledger.is_home(self.node));
+        let is_requested = ledger.wants_checkpoint || ledger.audit.owes_checkpoint || request.is_some();
         let has_reason = is_requested || is_lacking || ledger.save_report.problem.is_some();
         let is_paused = now < self.next_at && request.is_none_or(|request| request <= ledger.begun_request);
-        if !has_reason || is_paused || ledger.applied().is_none() {
+        if !has_reason || is_paused || !has_usable_tables(ledger) {
             self.turns.leave(ledger);
             return false;
         }
@@ -100,7 +119,9 @@ impl SaveSchedule {
         self.turns.leave(ledger);
         self.saved.clone_from(&ledger.read);
         self.was_wanted = core::mem::take(&mut ledger.wants_checkpoint);
+        self.was_wanted |= core::mem::take(&mut ledger.audit.owes_checkpoint);
         self.begun_at = now;
+        ledger.audit.before_save = None;
         ledger.begun_request = open_request(ledger).unwrap_or(0);
     }
 
@@ -112,6 +133,7 @@ impl SaveSchedule {
             SaveEnd::Saved | SaveEnd::Overtaken => {
                 report.problem = None;
                 self.doublings = 0;
+                ledger.save_took = Some(now.since(self.begun_at));
             }
             SaveEnd::Postponed => self.saved.clear(),
             SaveEnd::Failed(problem) => {

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use super::leadership::LeadershipOptions;
 use super::ledger::Ledger;
+use super::options::LeadershipOptions;
 use super::reads::ReadRounds;
 use super::saves::{SaveEnd, SaveSchedule};
 use crate::types::{Index, NodeId, ShardId, Stamp, Time};
@@ -29,6 +29,7 @@ pub(super) fn options() -> LeadershipOptions {
         timeout: second,
         spare_within: Some(5 * second),
         yield_after: Some(10 * second),
+        digest_every: None,
         batch_records: 1,
         first_token: 0,
         tick: Duration::from_millis(5),

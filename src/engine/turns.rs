@@ -6,8 +6,8 @@
 
 use core::time::Duration;
 
-use super::leadership::LeadershipOptions;
 use super::ledger::Ledger;
+use super::options::LeadershipOptions;
 use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::types::{NodeId, Stamp, Time};
 

@@ -13,11 +13,14 @@ use super::barrier::{
 use super::call_error::CallError;
 use super::stream::parse_acks;
 use super::types::{Completion, Stamp};
-use crate::client::{self, Client, ClientError, ClientOptions, RequestId, Submit, SubmitError, SubmitOutcome};
+use crate::client::{
+    self, CheckpointRequestError, Client, ClientError, ClientOptions, RequestId, ResyncError, Submit, SubmitError,
+    SubmitOutcome,
+};
 use crate::config::load_client;
 use crate::os::fork::ForkGeneration;
 use crate::security::Credentials;
-use crate::types::{self, Index, ShardId};
+use crate::types::{self, Index, NodeId, ShardId};
 
 /// Longest wait of one call.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(86_400);
@@ -259,6 +262,47 @@ pub unsafe extern "C" fn plimsoll_client_release(client: *mut ClientHandle, shar
         unsafe { reference(client)? }.cell.with(|state| {
             let deadline = state.present_options().deadline;
             Ok(state.client.release(ShardId(shard), Index(through), deadline).map(drop)?)
+        })
+    })
+}
+
+/// Lets the engine beside a node save a checkpoint, and waits for at most `timeout_us` until that is durable.
+/// PLIMSOLL_BUSY: the node has no new checkpoint; plimsoll_last_error says why.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_client_save_checkpoint(
+    client: *mut ClientHandle,
+    node: u32,
+    timeout_us: u64,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a valid pointer or null.
+        unsafe { reference(client)? }.cell.with(|state| {
+            state.client.save_checkpoint(NodeId(node), Duration::from_micros(timeout_us)).map_err(|error| match error {
+                CheckpointRequestError::Client(error) => error.into(),
+                error => CallError::with_message(Status::Busy, &error),
+            })
+        })
+    })
+}
+
+/// Replaces the tables of the engine beside `node` by the tables of the engine beside `source`, as `plimsoll resync`
+/// does, and waits for at most `timeout_us`. PLIMSOLL_BUSY: a step has not succeeded; plimsoll_last_error says why.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_client_resync_engine(
+    client: *mut ClientHandle,
+    node: u32,
+    source: u32,
+    timeout_us: u64,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a valid pointer or null.
+        unsafe { reference(client)? }.cell.with(|state| {
+            let timeout = Duration::from_micros(timeout_us);
+            state.client.resync_engine(NodeId(node), NodeId(source), timeout).map_err(|error| match error {
+                ResyncError::Client(error) => error.into(),
+                ResyncError::OwnSource(_) => CallError::with_message(Status::BadArgument, &error),
+                error => CallError::with_message(Status::Busy, &error),
+            })
         })
     })
 }

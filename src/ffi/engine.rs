@@ -77,6 +77,18 @@ pub struct Bookmark {
     pub stamp: Stamp,
 }
 
+/// A checksum of an engine's tables.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(C)]
+pub struct TableDigest {
+    /// Names the method of the checksum. Only digests of one version are compared.
+    pub version: u32,
+    /// False at the call. A callback sets it if the engine has no digests, and is then not called again.
+    pub is_declined: bool,
+    /// The checksum.
+    pub value: u64,
+}
+
 /// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
 /// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
 /// failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or with null. Any other
@@ -116,7 +128,7 @@ pub struct EngineCallbacks {
 }
 
 /// Further functions of an engine, for plimsoll_takeover_start_with. The rules of plimsoll_engine hold, and they get
-/// its context. Each pair may be null, and so may `apply_batch`.
+/// its context. Each pair may be null, and so may `apply_batch` and `digest_tables`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct EngineExtras {
@@ -144,6 +156,11 @@ pub struct EngineExtras {
     /// that are safe at that moment, and waits for none. The whole call has `timeout_ms`. The threads that it waits for
     /// must not wait for the takeover: this is not detected.
     pub apply_batch: Option<unsafe extern "C" fn(context: *mut c_void, batch: *mut SafeBatch) -> *const c_char>,
+    /// Sets `*digest` to a checksum of the tables, with exactly the records applied so far. All engines are asked after
+    /// the same record. Equal content must give an equal value, whatever its layout or the checkpoint that it came
+    /// from. No record is applied during the call. A failure only skips one comparison, and an empty text does so
+    /// silently.
+    pub digest_tables: Option<unsafe extern "C" fn(context: *mut c_void, digest: *mut TableDigest) -> *const c_char>,
 }
 
 thread_local! {
@@ -319,6 +336,12 @@ impl engine::Engine for ForeignEngine {
             Some(directory) => self.call_with_directory("load", self.callbacks.load, directory),
             None => self.call(self.callbacks.load, core::ptr::null()),
         }
+    }
+
+    fn digest_tables(&mut self) -> io::Result<Option<engine::TableDigest>> {
+        let mut digest = TableDigest { is_declined: self.extras.digest_tables.is_none(), ..TableDigest::default() };
+        self.call(self.extras.digest_tables, &raw mut digest)?;
+        Ok((!digest.is_declined).then(|| engine::TableDigest::new(digest.version, digest.value)))
     }
 
     fn start_leading(&mut self, epoch: Epoch) -> io::Result<()> {

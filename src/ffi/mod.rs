@@ -27,6 +27,7 @@ mod poll;
 mod reader;
 mod replica;
 mod request;
+mod standing;
 mod status;
 mod stream;
 mod takeover;
@@ -46,9 +47,9 @@ pub use self::checkpoint::{plimsoll_checkpoint_begin, plimsoll_checkpoint_save, 
 pub use self::client::{
     ClientHandle, TlsFiles, plimsoll_client_append, plimsoll_client_close, plimsoll_client_connect,
     plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_release,
-    plimsoll_client_submit,
+    plimsoll_client_resync_engine, plimsoll_client_save_checkpoint, plimsoll_client_submit,
 };
-pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeBatch, SafeRecord, StopReason};
+pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeBatch, SafeRecord, StopReason, TableDigest};
 pub use self::error::{
     PLIMSOLL_VERSION_MAJOR, PLIMSOLL_VERSION_MINOR, PLIMSOLL_VERSION_PATCH, plimsoll_last_error,
     plimsoll_last_takeover_cause, plimsoll_status_text, plimsoll_version,
@@ -76,6 +77,9 @@ pub use self::replica::{
 pub use self::request::{
     plimsoll_advance, plimsoll_cut_epoch, plimsoll_end_of_epoch, plimsoll_end_of_stream, plimsoll_read_index,
     plimsoll_register_stream, plimsoll_release, plimsoll_transfer,
+};
+pub use self::standing::{
+    PLIMSOLL_ADDRESS_BYTES, plimsoll_takeover_advertise, plimsoll_takeover_diverged, plimsoll_takeover_leader_address,
 };
 pub use self::status::Status;
 pub use self::stream::{

@@ -53,6 +53,11 @@ pub struct TakeoverTimeouts {
     /// The leading engine yields to a spare that keeps up, once it has lagged by `patience_ms` for this time. At least
     /// 200. UINT32_MAX turns it off. Default: 10 s.
     pub yield_after_ms: u32,
+    /// The pause between two comparisons of the engines' digests. At least 200. UINT32_MAX leaves this engine out.
+    /// Default: 60 s.
+    pub digest_every_ms: u32,
+    /// Always 0.
+    pub reserved: u32,
 }
 
 impl TakeoverOptions {
@@ -95,6 +100,7 @@ impl TakeoverTimeouts {
         }
         options.spare_within = optional_time(self.spare_within_ms, options.spare_within);
         options.yield_after = optional_time(self.yield_after_ms, options.yield_after);
+        options.digest_every = optional_time(self.digest_every_ms, options.digest_every);
     }
 }
 

@@ -171,6 +171,10 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 
 /// Notes whether an engine leads, and whether another engine could take over. Only shard 0 reports engines.
 fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
+    verdict.blame(Problem::EngineDiverged, evidence.reports().flat_map(|report| report.diverged.iter()).collect());
+    verdict.blame(Problem::TablesDiffer, evidence.select(|witness| witness.has(Symptom::TablesDiffer)));
+    verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
+    verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
     let Some(witness) = evidence.best_witness().filter(|witness| witness.has(Symptom::HasTakeover)) else { return };
     let (Some(report), Some(leader)) = (witness.report, witness.status.leader) else { return };
     let engines = report.engines;

@@ -8,6 +8,7 @@ use super::turn::Lane;
 use crate::timing::Histogram;
 use crate::types::Index;
 use crate::wire::client::{HealthReport, RecordStage, ShardStatus};
+use crate::wire::engine::EngineDetails;
 
 /// Statistics of a shard.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +64,11 @@ impl<P: Platform> Lane<P> {
     pub(crate) fn health_reports(&self) -> impl Iterator<Item = (ShardStatus, HealthReport)> + '_ {
         let cx = &self.context;
         self.shards.iter().map(|shard| (shard.status(cx), shard.health_report(cx)))
+    }
+
+    /// Returns the figures of the engine beside the node, if this is the lane of shard 0.
+    pub(crate) fn engine_details(&self) -> EngineDetails {
+        self.context.engine_details()
     }
 }
 

@@ -195,6 +195,8 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Lease { request, shard, .. }
         | Request::Declare { request, shard, .. }
         | Request::Checkpoint { request, shard }
+        | Request::Resync { request, shard, .. }
+        | Request::Figures { request, shard }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -270,7 +272,9 @@ fn dispatch<P: Platform>(
             cx.clients.answer(client, request, outcome);
         }
         Request::ReadIndex { request, .. } => shard.read_index(cx, client, request),
-        Request::Lease { request, lease, .. } => shard.lease(cx, client, request, lease),
+        Request::Lease { request, lease, report, .. } => shard.lease(cx, client, request, lease, report),
+        Request::Resync { request, step, .. } => engines::request_resync(cx, client, request, step),
+        Request::Figures { request, .. } => engines::report_figures(cx, client, request),
         Request::Checkpoint { request, .. } => engines::request_checkpoint(cx, client, request),
         Request::Confirm { request, token, .. } => shard.confirm(cx, client, request, token),
         Request::Stream { request, command, .. } => shard.on_stream_request(cx, client, request, command),

@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use crate::health::{Occurrence, Problem, Verdict};
 use crate::types::NodeId;
-use crate::wire::engine::EngineState;
+use crate::wire::engine::{EngineDetails, EngineState};
 
 /// The verdict of one lane on its shards, from its own observations.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,6 +14,9 @@ pub(crate) struct LaneVerdict {
     pub(crate) verdict: Verdict,
     /// The state of the engine beside this node, in the lane of shard 0 of a cluster with a takeover.
     pub(crate) engine: Option<EngineState>,
+    /// Whether the node leads shard 0, and its engine accepts transactions.
+    pub(crate) is_serving: bool,
+    pub(crate) details: EngineDetails,
 }
 
 impl LaneVerdict {

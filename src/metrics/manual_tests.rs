@@ -30,7 +30,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Links", &["link_"]),
     ("Carriers", &["carrier_"]),
     ("Kafka", &["kafka_"]),
-    ("Engines", &["engines_", "streams_", "epoch_", "watermark_"]),
+    ("Engines", &["engine_", "engines_", "streams_", "epoch_", "watermark_"]),
 ];
 
 #[test]
@@ -62,6 +62,8 @@ fn text_with_every_metric() -> String {
         node: leader.node,
         verdict,
         engine: Some(crate::wire::engine::EngineState::Ready),
+        is_serving: false,
+        details: crate::wire::engine::padded([1; 1024][..].into()),
     });
     let expiries = || vec![(String::new(), std::time::Duration::ZERO)];
     MetricRegistry::new(vec![lane], || (), put_every_family, String::new).with_expiries(expiries).metrics()

@@ -26,6 +26,7 @@
 //! # The server
 //! One thread outside the lanes' cores runs hyper, within the bounds of [`ServerLimits`].
 
+mod engine;
 mod families;
 mod health;
 mod lane_metrics;

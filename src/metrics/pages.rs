@@ -24,6 +24,8 @@ pub(super) enum Endpoint {
     Live,
     /// Whether the node can serve. If not, a restart alone does not help.
     Ready,
+    /// Whether the engine beside the node leads.
+    Leader,
 }
 
 /// Returns the requested page, or the status and the text of a refusal.
@@ -37,7 +39,13 @@ pub(super) fn route<B>(request: &Request<B>, is_allowed: bool) -> Result<Endpoin
         "/metrics" => Endpoint::Metrics,
         "/health/live" => Endpoint::Live,
         "/health" | "/health/ready" => Endpoint::Ready,
-        _ => return Err((StatusCode::NOT_FOUND, "the pages are /, /metrics, /health/live and /health/ready\n")),
+        "/health/leader" => Endpoint::Leader,
+        _ => {
+            return Err((
+                StatusCode::NOT_FOUND,
+                "the pages are /, /metrics, /health/leader, /health/live and /health/ready\n",
+            ));
+        }
     };
     if request.method() != Method::GET {
         return Err((StatusCode::METHOD_NOT_ALLOWED, "only GET\n"));
@@ -55,6 +63,7 @@ pub(super) fn render(registry: &MetricRegistry, page: Endpoint) -> PageResponse 
         Endpoint::Overview => return response(StatusCode::OK, "application/json", registry.overview()),
         Endpoint::Live => registry.live().map(|()| String::new()),
         Endpoint::Ready => registry.ready().map(|()| registry.warnings()),
+        Endpoint::Leader => registry.why_not_leading().map_or(Ok(String::new()), Err),
     };
     match health {
         Ok(warnings) => response(StatusCode::OK, PLAIN_TEXT, format!("ok\n{warnings}")),

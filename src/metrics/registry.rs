@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::families::{Family, MetricSink};
-use super::health;
 use super::lane_metrics::LaneMetrics;
 use super::text::{Sample, render};
+use super::{engine, health};
 
 /// Minimum time between two requests to a lane.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(5);
@@ -104,7 +104,8 @@ impl MetricRegistry {
             LaneMetrics::log_rewritten_bytes,
         );
         let health = health::render(&verdicts, self.ready().is_ok());
-        render(samples) + &repairs + &rewritten + &self.render_expiries() + &health
+        let engine = verdicts.first().map(|first| engine::render(&first.details)).unwrap_or_default();
+        render(samples) + &engine + &repairs + &rewritten + &self.render_expiries() + &health
     }
 
     /// Renders a counter that has no [`Family`].
@@ -136,6 +137,12 @@ impl MetricRegistry {
     pub(super) fn ready(&self) -> Result<(), String> {
         self.live()?;
         self.check(|number, lane| Some(lane.metrics.verdict().failures(number)))
+    }
+
+    /// Returns why this node is not beside the leading engine, as of the last [`MetricRegistry::refresh`].
+    pub(super) fn why_not_leading(&self) -> Option<String> {
+        let is_serving = self.lanes.first().is_some_and(|first| first.metrics.verdict().is_serving);
+        self.live().err().or_else(|| (!is_serving).then(|| "no engine leads beside this node\n".to_owned()))
     }
 
     /// Returns a line for each problem of a ready node, as of the last [`MetricRegistry::refresh`].
@@ -313,7 +320,7 @@ mod tests {
         change(&mut witness.status, witness.report.as_mut().expect("it has a report"));
         let verdict =
             assess(&ShardEvidence { nodes: NodeSet(0b111), witnesses: &[witness], ..ShardEvidence::default() });
-        LaneVerdict { node: witness.node, verdict, engine: None }
+        LaneVerdict { node: witness.node, verdict, ..LaneVerdict::default() }
     }
 
     #[test]

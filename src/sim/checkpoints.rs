@@ -3,11 +3,14 @@
 //! none covers enough. Checkpoints are only indexes here: `engine/checker.rs` checks the content of merged replicas.
 
 use super::environment::SimEvent;
+use super::net::node_index;
 use super::simulator::Simulator;
 use crate::lane::{Impairment, Lane};
 use crate::types::random::Random;
 use crate::types::{Index, ShardId};
+use crate::watermark::hints::{EngineHints, OrderedFetch};
 use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
+use crate::wire::client::{ResyncProblem, ResyncReceipt};
 
 /// The share of nodes whose engine saves no checkpoints while there are faults, in parts per million.
 const SAVES_NONE_PPM: u32 = 300_000;
@@ -44,7 +47,13 @@ impl Simulator {
         let shards = || (0..self.plan.shards).map(ShardId);
         // After a start, nothing tells the node of the checkpoint on its disk but its files.
         table.set_saved(shards().zip(own.iter().copied()));
-        let need = CheckpointNeed::take(table, self.plan.shards, false);
+        for (peer, table) in self.watermark_tables.iter().enumerate() {
+            if let Some(table) = table {
+                table.hints.set_mark(self.takeovers.mark_of(peer));
+            }
+        }
+        let need = CheckpointNeed::take(table, self.plan.shards, false)
+            .filter(|_| self.takeovers.has_room_for_checkpoints(node));
         // In the end all do, because the majority that must serve may have no other node that does.
         let saves = env.calm || !Random::new(self.plan.seed ^ (node as u64) << 32).chance(SAVES_NONE_PPM);
         // A takeover decides itself when it saves.
@@ -59,9 +68,15 @@ impl Simulator {
             shards().map(upto).collect()
         } else {
             let first = env.random.below(self.plan.nodes as u64) as usize;
-            let Some(fetched) = need.and_then(|need| fetch(&need, &env.oracle.checkpoints, first)) else { return };
+            let all = &env.oracle.checkpoints;
+            let peers = (first..self.plan.nodes).chain(0..first);
+            let sharing = peers
+                .filter(|peer| self.watermark_tables[*peer].as_ref().is_none_or(|it| it.hints.shares_checkpoints()));
+            let source = need.and_then(|need| choose_source(&need, all, sharing));
+            let Some(source) = source.or_else(|| ordered_source(&table.hints, &own, all)) else { return };
+            let fetched: Vec<Index> = own.iter().zip(&all[source]).map(|(own, other)| *own.max(other)).collect();
             env.oracle.counts.fetched += 1;
-            self.takeovers.on_fetched(env, &own, &fetched);
+            self.takeovers.on_fetched(env, node, source, &fetched);
             fetched
         };
         env.oracle.counts.checkpoints += 1;
@@ -70,10 +85,23 @@ impl Simulator {
     }
 }
 
-/// Returns the checkpoint that a node has after a transfer. It asks the nodes in turn, from the node `first` on.
-fn fetch(need: &CheckpointNeed, checkpoints: &[Vec<Index>], first: usize) -> Option<Vec<Index>> {
-    let offers = checkpoints.iter().cycle().skip(first).take(checkpoints.len());
-    let find = |wanted: CheckpointOffer| offers.clone().find(|covered| need.judge(covered) == wanted);
-    let fetched = find(CheckpointOffer::Whole).or_else(|| find(CheckpointOffer::Partial))?;
-    Some(need.saved.iter().zip(fetched).map(|(own, other)| *own.max(other)).collect())
+/// Returns the first of these peers whose checkpoint helps most.
+fn choose_source(
+    need: &CheckpointNeed,
+    checkpoints: &[Vec<Index>],
+    peers: impl Iterator<Item = usize> + Clone,
+) -> Option<usize> {
+    let find = |wanted: CheckpointOffer| peers.clone().find(|peer| need.judge(&checkpoints[*peer]) == wanted);
+    find(CheckpointOffer::Whole).or_else(|| find(CheckpointOffer::Partial))
+}
+
+/// Answers an operator's order to fetch. Returns its source, if that peer's checkpoint is new enough.
+fn ordered_source(hints: &EngineHints, own: &[Index], checkpoints: &[Vec<Index>]) -> Option<usize> {
+    let last: ResyncReceipt = bytemuck::cast(hints.fetch_receipt());
+    let OrderedFetch { number, source } =
+        hints.ordered_fetch().filter(|order| last.result_of(order.number).is_none())?;
+    let source = node_index(source?);
+    let is_whole = CheckpointNeed::replacing(own.to_vec()).judge(&checkpoints[source]) == CheckpointOffer::Whole;
+    hints.report_fetch(bytemuck::cast(ResyncReceipt::new(number, is_whole.then_some(()).ok_or(ResyncProblem::TooOld))));
+    is_whole.then_some(source)
 }

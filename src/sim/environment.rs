@@ -227,6 +227,10 @@ impl Environment {
         self.queue.push(Reverse((at_ns.max(self.now_ns), self.sequence, slot)));
     }
 
+    pub(super) fn next_event_ns(&self) -> u64 {
+        self.queue.peek().map_or(u64::MAX, |Reverse((at_ns, ..))| *at_ns)
+    }
+
     /// Returns the next event up to `until_ns`, and moves the time to it, or to `until_ns` if there is none.
     pub(super) fn next_event(&mut self, until_ns: u64) -> Option<SimEvent> {
         match self.queue.peek() {

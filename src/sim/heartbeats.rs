@@ -21,7 +21,10 @@ impl Plan {
         let random = &mut Random::new(self.seed ^ 0x6f6c_6465);
         // Such a node answers no survey, which ends all recoveries of its run.
         let runs_ppm = if self.aims_at_damage() { 40_000 } else { 150_000 };
-        random.chance(runs_ppm) && random.below(self.nodes as u64) == node as u64 && !self.has_bundles()
+        random.chance(runs_ppm)
+            && random.below(self.nodes as u64) == node as u64
+            && !self.has_bundles()
+            && self.lanes == 1
     }
 
     /// Whether any node is of an older release.
@@ -33,7 +36,7 @@ impl Plan {
 impl Environment {
     /// Checks and traces the heartbeat of a lane, or its answer.
     pub(super) fn record_heartbeat(&mut self, from: usize, to: usize, frame: &[u8]) {
-        let heartbeat = match Heartbeat::decode(frame, self.plan.shards as usize) {
+        let heartbeat = match Heartbeat::decode(frame, self.plan.lane_shards().count()) {
             Ok(heartbeat) => heartbeat,
             Err(malformed) => {
                 return self.oracle.fail(format!("node {} sends a malformed heartbeat: {malformed}", from + 1));

@@ -89,6 +89,7 @@ use self::environment::SharedEnvironment;
 pub use self::plan::{Bounds, Plan};
 use self::simulator::Simulator;
 pub use self::stores::StoresPlan;
+use self::takeover::LaneSimulators;
 pub use self::writers::WritersPlan;
 
 /// The result of a run.
@@ -131,7 +132,23 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
     let mut simulator = Simulator::new(Plan::draw(seed, bounds), options.verbose);
     CURRENT.set(Some((seed, Rc::clone(&simulator.env))));
     simulator.run();
+    let mut run = report(seed, &simulator, options);
+    if run.violation.is_none() && simulator.plan.has_lanes() {
+        drop(simulator);
+        let mut all = LaneSimulators::new(seed, options.verbose);
+        CURRENT.set(Some((seed, Rc::clone(&all.lanes[0].env))));
+        all.run();
+        for of_lane in all.lanes.iter().map(|lane| report(seed, lane, RunOptions::default())) {
+            run.hash ^= of_lane.hash;
+            run.violation = run.violation.or(of_lane.violation);
+            run.trace.extend(of_lane.trace);
+        }
+    }
     CURRENT.set(None);
+    run
+}
+
+fn report(seed: u64, simulator: &Simulator, options: RunOptions) -> Run {
     let violation = simulator.env.borrow().oracle.violation.clone();
     let states = if violation.is_some() { simulator.describe_nodes() } else { Vec::new() };
     let env = simulator.env.borrow();

@@ -54,7 +54,7 @@ impl Simulator {
             self.check_hung_disks();
         }
         self.settle();
-        self.drill_slow_engines();
+        self.drill_engines();
         self.check_repairs();
         self.audit();
         self.check_restore();
@@ -143,7 +143,7 @@ impl Simulator {
     }
 
     /// Ends all faults of these nodes, and of the links between them.
-    fn heal(&mut self, members: &[usize]) {
+    pub(super) fn heal(&mut self, members: &[usize]) {
         {
             let env = &mut *self.env.borrow_mut();
             env.record_event(0, TraceEvent::Phase { name: "a majority has no faults" });

@@ -5,8 +5,8 @@ use super::net::node_id;
 pub use super::plan_parts::{DatagramPlan, DiskPlan, LoadPlan, NetPlan};
 use super::profiles::{ClusterSize, RunProfile};
 use crate::log::Reclaim;
-use crate::types::Members;
 use crate::types::random::Random;
+use crate::types::{LaneId, Members};
 use crate::wire::seal::DATAGRAM_OVERHEAD_BYTES;
 
 /// A microsecond of simulated time, in nanoseconds.
@@ -116,7 +116,7 @@ pub struct Plan {
     pub seed: u64,
     /// The number of nodes.
     pub nodes: usize,
-    /// The number of shards, all in one lane.
+    /// The number of shards.
     pub shards: u32,
     /// The election timeout of the cluster.
     pub election_ns: u64,
@@ -169,6 +169,9 @@ pub struct Plan {
     /// The writers, if the run has any.
     pub writers: Option<super::WritersPlan>,
     pub(super) profile: RunProfile,
+    /// The simulated lane, and the number of lanes of a node.
+    pub(super) lane: LaneId,
+    pub(super) lanes: u16,
     /// The number of first nodes that vote in the new cluster. The other nodes are learners.
     pub(super) voters: usize,
     /// Whether the disks that rot have flipped bits in their batches.
@@ -223,6 +226,8 @@ impl Plan {
             bandwidth: None,
             writers: None,
             profile: RunProfile::draw(seed, bounds),
+            lane: LaneId(0),
+            lanes: 1,
             voters,
             flips_bits: false,
             age: ClusterAge::draw(seed),

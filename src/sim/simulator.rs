@@ -28,7 +28,7 @@ use crate::log::record::RecordKind;
 use crate::log::{self, Log, OpenError};
 use crate::raft::COMMIT_NOTICE;
 use crate::types::random::mix;
-use crate::types::{ClusterId, EntryId, Incarnation, Index, LaneId, Members, ShardId};
+use crate::types::{ClusterId, EntryId, Incarnation, Index, Members, ShardId};
 use crate::watermark::StreamBase;
 use crate::watermark::table::WatermarkTable;
 use crate::wire;
@@ -141,7 +141,7 @@ impl Simulator {
         }
     }
 
-    fn handle_event(&mut self, event: SimEvent) {
+    pub(super) fn handle_event(&mut self, event: SimEvent) {
         match event {
             SimEvent::Wake { node } => {
                 let mut env = self.env.borrow_mut();
@@ -236,7 +236,7 @@ impl Simulator {
     fn observe(&mut self, node: usize) {
         let Some(lane) = &self.lanes[node] else { return };
         let env = &mut *self.env.borrow_mut();
-        for shard in (0..self.plan.shards).map(ShardId).filter(|shard| !lane.is_suspended(*shard)) {
+        for shard in self.plan.lane_shards().filter(|shard| !lane.is_suspended(*shard)) {
             if env.oracle.is_suspended(node, shard) {
                 check_started(env, node, lane, shard);
             }
@@ -271,7 +271,8 @@ impl Simulator {
         {
             env.oracle.excuse_stalls();
         }
-        if let Some(table) = &self.watermark_tables[node] {
+        // That check needs the logs of all shards.
+        if let Some(table) = self.watermark_tables[node].as_ref().filter(|_| self.plan.lanes == 1) {
             self.engine.observe(env, node, Some(table));
         }
         if let Err(what) = lane.log().check_invariants() {
@@ -375,8 +376,8 @@ impl Simulator {
         log::LogOptions {
             cluster: ClusterId(plan.seed),
             node: node_id(node),
-            lane: LaneId(0),
-            shards: (0..plan.shards).map(ShardId).collect(),
+            lane: plan.lane,
+            shards: plan.lane_shards().collect(),
             segments_max: plan.disk.segments_max.unwrap_or(1 << 20),
             preallocate: false,
             reclaim: plan.disk.reclaim,
@@ -397,7 +398,7 @@ impl Simulator {
             store_tag,
             peers: plan.members_of(node).filter(|&other| other != node).map(node_id).collect(),
             addresses: String::new(),
-            lane: LaneId(0),
+            lane: plan.lane,
             balance_leaders: self.plan.bandwidth.is_none_or(|plan| !plan.has_drill),
             election_timeout: Duration::from_nanos(plan.election_ns),
             heartbeat: Duration::from_nanos(plan.heartbeat_ns),
@@ -425,7 +426,9 @@ impl Simulator {
             lane.suspect_leaders_after(Duration::from_nanos(silence_ns));
         }
         if plan.engine {
-            let table = Arc::new(WatermarkTable::new(plan.shards).with_bundles(plan.has_bundles()));
+            let of_first_lane = self.watermark_tables[node].take().filter(|_| plan.lane.0 > 0);
+            let table = of_first_lane
+                .unwrap_or_else(|| Arc::new(WatermarkTable::new(plan.shards).with_bundles(plan.has_bundles())));
             lane.serve_engine(Arc::clone(&table));
             self.watermark_tables[node] = Some(table);
             self.engine.observe(&mut self.env.borrow_mut(), node, None);
@@ -438,7 +441,7 @@ impl Simulator {
         let plan = &self.plan;
         let env = &mut *self.env.borrow_mut();
         env.check_states_after_start(node, &lane);
-        for shard in (0..plan.shards).map(ShardId) {
+        for shard in plan.lane_shards() {
             if lane.is_suspended(shard) {
                 let is_lost = |id| env.nodes[node].disk.is_whole((shard, Some(id)), u64::MAX) == Some(false);
                 env.oracle.on_suspended(node, shard, lane.log(), is_lost);

@@ -35,7 +35,7 @@ pub struct ChangeStatus {
     pub directories: u32,
     /// The voters with a running engine, if the leader has refused to remove them all. Only
     /// `Client::change_members_keeping_engine` is refused in this way.
-    pub last_engines: NodeSet,
+    pub(crate) last_engines: NodeSet,
 }
 
 /// The reason why a leader refuses a change of the members.

@@ -14,10 +14,39 @@ pub(crate) struct EngineHints {
     is_absent: AtomicBool,
     wants_copy: AtomicBool,
     has_peer_checkpoint: AtomicBool,
+    has_diverged: AtomicBool,
+    /// The [`TableStanding`] on the node's disk.
+    mark: AtomicU32,
+    /// Whether an operator has chosen this node as the source of a resync.
+    pub(crate) is_source: AtomicBool,
+    /// The nanoseconds since the node has got its newest checkpoint, plus 1. 0 without a checkpoint.
+    pub(crate) checkpoint_age: AtomicU64,
+    /// The number and the source of an [`OrderedFetch`], and the keeper's encoded receipt.
+    ordered_fetch: AtomicU64,
+    fetch_receipt: AtomicU64,
     /// The lanes with streams that are full, slow, damaged or stalled.
     pub(crate) impaired_lanes: LaneTally,
     /// The lanes with streams whose disk hangs, or that are cut off.
     pub(crate) stalled_lanes: LaneTally,
+}
+
+/// The result of the comparisons of an engine's tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum TableStanding {
+    #[default]
+    Sound,
+    /// They have differed from other tables, and have agreed with none since.
+    Doubted,
+    /// They have differed from a majority, and have neither agreed with one nor been replaced since.
+    Diverged,
+}
+
+/// A step in an operator's replacement of the engine's tables. The node fetches nothing else while one is published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OrderedFetch {
+    /// Never 0.
+    pub(crate) number: u32,
+    pub(crate) source: Option<NodeId>,
 }
 
 /// The number of this node's lanes that are in some state.
@@ -49,6 +78,8 @@ pub(crate) struct PublishedHints {
     pub(crate) is_absent: bool,
     /// No engine saves checkpoints on this node.
     pub(crate) wants_copy: bool,
+    /// The tables of this node's engine have diverged.
+    pub(crate) has_diverged: bool,
 }
 
 impl EngineHints {
@@ -58,6 +89,7 @@ impl EngineHints {
         self.impaired.store(hints.impaired.0, Ordering::Relaxed);
         self.is_absent.store(hints.is_absent, Ordering::Relaxed);
         self.wants_copy.store(hints.wants_copy, Ordering::Relaxed);
+        self.has_diverged.store(hints.has_diverged, Ordering::Relaxed);
     }
 
     #[inline]
@@ -79,6 +111,42 @@ impl EngineHints {
 
     pub(crate) fn wants_copy(&self) -> bool {
         self.wants_copy.load(Ordering::Relaxed)
+    }
+
+    /// Whether peers may fetch this node's checkpoints.
+    pub(crate) fn shares_checkpoints(&self) -> bool {
+        match self.mark() {
+            TableStanding::Sound => !self.has_diverged.load(Ordering::Relaxed),
+            TableStanding::Doubted => self.is_source.load(Ordering::Relaxed),
+            TableStanding::Diverged => false,
+        }
+    }
+
+    pub(crate) fn mark(&self) -> TableStanding {
+        [TableStanding::Sound, TableStanding::Doubted, TableStanding::Diverged]
+            [self.mark.load(Ordering::Relaxed) as usize]
+    }
+
+    pub(crate) fn set_mark(&self, standing: TableStanding) {
+        self.mark.store(standing as u32, Ordering::Relaxed);
+    }
+
+    pub(crate) fn order_fetch(&self, order: Option<OrderedFetch>) {
+        let words = order.map_or([0; 2], |order| [order.number, order.source.map_or(0, |node| node.0)]);
+        self.ordered_fetch.store(bytemuck::cast(words), Ordering::Release);
+    }
+
+    pub(crate) fn ordered_fetch(&self) -> Option<OrderedFetch> {
+        let [number, source]: [u32; 2] = bytemuck::cast(self.ordered_fetch.load(Ordering::Acquire));
+        (number != 0).then_some(OrderedFetch { number, source: (source != 0).then_some(NodeId(source)) })
+    }
+
+    pub(crate) fn report_fetch(&self, receipt: u64) {
+        self.fetch_receipt.store(receipt, Ordering::Release);
+    }
+
+    pub(crate) fn fetch_receipt(&self) -> u64 {
+        self.fetch_receipt.load(Ordering::Acquire)
     }
 
     /// Reports that a peer has a new checkpoint.

@@ -32,6 +32,9 @@ impl CheckpointNeed {
     /// Returns the need of a node whose log begins after its checkpoint or fills up, or whose checkpoint is damaged
     /// or lost.
     pub(crate) fn take(table: &WatermarkTable, shards: u32, is_damaged: bool) -> Option<CheckpointNeed> {
+        if table.hints.ordered_fetch().is_some() {
+            return None;
+        }
         let saved: Vec<Index> = (0..shards).map(|shard| table.saved(ShardId(shard))).collect();
         let missing = table.missing_checkpoint();
         let is_missing = missing.is_some();
@@ -39,6 +42,12 @@ impl CheckpointNeed {
         table.look_for_lost_checkpoint();
         let is_wanted = is_missing || is_damaged || table.has_lost_checkpoint() || table.take_log_filling();
         is_wanted.then_some(CheckpointNeed { saved, needed, is_missing })
+    }
+
+    /// Returns the need for a checkpoint that replaces the node's newest checkpoint without a merge. It may cover just
+    /// the same entries.
+    pub(crate) fn replacing(own: Vec<Index>) -> CheckpointNeed {
+        CheckpointNeed { saved: alloc::vec![Index::ZERO; own.len()], needed: own, is_missing: true }
     }
 
     /// Judges a checkpoint that covers these entries.

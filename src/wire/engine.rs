@@ -7,17 +7,27 @@
 //!                    3: the read index, 0 if the sender has none
 //!     24 shard  u64  2: the stream; 0 before wire version 7
 //!     32 progress    1: the 16 bytes of `EngineProgress`; 0 before wire version 7
+//!     48 crc    u64  CRC32C of the body
+//!
+//! body               1: an `EngineCard` without its last zeros; empty before wire version 7
 //!
 //! note bits 0 to 7   0 absent, 1 loading, 2 behind, 3 ready, 4 leading
-//!      bits 8 to 13, and 24 to 27: the flags of `EngineNote`, in their order; readers ignore other bits
+//!      bits 8 to 13, and 24 to 31: the flags of `EngineNote`, in their order; readers ignore other bits
 //! ```
 //! A peer gets this frame only if it speaks wire version 5.
 
+mod digests;
+mod figures;
+
 use bytemuck::{Pod, Zeroable};
 
+pub(crate) use self::digests::{DigestRound, DigestTally, RoundDigest};
+#[cfg(feature = "client")]
+pub(crate) use self::figures::ADDRESS_BYTES_MAX;
+pub(crate) use self::figures::{AdvertisedAddress, EngineDetails, EngineFigures, ReportedTime};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
-use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, Stamp, Term, Timestamp};
+use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};
 
 /// The first wire version with the leases of engines, and with confirmed reads.
 pub(crate) const LEASES_SINCE: u8 = 5;
@@ -25,8 +35,8 @@ pub(crate) const LEASES_SINCE: u8 = 5;
 /// The first wire version in which a node advises its engine on checkpoints, and confirms reads of every stream.
 pub(crate) const ADVICE_SINCE: u8 = 7;
 
-/// The bits of the flags in a note. A lease has the last four only since wire version 7.
-const FLAG_BITS: [u32; 10] = [8, 9, 10, 11, 12, 13, 24, 25, 26, 27];
+/// The bits of the flags in a note. A lease has the bits from 24 on only since wire version 7.
+const FLAG_BITS: [u32; 14] = [8, 9, 10, 11, 12, 13, 24, 25, 26, 27, 28, 29, 30, 31];
 
 /// The state of the engine beside a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +47,7 @@ pub enum EngineState {
     Absent = 0,
     /// The engine loads its tables, or waits for a checkpoint.
     Loading = 1,
-    /// The engine lacks records that have been safe for a while, or a callback hangs.
+    /// The engine lacks records that have been safe for a while, a callback hangs, or its tables have diverged.
     Behind = 2,
     /// The engine has caught up.
     Ready = 3,
@@ -68,6 +78,40 @@ pub struct EngineNote {
     pub(crate) is_braking: bool,
     /// A lane with streams is full, slow or damaged. The node adds this flag.
     pub(crate) has_impaired_lane: bool,
+    /// The engine's tables differ from the tables of a majority.
+    pub(crate) has_diverged: bool,
+    /// The engine's tables differ from other tables, and neither are known to have diverged.
+    pub(crate) is_disputed: bool,
+    /// The engine has a tenure, but does not serve yet or any more.
+    pub(crate) is_changing_over: bool,
+    /// The engine's last digest has failed.
+    pub(crate) fails_digests: bool,
+}
+
+/// An engine's statement to the other engines, beyond its note.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct EngineCard {
+    pub(crate) round: DigestRound,
+    pub(crate) digest: RoundDigest,
+    pub(crate) address: AdvertisedAddress,
+}
+
+/// Returns the bytes of a structure without its last words of zeros.
+pub(crate) fn trimmed<T: Pod>(fields: &T) -> &[u8] {
+    let mut bytes = bytemuck::bytes_of(fields);
+    while let Some(rest) = bytes.strip_suffix(&[0; 8]) {
+        bytes = rest;
+    }
+    bytes
+}
+
+/// Decodes a structure. Missing fields are zero, and the further fields of a later release are ignored.
+pub(crate) fn padded<T: Pod>(body: SharedBytes<'_>) -> T {
+    let mut fields = T::zeroed();
+    let known = body.split_at_checked(size_of::<T>()).map_or(body, |(known, _)| known);
+    known.copy_to(&mut bytemuck::bytes_of_mut(&mut fields)[..known.len()]);
+    fields
 }
 
 /// The place and the speed of an engine.
@@ -110,11 +154,13 @@ pub(crate) struct EngineSurvey {
 
 /// The content of the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a lane must not allocate for a note")]
 pub(crate) enum EngineMessage {
     Note {
         note: EngineNote,
         checkpoint: u64,
         progress: EngineProgress,
+        card: EngineCard,
     },
     /// A follower requests a read index of a stream for its engine.
     Ask {
@@ -164,6 +210,10 @@ impl EngineNote {
             &mut self.is_crawling,
             &mut self.is_braking,
             &mut self.has_impaired_lane,
+            &mut self.has_diverged,
+            &mut self.is_disputed,
+            &mut self.is_changing_over,
+            &mut self.fails_digests,
         ])
     }
 
@@ -209,29 +259,39 @@ impl EngineSurvey {
 }
 
 impl EngineMessage {
-    /// Encodes the message as a whole frame.
+    /// Returns the bytes that follow [`EngineMessage::encode`] in the frame.
+    pub(crate) fn body(&self) -> &[u8] {
+        if let EngineMessage::Note { card, .. } = self { trimmed(card) } else { &[] }
+    }
+
+    /// Encodes the frame up to its body.
     pub(crate) fn encode(&self) -> [u8; 96] {
         let row = match *self {
-            EngineMessage::Note { note, checkpoint, progress } => {
-                [[1, note.to_word()], [checkpoint, 0], bytemuck::cast(progress), [0; 2]]
+            EngineMessage::Note { note, checkpoint, progress, .. } => {
+                [[1, note.to_word()], [checkpoint, 0], bytemuck::cast(progress), [crc32c(self.body()).into(), 0]]
             }
             EngineMessage::Ask { shard, token, term } => [[2, token], [term.0, shard.0.into()], [0; 2], [0; 2]],
             EngineMessage::Answer { token, index } => [[3, token], [index.unwrap_or_default().0, 0], [0; 2], [0; 2]],
         };
-        frame::encode_row(FrameKind::Engine, &bytemuck::cast(row))
+        frame::encode_head(FrameKind::Engine, &bytemuck::cast(row), self.body().len())
     }
 
     /// Decodes a whole frame.
     pub(crate) fn decode(frame: &[u8]) -> Result<EngineMessage, DecodeError> {
         let (table, body) = frame::decode_kind(FrameKind::Engine, frame)?;
         let [row] = table else { return Err(DecodeError::Field("count")) };
-        let [[kind, first], [second, shard], progress, reserved]: [[u64; 2]; 4] = bytemuck::pod_read_unaligned(row);
-        if reserved != [0; 2] || (progress != [0; 2] && kind != 1) || (shard != 0 && kind != 2) || !body.is_empty() {
+        let [[kind, first], [second, shard], progress, [crc, reserved]]: [[u64; 2]; 4] =
+            bytemuck::pod_read_unaligned(row);
+        if reserved != 0 || ((progress != [0; 2] || !body.is_empty()) && kind != 1) || (shard != 0 && kind != 2) {
             return Err(DecodeError::Field("reserved"));
         }
+        if crc != u64::from(crc32c(body)) {
+            return Err(DecodeError::Checksum);
+        }
         if kind == 1 {
+            let note = EngineNote::from_word(first)?;
             let progress = bytemuck::cast(progress);
-            return Ok(EngineMessage::Note { note: EngineNote::from_word(first)?, checkpoint: second, progress });
+            return Ok(EngineMessage::Note { note, checkpoint: second, progress, card: padded(body.into()) });
         }
         let token = check_position("token", first)?;
         let position = check_position("position", second)?;
@@ -255,7 +315,8 @@ mod tests {
             let word = 1 << bit | state as u64;
             let note = EngineNote::from_word(word).unwrap();
             assert_eq!((note.state, note.to_word()), (state, word));
-            EngineMessage::Note { note, checkpoint: 7, progress: EngineProgress::new(Stamp::MAX, bit) }
+            let card = padded(alloc::vec![b'a'; 8 * (bit as usize - 8)][..].into());
+            EngineMessage::Note { note, checkpoint: 7, progress: EngineProgress::new(Stamp::MAX, bit), card }
         });
         let others = [
             EngineMessage::Ask { shard: ShardId(4), token: 5, term: Term(3) },
@@ -263,7 +324,7 @@ mod tests {
             EngineMessage::Answer { token: 5, index: None },
         ];
         for message in notes.chain(others) {
-            assert_eq!(EngineMessage::decode(&message.encode()), Ok(message));
+            assert_eq!(EngineMessage::decode(&[&message.encode(), message.body()].concat()), Ok(message));
         }
     }
 

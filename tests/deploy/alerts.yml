@@ -139,6 +139,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: plimsoll }
             exp_annotations: { summary: "Two clusters have the name of plimsoll. Stop the Kafka clients, and run `plimsoll status`." }
+  - interval: 5s
+    input_series:
+      - { series: 'plimsoll_health_problem{job="plimsoll", instance="a", effect="warning", problem="tables_differ", member="2"}', values: "1x12" }
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PlimsollTablesDiffer
+        exp_alerts:
+          - exp_labels: { severity: critical, job: plimsoll, problem: tables_differ, member: "2" }
+            exp_annotations: { summary: "The engine of node 2 of plimsoll has other tables than its peers. Run `plimsoll status`." }
   # One log fills up within the hour, another one within days.
   - interval: 5s
     input_series:

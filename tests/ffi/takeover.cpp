@@ -7,6 +7,7 @@
 
 #include "check.hpp"
 
+#include <plimsoll/client.hpp>
 #include <plimsoll/takeover.hpp>
 
 #include <atomic>
@@ -21,16 +22,27 @@ namespace {
 
 using namespace std::chrono_literals;
 
+plimsoll_takeover_timeouts frequent_digests() {
+    plimsoll_takeover_timeouts timeouts = plimsoll::takeover_timeouts();
+    timeouts.digest_every_ms = 200;
+    return timeouts;
+}
+
 // An engine whose table is one text: each record, with its stream.
 class Journal : public plimsoll::Engine {
   public:
     template <typename Place>
     explicit Journal(const Place &place, const plimsoll_takeover_options &options = plimsoll::takeover_options())
-        : takeover(place, options) {}
+        : takeover(place, options, frequent_digests()) {}
 
     std::string text() {
         const std::lock_guard lock(mutex_);
         return text_;
+    }
+
+    void corrupt() {
+        const std::lock_guard lock(mutex_);
+        text_ += "wrong,";
     }
 
     uint32_t lead() {
@@ -93,6 +105,7 @@ class Journal : public plimsoll::Engine {
         loaded_checkpoints++;
     }
 
+    std::optional<plimsoll::TableDigest> digest_tables() override { return {{1, std::hash<std::string>()(text())}}; }
     void start_leading(uint32_t /*epoch*/) override { leads++; }
     void stop_leading(plimsoll_stop_reason reason) override { (reason == PLIMSOLL_STOP_LOST ? losses : stops)++; }
     void epoch_ended(plimsoll_stamp /*last*/) override { ended_epochs++; }
@@ -352,6 +365,19 @@ void leadership_moves_on_request(char **configs) {
     CHECK(!first.takeover.submit(0, epoch, "stale"));
     for (Journal *journal : {&first, &second, &follower}) await([&] { return journal->text() == "0:one,0:two,"; });
     CHECK(first.own == 1 && second.own == 1 && follower.own == 0 && follower.leads == 0);
+
+    CHECK(!follower.takeover.leader_address());
+    CHECK(fails_with(PLIMSOLL_BAD_ARGUMENT, "visible", [&] { first.takeover.advertise("db 2"); }));
+    first.takeover.advertise("db2");
+    second.takeover.advertise("db1");
+    await([&] { return follower.takeover.leader_address() == "db" + std::to_string(follower.takeover.leader()); });
+
+    follower.corrupt();
+    await([&] { return follower.takeover.has_diverged(); });
+    plimsoll::Client client(configs[0]);
+    CHECK(fails_with(PLIMSOLL_BUSY, "diverged", [&] { client.save_checkpoint(3, 1h); }));
+    client.resync_engine(3, 2, 1h);
+    CHECK(follower.text() == "0:one,0:two," && !follower.takeover.has_diverged());
 }
 
 }  // namespace

@@ -137,6 +137,10 @@ pub(crate) fn require_success(what: &str, command: &mut Command) -> Option<Strin
 /// Returns whether the program is installed, and skips if it is not.
 #[track_caller]
 pub(crate) fn has_program(name: &str) -> bool {
-    let version = if name == "openssl" { "version" } else { "--version" };
+    let version = match name {
+        "openssl" => "version",
+        "haproxy" => "-v",
+        _ => "--version",
+    };
     require_success(&format!("the program {name}"), Command::new(name).arg(version)).is_some()
 }

@@ -112,6 +112,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ffi/reader.rs",
     "src/ffi/replica.rs",
     "src/ffi/request.rs",
+    "src/ffi/standing.rs",
     "src/ffi/stream.rs",
     "src/ffi/takeover.rs",
     "src/ffi/transactions.rs",

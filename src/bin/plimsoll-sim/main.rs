@@ -52,6 +52,9 @@ struct Arguments {
     /// Runs only the seeds whose engines use the takeover
     #[arg(long)]
     takeovers: bool,
+    /// Runs only the seeds that also run a takeover on several lanes
+    #[arg(long)]
+    lanes: bool,
     /// Runs only the seeds whose takeover packs bundles
     #[arg(long)]
     bundles: bool,
@@ -386,8 +389,9 @@ type PlanFilter = fn(&Plan) -> bool;
 
 /// Returns the filters that the flags have chosen.
 fn filters(arguments: &Arguments) -> Vec<PlanFilter> {
-    let all: [(bool, PlanFilter); 8] = [
+    let all: [(bool, PlanFilter); 9] = [
         (arguments.takeovers, Plan::has_takeover),
+        (arguments.lanes, Plan::has_lanes),
         (arguments.bundles, Plan::has_bundles),
         (arguments.stores, |plan| plan.stores.is_some()),
         (arguments.sectors, |plan| plan.loses_sectors),

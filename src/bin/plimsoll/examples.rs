@@ -27,6 +27,7 @@ const EXAMPLES: &[&str] = &[
     "members promote 6",
     "release --shard 0 --through 5000",
     "checkpoint --node 2 --within 10min",
+    "resync --node 3",
     "backup /backup/monday --config /etc/plimsoll/node.toml",
     "backup /backup/monday --verify",
     "restore /backup/monday --dry-run",

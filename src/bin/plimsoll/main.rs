@@ -28,6 +28,7 @@ mod places;
 mod read;
 mod release;
 mod reload;
+mod resync;
 mod source;
 mod status;
 mod top;
@@ -89,6 +90,11 @@ enum Command {
     ///
     /// Commits wait while a leading engine without `prepare_save` saves. Exits with 1 if an engine has not saved.
     Checkpoint(checkpoint::Arguments),
+    /// Replace the tables of an engine by the tables of another engine
+    ///
+    /// The engine halts, the source saves a checkpoint, and the engine loads it. Its node's earlier checkpoints are
+    /// deleted.
+    Resync(resync::Arguments),
     /// Copy the entries and the engine's newest checkpoint from a running or a stopped node, or verify such a copy
     Backup(backup::BackupArguments),
     /// Make the data directory of a new cluster's node from a backup
@@ -159,6 +165,7 @@ fn main() -> ExitCode {
         Command::Members(command) => members::run(&command),
         Command::Release(arguments) => release::run(&arguments),
         Command::Checkpoint(arguments) => checkpoint::run(&arguments),
+        Command::Resync(arguments) => resync::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),
         Command::Restore(arguments) => backup::restore(&arguments),
         Command::Import(arguments) => import::run(&arguments),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use plimsoll::client::{Client, ClientError, ClientOptions, SubmitOutcome};
+use plimsoll::client::{Client, ClientError, ClientOptions, GuardedChangeError, SubmitOutcome};
 use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, ShardId, Term};
 use plimsoll::wire::client::ShardMembers;
 use serde_json::json;
@@ -448,7 +448,11 @@ impl Change {
             // Another request would begin another replacement.
             (Progress::Begun, MemberChange::Replace(_)) => self.client.change_status(shard, self.options.deadline),
             _ if self.keeps_engine && shard == ShardId(0) => {
-                self.client.change_members_keeping_engine(change, self.options.deadline)
+                match self.client.change_members_keeping_engine(change, self.options.deadline) {
+                    Ok(status) => Ok(status),
+                    Err(GuardedChangeError::Client(error)) => Err(error),
+                    Err(refusal) => return Err(CommandError(format!("{refusal}, or add --force"))),
+                }
             }
             _ => self.client.change_members(shard, change, self.options.deadline),
         };
@@ -472,13 +476,6 @@ impl Change {
         // Shard 0 has begun, and the others will follow it. A refusal would claim that nothing changes.
         if shard != ShardId(0) && matches!(self.status.refusal, Some(Refusal::NoMajority(_))) {
             return Ok(before);
-        }
-        if !self.status.last_engines.is_empty() {
-            return Err(CommandError(format!(
-                "nothing has changed, because no transaction would commit: engines run only beside the voters {}. Start an \
-                 engine beside a remaining voter, or add --force",
-                self.status.last_engines
-            )));
         }
         if let Some(why) = self.status.describe_refusal() {
             return Err(CommandError(format!("shard {shard}: {why}")));

@@ -1,10 +1,11 @@
 //! `plimsoll status`: says whether all is well, and shows every shard on every node.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use plimsoll::client::ClientError;
-use plimsoll::client::overview::{ClusterProblem, Overview};
+use plimsoll::client::overview::{ClusterProblem, EngineActivity, Overview};
 use plimsoll::types::ShardId;
 use serde_json::json;
 
@@ -39,7 +40,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&format!("{overview}"));
         overview.problems().iter().for_each(|problem| print_line(&format!("- {problem}")));
         if let Some(engines) = overview.describe_engines() {
-            print_line(&format!("\n{engines}"));
+            print_line(&format!("\n{engines}\n{}", engine_table(&overview.engine_activities())));
         }
         print_line(&format!("\n{}", as_table(&overview, shards.map(ShardId))));
         if arguments.shard.is_none() {
@@ -95,11 +96,45 @@ fn as_json(overview: &Overview, shards: usize) -> String {
         "findings": overview.findings().iter().map(finding_as_json).collect::<Vec<_>>(),
         "shards": rows.collect::<Vec<_>>(),
     });
-    let engines = overview.engines();
+    let engines = overview.engine_activities();
     if !engines.is_empty() {
-        all["engines"] = engines.iter().map(|(node, state)| json!({ "node": node.0, "state": state.name() })).collect();
+        all["engines"] = engines.iter().map(engine_as_json).collect();
     }
     all.to_string()
+}
+
+fn engine_as_json(engine: &EngineActivity) -> serde_json::Value {
+    let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
+    let [p50, p99, p999] = engine.safe.map(seconds);
+    json!({
+        "node": engine.node.0, "state": engine.state.name(), "has_diverged": engine.has_diverged,
+        "address": engine.address, "transactions_per_s": engine.transactions_per_s,
+        "safe_p50_s": p50, "safe_p99_s": p99, "safe_p999_s": p999, "lag_s": seconds(engine.lag),
+        "checkpoint_age_s": seconds(engine.checkpoint_age),
+        "checkpoint_duration_s": seconds(engine.checkpoint_duration),
+        "comparison_age_s": seconds(engine.compared_ago),
+    })
+}
+
+fn engine_table(engines: &[EngineActivity]) -> String {
+    let mut table =
+        "engine       tx/s   safe p50        p99      p99.9        lag checkpoint  save took   compared  address"
+            .to_owned();
+    let time =
+        |time: Option<Duration>| time.map(|time| if time.is_zero() { "0".to_owned() } else { format!("{time:.1?}") });
+    let ago = |time: Option<Duration>| time.map(|time| format!("{}s ago", time.as_secs()));
+    for engine in engines {
+        let rate = engine.transactions_per_s.map(|rate| rate.to_string());
+        let [p50, p99, p999] = engine.safe.map(time);
+        let took = time(engine.checkpoint_duration);
+        table += &format!("\n{:<6}", format!("node {}", engine.node));
+        for cell in [rate, p50, p99, p999, time(engine.lag), ago(engine.checkpoint_age), took, ago(engine.compared_ago)]
+        {
+            table += &format!(" {:>10}", cell.as_deref().unwrap_or("-"));
+        }
+        table += &format!("  {}", engine.address.as_deref().unwrap_or("-"));
+    }
+    table
 }
 
 fn finding_as_json(finding: &ClusterProblem) -> serde_json::Value {

@@ -16,6 +16,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Time within which a node must answer to count for a change that the client checks.
 const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 
+/// The reason why [`Client::change_members_keeping_engine`] has changed nothing, or does not know the result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum GuardedChangeError {
+    /// The change would remove all these voters, and no other voter has a running engine.
+    #[error(
+        "nothing has changed, because no transaction would commit: engines run only beside the voters {0}. Start an \
+         engine beside a remaining voter"
+    )]
+    LastEngines(NodeSet),
+    /// An error of [`Client::change_members`].
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
 impl Client {
     /// Requests a change of the shard's members. The leader, and any later one, completes an accepted change:
     /// [`ChangeStatus::is_settled`] shows when. Change shard 0 first, because the other shards follow it.
@@ -36,16 +51,21 @@ impl Client {
     }
 
     /// Requests a change of shard 0 like [`Client::change_members`]. The leader also refuses to remove the last voter
-    /// with a running engine: see [`ChangeStatus::last_engines`]. A leader before 0.1.3 does not check that.
+    /// with a running engine. A leader before 0.1.3 does not check that.
     ///
     /// # Errors
-    /// As [`Client::change_members`].
+    /// With that refusal, and as [`Client::change_members`].
     pub fn change_members_keeping_engine(
         &mut self,
         change: MemberChange,
         timeout: Duration,
-    ) -> Result<ChangeStatus, ClientError> {
-        self.request_change(ShardId(0), Some(change), true, timeout).map(|(_, status)| status)
+    ) -> Result<ChangeStatus, GuardedChangeError> {
+        let (_, status) = self.request_change(ShardId(0), Some(change), true, timeout)?;
+        if status.last_engines.is_empty() {
+            Ok(status)
+        } else {
+            Err(GuardedChangeError::LastEngines(status.last_engines))
+        }
     }
 
     /// Returns the state of the shard's members, as its leader sees them.

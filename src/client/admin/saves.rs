@@ -21,11 +21,14 @@ pub enum CheckpointRequestError {
         "node {0} takes no request for a checkpoint; upgrade it and its engine, and turn on the engine's `checkpoints`"
     )]
     Unsupported(NodeId),
+    /// The engine's tables differ from the tables of a majority.
+    #[error("node {0} saves no checkpoint, because its engine has diverged; run `plimsoll resync --node {0}`")]
+    Diverged(NodeId),
     /// The attempt has failed for this reason. The engine goes on, and repeats it.
     #[error("node {0} {1}")]
     Failed(NodeId, &'static str),
     /// The checkpoint has not ended in time. If it has begun, it goes on.
-    #[error("node {0} has no new checkpoint after {1:?}; wait longer, or see `plimsoll status` and its engine's log")]
+    #[error("node {0} has no new checkpoint after {1:.1?}; wait longer, or see `plimsoll status` and its engine's log")]
     TimedOut(NodeId, Duration),
     /// The node cannot be reached, or rejects the request.
     #[error(transparent)]
@@ -55,6 +58,7 @@ impl Client {
         match SaveAnswer::decode(&body).ok_or_else(|| ClientError::malformed(node, "an unknown end of a checkpoint"))? {
             SaveAnswer::Saved => Ok(()),
             SaveAnswer::Failed(problem) => Err(CheckpointRequestError::Failed(node, Problem::from(problem).text())),
+            SaveAnswer::Diverged => Err(CheckpointRequestError::Diverged(node)),
             SaveAnswer::NoEngine => Err(CheckpointRequestError::NoEngine(node)),
             SaveAnswer::Unsupported => Err(CheckpointRequestError::Unsupported(node)),
         }

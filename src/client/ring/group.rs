@@ -48,9 +48,9 @@ impl Attachment {
     }
 
     /// Begins or renews the engine's lease.
-    pub(crate) fn lease(&mut self, lease: LeaseRequest) -> Result<RequestId, RingError> {
+    pub(crate) fn lease(&mut self, lease: LeaseRequest, report: &[u8]) -> Result<RequestId, RingError> {
         let shard = self.shard;
-        self.send(|request| Request::Lease { request, shard, lease }, lease.body())
+        self.send(|request| Request::Lease { request, shard, lease, report: report.into() }, report)
     }
 
     /// Declares bundles with this number of streams.

@@ -4,6 +4,7 @@ use core::task::Waker;
 use core::time::Duration;
 
 use super::SharedTakeover;
+use super::divergence::DivergenceHandler;
 use super::leadership_thread::NODE_ENDED;
 use super::loader::{FoundOrigin, Loader};
 use super::options::{ATTACH_PAUSE, NodeTarget};
@@ -34,6 +35,9 @@ pub(super) struct ApplyThread<'a, E> {
     /// Declared before the engine, whose view it may use.
     saver: Saver<'a>,
     loader: Loader,
+    divergence: DivergenceHandler,
+    /// Whether `divergence` had work after the last records.
+    is_divergence_due: bool,
     replica: Replica,
     applier: Applier<E>,
     shortcut: Shortcut,
@@ -53,6 +57,8 @@ impl<E: Engine> ApplyThread<'_, E> {
             shared,
             saver: Saver::new(shared),
             loader: Loader::default(),
+            divergence: DivergenceHandler::default(),
+            is_divergence_due: false,
             replica,
             applier: Applier::new(engine, &shared.options.for_leadership()),
             shortcut: Shortcut::new(IDLE_TIMEOUT),
@@ -79,6 +85,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
         self.begin(may_lack_save)?;
         self.follow()?;
+        self.divergence.update_mark(shared, &self.replica);
         if shared.failure.get().is_none() {
             self.applier.announce(&shared.state)?;
         }
@@ -178,6 +185,12 @@ impl<E: Engine> ApplyThread<'_, E> {
                 break;
             }
             self.saver.step(&mut self.applier, &self.replica);
+            if self.is_divergence_due
+                && self.divergence.step(shared, self.saver.is_running(), &mut self.applier, &mut self.replica)?
+            {
+                std::thread::sleep(IDLE_TIMEOUT);
+                continue;
+            }
             self.replica.wait(IDLE_TIMEOUT);
             self.apply()?;
             if self.replica.has_ended() {
@@ -208,7 +221,9 @@ impl<E: Engine> ApplyThread<'_, E> {
                 }
             }
         }
+        shared.state.latencies.on_applied(&shared.state.board, || shared.now());
         let ledger = lock(&shared.state.ledger);
+        self.is_divergence_due = DivergenceHandler::has_work(&ledger);
         let epoch = ledger.applied().map(|applied| applied.epoch);
         shared.signals.publish(ledger, &mut self.due);
         if core::mem::replace(&mut self.epoch, epoch) != epoch {

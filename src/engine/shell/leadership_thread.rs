@@ -78,7 +78,7 @@ impl LeadershipThread<'_> {
             ));
         }
         for ring in self.rings.lifelines().iter_mut().filter(|_| has_leases) {
-            check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }))?;
+            check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }, &[]))?;
             if let Err(error) = ring.close_first() {
                 self.retries.report(format_args!(
                     "has no lifeline, so its node notices a kill only after the memory is freed: {error}"
@@ -150,7 +150,9 @@ impl LeadershipThread<'_> {
             LeadershipRequest::FollowQuietly(stream) => {
                 check_sent(self.rings.send(stream, Attachment::subscribe_quietly))
             }
-            LeadershipRequest::Lease(lease) => check_sent(self.rings.send(ShardId(0), |ring| ring.lease(lease))),
+            LeadershipRequest::Lease(lease) => {
+                check_sent(self.rings.send(ShardId(0), |ring| ring.lease(lease, self.leadership.lease_report())))
+            }
             LeadershipRequest::Confirm(stream, token) => {
                 check_sent(self.rings.send(stream, |ring| ring.confirm(token)))
             }
@@ -191,6 +193,15 @@ impl LeadershipThread<'_> {
                 ),
             ),
             TakeoverNotice::Silent(false) => log_info(format_args!("node {} answers its takeover again", options.node)),
+            TakeoverNotice::Diverged(true) => log(
+                Level::Error,
+                format_args!(
+                    "the engine's tables differ from the majority, so it neither leads, saves nor confirms reads; find \
+                     the cause, and run `plimsoll resync --node {}`",
+                    options.node
+                ),
+            ),
+            TakeoverNotice::Diverged(false) => log_info(format_args!("the engine's tables count as sound again")),
             TakeoverNotice::ControlRejected(shard, command, outcome) => {
                 self.retries
                     .report(format_args!("repeats {command:?} in shard {shard}, which is rejected: {outcome:?}"));

@@ -6,6 +6,7 @@
 
 mod apply_thread;
 mod confirm;
+mod divergence;
 mod fork_guard;
 mod futures;
 mod leadership_thread;
@@ -53,6 +54,7 @@ use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
 use crate::logging::{Level, log};
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
+use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
 
 /// The pause of a submit that waits for room.
 const ROOM_PAUSE: Duration = Duration::from_micros(50);
@@ -111,10 +113,12 @@ impl Takeover {
         }
         let streams = options.submit_path(submits.into_iter().map(RingPort::new).collect());
         let has_leases = rings.has_leases();
+        let standing = replica.checkpoints().map(|store| store.standing()).unwrap_or_default();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
         let mut ledger = lock(&shared.state.ledger);
         ledger.has_leases = has_leases;
+        ledger.audit.restore(standing);
         ledger.save_report.takes_requests = shared.options.checkpoints;
         drop(ledger);
         Ok(Takeover(ForkGuard::new(shared)))
@@ -169,9 +173,9 @@ impl Takeover {
     /// instead of waiting for room.
     #[inline]
     pub fn try_submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        let state = &self.0.state;
-        state.admit(epoch)?;
-        state.streams.submit(stream, epoch, parts)
+        let shared = &**self.0;
+        shared.state.admit(epoch)?;
+        shared.state.streams.submit(stream, epoch, parts).inspect(|stamp| shared.on_submit(*stamp))
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.
@@ -229,6 +233,35 @@ impl Takeover {
     /// The node that leads shard 0, as far as the own node knows. Its engine leads, or is about to.
     pub fn leader(&self) -> Option<NodeId> {
         lock(&self.0.state.ledger).leader
+    }
+
+    /// Tells the other engines and operators where this engine serves its clients, for example `db1:5432`. Plimsoll
+    /// never connects to it. An empty text withdraws the address.
+    ///
+    /// # Errors
+    /// If the text has more than 255 bytes, or other characters than visible ASCII.
+    pub fn advertise(&self, address: &str) -> Result<(), TakeoverError> {
+        lock(&self.0.state.ledger).address = AdvertisedAddress::new(address).ok_or_else(|| {
+            TakeoverErrorKind::Invalid.error(format!(
+                "cannot advertise {address:?}; give at most {ADDRESS_BYTES_MAX} visible ASCII characters, without spaces"
+            ))
+        })?;
+        Ok(())
+    }
+
+    /// The address that the leading engine [advertises](Takeover::advertise), as far as the own node knows. `None` if
+    /// no engine leads, or it advertises no address. This is a hint, like [`Takeover::leader`].
+    pub fn leader_address(&self) -> Option<String> {
+        let ledger = lock(&self.0.state.ledger);
+        let is_current = !ledger.is_node_silent() && !ledger.is_stopping;
+        ledger.serving.filter(|(node, _)| is_current && ledger.leader == Some(*node))?.1.text()
+    }
+
+    /// Whether the engine's [digest](Engine::digest_tables) has differed from the digests of a majority. The engine
+    /// then does not lead, saves no checkpoint and confirms no read, also after a restart. That ends when
+    /// `plimsoll resync` has replaced its tables, or when they agree with a majority again.
+    pub fn has_diverged(&self) -> bool {
+        lock(&self.0.state.ledger).audit.has_diverged()
     }
 
     /// The stamp up to which the engine has applied all safe records. [`Stamp::ZERO`] while it loads its tables.
@@ -326,6 +359,11 @@ impl SharedTakeover {
 
     fn now(&self) -> Time {
         Time(0).plus(self.created.elapsed())
+    }
+
+    #[inline]
+    fn on_submit(&self, stamp: Stamp) {
+        self.state.latencies.on_submit(stamp, &self.state.board, || self.now());
     }
 
     fn is_overdue(&self) -> bool {

@@ -12,7 +12,7 @@ use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::buffer::ENTRIES_MAX;
 use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StreamLimit};
-use crate::engine::leadership::LeadershipOptions;
+use crate::engine::options::LeadershipOptions;
 use crate::engine::port::RecordLimits;
 use crate::engine::streams::{RING_RECORDS_MAX, StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
@@ -117,6 +117,9 @@ pub struct TakeoverOptions {
     /// The leading engine yields to a spare that keeps up, once it has lagged by `patience` for this time. The default
     /// is 10 s, and the minimum is 200 ms. `None` turns it off.
     pub yield_after: Option<Duration>,
+    /// The pause between two comparisons of the engines' [digests](crate::engine::Engine::digest_tables). The shortest
+    /// pause of any engine counts. The default is 60 s, and the minimum is 200 ms. `None` leaves this engine out.
+    pub digest_every: Option<Duration>,
     /// Time for which [`Takeover::new`](super::Takeover::new) waits for a node in another process to start. The default
     /// is 10 s.
     pub node_wait: Duration,
@@ -158,6 +161,7 @@ impl TakeoverOptions {
             timeout: Duration::from_secs(5),
             spare_within: Some(Duration::from_secs(5)),
             yield_after: Some(Duration::from_secs(10)),
+            digest_every: Some(Duration::from_secs(60)),
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),
@@ -204,6 +208,8 @@ impl TakeoverOptions {
             format!("`spare_within` is {time:?}; give {TIMEOUT_MIN:?} or more, or turn it off")
         } else if let Some(time) = self.yield_after.filter(|time| *time < TIMEOUT_MIN) {
             format!("`yield_after` is {time:?}; give {TIMEOUT_MIN:?} or more, or turn it off")
+        } else if let Some(time) = self.digest_every.filter(|time| *time < TIMEOUT_MIN) {
+            format!("`digest_every` is {time:?}; give {TIMEOUT_MIN:?} or more, or turn it off")
         } else if !(1..=RING_BYTES_MAX).contains(buffer_bytes) {
             format!("`buffer_bytes` is {buffer_bytes}; give 1 to {RING_BYTES_MAX}")
         } else if !(1..=BATCH_RECORDS_MAX).contains(batch_records) {
@@ -235,6 +241,7 @@ impl TakeoverOptions {
             timeout: self.timeout,
             spare_within: self.spare_within,
             yield_after: self.yield_after,
+            digest_every: self.digest_every,
             batch_records: self.batch_records,
             first_token: random_u64() >> 8,
             tick: TICK,

@@ -146,10 +146,11 @@ impl OwnedStream {
     pub fn try_submit(&mut self, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
         let shared = &self.takeover.0;
         shared.state.admit(epoch)?;
-        match &mut self.rooms {
+        let submitted = match &mut self.rooms {
             RoomSource::Ring(ring) => ring.submit(shared, epoch, record, self.len_max),
             RoomSource::Private(_) => shared.bundler().submit(SubmittingThread::Owner, self.stream, epoch, &[record]),
-        }
+        };
+        submitted.inspect(|stamp| shared.on_submit(*stamp))
     }
 
     /// Returns the room that was reserved last. It must not have been published.
@@ -227,13 +228,15 @@ impl RecordRoom<'_> {
         if len_bytes == 0 {
             return Err(SubmitRefusal::Size { len_bytes, max: *len_max });
         }
-        match rooms {
+        let shared = &**takeover.0;
+        let submitted = match rooms {
             RoomSource::Ring(ring) => {
                 let checksum = ring.writer().checksum(len_bytes);
-                ring.publish(&takeover.0, epoch, len_bytes, checksum)
+                ring.publish(shared, epoch, len_bytes, checksum)
             }
-            RoomSource::Private(room) => takeover.0.bundler().publish(*stream, epoch, len_bytes, room),
-        }
+            RoomSource::Private(room) => shared.bundler().publish(*stream, epoch, len_bytes, room),
+        };
+        submitted.inspect(|stamp| shared.on_submit(*stamp))
     }
 }
 

@@ -120,6 +120,10 @@ impl Saver<'_> {
         }
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// Waits for the checkpoint that is being written. Returns false if the takeover's time is up first.
     pub(super) fn finish(&mut self, applier: &mut Applier<impl Engine>) -> bool {
         self.collect(applier);

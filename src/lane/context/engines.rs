@@ -7,13 +7,16 @@ use core::time::Duration;
 
 use super::Context;
 use super::clients::{ClientRef, Clients};
+use super::resync::ResyncDesk;
 use super::save_requests::SaveRequests;
 use crate::io::{ClientTransport as _, PeerTransport};
 use crate::lane::Platform;
 use crate::types::{Index, NodeId, NodeSet, Time};
-use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseRequest, PaceReport, Reply, Request, SpareTable, StreamRequest};
-use crate::wire::engine::{EngineMessage, EngineNote, EngineProgress, EngineState};
+use crate::watermark::hints::{PublishedHints, TableStanding};
+use crate::wire::client::{LeaseReport, LeaseRequest, Reply, Request, SpareTable, StreamRequest};
+use crate::wire::engine::{
+    DigestTally, EngineCard, EngineDetails, EngineMessage, EngineNote, EngineProgress, EngineState, ReportedTime,
+};
 
 /// The pauses between moves double at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
@@ -23,6 +26,8 @@ pub(crate) struct EngineWatch {
     /// Whether this is the lane of shard 0, and an engine of the cluster has held a lease.
     pub(crate) has_takeover: bool,
     pub(crate) lease: Option<HeldLease>,
+    /// The body of the lease's last renewal, or zeros.
+    pub(crate) report: LeaseReport,
     pub(crate) lifelines: Vec<ClientRef>,
     /// The client of the last lease that has ended with a lifeline. Its last renewals may still arrive.
     pub(crate) ended: Option<ClientRef>,
@@ -34,6 +39,7 @@ pub(crate) struct EngineWatch {
     pub(crate) published: PublishedHints,
     pub(crate) moves: LeadMoves,
     pub(crate) save_requests: SaveRequests,
+    pub(crate) resync: ResyncDesk,
     pub(crate) forwarded: VecDeque<ForwardedRead>,
     pub(crate) outgoing: Vec<(NodeId, EngineMessage)>,
     /// The node that is to lead this lane's streams, as of the last run.
@@ -57,6 +63,7 @@ pub(crate) struct PeerNote {
     pub(crate) note: EngineNote,
     pub(crate) checkpoint: u64,
     pub(crate) progress: EngineProgress,
+    pub(crate) card: EngineCard,
     pub(crate) heard_at: Time,
 }
 
@@ -65,6 +72,7 @@ impl Default for EngineWatch {
         EngineWatch {
             has_takeover: false,
             lease: None,
+            report: LeaseReport::default(),
             lifelines: Vec::new(),
             ended: None,
             owes_cut: false,
@@ -73,6 +81,7 @@ impl Default for EngineWatch {
             published: PublishedHints::default(),
             moves: LeadMoves::default(),
             save_requests: SaveRequests::default(),
+            resync: ResyncDesk::default(),
             forwarded: VecDeque::new(),
             outgoing: Vec::new(),
             home: None,
@@ -111,18 +120,13 @@ impl EngineWatch {
     pub(crate) fn send(&mut self, link: &mut impl PeerTransport) {
         if !self.outgoing.is_empty() {
             for (peer, message) in self.outgoing.drain(..) {
-                let _ = link.send(peer, &[&message.encode()]);
+                let _ = link.send(peer, &[&message.encode(), message.body()]);
             }
         }
     }
 
     pub(crate) fn note_of(&self, peer: NodeId) -> EngineNote {
         self.notes.iter().find(|it| it.peer == peer).map(|it| it.note).unwrap_or_default()
-    }
-
-    /// Returns the figures of the own engine, or zeros.
-    pub(crate) fn own_pace(&self) -> PaceReport {
-        self.lease.and_then(|lease| lease.terms.pace).unwrap_or_default()
     }
 
     /// Returns the progress of the engines beside the other voters.
@@ -171,12 +175,30 @@ impl<P: Platform> Context<P> {
     pub(crate) fn own_note(&self) -> EngineNote {
         let Some(table) = self.streams.as_ref().map(|streams| &streams.table) else { return EngineNote::default() };
         let mut note = self.engines.lease.map(|lease| lease.terms.note).unwrap_or_default();
-        note.may_lead &= !table.has_stuck_scan() && !self.drain.is_requested();
+        note.has_diverged |= table.hints.mark() == TableStanding::Diverged;
+        note.is_disputed |= table.hints.mark() == TableStanding::Doubted && !note.has_diverged;
+        note.may_lead &= !note.has_diverged && !table.has_stuck_scan() && !self.drain.is_requested();
         note.has_impaired_lane = table.hints.impaired_lanes.has_any();
         if note.state == EngineState::Ready && table.hints.stalled_lanes.has_any() {
             note.state = EngineState::Behind;
         }
         note
+    }
+
+    /// Holds the own engine's digest against the digests of the other members' engines.
+    pub(crate) fn tally_digests(&self, voters: NodeSet, members: NodeSet) -> DigestTally {
+        let own = self.engines.report.card.digest;
+        let trusted = self.engines_where(|note| !note.has_diverged).intersection(members);
+        let all = self.engines.notes.iter().map(|it| (it.peer, it.card.digest)).chain([(self.options.node, own)]);
+        DigestTally::count(self.options.node, own, all.filter(|(node, _)| trusted.contains(*node)), voters)
+    }
+
+    /// Returns the figures of the engine beside this node. They are zeros outside of the lane of shard 0.
+    pub(crate) fn engine_details(&self) -> EngineDetails {
+        let streams = self.streams.as_ref().filter(|_| self.engines.has_takeover);
+        let age = streams.map_or(0, |streams| streams.table.hints.checkpoint_age.load(Ordering::Relaxed));
+        let report = &self.engines.report;
+        EngineDetails { checkpoint_age: ReportedTime(age), address: report.card.address, figures: report.figures }
     }
 
     /// Returns the nodes whose note satisfies a condition, among this node and its peers.

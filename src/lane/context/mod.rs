@@ -12,6 +12,7 @@ pub(super) mod pacer;
 pub(super) mod rejections;
 mod reserved;
 pub(super) mod rests;
+pub(crate) mod resync;
 mod save_requests;
 pub(super) mod shard_set;
 pub(super) mod streams;

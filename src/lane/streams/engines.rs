@@ -11,14 +11,15 @@ use super::confirm;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::{HeldLease, PeerNote};
+use crate::lane::context::resync::answer_resync;
 use crate::lane::events::EngineEvent;
 use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
-use crate::types::{NodeId, Time};
+use crate::types::{NodeId, SharedBytes, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseAnswer, LeaseRequest, Outcome, SaveAnswer};
-use crate::wire::engine::{EngineMessage, EngineProgress, EngineState};
+use crate::wire::client::{LeaseAnswer, LeaseReport, LeaseRequest, Outcome, ResyncProblem, ResyncStep, SaveAnswer};
+use crate::wire::engine::{EngineCard, EngineMessage, EngineProgress, EngineState, padded};
 use crate::wire::features::Feature;
 
 /// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
@@ -65,6 +66,9 @@ pub(crate) fn on_link<P: Platform>(cx: &mut Context<P>, peer: NodeId, is_up: boo
 pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientRef) {
     let watch = &mut cx.engines;
     watch.save_requests.remove_client(client);
+    if let Some(streams) = &cx.streams {
+        watch.resync.cancel(&mut cx.clients, &streams.table.hints, client);
+    }
     if !watch.lifelines.contains(&client) && watch.lease.is_none_or(|lease| lease.client != client) {
         return;
     }
@@ -78,6 +82,10 @@ pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientR
 fn end_lease<P: Platform>(cx: &mut Context<P>, why: EngineEvent) {
     let watch = &mut cx.engines;
     watch.lease = None;
+    watch.report = LeaseReport::default();
+    if let Some(streams) = &cx.streams {
+        watch.resync.end(&mut cx.clients, &streams.table.hints, Err(ResyncProblem::NoEngine));
+    }
     watch.save_requests.answer(&mut cx.clients, u32::MAX, SaveAnswer::NoEngine);
     watch.owes_cut = watch.has_takeover;
     watch.moves.forget_attempts();
@@ -98,12 +106,16 @@ pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>,
         return cx.observer.malformed_frame(from, &"it concerns an engine, but this lane lacks its stream");
     };
     match message {
-        EngineMessage::Note { note, checkpoint, progress } => {
+        EngineMessage::Note { note, checkpoint, progress, card } => {
             let watch = &mut cx.engines;
             let known = watch.notes.iter().position(|it| it.peer == from).map(|at| watch.notes.swap_remove(at));
-            watch.notes.push(PeerNote { peer: from, note, checkpoint, progress, heard_at: cx.now });
+            watch.notes.push(PeerNote { peer: from, note, checkpoint, progress, card, heard_at: cx.now });
             if known.is_none_or(|known| known.checkpoint != checkpoint) {
                 streams.table.hints.report_peer_checkpoint();
+                // The node's own copy may be from the engine that has diverged.
+                if watch.published.wants_copy && watch.notes.iter().any(|it| it.note.has_diverged) {
+                    streams.table.report_log_filling();
+                }
             }
             if known.is_none_or(|known| known.note != note) {
                 watch.wake();
@@ -126,6 +138,27 @@ pub(crate) fn request_checkpoint<P: Platform>(cx: &mut Context<P>, client: Clien
         (None, _) => SaveAnswer::NoEngine,
     };
     cx.clients.reply_with_body(client, request, &refusal.encode());
+}
+
+/// Begins a step in the replacement of the engine's tables.
+#[cold]
+pub(crate) fn request_resync<P: Platform>(cx: &mut Context<P>, client: ClientRef, request: u64, step: ResyncStep) {
+    let problem = match (&cx.engines.lease, &cx.streams) {
+        (lease, Some(streams))
+            if step == ResyncStep::Cancel || lease.is_some_and(|it| it.terms.saves.takes_requests) =>
+        {
+            return cx.engines.resync.begin(&mut cx.clients, &streams.table.hints, client, request, step, cx.now);
+        }
+        (Some(_), _) => ResyncProblem::Unsupported,
+        (None, _) => ResyncProblem::NoEngine,
+    };
+    answer_resync(&mut cx.clients, client, request, Err(problem));
+}
+
+#[cold]
+pub(crate) fn report_figures<P: Platform>(cx: &mut Context<P>, client: ClientRef, request: u64) {
+    let details = cx.engine_details();
+    cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&details));
 }
 
 /// Ends a silent lease, tells the peers about the own engine, and moves the leaderships.
@@ -169,10 +202,12 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let guess = first.guess_home(cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
     let checkpoint = streams.table.saved(REGISTRY_SHARD).0;
-    let message = EngineMessage::Note { note, checkpoint, progress: watch.own_pace().progress };
+    let message =
+        EngineMessage::Note { note, checkpoint, progress: watch.report.pace.progress, card: watch.report.card };
     if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
         watch.sent = Some((message, cx.now.plus(cx.options.election_timeout / 2)));
-        let plain = EngineMessage::Note { note, checkpoint, progress: EngineProgress::default() };
+        let plain =
+            EngineMessage::Note { note, checkpoint, progress: EngineProgress::default(), card: EngineCard::default() };
         let current = cx.connected_peers.with(Feature::EngineProgress);
         for peer in cx.connected_peers.with(Feature::Surveys).iter() {
             watch.outgoing.push((peer, if current.contains(peer) { message } else { plain }));
@@ -189,6 +224,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
         impaired,
         is_absent,
         wants_copy: is_absent || note.wants_copy,
+        has_diverged: note.has_diverged,
     };
     if core::mem::replace(&mut watch.published, hints) != hints {
         streams.table.hints.publish(hints);
@@ -209,6 +245,7 @@ impl Shard {
         client: ClientRef,
         request: u64,
         terms: LeaseRequest,
+        report: SharedBytes<'_>,
     ) {
         if !self.serves_takeover(cx) {
             return cx.clients.answer(client, request, Outcome::Invalid);
@@ -221,21 +258,40 @@ impl Shard {
             watch.lifelines.truncate(LIFELINES_MAX);
         } else if watch.ended != Some(client) {
             let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
-            if before.is_none_or(|before| before.terms.note != terms.note) {
+            let card = core::mem::replace(&mut watch.report, padded(report)).card;
+            if before.is_none_or(|before| before.terms.note != terms.note) || card != watch.report.card {
                 watch.wake();
             }
             let answer = terms.saves.answer.map_or(SaveAnswer::Saved, SaveAnswer::Failed);
             watch.save_requests.answer(&mut cx.clients, terms.saves.answered, answer);
+            if terms.note.has_diverged {
+                watch.save_requests.answer(&mut cx.clients, u32::MAX, SaveAnswer::Diverged);
+            }
+            if let Some(streams) = &cx.streams {
+                watch.resync.review(&mut cx.clients, &streams.table.hints, watch.report.resync, cx.now);
+            }
             if before.is_none() {
                 cx.observer.engine_event(EngineEvent::Attached);
             }
         }
+        let answer = self.answer_lease(cx);
+        cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&answer));
+    }
+
+    fn answer_lease<P: Platform>(&self, cx: &Context<P>) -> LeaseAnswer {
         let is_lost = cx.streams.as_ref().is_some_and(|streams| streams.table.has_lost_checkpoint());
-        let answer = LeaseAnswer {
+        let members = self.raft.members();
+        let (serving, address) = self.serving_engine(cx).unzip();
+        LeaseAnswer {
             engines: self.survey_engines(cx),
             advice: cx.engines.save_requests.advice(is_lost),
-            spares: cx.engines.spares(self.raft.members().voters),
-        };
-        cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&answer));
+            spares: cx.engines.spares(members.voters),
+            resync: cx.engines.resync.order(),
+            round: cx.engines.notes.iter().map(|it| it.card.round).max().unwrap_or_default(),
+            digests: cx.tally_digests(members.voters, members.all()),
+            diverged: self.diverged_engines(cx),
+            serving: serving.into_iter().collect(),
+            address: address.unwrap_or_default(),
+        }
     }
 }

@@ -20,7 +20,7 @@ fn trio() -> Trio {
 fn lease(is_lifeline: bool) -> Request<'static> {
     let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
     let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline, ..LeaseRequest::default() };
-    Request::Lease { request: 1, shard: FIRST, lease }
+    Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }
 }
 
 /// The state of the engine beside the leader, as a follower knows it.
@@ -71,7 +71,7 @@ fn engine_that_claims_after_its_patience_keeps_the_lead() {
     let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
     let lease =
         LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline: false, ..LeaseRequest::default() };
-    trio.request(&Request::Lease { request: 1, shard: FIRST, lease }, &[]);
+    trio.request(&Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }, &[]);
     trio.request(&Request::Stream { request: 2, shard: FIRST, command: StreamRequest::Register(FIRST) }, &[]);
     trio.run_for(2 * TIMEOUT);
     let command = StreamRequest::Advance(Stamp::new(Epoch(0), Timestamp(CLAIM_TIMESTAMP)));
@@ -83,7 +83,7 @@ fn engine_that_claims_after_its_patience_keeps_the_lead() {
         &mut lane.shards,
         &mut lane.context,
         NodeId(2),
-        EngineMessage::Note { note, checkpoint: 0, progress: Default::default() },
+        EngineMessage::Note { note, checkpoint: 0, progress: Default::default(), card: Default::default() },
     );
     lane.turn().unwrap();
     assert_eq!(lane.shards[0].raft.transfer_target(), None);
@@ -108,7 +108,7 @@ fn peers_learn_of_an_impaired_or_stalled_stream() {
     let mut trio = trio();
     let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
     let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, ..LeaseRequest::default() };
-    trio.request(&Request::Lease { request: 1, shard: FIRST, lease }, &[]);
+    trio.request(&Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }, &[]);
     for (fitness, state) in [
         (Fitness::Impaired, EngineState::Ready),
         (Fitness::Stalled, EngineState::Behind),

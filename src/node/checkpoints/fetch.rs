@@ -43,6 +43,8 @@ enum Attempt {
     Fetched(Checkpoint),
     /// The peer's checkpoint covers only some of the shards that this node lacks. It was not fetched.
     Partial,
+    /// This node has no use for the peer's checkpoint, for this reason.
+    Useless(io::Error),
     /// The node is stopping.
     Stopped,
 }
@@ -101,10 +103,26 @@ impl Fetcher {
                     let _ = fs::remove_dir_all(self.store.fetched_path());
                     return Err(FetchError::Local(error));
                 }
-                Err(error) => problems.push(format!("node {peer}: {error}")),
+                Ok(Attempt::Useless(error)) | Err(error) => problems.push(format!("node {peer}: {error}")),
             }
         }
         Err(FetchError::NoneNewer(problems.join("; ")))
+    }
+
+    /// Replaces all own checkpoints by the newest checkpoint of one peer. Returns `None` if that covers too little.
+    pub(super) fn replace_from(
+        &mut self,
+        peer: NodeId,
+        need: &CheckpointNeed,
+        pause: PauseFn<'_>,
+    ) -> io::Result<Option<Checkpoint>> {
+        let known = self.peers.iter().find(|(known, _)| *known == peer).cloned();
+        let (_, address) = known.ok_or_else(|| invalid("this node's configuration does not name it"))?;
+        match self.fetch_from(peer, &address, need, false, pause)? {
+            Attempt::Fetched(checkpoint) => self.store.remove_all_but(1).map(|()| Some(checkpoint)),
+            Attempt::Partial | Attempt::Useless(_) => Ok(None),
+            Attempt::Stopped => Err(invalid("the command has ended, or the node is stopping")),
+        }
     }
 
     fn connect(&self, peer: NodeId, address: &Address) -> io::Result<FrameSocket> {
@@ -130,7 +148,10 @@ impl Fetcher {
         let mut source = Source { socket: self.connect(peer, address)?, frame: Vec::new() };
         let text = source.manifest()?;
         let manifest = Manifest::decode(&text).map_err(invalid)?;
-        let covers_all = check(&manifest, identity, need)?;
+        let covers_all = match check(&manifest, identity, need) {
+            Ok(covers_all) => covers_all,
+            Err(why) => return Ok(Attempt::Useless(why)),
+        };
         if !covers_all && !accepts_partial {
             return Ok(Attempt::Partial);
         }
@@ -216,7 +237,7 @@ impl Source {
         loop {
             let (file_bytes, piece) = self.request(0, text.len() as u64)?;
             if file_bytes == 0 {
-                return Err(io::Error::other("it has no checkpoint"));
+                return Err(io::Error::other("it has no checkpoint, or withholds it because its tables differ"));
             }
             text.extend_from_slice(piece);
             if text.len() as u64 >= file_bytes {

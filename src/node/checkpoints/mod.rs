@@ -7,6 +7,7 @@
 //! - A checkpoint was deleted. The engine then saves again, too.
 //! - The own log fills up. A node whose engine leads or is absent fetches early, because that engine saves none.
 //! - The *scrubber* has found the newest checkpoint damaged. That checkpoint then covers nothing.
+//! - An operator replaces the engine's tables.
 //!
 //! The *server* sends the newest checkpoint to peers. A lane hands over their connections.
 
@@ -30,15 +31,18 @@ use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
-use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore};
+use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, MANIFEST};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::avoid_cores;
 use crate::types::{Index, NodeId, ShardId};
+use crate::watermark::hints::OrderedFetch;
 use crate::watermark::need::CheckpointNeed;
 use crate::watermark::table::WatermarkTable;
+use crate::wire::client::{ResyncProblem, ResyncReceipt};
+use crate::wire::engine::ReportedTime;
 
 /// Interval at which the keeper looks for finished checkpoints.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,6 +77,8 @@ struct Keeper {
     /// The newest checkpoint, if it is damaged.
     damaged: Option<PathBuf>,
     next_fetch: Instant,
+    /// The number of the last ordered fetch that has begun.
+    ordered: u32,
     problems: ProblemLog,
 }
 
@@ -88,6 +94,7 @@ impl CheckpointThreads {
         let config = &roster.config();
         let store = CheckpointStore::new(config.checkpoints());
         create_store(config, &store)?;
+        table.hints.set_mark(store.standing());
         let (stop, stopped) = channel();
         let (stop_scrubber, scrubber_stopped) = channel();
         let (found, damage_reports) = channel();
@@ -97,17 +104,18 @@ impl CheckpointThreads {
             roster: Arc::clone(roster),
             fetcher: Some(Fetcher::new(identity, Vec::new(), store.clone(), security)),
             store: store.clone(),
-            table,
+            table: Arc::clone(&table),
             reported: None,
             damage_reports,
             damaged: None,
             next_fetch: Instant::now(),
+            ordered: 0,
             problems: ProblemLog::default(),
         };
         threads.spawn(config, "checkpoints", move || keeper.run(&stopped))?;
         let scrubbed = store.clone();
         threads.spawn(config, "checkpoint-scrub", move || scrub::run(&scrubbed, &found, &scrubber_stopped))?;
-        threads.spawn(config, "checkpoint-server", move || serve::run(&store, &connections))?;
+        threads.spawn(config, "checkpoint-server", move || serve::run(&store, &table.hints, &connections))?;
         Ok(threads)
     }
 
@@ -155,6 +163,7 @@ impl Keeper {
         let pause = |time: Duration| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         while pause(LOOK_INTERVAL) {
             self.look();
+            self.fetch_as_ordered(&pause);
             // A longer pause follows a failure of the own disk.
             let has_news = self.table.hints.take_peer_checkpoint();
             if Instant::now() + if has_news { FETCH_INTERVAL } else { Duration::ZERO } >= self.next_fetch {
@@ -179,6 +188,7 @@ impl Keeper {
             Ok(mut finished) => finished.pop(),
             Err(error) => return self.report_problem(&format!("cannot read the checkpoints: {error}")),
         };
+        self.report_age_and_mark(newest.as_ref());
         if self.is_damaged(newest.as_ref()) || newest == self.reported {
             return;
         }
@@ -202,6 +212,13 @@ impl Keeper {
         {
             self.report_problem(&format!("cannot delete an interrupted transfer: {error}"));
         }
+    }
+
+    fn report_age_and_mark(&self, newest: Option<&PathBuf>) {
+        let written = newest.and_then(|path| path.join(MANIFEST).metadata().and_then(|file| file.modified()).ok());
+        let age = ReportedTime::from(written.map(|time| time.elapsed().unwrap_or_default()));
+        self.table.hints.checkpoint_age.store(age.0, Ordering::Relaxed);
+        self.table.hints.set_mark(self.store.standing());
     }
 
     /// Takes the scrubber's report, and returns whether the newest checkpoint is damaged. The log then keeps its
@@ -250,6 +267,28 @@ impl Keeper {
                 self.report_problem(&format!("this node needs a newer checkpoint of the engine: {error}"));
             }
         }
+    }
+
+    /// Fetches the checkpoint by which an operator replaces the engine's tables.
+    fn fetch_as_ordered(&mut self, pause: &dyn Fn(Duration) -> bool) {
+        let order = self.table.hints.ordered_fetch().filter(|order| order.number != self.ordered);
+        let Some(OrderedFetch { number, source: Some(source) }) = order else { return };
+        let Some(fetcher) = &mut self.fetcher else { return };
+        self.ordered = number;
+        fetcher.update_peers(&self.roster);
+        // A checkpoint that cannot be opened is not merged either.
+        let mut own = self.store.newest().ok().flatten().map_or_else(Vec::new, |own| own.manifest().covered.clone());
+        own.resize(self.config.shards as usize, Index::ZERO);
+        let begun = Instant::now();
+        let mut while_ordered = |time| pause(time) && self.table.hints.ordered_fetch() == order;
+        let result = match fetcher.replace_from(source, &CheckpointNeed::replacing(own), &mut while_ordered) {
+            Ok(fetched) => fetched.map(|it| log_fetched(&it, source, begun.elapsed())).ok_or(ResyncProblem::TooOld),
+            Err(error) => {
+                self.report_problem(&format!("cannot fetch the checkpoint of node {source} for a resync: {error}"));
+                Err(ResyncProblem::NotFetched)
+            }
+        };
+        self.table.hints.report_fetch(bytemuck::cast(ResyncReceipt::new(number, result)));
     }
 
     fn report_problem(&mut self, what: &str) {

@@ -16,13 +16,14 @@ use crate::limits::VOTERS_MAX;
 use crate::link::tcp::SecuredConnection;
 use crate::os::fork;
 use crate::security::FrameSocket;
+use crate::watermark::hints::EngineHints;
 use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, encode_reply};
 
 /// Time in which a peer requests the next piece. It pauses between two pieces.
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves connections until the lanes have ended, then closes them.
-pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnection>) {
+pub(super) fn run(store: &CheckpointStore, hints: &EngineHints, connections: &Receiver<SecuredConnection>) {
     let mut served: Vec<(TcpStream, JoinHandle<()>)> = Vec::new();
     let problems = Arc::new(Mutex::new(ProblemLog::default()));
     while let Ok(SecuredConnection { socket, keys, .. }) = connections.recv() {
@@ -33,12 +34,14 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
             let _ = oldest.shutdown(Shutdown::Both);
         }
         let store = store.clone();
+        hints.set_mark(store.standing());
+        let is_shared = hints.shares_checkpoints();
         let problems = Arc::clone(&problems);
         let Ok(control) = fork::own(|| socket.try_clone()) else { continue };
         let serve = move || {
             let mut socket = FrameSocket::new(socket, keys);
             // The peer reports all other reasons why a transfer has ended early.
-            if let Some(error) = send_checkpoint(&store, &mut socket).err().filter(is_path_error) {
+            if let Some(error) = send_checkpoint(&store, is_shared, &mut socket).err().filter(is_path_error) {
                 let what = format!("cannot send a checkpoint to a peer: {error}");
                 problems.lock().unwrap_or_else(PoisonError::into_inner).report(&what);
             }
@@ -55,11 +58,11 @@ pub(super) fn run(store: &CheckpointStore, connections: &Receiver<SecuredConnect
 }
 
 /// Answers requests until the peer closes the connection.
-pub(super) fn send_checkpoint(store: &CheckpointStore, socket: &mut FrameSocket) -> io::Result<()> {
+pub(super) fn send_checkpoint(store: &CheckpointStore, is_shared: bool, socket: &mut FrameSocket) -> io::Result<()> {
     socket.socket.set_nonblocking(false)?;
     socket.socket.set_read_timeout(Some(PEER_TIMEOUT))?;
     socket.socket.set_write_timeout(Some(PEER_TIMEOUT))?;
-    let checkpoint = store.newest()?;
+    let checkpoint = if is_shared { store.newest()? } else { None };
     let mut open: Option<(u32, File)> = None;
     let (mut frame, mut piece) = (Vec::new(), vec![0; PIECE_BYTES_MAX]);
     loop {

@@ -80,7 +80,7 @@ impl Peer {
                     return;
                 }
                 socket.send(&Greeting::Welcome(identity(node).welcome()).encode(), &[]).unwrap();
-                let _ = send_checkpoint(&store, &mut socket);
+                let _ = send_checkpoint(&store, true, &mut socket);
             }
         });
         let peer = Peer { node: NodeId(node), address, disk, connection, server: Some(server) };

@@ -70,11 +70,18 @@ pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option
     let nodes = config.members.iter().map(Member::node_id).collect();
     let first = lane.health_reports().next().filter(|(_, report)| report.has(Symptom::HasTakeover));
     let engine = first.map(|(_, report)| report.engines.state_of(node));
+    let is_serving = first.is_some_and(|(_, report)| report.has(Symptom::EngineServes));
     let verdicts = lane.health_reports().map(|(status, report)| {
         let witnesses = &[Witness { node, status, report: Some(report) }];
         assess(&ShardEvidence { shard: status.shard, nodes, witnesses, foreign, ..ShardEvidence::default() })
     });
-    LaneVerdict { node, verdict: verdicts.fold(Verdict::default(), Verdict::merge), engine }
+    LaneVerdict {
+        node,
+        verdict: verdicts.fold(Verdict::default(), Verdict::merge),
+        engine,
+        is_serving,
+        details: lane.engine_details(),
+    }
 }
 
 /// Returns the facts that the lanes report about a node with this configuration.

@@ -54,6 +54,7 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let stream_count = if config.engine.streams { config.first_reserved_shard().0 as usize } else { 0 };
     let needs_checkpoint = config.engine.streams && config.log.reclaim == Reclaim::Saved;
     let store = data_dir.as_ref().map(StoppedDirectory::checkpoints);
+    store.iter().try_for_each(CheckpointStore::check_standing).map_err(|error| error.to_string())?;
     // A stream that ends earlier may need an older checkpoint, which covers fewer lost entries.
     let checkpoint = loop {
         let streams = &mut shards[..stream_count];

@@ -109,7 +109,10 @@ fn try_frame(input: &[u8]) -> Result<(), DecodeError> {
         }
         FrameKind::Engine => {
             let message = crate::wire::engine::EngineMessage::decode(input)?;
-            assert_eq!(crate::wire::engine::EngineMessage::decode(&message.encode()), Ok(message));
+            assert_eq!(
+                crate::wire::engine::EngineMessage::decode(&[&message.encode(), message.body()].concat()),
+                Ok(message)
+            );
         }
         FrameKind::Relay => assert_eq!(relay::encode(relay::decode(input)?), input),
         FrameKind::Repair => {

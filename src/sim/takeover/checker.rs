@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate};
+use crate::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate, TableDigest};
 use crate::log::record::payload_crc;
 use crate::types::{Epoch, ShardId, Stamp};
 
@@ -42,6 +42,8 @@ pub(super) struct RecordingEngine {
     pub(super) records: u64,
     pub(super) pins_views: bool,
     pub(super) refuses_load: bool,
+    /// The digest of the tables. Each record adds 1 to its value.
+    pub(super) digest: Option<TableDigest>,
     /// The answer to `last_bookmark`.
     pub(super) bookmark: Option<Bookmark>,
 }
@@ -78,11 +80,16 @@ impl Engine for RecordingEngine {
     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
         let SafeRecord { stream, stamp, bytes, is_own } = record;
         self.records += 1;
+        self.digest = self.digest.map(|digest| TableDigest::new(digest.version, digest.value + 1));
         self.record(EngineCall::Apply { stream, stamp, crc: payload_crc(bytes), is_own })
     }
 
     fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
         Ok(self.pins_views.then(|| PinnedView::new(|_| Ok(()))))
+    }
+
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        Ok(self.digest)
     }
 
     fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {

@@ -134,7 +134,7 @@ impl SimTakeovers {
         env.record_event(node, TraceEvent::Mishap { name });
     }
 
-    fn kill_all(&mut self, env: &mut Environment, away_ns: u64) {
+    pub(super) fn kill_all(&mut self, env: &mut Environment, away_ns: u64) {
         for node in 0..self.processes.len() {
             self.kill(env, node);
             self.away_until_ns[node] = env.now_ns + away_ns;

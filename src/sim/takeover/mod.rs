@@ -7,7 +7,9 @@
 
 mod checker;
 mod connection;
+mod divergence;
 mod gatherers;
+mod lanes;
 mod mishaps;
 mod owners;
 mod process;
@@ -22,6 +24,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use self::checker::TakeoverChecker;
+use self::divergence::TableFlaws;
+pub(super) use self::lanes::LaneSimulators;
 use self::mishaps::LastMishap;
 use self::process::{CONNECTIONS, EngineProcess};
 use self::replica::{SavedCheckpoints, SavedTables};
@@ -30,13 +34,14 @@ use super::clients::SimClients;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
 use super::plan::Plan;
-use crate::engine::leadership::LeadershipOptions;
 use crate::engine::ledger::lock;
-use crate::engine::saves::{CHECKPOINT_PAUSES, PAUSE_DOUBLINGS_MAX};
+use crate::engine::options::LeadershipOptions;
+use crate::engine::saves::{CHECKPOINT_PAUSES, COMPARISON_PAUSES, PAUSE_DOUBLINGS_MAX};
 use crate::engine::{Bookmark, TakeoverError};
 use crate::log::Reclaim;
 use crate::types::random::Random;
 use crate::types::{Index, Stamp};
+use crate::watermark::hints::TableStanding;
 
 /// The share of runs with an engine in which that engine uses the takeover, in parts per million.
 const RUNS_PPM: u32 = 400_000;
@@ -57,6 +62,9 @@ const SPARE_TIMEOUTS: u64 = 30;
 
 /// The time after which a lagging leader yields, in election timeouts.
 const YIELD_TIMEOUTS: u64 = 20;
+
+/// The pause between two comparisons of the tables, in election timeouts.
+const DIGEST_TIMEOUTS: u64 = 10;
 
 /// The probability that an engine begins a read when it gets a reply, or at a tick, in parts per million.
 const READS_PPM: u32 = 50_000;
@@ -85,6 +93,11 @@ struct TakeoverWorld {
     stored: Vec<(Bookmark, usize)>,
     /// The engines that a drill slows down.
     slow: Option<SlowEngines>,
+    /// The number of versions among the engines' digests. With 0, the engines have no digests.
+    digest_versions: usize,
+    flaws: TableFlaws,
+    /// The node whose disk has no room for checkpoints.
+    without_checkpoints: Option<usize>,
 }
 
 /// The engines of all nodes. There are none unless the plan has a takeover.
@@ -163,9 +176,9 @@ impl SimTakeovers {
         let streams = random.between(plan.shards.div_ceil(2).into(), plan.shards.into()) as u32;
         let options = LeadershipOptions {
             node: node_id(0),
-            streams: if plan.has_bundles() { 1 } else { streams },
+            streams: if plan.has_bundles() { 1 } else { streams.max(plan.lanes.into()) },
             bundled_streams: plan.has_bundles().then(|| random.skewed(1, BUNDLED_STREAMS_MAX) as u32),
-            lanes: 1,
+            lanes: plan.lanes.into(),
             may_lead: true,
             first_leader: random.chance(300_000).then(|| node_id(random.below(plan.nodes as u64) as usize)),
             first_leader_wait: Duration::from_nanos(15 * plan.election_ns),
@@ -173,6 +186,7 @@ impl SimTakeovers {
             timeout: Duration::from_nanos(LEASE_TIMEOUTS * plan.election_ns),
             spare_within: Some(Duration::from_nanos(SPARE_TIMEOUTS * plan.election_ns)),
             yield_after: Some(Duration::from_nanos(YIELD_TIMEOUTS * plan.election_ns)),
+            digest_every: Some(Duration::from_nanos(DIGEST_TIMEOUTS * plan.election_ns)),
             batch_records: Random::new(plan.seed ^ 0x6261_7463).skewed(1, 64) as usize,
             first_token: 0,
             tick: Duration::from_nanos(plan.election_ns / TICKS_PER_ELECTION),
@@ -194,6 +208,9 @@ impl SimTakeovers {
                 is_durable: random.chance(400_000),
                 stored: vec![Default::default(); nodes],
                 slow: None,
+                digest_versions: *Random::new(plan.seed ^ 0x6469_6765).pick(&[0, 0, 0, 1, 1, 1, 2]),
+                flaws: TableFlaws::default(),
+                without_checkpoints: None,
             },
             is_embedded: random.chance(600_000),
             mishap_ppm: *random.pick(&[0, 2_000, 10_000]),
@@ -313,10 +330,21 @@ impl SimTakeovers {
         self.last_record.is_some() && self.world.checker.history.last() >= self.last_record.as_ref()
     }
 
+    pub(super) fn has_room_for_checkpoints(&self, node: usize) -> bool {
+        self.world.without_checkpoints != Some(node)
+    }
+
+    pub(super) fn mark_of(&self, node: usize) -> TableStanding {
+        self.world.flaws.mark_of(node)
+    }
+
     /// Notes the checkpoint that a node has fetched. It may be merged from the node's own checkpoint and a peer's.
-    pub(super) fn on_fetched(&mut self, env: &Environment, own: &[Index], fetched: &[Index]) {
+    pub(super) fn on_fetched(&mut self, env: &Environment, node: usize, source: usize, fetched: &[Index]) {
         if !self.processes.is_empty() {
-            self.world.checkpoints.merge(fetched, own, &env.oracle.checkpoints);
+            let all = &env.oracle.checkpoints;
+            self.world.checkpoints.merge(fetched, &all[node], all);
+            let flaws = &mut self.world.flaws;
+            flaws.on_checkpoint(node, fetched, flaws.is_in_checkpoint(source, &all[source]));
         }
     }
 
@@ -348,7 +376,8 @@ impl SimTakeovers {
         let mut running = self.processes.iter().flatten();
         let has_failed = running.any(|process| lock(&process.state.ledger).save_report.problem.is_some());
         let doublings = if has_failed { PAUSE_DOUBLINGS_MAX } else { 0 };
-        (CHECKPOINT_PAUSES << doublings) * self.world.options(0).long_pause()
+        let comparison = if self.world.digest_versions > 0 { COMPARISON_PAUSES } else { 0 };
+        CHECKPOINT_PAUSES * (comparison + (1 << doublings)) * self.world.options(0).long_pause()
     }
 
     /// Describes each running engine, for the report of a failed run.

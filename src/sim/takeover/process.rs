@@ -7,25 +7,28 @@ use super::gatherers::{SimGatherers, draw_bundler};
 use super::owners::{FIRST_RING, SimOwner};
 use super::replica::{SavedTables, SimReplica};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
-use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
+use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::news::DecidedRecords;
+use crate::engine::options::LeadershipOptions;
 use crate::engine::origins::OriginChoice;
+use crate::engine::resync::{ResyncTask, TableResync};
 use crate::engine::saves::SaveEnd;
 use crate::engine::shortcut::Shortcut;
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
-use crate::engine::{Bookmark, SubmitFate};
+use crate::engine::{Bookmark, SubmitFate, TableDigest};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
 use crate::types::{Index, ShardId, Stamp, Time};
 use crate::wire::client::{Reply, Request, SaveProblem};
 
-/// The connections of a process: for submits, for the leadership, and for the replica.
-pub(super) const CONNECTIONS: usize = 3;
+/// The connections of a process: for submits, for the leadership, for the replica, and for an operator.
+pub(super) const CONNECTIONS: usize = 4;
 const SUBMITS: usize = 0;
 const LEADERSHIP: usize = 1;
 const REPLAY: usize = 2;
+pub(super) const OPERATOR: usize = 3;
 
 /// The longest record. Buffers hold a few records, so they wrap around and fill up.
 const RECORD_BYTES_MAX: u64 = 200;
@@ -45,6 +48,7 @@ struct UnfinishedSave {
     is_blocking: bool,
     covered: Vec<Index>,
     tables: SavedTables,
+    is_wrong: bool,
 }
 
 pub(super) struct EngineProcess {
@@ -60,6 +64,7 @@ pub(super) struct EngineProcess {
     applier: Applier<RecordingEngine>,
     replica: SimReplica,
     origins: OriginChoice,
+    resync: TableResync,
     shortcut: Shortcut,
     /// Without bundles: for each stream, the thread that owns it at times.
     owners: Vec<SimOwner>,
@@ -104,6 +109,7 @@ impl EngineProcess {
             applier: Applier::new(engine, &options),
             replica: SimReplica::resume(covered, world.checkpoints.get(covered), deferred_bytes_max),
             origins: OriginChoice::default(),
+            resync: TableResync::default(),
             shortcut: Shortcut::new(options.tick * env.random.between(1, 8) as u32),
             owners: (0..rings).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
             gatherers: SimGatherers::new(labels),
@@ -121,6 +127,8 @@ impl EngineProcess {
         ledger.has_leases = !env.plan.is_older_release(node);
         ledger.has_advice = ledger.has_leases;
         ledger.saves = env.plan.needs_checkpoints();
+        ledger.save_report.takes_requests = ledger.saves;
+        ledger.audit.restore(world.flaws.mark_of(node));
         ledger.history = HISTORY;
         ledger.wants_log_fates = env.random.chance(300_000);
         drop(ledger);
@@ -211,6 +219,7 @@ impl EngineProcess {
             let ppm = prompt_ppm(env);
             owner.send(env, &self.connections[SUBMITS], ppm, rejected_ppm);
         }
+        world.check_audit(self.node, &mut lock(&self.state.ledger))?;
         self.check_reads(env, world)?;
         self.check_fates(world)
     }
@@ -336,8 +345,9 @@ impl EngineProcess {
                 Request::SubscribeQuietly { request: request_number(shard, 0), shard }
             }
             LeadershipRequest::Lease(lease) => {
-                let request = Request::Lease { request: 0, shard: ShardId(0), lease };
-                return self.connections[LEADERSHIP].send(env, &request, lease.body());
+                let report = self.leadership.lease_report();
+                let request = Request::Lease { request: 0, shard: ShardId(0), lease, report: report.into() };
+                return self.connections[LEADERSHIP].send(env, &request, report);
             }
             LeadershipRequest::Confirm(shard, token) => Request::Confirm { request: 0, shard, token },
             LeadershipRequest::Report(_) => return,
@@ -363,6 +373,14 @@ impl EngineProcess {
             return Ok(());
         }
         self.state.count_step();
+        if self.run_resync(env, world)? {
+            return self.check_calls(world);
+        }
+        let flaw = u64::from(world.flaws.tables.contains(&self.node));
+        self.applier.engine.digest = self
+            .node
+            .checked_rem(world.digest_versions)
+            .map(|version| TableDigest::new(version as u32, flaw << 60 | (version << 50 | self.tables.applied) as u64));
         self.replica.push_received(&mut self.connections[REPLAY], self.state.streams.bundled().is_some())?;
         if !self.replica.is_compacted() {
             self.shortcut.feed(Time(env.now_ns), &self.state, &mut self.replica);
@@ -383,25 +401,41 @@ impl EngineProcess {
         self.check_calls(world)?;
         let may_save = env.plan.needs_checkpoints() && self.saving.is_none() && !self.replica.is_compacted();
         if may_save && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state) {
+            let is_wrong = world.flaws.check_save(self.node)?;
             let timeouts = if env.calm { 1 } else { SAVE_TIMEOUTS_MAX };
             self.saving = Some(UnfinishedSave {
                 until_ns: env.now_ns + env.random.skewed(1, timeouts * env.plan.election_ns),
                 is_blocking: matches!(due, DueSave::Blocking),
                 covered: self.replica.read.clone(),
                 tables: SavedTables::new(self.tables.applied, &self.replica.replay),
+                is_wrong,
             });
         }
         Ok(())
+    }
+
+    /// Follows an operator's order. Returns whether the engine is halted.
+    fn run_resync(&mut self, env: &Environment, world: &TakeoverWorld) -> Result<bool, String> {
+        let task = self.resync.step(self.saving.is_some(), &mut self.applier, &self.state)?;
+        if let ResyncTask::Load(order) = task {
+            let newest = &env.oracle.checkpoints[self.node];
+            let replica = SimReplica::resume(newest, world.checkpoints.get(newest), self.deferred_bytes_max);
+            if self.resync.load(order, None, replica.replay.epochs(), &mut self.applier, &self.state)? {
+                self.replica = replica;
+            }
+        }
+        Ok(task != ResyncTask::None)
     }
 
     fn finish_save(&mut self, env: &mut Environment, world: &mut TakeoverWorld, save: UnfinishedSave) {
         if save.is_blocking {
             self.state.begin(ApplierTask::Applying);
         }
-        let end = if fails(env, world) {
+        let end = if fails(env, world) || world.without_checkpoints == Some(self.node) {
             *env.random.pick(&[SaveEnd::Postponed, SaveEnd::Failed(SaveProblem::NoSpace)])
         } else if save.covered.iter().zip(&env.oracle.checkpoints[self.node]).all(|(own, newest)| own >= newest) {
             env.oracle.checkpoints[self.node].clone_from(&save.covered);
+            world.flaws.on_checkpoint(self.node, &save.covered, save.is_wrong);
             world.checkpoints.insert(save.covered, save.tables);
             env.oracle.counts.checkpoints += 1;
             SaveEnd::Saved
@@ -442,6 +476,7 @@ impl EngineProcess {
                 EngineCall::Load => {
                     self.tables.applied = world.checkpoints.get(&self.replica.resumed).applied;
                     world.stored[self.node] = (Bookmark::default(), 0);
+                    world.flaws.on_load(self.node, &self.replica.resumed);
                 }
                 // The disk of an engine need not have its last batches.
                 EngineCall::StoreBookmark(bookmark) if !(self.id ^ bookmark.stamp.timestamp.0).is_multiple_of(3) => {

@@ -49,23 +49,17 @@ impl SlowEngines {
 }
 
 impl Simulator {
-    /// Runs the drill in half of the runs that have sound spares of today's release.
-    pub(in crate::sim) fn drill_slow_engines(&mut self) {
+    /// Runs a drill with slow or diverged engines, in the runs that have sound spares of today's release.
+    pub(in crate::sim) fn drill_engines(&mut self) {
         let plan = &self.plan;
         let has_spares = plan.voters > 1 && !plan.changes_members && !plan.has_older_release();
         let is_sound = self.env.borrow().nodes.iter().all(|node| !node.unrecoverable && !node.disk.corrupted);
         let is_serving = self.env.borrow().oracle.is_on_course() && plan.reason_to_stall().is_none();
         let Some(leader) = self.leading_engine().filter(|_| has_spares && is_sound && is_serving) else { return };
-        let slow = match Random::new(plan.seed ^ 0x736c_6f77).below(4) {
-            0 => SlowEngines::Crawler(leader),
-            1 => SlowEngines::Spares,
-            _ => return,
-        };
-        self.env.borrow_mut().record_event(0, TraceEvent::Phase { name: "engines are slow" });
-        self.takeovers.world.slow = Some(slow);
-        let result = match slow {
-            SlowEngines::Crawler(crawler) => self.check_yield(crawler),
-            SlowEngines::Spares => self.check_spares(),
+        let result = match Random::new(plan.seed ^ 0x736c_6f77).below(4) {
+            0 => self.check_yield(leader),
+            1 => self.check_spares(),
+            _ => self.drill_divergence(leader),
         };
         if let Err(why) = result {
             self.env.borrow_mut().oracle.fail(why);
@@ -75,12 +69,19 @@ impl Simulator {
         self.await_settled();
     }
 
-    fn leading_engine(&self) -> Option<usize> {
-        let mut processes = self.takeovers.processes.iter();
-        processes.position(|process| process.as_ref().is_some_and(|it| it.state.board.leading().is_some()))
+    /// Returns the node whose engine leads in the latest epoch.
+    pub(super) fn leading_engine(&self) -> Option<usize> {
+        let processes = self.takeovers.processes.iter().enumerate();
+        processes.filter_map(|(node, it)| Some((it.as_ref()?.state.board.leading()?, node))).max().map(|(_, node)| node)
+    }
+
+    fn slow_down(&mut self, slow: SlowEngines) {
+        self.env.borrow_mut().record_event(0, TraceEvent::Phase { name: "engines are slow" });
+        self.takeovers.world.slow = Some(slow);
     }
 
     fn check_yield(&mut self, crawler: usize) -> Result<(), String> {
+        self.slow_down(SlowEngines::Crawler(crawler));
         let yield_ns = YIELD_TIMEOUTS * self.plan.election_ns;
         let until_ns = self.env.borrow().now_ns + 6 * yield_ns;
         if !self.run_until(until_ns, |simulator| simulator.leading_engine().is_some_and(|node| node != crawler)) {
@@ -94,6 +95,7 @@ impl Simulator {
     }
 
     fn check_spares(&mut self) -> Result<(), String> {
+        self.slow_down(SlowEngines::Spares);
         let within_ns = SPARE_TIMEOUTS * self.plan.election_ns;
         let until_ns = self.env.borrow().now_ns + 3 * within_ns;
         let before = self.takeovers.world.checker.history.len();

@@ -25,8 +25,9 @@ use super::connection::SimPort;
 use crate::engine::SubmitFate;
 use crate::engine::applier::{Applier, TakeoverState};
 use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, SubmittingThread};
-use crate::engine::leadership::{Leadership, LeadershipOptions, LeadershipRequest};
+use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::ledger::lock;
+use crate::engine::options::LeadershipOptions;
 use crate::engine::port::RecordLimits;
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
@@ -127,6 +128,7 @@ impl Script {
             timeout: long,
             spare_within: None,
             yield_after: None,
+            digest_every: None,
             batch_records: 100,
             first_token: 0,
             tick: TICK,

@@ -21,6 +21,7 @@ impl Request<'_> {
             Request::SetMembers { .. }
             | Request::GuardedChange { .. }
             | Request::Change { change: Some(_), .. }
+            | Request::Resync { .. }
             | Request::Checkpoint { .. } => operates,
             Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,
             Request::Lease { .. } | Request::Confirm { .. } | Request::Declare { .. } => *access == Access::All,
@@ -39,6 +40,7 @@ impl Request<'_> {
             | Request::Change { change: None, .. }
             | Request::Founding { .. }
             | Request::Leadership { .. }
+            | Request::Figures { .. }
             | Request::Health { .. } => true,
         }
     }

@@ -78,6 +78,14 @@ pub(crate) enum Symptom {
     EngineCrawls = 35,
     /// The node's engine leads, and delays submits for a spare engine.
     EngineBrakes = 36,
+    /// The tables of the node's engine differ from other tables, and no majority says which are right.
+    TablesDiffer = 37,
+    /// The node leads shard 0, and its engine accepts transactions.
+    EngineServes = 38,
+    /// An operator has halted the node's engine for a resync.
+    EngineHalted = 39,
+    /// The last digest of the node's engine has failed.
+    DigestFails = 40,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -139,6 +147,8 @@ pub(crate) struct HealthReport {
     pub(crate) impaired: NodeSet,
     /// The spare engines for which the node's leading engine does not wait, because they are too slow.
     pub(crate) slow_engines: NodeSet,
+    /// With [`Symptom::HasTakeover`]: the nodes whose engine has diverged.
+    pub(crate) diverged: NodeSet,
 }
 
 impl HealthReport {

@@ -1,21 +1,52 @@
 //! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5. Since
-//! version 7, a confirmation may go to any stream, and a lease and its answer have the fields of `saves.rs` and
-//! `spares.rs`.
+//! version 7, a confirmation may go to any stream, and a lease has the bits of `saves.rs` and a [`LeaseReport`] as
+//! its body.
 //!
 //! ```text
 //! 25 lease    position: the note (`wire/engine.rs`); session: the timeout in ns; serial: the patience in ns;
 //!             flag 1: a lifeline
 //! 26 confirm  position: the token
 //! ```
-//! The answer to a lease has an `EngineSurvey` instead of records. The answer to a confirmation has no records: `next`
+//! The answer to a lease has a [`LeaseAnswer`] instead of records. The answer to a confirmation has no records: `next`
 //! is the token, and `commit` is the read index, or 0 if no leader has confirmed one.
 
 use core::time::Duration;
 
-use super::{LEASE, PaceReport, Reply, RequestRow, SaveReport};
-use crate::types::{Index, SharedBytes};
+use bytemuck::{Pod, Zeroable};
+
+use super::{LEASE, PaceReport, Reply, RequestRow, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
+use crate::types::{Index, NodeSet};
 use crate::wire::DecodeError;
-use crate::wire::engine::EngineNote;
+use crate::wire::engine::{
+    AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey,
+};
+
+/// The body of a lease, without its last zeros. It is empty for a node before wire version 7, which rejects a body.
+#[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct LeaseReport {
+    pub(crate) pace: PaceReport,
+    pub(crate) resync: ResyncReceipt,
+    pub(crate) figures: EngineFigures,
+    pub(crate) card: EngineCard,
+}
+
+/// The body of the answer to a lease. Before wire version 7, it has only the first field.
+#[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct LeaseAnswer {
+    pub(crate) engines: EngineSurvey,
+    pub(crate) advice: SaveAdvice,
+    pub(crate) spares: SpareTable,
+    pub(crate) resync: ResyncOrder,
+    /// The greatest round that a peer's engine knows.
+    pub(crate) round: DigestRound,
+    pub(crate) digests: DigestTally,
+    pub(crate) diverged: NodeSet,
+    /// The leader of shard 0 if its engine serves, and that engine's address.
+    pub(crate) serving: NodeSet,
+    pub(crate) address: AdvertisedAddress,
+}
 
 /// The terms on which an engine holds its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,8 +54,6 @@ pub struct LeaseRequest {
     pub(crate) note: EngineNote,
     /// Empty for a node before wire version 7, which rejects unknown bits.
     pub(crate) saves: SaveReport,
-    /// `None` for a node before wire version 7, which rejects a body.
-    pub(crate) pace: Option<PaceReport>,
     /// The time after which the lease ends, unless it is renewed.
     pub(crate) timeout: Duration,
     /// The time after which the node passes the lead on if the engine has caught up and does not begin to lead.
@@ -34,11 +63,6 @@ pub struct LeaseRequest {
 }
 
 impl LeaseRequest {
-    /// The bytes that follow the request's row.
-    pub(crate) fn body(&self) -> &[u8] {
-        bytemuck::cast_slice(self.pace.as_slice())
-    }
-
     pub(super) fn row(&self) -> RequestRow {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         RequestRow {
@@ -47,18 +71,12 @@ impl LeaseRequest {
             position: self.note.to_word() | self.saves.to_word(),
             session: nanoseconds(self.timeout),
             serial: nanoseconds(self.patience),
-            body_bytes: self.body().len() as u32,
             ..RequestRow::default()
         }
     }
 
-    pub(super) fn from_row(row: &RequestRow, body: SharedBytes<'_>) -> Result<LeaseRequest, DecodeError> {
-        let mut pace = (body.len() == size_of::<PaceReport>()).then(PaceReport::default);
-        if let Some(pace) = &mut pace {
-            body.copy_to(bytemuck::bytes_of_mut(pace));
-        }
+    pub(super) fn from_row(row: &RequestRow) -> Result<LeaseRequest, DecodeError> {
         Ok(LeaseRequest {
-            pace,
             note: EngineNote::from_word(row.position)?,
             saves: SaveReport::from_word(row.position),
             timeout: Duration::from_nanos(row.session),

@@ -8,7 +8,8 @@
 //!                              25 lease, 26 confirm (see `lease.rs`), 27 subscribe quietly, 28 lane status,
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
-//!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change (all since version 7)
+//!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change,
+//!                              37 resync (see `resync.rs`), 38 engine's figures (all since version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -66,6 +67,8 @@ mod lease;
 mod members;
 mod outcome;
 mod relay;
+mod replies;
+mod resync;
 mod role;
 mod rows;
 mod saves;
@@ -76,14 +79,13 @@ mod submit;
 mod writer;
 
 pub(crate) use self::addresses::UNMATCHED_REQUEST;
-use self::addresses::check_addresses;
 pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
 pub(crate) use self::facts::{NodeFacts, release_of_format};
 pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
-use self::latencies::check_latencies;
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
 pub use self::lease::LeaseRequest;
+pub(crate) use self::lease::{LeaseAnswer, LeaseReport};
 pub use self::members::ShardMembers;
 pub(crate) use self::members::encode_founding;
 #[cfg(feature = "client")]
@@ -92,21 +94,23 @@ use self::members::{change_from_row, change_row, set_members_row};
 #[cfg(feature = "node")]
 pub(crate) use self::relay::relayed_messages;
 pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
+pub use self::replies::{decode_replies, for_each_reply};
+pub use self::resync::ResyncStep;
+pub(crate) use self::resync::{ResyncOrder, ResyncProblem, ResyncReceipt, ResyncResult};
 use self::rows::{ReplyRow, RequestRow};
 pub(crate) use self::saves::{SaveAdvice, SaveAnswer, SaveProblem, SaveReport};
-pub(crate) use self::spares::{LeaseAnswer, PaceReport, SpareTable};
+pub(crate) use self::spares::{PaceReport, SpareTable};
 pub use self::status::ShardStatus;
 #[cfg(feature = "client")]
 pub(crate) use self::stream::BUNDLES_SINCE;
 pub use self::stream::{StreamRequest, StreamStatus};
-use self::stream::{epoch_closed_from_row, epoch_closed_row};
 pub use self::submit::{SNAPSHOT_SERIAL, SubmitRequest};
 pub(crate) use self::writer::{EarlierMember, WRITERS_SINCE};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
-use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX, RECORD_ALIGN_BYTES};
+use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::types::{
-    EntryId, Epoch, Index, MemberChange, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c,
+    EntryId, Epoch, Index, MemberChange, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp,
 };
 
 /// The first wire version with the request for addresses, and with the term in submits.
@@ -177,7 +181,7 @@ pub enum Request<'a> {
     /// Waits for messages from the gateways of peers. Only for the node's gateway. `shard` is any shard of the lane.
     Inbox { request: u64, shard: ShardId },
     /// Begins or renews the lease of the engine beside the node.
-    Lease { request: u64, shard: ShardId, lease: LeaseRequest },
+    Lease { request: u64, shard: ShardId, lease: LeaseRequest, report: SharedBytes<'a> },
     /// Requests a read index, also on a follower. `token` must differ from the tokens of earlier processes.
     Confirm { request: u64, shard: ShardId, token: u64 },
     /// Like [`Request::Subscribe`], but the node collects the moves of the stream and of the watermark for a while.
@@ -206,6 +210,10 @@ pub enum Request<'a> {
     Checkpoint { request: u64, shard: ShardId },
     /// Like [`Request::Change`] with these members, but shard 0 refuses to remove the last running engine.
     GuardedChange { request: u64, shard: ShardId, voters: NodeSet, learners: NodeSet },
+    /// Takes a step in the replacement of the engine's tables. Answered when that has ended, as `resync.rs` documents.
+    Resync { request: u64, shard: ShardId, step: ResyncStep },
+    /// Requests the figures of the engine from shard 0. The answer is [`Reply::Records`], with them instead of records.
+    Figures { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -309,17 +317,8 @@ const REGISTRY: u8 = 33;
 const DROPPED_RECORDS: u8 = 34;
 const CHECKPOINT: u8 = 35;
 const GUARDED_CHANGE: u8 = 36;
-
-const OUTCOME: u8 = 1;
-const RECORDS: u8 = 2;
-const SHARD_STATUS: u8 = 3;
-const READ_INDEX_REPLY: u8 = 4;
-const GO_AWAY: u8 = 5;
-const STREAM_STATUS: u8 = 6;
-const EPOCH_CLOSED: u8 = 7;
-const SHARD_MEMBERS: u8 = 8;
-const MEMBER_ADDRESSES: u8 = 9;
-const LANE_LATENCIES: u8 = 10;
+const RESYNC: u8 = 37;
+const FIGURES: u8 = 38;
 
 impl Request<'_> {
     /// Returns the request's row. The payload is the row's body.
@@ -386,7 +385,11 @@ impl Request<'_> {
             Request::DroppedRecords { request, shard } => plain(DROPPED_RECORDS, request, shard),
             Request::SubscribeQuietly { request, shard } => plain(SUBSCRIBE_QUIETLY, request, shard),
             Request::LaneStatus { request, shard } => plain(LANE_STATUS, request, shard),
-            Request::Lease { request, shard, ref lease } => RequestRow { shard: shard.0, request, ..lease.row() },
+            Request::Lease { request, shard, ref lease, report } => {
+                RequestRow { shard: shard.0, request, body_bytes: report.len() as u32, ..lease.row() }
+            }
+            Request::Resync { request, shard, step } => step.row(request, shard),
+            Request::Figures { request, shard } => plain(FIGURES, request, shard),
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
@@ -480,7 +483,11 @@ fn decode_request_row<'a>(
         CHANGE => Request::Change { request, shard, change: change_from_row(&row)? },
         FOUNDING => Request::Founding { request, shard },
         LEADERSHIP => Request::Leadership { request, shard, after: Term(check_position("term", row.term)?) },
-        LEASE => Request::Lease { request, shard, lease: LeaseRequest::from_row(&row, next_bytes(row.body_bytes)?)? },
+        LEASE => {
+            Request::Lease { request, shard, lease: LeaseRequest::from_row(&row)?, report: next_bytes(row.body_bytes)? }
+        }
+        RESYNC => Request::Resync { request, shard, step: ResyncStep::from_row(&row)? },
+        FIGURES => Request::Figures { request, shard },
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };
@@ -495,104 +502,6 @@ fn node(id: u32) -> Option<NodeId> {
     (id != 0).then_some(NodeId(id))
 }
 
-impl Reply<'_> {
-    /// Returns the reply's row. The caller sends the `body_bytes` of its records or list after it. The `records`
-    /// field is ignored.
-    ///
-    /// # Panics
-    /// If another reply has a body, or the body is longer than a frame.
-    pub fn encode(&self, body_bytes: usize) -> [u8; 64] {
-        let has_body = matches!(self, Reply::Records { .. } | Reply::Addresses { .. } | Reply::Latencies { .. });
-        assert!(body_bytes == 0 || has_body, "only records and lists have a body");
-        assert!(body_bytes <= FRAME_BYTES_MAX, "a reply of {body_bytes} bytes");
-        bytemuck::cast(self.row(body_bytes as u32))
-    }
-
-    fn row(&self, body_bytes: u32) -> ReplyRow {
-        match *self {
-            Reply::Outcome { request, outcome } => ReplyRow { kind: OUTCOME, request, ..outcome.row() },
-            Reply::Records { request, next, commit, .. } => ReplyRow {
-                kind: RECORDS,
-                extent: body_bytes,
-                request,
-                index: next.0,
-                commit: commit.0,
-                ..ReplyRow::default()
-            },
-            Reply::Status { request, status } => ReplyRow { kind: SHARD_STATUS, request, ..status.row() },
-            Reply::ReadIndex { request, index } => {
-                ReplyRow { kind: READ_INDEX_REPLY, request, index: index.0, ..ReplyRow::default() }
-            }
-            Reply::EpochClosed { request, shard, last } => {
-                ReplyRow { kind: EPOCH_CLOSED, request, ..epoch_closed_row(shard, last) }
-            }
-            Reply::Members { request, members } => ReplyRow { kind: SHARD_MEMBERS, request, ..members.row() },
-            Reply::Addresses { request, list } => row_of_body(MEMBER_ADDRESSES, request, list.as_bytes(), body_bytes),
-            Reply::Latencies { request, stages } => row_of_body(LANE_LATENCIES, request, stages, body_bytes),
-            Reply::Stream { request, status } => ReplyRow { kind: STREAM_STATUS, request, ..status.row() },
-            Reply::GoAway => ReplyRow { kind: GO_AWAY, ..ReplyRow::default() },
-        }
-    }
-}
-
-/// Returns the row of a reply that states the length and the checksum of its body.
-fn row_of_body(kind: u8, request: u64, body: &[u8], body_bytes: u32) -> ReplyRow {
-    ReplyRow { kind, extent: body_bytes, request, shard: crc32c(body), ..ReplyRow::default() }
-}
-
 fn entry(term: u64, index: u64) -> Result<EntryId, DecodeError> {
     Ok(EntryId { term: Term(check_position("term", term)?), index: Index(check_position("index", index)?) })
-}
-
-/// Decodes the replies of a whole frame, all of them checked before the first is returned. Ignores records' checksums.
-pub fn decode_replies(frame: &[u8]) -> Result<impl Iterator<Item = Reply<'_>>, DecodeError> {
-    decode_rows(FrameKind::Reply, frame, decode_reply_row)
-}
-
-/// Decodes the replies of a frame in one pass, and calls `each` for every reply up to the first malformed one.
-pub fn for_each_reply<'a>(frame: &'a [u8], mut each: impl FnMut(Reply<'a>)) -> Result<(), DecodeError> {
-    let (table, mut body) = frame::decode_kind(FrameKind::Reply, frame)?;
-    for row in table {
-        each(decode_reply_row(row, &mut body)?);
-    }
-    if body.is_empty() { Ok(()) } else { Err(DecodeError::Truncated) }
-}
-
-fn decode_reply_row<'a>(bytes: &[u8; 64], body: &mut &'a [u8]) -> Result<Reply<'a>, DecodeError> {
-    let row: ReplyRow = bytemuck::pod_read_unaligned(bytes);
-    let request = row.request;
-    let found = match row.kind {
-        OUTCOME => Reply::Outcome { request, outcome: Outcome::from_row(&row)? },
-        RECORDS => {
-            if !(row.extent as usize).is_multiple_of(RECORD_ALIGN_BYTES) {
-                return Err(DecodeError::Field("extent"));
-            }
-            let next = Index(check_position("next", row.index)?);
-            let commit = Index(check_position("commit", row.commit)?);
-            Reply::Records { request, next, commit, records: frame::split_body(body, row.extent)? }
-        }
-        SHARD_STATUS => Reply::Status { request, status: ShardStatus::from_row(&row)? },
-        SHARD_MEMBERS => Reply::Members { request, members: ShardMembers::from_row(&row)? },
-        MEMBER_ADDRESSES => {
-            let list = check_addresses(frame::split_body(body, row.extent)?, row.shard)?;
-            Reply::Addresses { request, list }
-        }
-        LANE_LATENCIES => {
-            let stages = check_latencies(frame::split_body(body, row.extent)?, row.shard)?;
-            Reply::Latencies { request, stages }
-        }
-        STREAM_STATUS => Reply::Stream { request, status: StreamStatus::from_row(&row)? },
-        EPOCH_CLOSED => {
-            let (shard, last) = epoch_closed_from_row(&row)?;
-            Reply::EpochClosed { request, shard, last }
-        }
-        READ_INDEX_REPLY => Reply::ReadIndex { request, index: Index(check_position("index", row.index)?) },
-        GO_AWAY => Reply::GoAway,
-        _ => return Err(DecodeError::Field("reply kind")),
-    };
-    // Unused fields must be zero, so encoding the reply again must give the same bytes.
-    if bytemuck::bytes_of(&found.row(row.extent)) != bytes {
-        return Err(DecodeError::Field("reserved"));
-    }
-    Ok(found)
 }

@@ -61,6 +61,8 @@ pub(crate) enum SaveAnswer {
     NoEngine,
     /// The engine saves no checkpoints, or its library is of an earlier release.
     Unsupported,
+    /// The engine's tables differ from the tables of a majority.
+    Diverged,
 }
 
 impl SaveProblem {
@@ -120,6 +122,7 @@ impl SaveAnswer {
             SaveAnswer::Failed(problem) => problem as u64,
             SaveAnswer::NoEngine => 16,
             SaveAnswer::Unsupported => 17,
+            SaveAnswer::Diverged => 18,
         })
     }
 
@@ -129,6 +132,7 @@ impl SaveAnswer {
             code @ 0..16 => Some(SaveProblem::from_code(code).map_or(SaveAnswer::Saved, SaveAnswer::Failed)),
             16 => Some(SaveAnswer::NoEngine),
             17 => Some(SaveAnswer::Unsupported),
+            18 => Some(SaveAnswer::Diverged),
             _ => None,
         }
     }

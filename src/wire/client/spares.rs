@@ -1,14 +1,13 @@
 //! The figures with which a leading engine keeps a spare engine near. They exist since wire version 7.
 //!
-//! A lease has a [`PaceReport`] as its body. Nodes exchange the engine's progress in their notes. The answer to a lease
+//! A lease has a [`PaceReport`] in its body. Nodes exchange the engine's progress in their notes. The answer to a lease
 //! has a [`SpareTable`] after the advice on checkpoints.
 
 use bytemuck::{Pod, Zeroable};
 
-use super::SaveAdvice;
 use crate::limits::VOTERS_MAX;
 use crate::types::{NodeId, NodeSet};
-use crate::wire::engine::{EngineProgress, EngineSurvey};
+use crate::wire::engine::EngineProgress;
 
 /// An engine's statement about its own speed, and about the speed of its spares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
@@ -31,15 +30,6 @@ pub(crate) struct SpareTable {
     rows: [EngineProgress; VOTERS_MAX],
 }
 
-/// The body of the answer to a lease.
-#[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
-#[repr(C)]
-pub(crate) struct LeaseAnswer {
-    pub(crate) engines: EngineSurvey,
-    pub(crate) advice: SaveAdvice,
-    pub(crate) spares: SpareTable,
-}
-
 impl SpareTable {
     /// Adds a spare. Its id must exceed the ids of the earlier spares.
     pub(crate) fn push(&mut self, node: NodeId, progress: EngineProgress) {
@@ -50,15 +40,5 @@ impl SpareTable {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, EngineProgress)> {
         self.nodes.iter().zip(self.rows)
-    }
-}
-
-impl LeaseAnswer {
-    /// Decodes a body. The fields that an earlier release leaves out are zero, and later fields are ignored.
-    pub(crate) fn decode(body: &[u8]) -> LeaseAnswer {
-        let mut answer = LeaseAnswer::default();
-        let len_bytes = body.len().min(size_of::<LeaseAnswer>());
-        bytemuck::bytes_of_mut(&mut answer)[..len_bytes].copy_from_slice(&body[..len_bytes]);
-        answer
     }
 }

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
-use plimsoll::engine::{Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate, Takeover, TakeoverOptions};
+use plimsoll::engine::{
+    Bookmark, Engine, PinnedView, SafeRecord, StopCause, SubmitFate, TableDigest, Takeover, TakeoverOptions,
+};
 use plimsoll::local::Cluster;
 use plimsoll::node::Node;
 use plimsoll::types::{Epoch, NodeId, ShardId, Stamp};
@@ -26,6 +28,9 @@ pub(super) struct Digest {
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     pub(super) digest: Digest,
+    /// `Some` in an engine that lets its digest be compared.
+    pub(super) digest_version: Option<u32>,
+    pub(super) fails_digests: bool,
     pub(super) applied: Vec<Stamp>,
     pub(super) streams: Vec<ShardId>,
     pub(super) own: u64,
@@ -128,6 +133,14 @@ impl Engine for Counter {
             write_digest(directory, digest, &observed)
         });
         Ok(pins_views.then_some(view))
+    }
+
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        let Observed { digest, digest_version, fails_digests, .. } = *self.0.lock().unwrap();
+        if fails_digests {
+            return Err(io::Error::other("the table is locked"));
+        }
+        Ok(digest_version.map(|version| TableDigest::new(version, digest.crc.into())))
     }
 
     fn last_bookmark(&mut self) -> io::Result<Option<Bookmark>> {

@@ -19,7 +19,7 @@ also_with_bundles!(
 const SHORT: Duration = Duration::from_millis(200);
 
 /// Runs a command. Returns whether it has succeeded, and its errors.
-fn run(cluster: &Cluster, words: &str) -> (bool, String) {
+pub(super) fn run(cluster: &Cluster, words: &str) -> (bool, String) {
     let mut command = Command::new(cluster.program());
     let output = command.args(words.split(' ')).arg("--config").arg(cluster.config_path(NODE)).output().unwrap();
     (output.status.success(), String::from_utf8(output.stderr).unwrap())

@@ -12,7 +12,10 @@ use crate::client::options::RETRY_PAUSE;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError};
 use crate::types::{LaneId, NodeId, ShardId};
-use crate::wire::client::{HEALTH_SINCE, HealthReport, LATENCIES_SINCE, Outcome, Request, ShardMembers, ShardStatus};
+use crate::wire::client::{
+    HEALTH_SINCE, HealthReport, LATENCIES_SINCE, Outcome, Request, ShardMembers, ShardStatus, Symptom,
+};
+use crate::wire::engine::{ADVICE_SINCE, EngineDetails, padded};
 
 /// Maximum number of unanswered requests at one lane. It bounds the lane's work for an overview in each turn.
 const UNANSWERED_MAX: usize = 64;
@@ -27,6 +30,7 @@ pub(super) struct LaneInquiry {
     /// The members of the shards that the node leads, if its wire version has no reports.
     pub(super) members: BTreeMap<ShardId, ShardMembers>,
     pub(super) latencies: LaneLatencies,
+    pub(super) details: Option<EngineDetails>,
     /// The reason why answers are missing.
     pub(super) error: Option<ClientError>,
     /// Whether the node's machine has refused the connection. Any other error may be a fault of this client.
@@ -45,6 +49,7 @@ enum InquiryTopic {
     Health,
     Status,
     Latencies,
+    Figures,
 }
 
 /// Asks every member but the `skipped` nodes about these shards. Returns the inquiries by member, and then by lane. A
@@ -148,6 +153,7 @@ impl LaneInquiry {
                 (InquiryTopic::Health, HEALTH_SINCE..) => |request, shard| Request::Health { request, shard },
                 (InquiryTopic::Health, 2..) => |request, shard| Request::Members { request, shard },
                 (InquiryTopic::Latencies, LATENCIES_SINCE..) => |request, shard| Request::Latencies { request, shard },
+                (InquiryTopic::Figures, ADVICE_SINCE..) => |request, shard| Request::Figures { request, shard },
                 _ => continue,
             };
             let id = client.push_request(self.slot, |request| make(request, shard));
@@ -165,7 +171,9 @@ impl LaneInquiry {
             (InquiryTopic::Health, Response::Records(body)) => {
                 let report = HealthReport::decode(&body.bytes).map_err(|error| ClientError::malformed(node, error))?;
                 self.reports.insert(shard, report);
+                self.unasked.extend(report.has(Symptom::HasTakeover).then_some((InquiryTopic::Figures, shard)));
             }
+            (InquiryTopic::Figures, Response::Records(body)) => self.details = Some(padded(body.bytes[..].into())),
             (InquiryTopic::Health, Response::Members(members)) => {
                 self.members.insert(shard, members);
             }

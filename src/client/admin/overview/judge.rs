@@ -3,7 +3,7 @@
 use core::fmt;
 use std::collections::BTreeMap;
 
-use super::{NodeOverview, Overview};
+use super::{EngineActivity, NodeOverview, Overview};
 use crate::client::ClientError;
 use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
@@ -123,8 +123,9 @@ impl Overview {
 
     /// Returns a line with the state of each engine. `None` if [`Overview::engines`] is empty.
     pub fn describe_engines(&self) -> Option<String> {
-        let engines = self.engines();
-        let state = |node: NodeId| engines.get(&node).map_or("unknown", |state| state.name());
+        let engines = self.engine_activities();
+        let state =
+            |node: NodeId| engines.iter().find(|it| it.node == node).map_or("unknown", EngineActivity::state_name);
         let parts: Vec<String> = self.nodes.iter().map(|it| format!("node {} {}", it.node, state(it.node))).collect();
         (!engines.is_empty()).then(|| format!("engines: {}", parts.join(", ")))
     }

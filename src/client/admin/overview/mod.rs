@@ -1,5 +1,6 @@
 //! [`Overview`]: the state of a whole cluster, as operators see it.
 
+mod engines;
 mod inquiry;
 mod judge;
 mod releases;
@@ -9,6 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+pub use self::engines::EngineActivity;
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
@@ -18,6 +20,7 @@ use crate::raft::Role;
 use crate::timing::Histogram;
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, RecordStage, ShardMembers, ShardStatus};
+use crate::wire::engine::EngineDetails;
 
 /// Shortest time between the first and the second request to a node.
 const SECOND_LOOK_AFTER: Duration = Duration::from_millis(250);
@@ -36,6 +39,7 @@ pub struct Overview {
     pub voters: BTreeMap<ShardId, NodeSet>,
     shards: Range<u32>,
     reports: BTreeMap<(NodeId, ShardId), HealthReport>,
+    details: BTreeMap<NodeId, EngineDetails>,
     /// The members of each shard according to a leader that gives no report.
     members: BTreeMap<(NodeId, ShardId), ShardMembers>,
     /// The founding that each node has stated last.
@@ -95,6 +99,7 @@ impl Overview {
             voters: BTreeMap::new(),
             shards,
             reports: BTreeMap::new(),
+            details: BTreeMap::new(),
             members: BTreeMap::new(),
             foundings: BTreeMap::new(),
             successors: BTreeMap::new(),
@@ -150,6 +155,7 @@ impl Overview {
     /// Adds the answers of all lanes of one node.
     fn add_node(&mut self, client: &Client, lanes: Vec<LaneInquiry>) {
         let node = lanes[0].node;
+        self.details.extend(lanes[0].details.map(|details| (node, details)));
         let mut shards = Vec::new();
         for shard in self.shards.clone().map(ShardId) {
             let lane = &lanes[usize::from(shard.lane(lanes.len() as u16).0)];

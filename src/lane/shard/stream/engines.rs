@@ -8,9 +8,10 @@ use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::HeldLease;
 use crate::lane::shard::Shard;
 use crate::raft::Role;
+use crate::types::{NodeId, NodeSet};
 use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{HealthReport, LeaseRequest, Symptom};
-use crate::wire::engine::{EngineNote, EngineState, EngineSurvey};
+use crate::wire::engine::{AdvertisedAddress, EngineNote, EngineState, EngineSurvey};
 use crate::wire::features::Feature;
 
 impl Shard {
@@ -53,7 +54,12 @@ impl Shard {
     pub(crate) fn report_engines<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
         report.note(Symptom::HasTakeover, true);
         report.engines = self.survey_engines(cx);
-        report.slow_engines = cx.engines.own_pace().slow_spares;
+        report.slow_engines = cx.engines.report.pace.slow_spares;
+        report.diverged = self.diverged_engines(cx);
+        report.note(Symptom::TablesDiffer, cx.own_note().is_disputed);
+        report.note(Symptom::DigestFails, cx.own_note().fails_digests);
+        report.note(Symptom::EngineHalted, cx.engines.resync.order().number != 0);
+        report.note(Symptom::EngineServes, self.serving_engine(cx).is_some_and(|(node, _)| node == cx.options.node));
         report.note(Symptom::EngineCrawls, cx.own_note().is_crawling);
         report.note(Symptom::EngineBrakes, cx.own_note().is_braking);
         if let Some(problem) = cx.engines.lease.and_then(|lease| lease.terms.saves.problem) {
@@ -63,6 +69,19 @@ impl Shard {
             report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
             report.note(Symptom::CheckpointLost, table.has_lost_checkpoint() && !table.has_damaged_checkpoint());
         }
+    }
+
+    /// Returns the members whose engine has diverged. This is shard 0.
+    pub(crate) fn diverged_engines<P: Platform>(&self, cx: &Context<P>) -> NodeSet {
+        cx.engines_where(|note| note.has_diverged).intersection(self.raft.members().all())
+    }
+
+    /// Returns the leader and the address of its engine, if that engine accepts transactions. This is shard 0.
+    pub(crate) fn serving_engine<P: Platform>(&self, cx: &Context<P>) -> Option<(NodeId, AdvertisedAddress)> {
+        let serving = cx.engines_where(|note| note.state == EngineState::Leading && !note.is_changing_over);
+        let leader = self.raft.leader().filter(|leader| serving.contains(*leader))?;
+        let peer = cx.engines.notes.iter().find(|it| it.peer == leader);
+        Some((leader, peer.map_or(&cx.engines.report.card, |peer| &peer.card).address))
     }
 
     /// Returns the states of all engines. This is shard 0.

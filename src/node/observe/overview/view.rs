@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::address::Address;
 use crate::client::ClientError;
 use crate::client::diagnosis::Diagnosis;
-use crate::client::overview::{NodeActivity, Overview};
+use crate::client::overview::{EngineActivity, NodeActivity, Overview};
 use crate::config::Config;
 use crate::types::{NodeId, ShardId};
 
@@ -19,7 +19,16 @@ const HISTORY_MS: u64 = 5 * 60 * 1000;
 const SHARDS_MAX: usize = 256;
 
 /// The fields of a node that the charts show.
-const CHARTED: [&str; 4] = ["commits_per_s", "commit_p99_us", "disk_p99_us", "behind"];
+const CHARTED: [&str; 8] = [
+    "commits_per_s",
+    "commit_p99_us",
+    "disk_p99_us",
+    "behind",
+    "transactions_per_s",
+    "safe_p99_us",
+    "lag_us",
+    "checkpoint_age_us",
+];
 
 pub(super) type MemberAddressList = Vec<(NodeId, Address)>;
 
@@ -135,8 +144,8 @@ impl PageView {
         node["address"] = address.map(ToString::to_string).into();
         node["page"] = self.pages.get(&id).cloned().into();
         node["release"] = overview.release_of(id).into();
-        if let Some(state) = overview.engines().get(&id) {
-            node["engine"] = state.name().into();
+        if let Some(engine) = overview.engine_activities().iter().find(|engine| engine.node == id) {
+            add_engine(&mut node, engine);
         }
         node
     }
@@ -151,11 +160,32 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
+fn us(time: Option<Duration>) -> Option<f64> {
+    time.map(|time| time.as_nanos() as f64 / 1000.0)
+}
+
+fn add_engine(node: &mut Value, engine: &EngineActivity) {
+    node["engine"] = engine.state.name().into();
+    node["has_diverged"] = engine.has_diverged.into();
+    node["engine_address"] = engine.address.clone().into();
+    node["transactions_per_s"] = engine.transactions_per_s.into();
+    for (field, time) in [
+        ("safe_p50_us", engine.safe[0]),
+        ("safe_p99_us", engine.safe[1]),
+        ("safe_p999_us", engine.safe[2]),
+        ("lag_us", engine.lag),
+        ("checkpoint_age_us", engine.checkpoint_age),
+        ("checkpoint_duration_us", engine.checkpoint_duration),
+        ("comparison_age_us", engine.compared_ago),
+    ] {
+        node[field] = us(time).into();
+    }
+}
+
 fn encode_activity(activity: &NodeActivity) -> Value {
     if !activity.answers {
         return json!({ "node": activity.node.0, "answers": false });
     }
-    let us = |latency: Option<Duration>| latency.map(|latency| latency.as_nanos() as f64 / 1000.0);
     let [p50, p99, p999] = activity.commit.map(us);
     json!({
         "node": activity.node.0,

@@ -1,0 +1,47 @@
+//! The mark with which an engine tells its node, and its later processes, that its tables may be wrong.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+
+use super::{AtPath as _, CheckpointStore};
+use crate::watermark::hints::TableStanding;
+
+/// The names of the marks, the worse first. Each is a directory, because creating one follows no symbolic link.
+const MARKS: [(TableStanding, &str); 2] = [(TableStanding::Diverged, "diverged"), (TableStanding::Doubted, "disputed")];
+
+impl CheckpointStore {
+    fn mark(&self) -> Option<(TableStanding, &'static str)> {
+        MARKS.into_iter().find(|(_, name)| self.directory.join(name).exists())
+    }
+
+    /// Returns the standing of the tables in these checkpoints.
+    pub(crate) fn standing(&self) -> TableStanding {
+        self.mark().map_or(TableStanding::Sound, |(standing, _)| standing)
+    }
+
+    /// Stores a standing durably. The new mark exists before the former mark goes.
+    pub(crate) fn set_standing(&self, standing: TableStanding) -> io::Result<()> {
+        for (_, name) in MARKS.into_iter().filter(|(marked, _)| *marked == standing) {
+            let path = self.directory.join(name);
+            fs::create_dir_all(&path).at("create", &path)?;
+        }
+        for (_, name) in MARKS.into_iter().filter(|(marked, _)| *marked != standing) {
+            let path = self.directory.join(name);
+            match fs::remove_dir(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                removed => removed.at("delete", &path)?,
+            }
+        }
+        self.sync()
+    }
+
+    /// Fails if the checkpoints must not be copied.
+    pub(crate) fn check_standing(&self) -> io::Result<()> {
+        let Some((_, name)) = self.mark() else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "the tables of this node's engine differ from other engines, so its checkpoints may be wrong; use another \
+             node, or run `plimsoll resync` first. If these tables are right or the last copy, delete {}",
+            self.directory.join(name).display()
+        )))
+    }
+}

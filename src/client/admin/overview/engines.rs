@@ -1,0 +1,69 @@
+//! The figures of the engines in an overview.
+
+use core::time::Duration;
+
+use super::Overview;
+use crate::types::{NodeId, ShardId};
+use crate::wire::client::Symptom;
+use crate::wire::engine::{EngineDetails, EngineState, ReportedTime};
+
+/// The figures of the engine beside a node. A figure is `None` if it does not exist, or if the node or the engine's
+/// library is of a release before 0.1.3.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EngineActivity {
+    /// The node.
+    pub node: NodeId,
+    /// The state of its engine.
+    pub state: EngineState,
+    /// Whether the engine's tables differ from the tables of a majority.
+    pub has_diverged: bool,
+    /// Whether the engine's tables differ from other tables, and no majority says which are right.
+    pub is_disputed: bool,
+    /// The address that the engine advertises.
+    pub address: Option<String>,
+    /// The transactions that the engine has applied in the last second.
+    pub transactions_per_s: Option<u64>,
+    /// The 50th, 99th and 99.9th percentile of the time from submit to safe, over the last five to ten seconds.
+    pub safe: [Option<Duration>; 3],
+    /// For how long the oldest record that the engine lacks has been safe.
+    pub lag: Option<Duration>,
+    /// The time since the node has saved or fetched its newest checkpoint.
+    pub checkpoint_age: Option<Duration>,
+    /// The duration of the last checkpoint that the engine's process has saved.
+    pub checkpoint_duration: Option<Duration>,
+    /// The time since the engine's digest was last compared with another digest.
+    pub compared_ago: Option<Duration>,
+}
+
+impl EngineActivity {
+    /// Returns the name of the state, or `diverged`.
+    pub fn state_name(&self) -> &'static str {
+        if self.has_diverged && self.state == EngineState::Behind { "diverged" } else { self.state.name() }
+    }
+}
+
+impl Overview {
+    /// Returns the figures of each engine in [`Overview::engines`], ascending by node.
+    pub fn engine_activities(&self) -> Vec<EngineActivity> {
+        self.engines().into_iter().map(|(node, state)| self.engine_activity(node, state)).collect()
+    }
+
+    fn engine_activity(&self, node: NodeId, state: EngineState) -> EngineActivity {
+        let EngineDetails { checkpoint_age, address, figures } = self.details.get(&node).copied().unwrap_or_default();
+        let report = self.reports.get(&(node, ShardId(0))).copied().unwrap_or_default();
+        EngineActivity {
+            node,
+            state,
+            has_diverged: report.diverged.contains(node),
+            is_disputed: report.has(Symptom::TablesDiffer),
+            address: address.text(),
+            transactions_per_s: figures.lag.get().map(|_| figures.transactions_per_s),
+            safe: figures.safe.map(ReportedTime::get),
+            lag: figures.lag.get(),
+            checkpoint_age: checkpoint_age.get(),
+            checkpoint_duration: figures.save_took.get(),
+            compared_ago: figures.compared_ago.get(),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The apply thread's work for diverged tables: the mark on the disk, and the load that an operator has ordered.
+
+use std::io;
+
+use super::SharedTakeover;
+use super::options::DEFERRED_BYTES_MAX;
+use super::retries::RetryLog;
+use crate::checkpoint::Checkpoint;
+use crate::client::ring::Replica;
+use crate::engine::applier::Applier;
+use crate::engine::ledger::{Ledger, lock};
+use crate::engine::resync::{ResyncTask, TableResync};
+use crate::engine::{Engine, TakeoverError};
+use crate::logging::{Level, log, log_info};
+use crate::types::Time;
+use crate::watermark::replay::ReplayQueue;
+use crate::wire::client::{ResyncOrder, ResyncProblem};
+
+#[derive(Default)]
+pub(super) struct DivergenceHandler {
+    resync: TableResync,
+    /// The mark is not changed before this time, because an attempt has failed.
+    retry_at: Time,
+    retries: RetryLog,
+}
+
+impl DivergenceHandler {
+    #[inline]
+    pub(super) fn has_work(ledger: &Ledger) -> bool {
+        ledger.resync_order.number != 0 || ledger.audit.unstored().is_some() || ledger.audit.failure.is_some()
+    }
+
+    /// Does the work that is due. Returns whether the engine is halted.
+    #[cold]
+    pub(super) fn step(
+        &mut self,
+        shared: &SharedTakeover,
+        is_saving: bool,
+        applier: &mut Applier<impl Engine>,
+        replica: &mut Replica,
+    ) -> Result<bool, TakeoverError> {
+        let failure = lock(&shared.state.ledger).audit.failure.take();
+        if let Some(error) = failure {
+            self.retries.report(format_args!("skips a comparison, because `digest_tables` has failed: {error}"));
+        }
+        let task = self.resync.step(is_saving, applier, &shared.state)?;
+        if let ResyncTask::Load(order) = task {
+            self.load(shared, order, applier, replica)?;
+        }
+        self.update_mark(shared, replica);
+        Ok(task != ResyncTask::None)
+    }
+
+    fn load(
+        &mut self,
+        shared: &SharedTakeover,
+        order: ResyncOrder,
+        applier: &mut Applier<impl Engine>,
+        replica: &mut Replica,
+    ) -> Result<(), TakeoverError> {
+        match open_newest(shared, replica) {
+            Ok((checkpoint, replay)) => {
+                if self.resync.load(order, Some(checkpoint.path()), replay.epochs(), applier, &shared.state)? {
+                    replica.continue_after(&checkpoint, replay);
+                    log_info(format_args!("the engine has replaced its tables by {}", checkpoint.path().display()));
+                }
+            }
+            Err(error) => {
+                log(Level::Warning, format_args!("the takeover cannot replace the engine's tables: {error}"));
+                lock(&shared.state.ledger).answer_resync(order, Err(ResyncProblem::Unreadable));
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the mark in line with the ledger.
+    pub(super) fn update_mark(&mut self, shared: &SharedTakeover, replica: &Replica) {
+        let unstored = lock(&shared.state.ledger).audit.unstored();
+        let Some(standing) = unstored.filter(|_| shared.now() >= self.retry_at) else { return };
+        match replica.checkpoints().and_then(|store| store.set_standing(standing)) {
+            Ok(()) => lock(&shared.state.ledger).audit.stored = standing,
+            Err(error) => {
+                self.retry_at = shared.now().plus(shared.options.patience);
+                self.retries.report(format_args!("cannot store whether the tables have diverged: {error}"));
+            }
+        }
+    }
+}
+
+fn open_newest(shared: &SharedTakeover, replica: &Replica) -> io::Result<(Checkpoint, ReplayQueue)> {
+    let newest = replica.checkpoints()?.newest()?;
+    let checkpoint = newest.ok_or_else(|| io::Error::other("the fetched checkpoint has vanished"))?;
+    checkpoint.verify_while(&mut |_| !shared.is_overdue())?;
+    let replay = checkpoint.read_replica(DEFERRED_BYTES_MAX)?;
+    Ok((checkpoint, replay))
+}

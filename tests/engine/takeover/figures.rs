@@ -1,0 +1,128 @@
+//! The view that operators, followers and load balancers have of the engines.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
+
+use plimsoll::TakeoverErrorKind;
+
+use super::fixture::{Member, commit, leader, start_with_sockets};
+use super::saves::overview;
+use super::small;
+use crate::support::{KillOnDrop, has_program, temp_dir, wait_for};
+use crate::*;
+
+also_with_bundles!(status_metrics_and_page_show_transactions_lag_and_checkpoints);
+
+fn start(name: &str) -> (Cluster, [Member; 3]) {
+    let mut cluster = with_streams(name, ClusterOptions { admin: true, ..small(3, 2) });
+    start_with_sockets(&mut cluster);
+    let members = [1, 2, 3].map(|id| Member::attach(&cluster, id, |options| options.may_lead = id != 3));
+    (cluster, members)
+}
+
+fn get(cluster: &Cluster, at: usize, path: &str) -> String {
+    let mut server = TcpStream::connect(cluster.config(NodeId(at as u32 + 1)).admin.listen.unwrap()).unwrap();
+    write!(server, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    server.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn metric(cluster: &Cluster, at: usize, name: &str) -> Option<f64> {
+    let prefix = format!("plimsoll_engine_{name} ");
+    get(cluster, at, "/metrics").lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+}
+
+#[test]
+fn status_metrics_and_page_show_transactions_lag_and_checkpoints() {
+    let (cluster, members) = start("takeover-figures");
+    members[2].observed().blocks = Some("apply");
+    let mut records = 0;
+    wait_for("the figures in status and on the page", || {
+        records += commit(&members, 1, 10, 10).len();
+        let at = leader(&members).0;
+        let mut status = Command::new(cluster.program());
+        let output = status.args(["status", "--json", "--config"]).arg(cluster.config_path(NODE)).output().unwrap();
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let page = get(&cluster, 0, "/overview.json");
+        let page: serde_json::Value = serde_json::from_str(page.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let engines = &status["engines"];
+        let figures = [
+            &engines[at]["transactions_per_s"],
+            &engines[at]["safe_p99_s"],
+            &engines[2]["lag_s"],
+            &page["nodes"][at]["safe_p99_us"],
+        ];
+        figures.iter().all(|figure| figure.as_f64() > Some(0.0))
+            && metric(&cluster, at, "safe_seconds_count") > Some(0.0)
+    });
+    assert_eq!(metric(&cluster, 2, "transactions_total"), Some(0.0));
+    assert_eq!(metric(&cluster, 2, "checkpoint_age_seconds"), None);
+
+    members[2].observed().blocks = None;
+    members[2].takeover.request_checkpoint();
+    wait_for("the count", || metric(&cluster, 2, "transactions_total") == Some(records as f64));
+    wait_for("the end of the lag", || metric(&cluster, 2, "lag_seconds") == Some(0.0));
+    for name in ["checkpoint_age_seconds", "checkpoint_duration_seconds"] {
+        wait_for(name, || metric(&cluster, 2, name) > Some(0.0));
+    }
+}
+
+#[test]
+fn followers_and_the_route_name_the_leading_engine() {
+    let (cluster, members) = start("takeover-address");
+    let addresses = ["db1:5432".to_owned(), "x".repeat(255)];
+    for invalid in ["x".repeat(256), "db 1".to_owned()] {
+        assert_eq!(members[0].takeover.advertise(&invalid).unwrap_err().kind(), TakeoverErrorKind::Invalid);
+    }
+    let routes = || [0, 1, 2].map(|at| get(&cluster, at, "/health/leader").starts_with("HTTP/1.0 200"));
+    for (at, address) in addresses.iter().enumerate() {
+        members[at].takeover.advertise(address).unwrap();
+        wait_for("the leader's address", || {
+            members[at].takeover.request_lead();
+            members[at..].iter().all(|member| member.takeover.leader_address().as_ref() == Some(address))
+                && routes() == [at == 0, at == 1, false]
+        });
+        assert_eq!(overview(&cluster).engine_activities()[at].address.as_ref(), Some(address));
+        let _ = members[at].takeover.stop(PATIENCE);
+    }
+    wait_for("no leader", || members[2].takeover.leader_address().is_none() && routes() == [false; 3]);
+}
+
+#[test]
+fn haproxy_sends_clients_to_the_leading_engine() {
+    if !has_program("haproxy") {
+        return;
+    }
+    let (cluster, members) = start("takeover-haproxy");
+    let directory = temp_dir();
+    let front = directory.path().join("front");
+    let mut config = include_str!("../../../deploy/haproxy.cfg").replace(":5000", front.to_str().unwrap());
+    for id in 1..=3_u8 {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = cluster.config(NodeId(id.into())).admin.listen.unwrap().port();
+        let place = format!("{} check port {port}", server.local_addr().unwrap());
+        config = config.replace(&format!("db{id}:5432 check port 9100"), &place);
+        std::thread::spawn(move || server.incoming().flatten().for_each(|mut client| drop(client.write_all(&[id]))));
+    }
+    assert!(!config.contains(" db"), "a server is not on the loopback interface: {config}");
+    let file = directory.path().join("haproxy.cfg");
+    fs::write(&file, config).unwrap();
+    let _haproxy =
+        KillOnDrop(Command::new("haproxy").args(["-db", "-f"]).arg(file).stderr(Stdio::null()).spawn().unwrap());
+    let answer = || {
+        let mut id = [0];
+        UnixStream::connect(&front).and_then(|mut client| client.read_exact(&mut id)).ok().map(|()| id[0])
+    };
+    for (id, member) in (1..=2).zip(&members) {
+        wait_for("only answers of the leader", || {
+            member.takeover.request_lead();
+            (0..6).all(|_| answer() == Some(id))
+        });
+        let _ = member.takeover.stop(PATIENCE);
+    }
+    wait_for("no answer", || (0..6).all(|_| answer().is_none()));
+}
