@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use plimsoll::{Engine, Epoch, SafeBatch, SafeRecord, Stamp, StopCause, Takeover};
+use plimsoll::{Engine, Epoch, SafeBatch, SafeRecord, Stamp, StopCause, TableDigest, Takeover};
 
 use crate::common::lock;
 use crate::pool::ScopedPool;
@@ -88,6 +88,10 @@ impl Engine for Bank {
         *lock(&self.shared.safe_tables) = tables.ok_or_else(|| io::Error::other("the tables are invalid"))?;
         self.shared.has_resumed.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        Ok(Some(TableDigest::new(1, lock(&self.shared.safe_tables).checksum())))
     }
 
     fn start_leading(&mut self, epoch: Epoch) -> io::Result<()> {

@@ -32,6 +32,7 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
     let node = Node::start(config).map_err(EngineError::new)?;
     let mut options = node.takeover_options();
     options.streams = settings.workers;
+    options.digest_every = Some(Duration::from_secs(1));
     // The takeover shares its cores with the lanes.
     options.spin = Duration::ZERO;
     let shared = Arc::new(SharedState {

@@ -146,6 +146,13 @@ impl ReplicaTables {
         }
     }
 
+    /// Returns a checksum of all balances and of the number of transactions. Its cost does not grow with the history.
+    pub(crate) fn checksum(&self) -> u64 {
+        let transactions: usize = self.history.iter().map(HistoryTable::len).sum();
+        let balances = self.savings.iter().chain(&self.checking);
+        balances.fold(transactions as u64, |sum, balance| sum.wrapping_mul(0x0100_0000_01b3) ^ *balance as u64)
+    }
+
     /// Returns the tables as lines in a fixed order: equal tables give equal text.
     pub(crate) fn dump(&self) -> String {
         let mut text = String::new();

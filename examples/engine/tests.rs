@@ -46,6 +46,16 @@ fn tables_survive_a_dump() {
 }
 
 #[test]
+fn checksum_survives_a_dump_and_shows_a_wrong_balance() {
+    let mut tables = ReplicaTables::new(10);
+    tables.apply(Stamp::ZERO, &record_with(7)).unwrap();
+    let mut loaded = ReplicaTables::load(&tables.dump(), 10).unwrap();
+    assert_eq!(loaded.checksum(), tables.checksum());
+    loaded.checking[9] += 1;
+    assert_ne!(loaded.checksum(), tables.checksum());
+}
+
+#[test]
 fn invalid_and_repeated_records_are_rejected() {
     let record = record_with(5);
     for len_bytes in (0..record.len()).filter(|len_bytes| *len_bytes != 8 + ROW_BYTES) {

@@ -82,12 +82,30 @@ class ReplicatedDb : private plimsoll::Engine {
 
   private:
     static constexpr const char *ROWS = "rows";
+    /// Commits wait for a digest, so it reads at most this number of rows.
+    static constexpr size_t DIGESTED_ROWS_MAX = 100'000;
 
     void apply(const plimsoll_safe_record &record) override {
         rocksdb::WriteBatch batch{std::string(plimsoll::text_of(record))};
         rocksdb::WriteOptions options;
         options.disableWAL = true;
         check(db_->Write(options, &batch));
+    }
+
+    /// Returns the FNV-1a hash of the first rows, in the order of their keys.
+    std::optional<plimsoll::TableDigest> digest_tables() override {
+        uint64_t hash = 0xcbf29ce484222325;
+        const auto add = [&hash](uint64_t word) { hash = (hash ^ word) * 0x100000001b3; };
+        const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator({}));
+        size_t rows = 0;
+        for (row->SeekToFirst(); row->Valid() && rows < DIGESTED_ROWS_MAX; row->Next(), rows++) {
+            for (const rocksdb::Slice &part : {row->key(), row->value()}) {
+                add(part.size());
+                for (const char byte : part.ToStringView()) add(static_cast<uint8_t>(byte));
+            }
+        }
+        check(row->status());
+        return plimsoll::TableDigest{1, hash};
     }
 
     plimsoll::PinnedView prepare_save() override {
