@@ -475,8 +475,9 @@ typedef struct plimsoll_takeover_timeouts {
     // The pause between two comparisons of the engines' digests. At least 200. UINT32_MAX leaves this engine out.
     // Default: 60 s.
     uint32_t digest_every_ms;
-    // Always 0.
-    uint32_t reserved;
+    // With 1, the time until safe is also measured for threads that only poll, or only submit. A few of their submits
+    // then read the clock, which is a system call on some machines.
+    uint32_t times_all_threads;
 } plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.

@@ -111,7 +111,7 @@ mod tests {
         let mut seen = Vec::new();
         // Each millisecond has a record, which is applied 2 ms later. The engine pauses from 1 s to 2 s.
         for ms in 10..=15_000 {
-            latencies.on_submit(stamp(ms), &ledger.board, || at(ms));
+            latencies.on_submit(stamp(ms), &ledger.board, || Some(at(ms)));
             ledger.note_watermark(stamp(ms - 2));
             if !(1000..=2000).contains(&ms) {
                 ledger.set_applied(Some(stamp(ms - 2)));

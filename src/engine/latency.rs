@@ -2,6 +2,9 @@
 //!
 //! The sample has one record in 128, chosen by a hash of its stamp, and a few more records at a low rate. No thread on
 //! a record's way waits for the lock: it drops its sample, or leaves the work to the next call.
+//!
+//! Reading the clock is a system call on some machines, and seccomp's strict mode forbids it. A thread may therefore
+//! decline to be measured.
 
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::collections::VecDeque;
@@ -47,9 +50,9 @@ impl Default for SafeLatencies {
 }
 
 impl SafeLatencies {
-    /// Notes a record whose submit returns.
+    /// Notes a record whose submit returns. `now` is `None` in a thread that must not read the clock.
     #[inline]
-    pub(crate) fn on_submit(&self, stamp: Stamp, board: &FateBoard, now: impl FnOnce() -> Time) {
+    pub(crate) fn on_submit(&self, stamp: Stamp, board: &FateBoard, now: impl FnOnce() -> Option<Time>) {
         if stamp.timestamp.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) <= self.limit.load(Ordering::Relaxed) {
             self.begin(stamp, board, now);
         }
@@ -76,12 +79,12 @@ impl SafeLatencies {
 
     #[cold]
     #[inline(never)]
-    fn begin(&self, stamp: Stamp, board: &FateBoard, now: impl FnOnce() -> Time) {
-        let now = now();
-        let Ok(mut samples) = self.samples.try_lock() else { return };
+    fn begin(&self, stamp: Stamp, board: &FateBoard, now: impl FnOnce() -> Option<Time>) {
         if self.limit.load(Ordering::Relaxed) != USUAL_LIMIT {
             self.limit.store(USUAL_LIMIT, Ordering::Relaxed);
         }
+        let Some(now) = now() else { return };
+        let Ok(mut samples) = self.samples.try_lock() else { return };
         samples.has_begun = true;
         if samples.pending.len() < PENDING_MAX {
             samples.pending.push_back((stamp, now));

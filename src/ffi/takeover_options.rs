@@ -56,8 +56,9 @@ pub struct TakeoverTimeouts {
     /// The pause between two comparisons of the engines' digests. At least 200. UINT32_MAX leaves this engine out.
     /// Default: 60 s.
     pub digest_every_ms: u32,
-    /// Always 0.
-    pub reserved: u32,
+    /// With 1, the time until safe is also measured for threads that only poll, or only submit. A few of their submits
+    /// then read the clock, which is a system call on some machines.
+    pub times_all_threads: u32,
 }
 
 impl TakeoverOptions {
@@ -101,6 +102,7 @@ impl TakeoverTimeouts {
         options.spare_within = optional_time(self.spare_within_ms, options.spare_within);
         options.yield_after = optional_time(self.yield_after_ms, options.yield_after);
         options.digest_every = optional_time(self.digest_every_ms, options.digest_every);
+        options.times_all_threads |= self.times_all_threads != 0;
     }
 }
 

@@ -24,6 +24,7 @@ mod turnstile;
 mod waiters;
 mod watch;
 
+use core::cell::Cell;
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
@@ -60,6 +61,11 @@ use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
 const ROOM_PAUSE: Duration = Duration::from_micros(50);
 
 const ENDED: &str = "the takeover has ended; create a new takeover";
+
+thread_local! {
+    /// Whether this thread waits for fates in the kernel, and so may read the clock. Has no destructor.
+    static MAY_READ_CLOCK: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Replicates an [`Engine`] on one node. See the [module documentation](super).
 ///
@@ -363,7 +369,9 @@ impl SharedTakeover {
 
     #[inline]
     fn on_submit(&self, stamp: Stamp) {
-        self.state.latencies.on_submit(stamp, &self.state.board, || self.now());
+        self.state.latencies.on_submit(stamp, &self.state.board, || {
+            (self.options.times_all_threads || MAY_READ_CLOCK.get()).then(|| self.now())
+        });
     }
 
     fn is_overdue(&self) -> bool {
@@ -497,10 +505,14 @@ impl SharedTakeover {
         find(&waited.unwrap_or_else(PoisonError::into_inner).0)
     }
 
-    /// Sends the notices that a record needs sooner than its submit would, if a thread is about to sleep for it.
+    /// Notes that this thread is about to sleep for a record, and sends the notices that the record needs.
     #[inline]
     fn hasten(&self, stamp: Stamp, timeout: Duration) {
-        if let Some(streams) = self.state.streams.sharded().filter(|_| !timeout.is_zero()) {
+        if timeout.is_zero() {
+            return;
+        }
+        MAY_READ_CLOCK.set(true);
+        if let Some(streams) = self.state.streams.sharded() {
             streams.advance_to(stamp);
         }
     }

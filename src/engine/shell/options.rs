@@ -120,6 +120,9 @@ pub struct TakeoverOptions {
     /// The pause between two comparisons of the engines' [digests](crate::engine::Engine::digest_tables). The shortest
     /// pause of any engine counts. The default is 60 s, and the minimum is 200 ms. `None` leaves this engine out.
     pub digest_every: Option<Duration>,
+    /// Whether the time until safe is also measured for threads that only poll, or only submit. A few of their submits
+    /// then read the clock, which is a system call on some machines. The default is false.
+    pub times_all_threads: bool,
     /// Time for which [`Takeover::new`](super::Takeover::new) waits for a node in another process to start. The default
     /// is 10 s.
     pub node_wait: Duration,
@@ -162,6 +165,7 @@ impl TakeoverOptions {
             spare_within: Some(Duration::from_secs(5)),
             yield_after: Some(Duration::from_secs(10)),
             digest_every: Some(Duration::from_secs(60)),
+            times_all_threads: false,
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::{Takeover, TakeoverError, TakeoverErrorKind};
+use super::{MAY_READ_CLOCK, Takeover, TakeoverError, TakeoverErrorKind};
 use crate::engine::ledger::lock;
 
 /// A descriptor for an event loop. It becomes readable when the fate of a record that this takeover has stamped, a
@@ -66,6 +66,7 @@ impl Watches {
 impl TakeoverWatch {
     /// Makes the descriptor unreadable until the next change. Never blocks. Reading 8 bytes from it does the same.
     pub fn clear(&self) {
+        MAY_READ_CLOCK.set(true);
         // The read fails if the descriptor is not readable.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
     }

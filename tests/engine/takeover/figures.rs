@@ -72,6 +72,16 @@ fn status_metrics_and_page_show_transactions_lag_and_checkpoints() {
 }
 
 #[test]
+fn thread_that_only_submits_is_timed_on_request() {
+    let cluster = with_streams("takeover-timed", ClusterOptions { admin: true, ..small(1, 1) });
+    let members = [Member::start(&cluster, 1, |options| options.times_all_threads = true)];
+    wait_for("a time", || {
+        let _ = members[0].takeover.submit(SHARD, leader(&members).1, b"unawaited");
+        metric(&cluster, 0, "safe_seconds_count") > Some(0.0)
+    });
+}
+
+#[test]
 fn followers_and_the_route_name_the_leading_engine() {
     let (cluster, members) = start("takeover-address");
     let addresses = ["db1:5432".to_owned(), "x".repeat(255)];
