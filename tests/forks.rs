@@ -10,6 +10,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use plimsoll::checkpoint::CheckpointStore;
@@ -21,7 +22,7 @@ use plimsoll::node::{Config, Node};
 use plimsoll::types::{Acks, ClusterId, Epoch, Index, NodeId, ShardId, Timestamp};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use crate::support::{PATIENCE, cluster_dir, temp_dir, wait_for};
+use crate::support::{PATIENCE, cluster_dir, require_success, temp_dir, wait_for};
 
 const SHARD: ShardId = ShardId(0);
 
@@ -199,4 +200,32 @@ fn inherited_takeover_has_failed_and_its_node_is_left_alone() {
     assert_eq!(takeover.wait(after, PATIENCE), SubmitFate::Safe);
     assert_eq!(node.reloader().reload(&config), Ok(Vec::new()));
     takeover.stop(PATIENCE).unwrap();
+}
+
+/// Runs `check` in a forked process with the id 1.
+fn in_new_pid_namespace(check: impl FnOnce()) {
+    in_child((), |()| {
+        // SAFETY: the call takes no pointer, and concerns only the later children of this child.
+        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWPID) }, 0);
+        in_child((), |()| check());
+    });
+}
+
+#[test]
+fn children_with_equal_process_ids_draw_different_sessions() {
+    if require_success("a PID namespace", Command::new("unshare").args(["--pid", "--fork", "true"])).is_none() {
+        return;
+    }
+    let (cluster, _, _node) = start_node("forks-sessions", false);
+    // The children inherit every seed that this client has used.
+    let _client = Client::connect(cluster.client_options()).unwrap();
+    let files = ["first", "second"].map(|name| cluster.directory().join(name));
+    for file in &files {
+        in_new_pid_namespace(|| {
+            let client = Client::connect(cluster.client_options()).unwrap();
+            std::fs::write(file, client.session().to_string()).unwrap();
+        });
+    }
+    let [first, second] = files.map(|file| std::fs::read_to_string(file).unwrap());
+    assert_ne!(first, second);
 }

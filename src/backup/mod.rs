@@ -20,6 +20,8 @@ mod stopped;
 mod tests;
 mod verify;
 mod write;
+#[cfg(test)]
+mod write_tests;
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};

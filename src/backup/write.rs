@@ -35,7 +35,7 @@ pub struct BackupSource {
 }
 
 /// Why a part of a backup could not be made.
-enum Failure {
+pub(super) enum Failure {
     /// The node has dropped entries meanwhile.
     Dropped,
     Other(String),
@@ -71,7 +71,7 @@ pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> 
 }
 
 /// The first attempt fills `bases`: see [`Copy::bases`].
-fn write_once(
+pub(super) fn write_once(
     source: &BackupSource,
     attempt: u32,
     bases: &mut Vec<Index>,

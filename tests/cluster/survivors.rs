@@ -383,3 +383,41 @@ fn restored_log_is_closed_and_a_backup_saves_the_rest_of_a_last_batch() {
     let saved = run(&restored_from(&rest, "lost-end-rest"), ONE, &["read", "--timeout", "60"], "");
     assert_eq!(String::from_utf8_lossy(&saved.stdout), "first\nsecond\nthird\nfourth\n");
 }
+
+/// Returns a stopped node with one lane on each device. Shard 0 has the record `precious`.
+fn stopped_on_devices(name: &str, devices: &[&LoopDevice]) -> Cluster {
+    let lanes = devices.len() as u16;
+    let mut cluster = cluster(name, &ClusterOptions { lanes, shards: lanes.into(), ..shape(1) });
+    let paths = DevicePaths(devices.iter().map(|device| device.path().to_owned()).collect());
+    cluster.reconfigure(ONE, |config| config.log.device = paths).unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    append(&cluster, ONE, "precious\n");
+    stop_cleanly(&mut cluster, ONE);
+    cluster
+}
+
+#[test]
+fn device_with_noise_over_its_first_superblock_is_backed_up() {
+    let Some(device) = LoopDevice::attach(100, 512) else { return };
+    let stopped = stopped_on_devices("noisy-device", &[&device]);
+    let file = fs::File::options().write(true).open(device.path()).unwrap();
+    file.write_all_at(&[7; 8192], 0).unwrap();
+    file.sync_all().unwrap();
+    let backup = stopped.directory().join("backup");
+    assert_done(&run(&stopped, ONE, &["backup", text(&backup), "--from", text(device.path())], ""));
+    assert_eq!(records_in(&backup, "from-noisy-device"), "precious\n");
+}
+
+#[test]
+fn lane_is_backed_up_although_the_device_of_another_lane_is_lost() {
+    let [Some(kept), Some(lost)] = [(); 2].map(|()| LoopDevice::attach(100, 512)) else { return };
+    let stopped = stopped_on_devices("lost-device", &[&kept, &lost]);
+    let data_dir = &stopped.config(ONE).data_dir;
+    fs::create_dir_all(data_dir.join("lane-0001")).unwrap();
+    let backup = stopped.directory().join("backup");
+    let arguments = ["backup", text(&backup), "--from", text(data_dir), "--from", text(kept.path())];
+    let said = printed(&run(&stopped, ONE, &arguments, ""), 1);
+    assert!(said.contains("DAMAGED"), "{said}");
+    assert!(String::from_utf8_lossy(&fs::read(backup.join("shard-00000")).unwrap()).contains("precious"));
+}

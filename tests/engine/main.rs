@@ -8,6 +8,7 @@ mod checkpoints;
 mod child;
 mod embedded;
 mod entries;
+mod histories;
 mod nodes;
 mod outcomes;
 mod processes;

@@ -219,26 +219,75 @@ fn topics_are_created_on_first_use_while_shards_are_free() {
     assert_eq!(first_use(NodeId(1), "one-more"), Err(ResponseError::UnknownTopicOrPartition));
 }
 
+/// A retention whose bytes occur nowhere else in the catalog.
+const MARKED_MS: u64 = 0x0123_4567_89ab;
+
+/// Declares a topic's retention in the files of all nodes.
+fn declare_retention(cluster: &mut Cluster, topic: &str, retention_ms: u64) {
+    for node in cluster.ids() {
+        cluster.reconfigure(node, |it| it.kafka.topics.get_mut(topic).unwrap().retention_ms = retention_ms).unwrap();
+    }
+}
+
+/// Waits until the catalog has committed the retention [`MARKED_MS`].
+fn await_marked_retention(cluster: &Cluster) {
+    let catalog = ShardId(cluster.config(NodeId(1)).shards - 1);
+    let mut reader = wait_for(cluster, "a node answers", || {
+        plimsoll::Reader::open_any(cluster.client_options(), catalog, plimsoll::Index(1)).ok()
+    });
+    wait_for(cluster, "the catalog has the retention", || {
+        let record = reader.next_record(Duration::from_secs(1)).ok()??;
+        record.payload.windows(8).any(|bytes| bytes == MARKED_MS.to_be_bytes()).then_some(())
+    });
+}
+
+fn retention_of_orders(cluster: &Cluster) -> u64 {
+    retry(cluster, |it| setting(it, "orders", "retention.ms")).unwrap().parse().unwrap()
+}
+
 #[test]
 fn topic_that_leaves_the_file_keeps_its_raised_retention() {
     let mut cluster = start(&shape(1));
     leader(&cluster, "quiet");
-    let mut declared = cluster.config(NodeId(1)).kafka.topics["orders"].clone();
-    declared.retention_ms = 0x0123_4567_89ab;
-    let stored = declared.retention_ms.to_be_bytes();
-    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("orders".to_owned(), declared))).unwrap();
+    declare_retention(&mut cluster, "orders", MARKED_MS);
     restart(&mut cluster);
-    let catalog = plimsoll::ShardId(cluster.config(NodeId(1)).shards - 1);
-    let mut reader = plimsoll::Reader::open_any(cluster.client_options(), catalog, plimsoll::Index(1)).unwrap();
-    while !reader
-        .next_record(crate::support::PATIENCE)
-        .unwrap()
-        .unwrap()
-        .payload
-        .windows(8)
-        .any(|bytes| bytes == stored)
-    {}
+    await_marked_retention(&cluster);
     cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.remove("orders"))).unwrap();
     restart(&mut cluster);
-    assert_eq!(setting(&mut leader(&cluster, "orders"), "orders", "retention.ms").unwrap(), "1250999896491");
+    assert_eq!(retention_of_orders(&cluster), MARKED_MS);
+}
+
+#[test]
+fn raised_retention_is_stored_without_an_absent_member_unless_a_client_has_set_the_retention() {
+    let mut cluster = start(&shape(3));
+    leader(&cluster, "quiet");
+    retry(&cluster, |it| it.alter("orders", "retention.ms", Some("5000"))).unwrap();
+    for node in cluster.ids() {
+        cluster.kill(node).unwrap();
+    }
+    declare_retention(&mut cluster, "orders", 7000);
+    declare_retention(&mut cluster, "quiet", MARKED_MS);
+    for node in [NodeId(1), NodeId(2)] {
+        cluster.start(node).unwrap();
+    }
+    // The gateway stores retentions in the order of the topics' names, so it has then passed `orders`.
+    await_marked_retention(&cluster);
+    declare_retention(&mut cluster, "orders", 0);
+    restart(&mut cluster);
+    assert_eq!(retention_of_orders(&cluster), 5000);
+}
+
+#[test]
+fn retention_of_a_client_does_not_return_after_all_files_have_replaced_it() {
+    let mut cluster = create(&shape(1));
+    declare_retention(&mut cluster, "orders", 3 * MARKED_MS);
+    restart(&mut cluster);
+    leader(&cluster, "quiet");
+    retry(&cluster, |it| it.alter("orders", "retention.ms", Some(&(2 * MARKED_MS).to_string()))).unwrap();
+    declare_retention(&mut cluster, "orders", MARKED_MS);
+    restart(&mut cluster);
+    await_marked_retention(&cluster);
+    declare_retention(&mut cluster, "orders", 3 * MARKED_MS);
+    restart(&mut cluster);
+    assert_eq!(retention_of_orders(&cluster), 3 * MARKED_MS);
 }

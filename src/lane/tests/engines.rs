@@ -119,3 +119,22 @@ fn peers_learn_of_an_impaired_or_stalled_stream() {
         assert_eq!(trio.lanes[2].context.engines.published.impaired.contains(NodeId(1)), fitness != Fitness::Fit);
     }
 }
+
+#[test]
+fn remote_client_cannot_advance_the_stream_of_a_takeover() {
+    let mut trio = trio();
+    trio.request(&lease(false), &[]);
+    trio.clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(REMOTE));
+    trio.run_for(TIMEOUT);
+    trio.take_replies();
+    let stamp = Stamp::new(Epoch(1), Timestamp(1000));
+    let idle = Request::Idle { request: 2, shard: FIRST, stamp };
+    let advance = Request::Stream { request: 2, shard: FIRST, command: StreamRequest::Advance(stamp) };
+    for request in [idle, advance] {
+        trio.clients.0.borrow_mut().inbox.push_back(MockEvent::Request(REMOTE, request.encode(), Vec::new()));
+        trio.run_for(HEARTBEAT);
+        let frames = trio.take_replies();
+        let replies: Vec<_> = frames.iter().flat_map(|frame| decode_replies(frame).unwrap()).collect();
+        assert_eq!(replies, [Reply::Outcome { request: 2, outcome: Outcome::Forbidden }], "{request:?}");
+    }
+}

@@ -3,6 +3,7 @@
 use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::raft::Role;
+use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
 const SHARD: ShardId = ShardId(0);
@@ -166,4 +167,31 @@ fn sketch_that_is_damaged_on_its_way_is_refused() {
         damaged[at] ^= 1;
         assert!(RepairMessage::decode(&damaged).is_err(), "byte {at}");
     }
+}
+
+#[test]
+fn members_in_a_repaired_entry_come_into_force() {
+    let mut trio = Trio::new(1, NodeSet::default());
+    let voters = NodeSet::from_iter([NodeId(1), NodeId(2)]);
+    let learners = NodeSet::from_iter([NodeId(3)]);
+    trio.run_for(TIMEOUT);
+    trio.request(&Request::SetMembers { request: 1, shard: SHARD, voters, learners }, &[]);
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes[0].settled_members(SHARD).is_some_and(|it| it.voters == voters));
+    commit_three_records(&mut trio);
+    let members = *trio.lanes[0].shards[0].raft.members();
+    let index = trio.lanes[0].shards[0].raft.members_index();
+    let whole = trio.lanes[2].context.log.disk().image.clone();
+    for node in 0..3 {
+        restart_with(&mut trio, node, |disk| disk.image.erase_sector_with(bytemuck::bytes_of(&members)));
+    }
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| !lane.is_suspended(SHARD)));
+    assert!(trio.lanes[0].shards[0].raft.members_index() < index);
+
+    // The learner's disk returns the sector again. Only peers with this feature get requests for copies.
+    trio.lanes[0].context.with_founding(|state| state.features.set(NodeId(3), Feature::Founding, true));
+    restart_with(&mut trio, 2, |disk| disk.image = whole);
+    trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.is_unreadable(SHARD, index));
+    trio.turn();
+    let raft = &trio.lanes[0].shards[0].raft;
+    assert_eq!((raft.members_index(), *raft.members()), (index, members));
 }

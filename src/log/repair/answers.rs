@@ -241,4 +241,23 @@ mod tests {
         answers.add(NodeId(2), 0, peer);
         assert_eq!(answers.finish_round(&surveyor).map(|end| end.floor()), Some(None));
     }
+
+    /// Commits await no learner, so its log may lack committed entries.
+    #[test]
+    fn only_voter_gets_no_floor_from_a_learner() {
+        let mut sketch = LogSketch { last: id(1, 3), is_linked: true, ..LogSketch::default() };
+        sketch.in_force.members =
+            Members { learners: NodeSet::from_iter([NodeId(2)]), ..Members::of_voters([NodeId(1)]) };
+        let mut answers = SurveyAnswers::default();
+        answers.add(NodeId(2), 0, sketch.clone());
+        assert_eq!(answers.finish_round(&surveyor(sketch, 1)).map(|end| end.floor()), Some(None));
+    }
+
+    #[test]
+    fn round_waits_for_a_peer_whose_newest_answer_is_unlinked() {
+        let mut answers = SurveyAnswers::default();
+        answers.add(NodeId(2), 0, LogSketch { last: id(1, 9), is_linked: true, ..LogSketch::default() });
+        answers.add(NodeId(2), 0, LogSketch { last: id(1, 3), ..LogSketch::default() });
+        assert_eq!(answers.finish_round(&surveyor(LogSketch::default(), 1)), None);
+    }
 }

@@ -9,6 +9,7 @@ mod holes;
 mod indexes;
 mod journal;
 mod laps;
+mod last_copies;
 mod missing;
 mod model;
 mod non_records;

@@ -107,16 +107,22 @@ fn answer_is_unknown_if_the_command_itself_is_dropped() {
 
 #[test]
 fn watcher_of_an_empty_store_learns_that_it_misses_commands() {
-    let (drop_commands, orders) = std::sync::mpsc::channel();
-    let mut copy = open_copy(ScriptedLog::default(), move |log, _| {
-        if orders.try_recv().is_ok() {
-            log.append_command(&put(b"shut"));
-            log.replace_by_state();
-            log.append_command(&put(b"locked"));
+    for begins_with_read in [false, true] {
+        let (drop_commands, orders) = std::sync::mpsc::channel();
+        let mut copy = open_copy(ScriptedLog::default(), move |log, _| {
+            if orders.try_recv().is_ok() {
+                log.append_command(&put(b"shut"));
+                log.replace_by_state();
+                log.append_command(&put(b"locked"));
+            }
+        });
+        if begins_with_read {
+            copy.read().unwrap();
+        } else {
+            assert!(copy.apply_next(Duration::ZERO).unwrap().is_none());
         }
-    });
-    assert!(copy.apply_next(Duration::ZERO).unwrap().is_none());
-    drop_commands.send(()).unwrap();
-    let error = copy.apply_next(Duration::MAX).unwrap_err();
-    assert!(matches!(error, MachineError::Missing { applied: Index::ZERO, .. }), "{error}");
+        drop_commands.send(()).unwrap();
+        let error = copy.apply_next(Duration::MAX).unwrap_err();
+        assert!(matches!(error, MachineError::Missing { applied: Index::ZERO, .. }), "{error}");
+    }
 }

@@ -75,3 +75,24 @@ fn each_opening_raises_the_incarnation() {
     let error = increment_incarnation(path, 1).unwrap_err().to_string();
     assert!(error.contains("incarnation") && error.contains("two"), "{error}");
 }
+
+#[test]
+fn log_directory_that_cannot_be_read_does_not_count_as_lost() {
+    let directory = temp_dir();
+    let path = directory.path();
+    fs::write(path.join(COMPLETE), "").unwrap();
+    assert_eq!(lost_log(path, 1).unwrap(), Some(LaneId(0)));
+    // Permissions do not bind root, so a file stands in for the unreadable directory.
+    fs::write(lane_directory(path, LaneId(0)), "").unwrap();
+    assert!(lost_log(path, 1).is_err());
+}
+
+#[test]
+fn incarnation_rises_again_in_a_newer_copy_that_was_written_over_a_rejected_copy() {
+    let directory = temp_dir();
+    let path = directory.path();
+    opened(path).freeze_incarnation();
+    fs::write(path.join("incarnation"), "7").unwrap();
+    assert_eq!(increment_incarnation(path, 1).unwrap(), 8);
+    assert!(!path.join(OLDER_COPY).exists());
+}

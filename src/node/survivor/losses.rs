@@ -178,3 +178,52 @@ impl ShardPlan {
         losses
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ShardId;
+
+    /// Returns the plan for a stream of nine entries, whose base includes the entries up to `scanned`.
+    fn stream(scanned: Index) -> ShardPlan {
+        let mut state = Vec::new();
+        StreamBase { scanned, ..StreamBase::default() }.encode(&mut state);
+        let end = Index(9);
+        let found = SalvagedShard {
+            shard: ShardId(1),
+            before: EntryId::default(),
+            state,
+            released: Index::ZERO,
+            committed: end,
+            claimed: end,
+            uncertain: Vec::new(),
+            last: EntryId { term: Term(1), index: end },
+            has_records: true,
+            is_in_doubt: false,
+            has_writers: false,
+        };
+        ShardPlan {
+            before: found.before,
+            found,
+            end,
+            lost: Vec::new(),
+            writer: WriterState::Plain,
+            writer_before: WriterState::Plain,
+            lost_last: None,
+            cluster: ClusterId(7),
+            has_stream_base: true,
+            is_stream: true,
+        }
+    }
+
+    #[test]
+    fn stream_that_cannot_end_before_a_needed_loss_is_reported() {
+        for (scanned, covered, is_reported) in [(4, 0, false), (5, 0, true), (5, 5, false)] {
+            let mut plan = stream(Index(scanned));
+            plan.add_loss(Term(1), 5..6);
+            plan.end_stream_at_loss(Index(covered));
+            let losses = plan.describe_losses(Index(covered));
+            assert_eq!(losses.iter().any(|it| it.contains("no engine will start")), is_reported, "{losses:?}");
+        }
+    }
+}

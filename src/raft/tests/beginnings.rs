@@ -150,3 +150,59 @@ fn new_node_follows_a_leader_of_ten_years() {
     }
     assert_eq!(step(&mut raft, Time(0), from(2, base(previous, round))).restart_after, Some(previous));
 }
+
+/// Returns a node that has reported a loss, because its leader has another entry at the committed index 50.
+fn node_with_a_lost_commit() -> Raft {
+    let mut raft = node(entry(2, 50), entry(2, 60));
+    let effects = step(&mut raft, Time(0), from(2, append(entry(3, 50), 0, false, 0)));
+    assert!(effects.lost_commit.is_some());
+    raft
+}
+
+#[test]
+fn probe_with_a_later_term_among_the_dropped_entries_is_a_loss() {
+    let mut raft = node(entry(2, 50), entry(2, 60));
+    let effects = step(&mut raft, Time(0), from(2, append(entry(3, 10), 0, false, 0)));
+    assert_eq!(effects.messages, []);
+    assert_eq!(effects.lost_commit.map(|loss| loss.first), Some(Index(10)));
+}
+
+#[test]
+fn append_with_a_later_term_among_the_dropped_entries_is_a_loss() {
+    let mut raft = node(entry(2, 50), entry(2, 60));
+    let effects = step(&mut raft, Time(0), from(2, append(entry(2, 10), 5, false, 0)));
+    assert_eq!(effects.messages, []);
+    assert_eq!(effects.lost_commit.map(|loss| loss.first), Some(Index(11)));
+}
+
+#[test]
+fn base_does_not_replace_committed_entries_that_the_leader_lacks() {
+    let mut raft = node_with_a_lost_commit();
+    let effects = step(&mut raft, Time(0), from(2, append(entry(3, 90), 0, true, 90)));
+    assert_eq!((effects.restart_after, raft.last()), (None, entry(2, 60)));
+}
+
+#[test]
+fn reported_loss_ends_when_the_node_leads() {
+    let mut raft = node_with_a_lost_commit();
+    let now = Time(0).plus(3 * ELECTION_TIMEOUT);
+    step(&mut raft, now, Input::Tick);
+    let effects = step(&mut raft, now, from(3, Message::PreVoteReply { term: Term(4), granted: true }));
+    step(&mut raft, now, Input::DurableVote(Durable::pretend(effects.vote.expect("it votes for itself"))));
+    assert!(raft.lost_commit().is_some(), "the candidate may lose the election");
+    step(&mut raft, now, from(3, Message::VoteGranted(Grant::received(Term(4)))));
+    assert_eq!((raft.role(), raft.lost_commit()), (Role::Leader, None));
+}
+
+#[test]
+fn reported_loss_ends_only_when_a_leader_has_the_entries() {
+    let mut raft = node_with_a_lost_commit();
+    for (previous, is_lost) in [(entry(2, 49), true), (entry(2, 50), false)] {
+        let mut probe = append(previous, 0, false, 0);
+        if let Message::Append { term, .. } = &mut probe {
+            *term = Term(4);
+        }
+        step(&mut raft, Time(0), from(3, probe));
+        assert_eq!(raft.lost_commit().is_some(), is_lost, "{previous:?}");
+    }
+}

@@ -3,6 +3,7 @@
 use plimsoll::CheckpointStore;
 use plimsoll::engine::{Bookmark, EngineState, SubmitRefusal, TakeoverOptions};
 use plimsoll::node::Node;
+use plimsoll::node::survivor::{self, SurvivorOptions};
 use plimsoll::types::Stamp;
 
 use super::fixture::{Member, Observed, POISON, assert_equal_tables, commit, leader, start_with_sockets};
@@ -314,4 +315,22 @@ fn save_that_finds_its_disk_full_is_repeated() {
     members[0].takeover.request_checkpoint();
     wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
     assert_eq!(members[0].observed().saves, 2);
+}
+
+#[test]
+fn backup_of_a_stopped_node_has_the_checkpoint_although_the_log_drops_its_oldest() {
+    let mut cluster = with_streams("takeover-stopped-oldest", small(1, 1));
+    cluster.reconfigure(NODE, |config| config.log.reclaim = plimsoll::log::Reclaim::Oldest).unwrap();
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let members = [Member::with_tables(node.takeover_options(), Observed::default())];
+    commit(&members, 0, 5, 10);
+    members[0].takeover.request_checkpoint();
+    wait_for("the checkpoint", || has_checkpoint(&cluster, 1));
+    drop(members);
+    node.stopper().stop();
+    node.wait().unwrap();
+
+    let directory = cluster.directory().join("backup");
+    let (backup, _) = survivor::back_up(cluster.config(NODE), &SurvivorOptions::default(), &directory).unwrap();
+    assert!(backup.checkpoint);
 }

@@ -1,0 +1,54 @@
+//! Backups whose catalog does not fit their partitions, or has lost a snapshot.
+
+use std::fs;
+use std::process::Command;
+
+use crate::harness::*;
+
+const NODE: NodeId = NodeId(1);
+
+/// Backs up the only node, which must give this exit code. Returns a running cluster from that backup.
+fn restored_from(source: &Cluster, backup_code: i32) -> Cluster {
+    let backup = source.directory().join("backup");
+    let mut restored = create(&shape(1));
+    for (command, cluster, code) in [("backup", source, backup_code), ("restore", &restored, 0)] {
+        let config = cluster.config_path(NODE);
+        let output = Command::new(PROGRAM).arg(command).arg(&backup).arg("--config").arg(config).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+    restart(&mut restored);
+    restored
+}
+
+fn offsets_of(text: &str, segment: &[u8]) -> Vec<usize> {
+    segment.windows(text.len()).enumerate().filter(|(_, bytes)| *bytes == text.as_bytes()).map(|(at, _)| at).collect()
+}
+
+#[test]
+fn backup_of_a_running_node_keeps_offsets_within_the_partition() {
+    let source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
+    retry(&source, |it| it.commit("audit", ("", -1), 17, "")).unwrap();
+    assert_eq!(retry(&restored_from(&source, 0), |it| it.committed("audit")), Ok(Some(3)));
+}
+
+#[test]
+fn catalog_that_has_lost_its_snapshot_is_rebuilt_from_the_earlier_records() {
+    const METADATA: &str = "in a record and in the later snapshots";
+    let mut source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
+    retry(&source, |it| it.commit("audit", ("", -1), 2, METADATA)).unwrap();
+    // A new leader writes a snapshot after its first record.
+    restart(&mut source);
+    for offset in 0..3 {
+        retry(&source, |it| it.commit("other", ("", -1), offset, "")).unwrap();
+    }
+    source.kill(NODE).unwrap();
+
+    let path = source.lane_directories(NODE)[0].join("segment-00000000.log");
+    let mut segment = fs::read(&path).unwrap();
+    let [_, .., in_last_snapshot] = offsets_of(METADATA, &segment)[..] else { panic!("no snapshot has the offset") };
+    segment[in_last_snapshot..][..METADATA.len()].fill(0);
+    fs::write(path, segment).unwrap();
+    assert_eq!(retry(&restored_from(&source, 1), |it| it.committed("audit")), Ok(Some(2)));
+}
