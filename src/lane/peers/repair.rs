@@ -12,7 +12,7 @@ use super::survey::Surveys;
 use super::{catch_up, survey};
 use crate::lane::context::Context;
 use crate::lane::events::Impairment;
-use crate::lane::shard::{Shard, position_of};
+use crate::lane::shard::{Shard, adopt_repaired_members, position_of};
 use crate::lane::{Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::{LogEvent, OVERDUE_TICKS, ShardDamage};
@@ -166,6 +166,8 @@ impl LaneRepairs {
             LogEvent::Repair(note) => cx.observer.log_repair(&note),
             _ => has_fetched = true,
         });
+        // While other damage remains, only a tick reports a patch.
+        adopt_repaired_members(shards, cx);
         if has_fetched {
             cx.active.insert_all();
             catch_up::on_fetched(cx);

@@ -169,8 +169,8 @@ fn sketch_that_is_damaged_on_its_way_is_refused() {
     }
 }
 
-#[test]
-fn members_in_a_repaired_entry_come_into_force() {
+/// All nodes lose the entry with the members, until one disk returns it. `lasting_damage` stays on every disk.
+fn assert_repaired_members_come_into_force(lasting_damage: fn(&mut MemDisk)) {
     let mut trio = Trio::new(1, NodeSet::default());
     let voters = NodeSet::from_iter([NodeId(1), NodeId(2)]);
     let learners = NodeSet::from_iter([NodeId(3)]);
@@ -180,6 +180,9 @@ fn members_in_a_repaired_entry_come_into_force() {
     commit_three_records(&mut trio);
     let members = *trio.lanes[0].shards[0].raft.members();
     let index = trio.lanes[0].shards[0].raft.members_index();
+    for lane in &mut trio.lanes {
+        lasting_damage(lane.context.log.disk_mut());
+    }
     let whole = trio.lanes[2].context.log.disk().image.clone();
     for node in 0..3 {
         restart_with(&mut trio, node, |disk| disk.image.erase_sector_with(bytemuck::bytes_of(&members)));
@@ -191,7 +194,20 @@ fn members_in_a_repaired_entry_come_into_force() {
     trio.lanes[0].context.with_founding(|state| state.features.set(NodeId(3), Feature::Founding, true));
     restart_with(&mut trio, 2, |disk| disk.image = whole);
     trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.is_unreadable(SHARD, index));
+    if trio.lanes[0].context.log.is_damaged() {
+        trio.run_for(TIMEOUT);
+    }
     trio.turn();
     let raft = &trio.lanes[0].shards[0].raft;
     assert_eq!((raft.members_index(), *raft.members()), (index, members));
+}
+
+#[test]
+fn members_in_a_repaired_entry_come_into_force() {
+    assert_repaired_members_come_into_force(|_| {});
+}
+
+#[test]
+fn repaired_members_come_into_force_while_another_entry_stays_lost() {
+    assert_repaired_members_come_into_force(|disk| disk.image.erase_sector_with(b"later"));
 }
