@@ -6,6 +6,7 @@
 //! A certificate proves a name. [`Roles`] say what the holder of each name may do.
 
 mod check;
+mod der;
 mod handshake;
 pub(crate) mod pem;
 mod refusal;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::server::ParsedCertificate;
 
+use super::der::{CertificateFields, ListFields};
 use crate::os::text_file::{read_bytes, to_plain_text};
 
 enum Contents {
@@ -18,10 +18,8 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     let text = match read(path)? {
         Contents::Der(bytes) => {
             let certificate = CertificateDer::from(bytes);
-            if let Err(rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding)) =
-                ParsedCertificate::try_from(&certificate)
-            {
-                return Err(format!("is in the DER format, but is no certificate; {CONVERT_BUNDLE}. {CONVERT_LIST}"));
+            if CertificateFields::parse(&certificate).is_none() {
+                return Err(format!("is in the DER format, but is no certificate; {CONVERT_BUNDLE}. {WHOLE_LIST}"));
             }
             return Ok(vec![certificate]);
         }
@@ -41,9 +39,12 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     .to_owned())
 }
 
-/// Reads the revocation lists of a file in the PEM format.
+/// Reads the revocation lists of a file.
 pub(crate) fn read_revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
-    let Contents::Pem(text) = read(path)? else { return Ok(Vec::new()) };
+    let text = match read(path)? {
+        Contents::Der(bytes) => return Ok(Vec::from_iter(ListFields::parse(&bytes).is_some().then(|| bytes.into()))),
+        Contents::Pem(text) => text,
+    };
     CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(damaged)
 }
 
@@ -72,13 +73,13 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 const CONVERT_BUNDLE: &str = "give the right file, or convert a bundle with `openssl pkcs12 -noenc -in FILE -out NEW`";
-const CONVERT_LIST: &str = "Convert a revocation list with `openssl crl -in FILE -out NEW`";
+const WHOLE_LIST: &str = "A revocation list in DER must be whole, and alone in its file of `ca`";
 
 fn read(path: &Path) -> Result<Contents, String> {
     let bytes = read_bytes(path)?;
     // A sequence of ASN.1, with the length of the whole file.
     let is_der = match bytes[..] {
-        [0x30, 0x81 | 0x82, ..] => true,
+        [0x30, 0x81..=0x84, ..] => true,
         [0x30, len_bytes, ref rest @ ..] => usize::from(len_bytes) == rest.len(),
         _ => false,
     };

@@ -38,9 +38,7 @@ impl TrustedAuthorities {
         for path in paths {
             let lists = pem::read_revocation_lists(path).map_err(in_file(path))?;
             for list in &lists {
-                let advice = "give a complete list in version 2, with a number and a next update";
-                let unusable = |error| format!("has a revocation list that cannot be used ({error}); {advice}");
-                withdrawn.add(list).map_err(unusable).map_err(in_file(path))?;
+                withdrawn.add(list).map_err(|error| error.to_string()).map_err(in_file(path))?;
             }
             let certificates = match pem::read_certificates(path) {
                 Err(_) if !lists.is_empty() => Vec::new(),

@@ -1,14 +1,26 @@
 //! The certificates that the revocation lists of `ca` name.
 //!
 //! `rustls` consults only the first list of an authority, and never applies a list to a trusted authority. This module
-//! joins all lists instead. It checks no signature, because a list is as trusted as the authorities beside it.
+//! joins all lists instead. It checks no list's signature, because a list is as trusted as the authorities beside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
+
+use super::der::{CertificateFields, ListFields};
 
 type DistinguishedName = Vec<u8>;
+
+/// The reason why a list cannot be used. The text continues the name of its file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ListError {
+    #[error("has a revocation list that is damaged; copy the whole file again")]
+    Damaged,
+    #[error("has a delta revocation list; give the authority's complete list")]
+    Delta,
+    #[error("has an indirect revocation list; give a list from each authority itself")]
+    Indirect,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct WithdrawnCertificates {
@@ -17,39 +29,47 @@ pub(super) struct WithdrawnCertificates {
     /// The authorities of `ca` that a list has withdrawn, directly or through their own authority.
     withdrawn_authorities: BTreeSet<DistinguishedName>,
     /// The other authorities of `ca`.
-    trusted_authorities: BTreeSet<DistinguishedName>,
+    trusted_authorities: Vec<CertificateDer<'static>>,
 }
 
 impl WithdrawnCertificates {
-    pub(super) fn add(&mut self, list: &CertificateRevocationListDer<'_>) -> Result<(), webpki::Error> {
-        let list = BorrowedCertRevocationList::from_der(list)?;
-        let serials = list.into_iter().map(|entry| Ok(entry?.serial_number.to_vec()));
-        let serials = serials.collect::<Result<Vec<Vec<u8>>, webpki::Error>>()?;
-        self.serials.entry(CertRevocationList::from(list).issuer().to_vec()).or_default().extend(serials);
-        Ok(())
+    pub(super) fn add(&mut self, list: &CertificateRevocationListDer<'_>) -> Result<(), ListError> {
+        match ListFields::parse(list).ok_or(ListError::Damaged)? {
+            ListFields { is_delta: true, .. } => Err(ListError::Delta),
+            ListFields { is_indirect: true, .. } => Err(ListError::Indirect),
+            ListFields { issuer, serials, .. } => {
+                self.serials.entry(issuer.to_vec()).or_default().extend(serials.into_iter().map(<[u8]>::to_vec));
+                Ok(())
+            }
+        }
     }
 
     /// Removes the withdrawn authorities. Call it after the last list.
     pub(super) fn sift(&mut self, authorities: &mut Vec<CertificateDer<'static>>) {
         loop {
-            self.trusted_authorities = authorities.iter().filter_map(subject).collect();
+            self.trusted_authorities.clone_from(authorities);
             let Some(at) = authorities.iter().position(|authority| self.contains(authority)) else { return };
-            self.withdrawn_authorities.extend(subject(&authorities.remove(at)));
+            let withdrawn = authorities.remove(at);
+            self.withdrawn_authorities.extend(CertificateFields::parse(&withdrawn).map(|it| it.subject.to_vec()));
         }
     }
 
-    /// Whether a list names the certificate, or an authority of `ca` above it.
+    /// Whether a list names the certificate, or an authority of `ca` above it. A doubt counts as a withdrawal.
     pub(super) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        let Ok(certificate) = EndEntityCert::try_from(certificate) else { return false };
-        let issuer = certificate.issuer();
-        // An authority may have a sound certificate beside a withdrawn one.
-        self.withdrawn_authorities.contains(issuer) && !self.trusted_authorities.contains(issuer)
-            || self.serials.get(issuer).is_some_and(|serials| serials.contains(certificate.serial()))
+        let Some(certificate) = CertificateFields::parse(certificate) else { return !self.serials.is_empty() };
+        self.withdrawn_authorities.contains(certificate.issuer) && !self.has_trusted_signer(&certificate)
+            || self.serials.get(certificate.issuer).is_some_and(|serials| serials.contains(certificate.serial))
     }
-}
 
-fn subject(certificate: &CertificateDer<'_>) -> Option<DistinguishedName> {
-    Some(EndEntityCert::try_from(certificate).ok()?.subject().to_vec())
+    /// A sound authority may have the name of a withdrawn authority, with the same key or with a new key.
+    fn has_trusted_signer(&self, certificate: &CertificateFields<'_>) -> bool {
+        let CertificateFields { issuer, signed, signature, .. } = *certificate;
+        let algorithms = super::provider().signature_verification_algorithms.all;
+        let authorities = self.trusted_authorities.iter().filter_map(|authority| CertificateFields::parse(authority));
+        authorities.filter(|authority| authority.subject == issuer).any(|authority| {
+            algorithms.iter().any(|it| it.verify_signature(authority.public_key, signed, signature).is_ok())
+        })
+    }
 }
 
 #[cfg(test)]
@@ -65,6 +85,9 @@ mod tests {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(serial.into());
+        let mut inhibit_any_policy = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 54], vec![2, 1, 0]);
+        inhibit_any_policy.set_criticality(true);
+        params.custom_extensions.push(inhibit_any_policy);
         let key = KeyPair::generate().unwrap();
         let signed = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, &by.0)).unwrap();
         Signer(Issuer::new(params, key), signed.der().clone())
@@ -114,5 +137,51 @@ mod tests {
         assert_eq!(kept, 1);
         assert!(all.contains(&issue("client", 4, Some(&low)).1));
         assert!(!all.contains(&issue("client", 4, Some(&root)).1));
+    }
+
+    #[test]
+    fn successor_with_the_same_name_vouches_only_for_its_own_certificates() {
+        let root = issue("root", 1, None);
+        let stolen = issue("middle", 2, Some(&root));
+        let successor = issue("middle", 3, Some(&root));
+        let low = issue("low", 4, Some(&stolen));
+        let (all, kept) = withdrawn(&[(&root, 2)], &[&low, &stolen, &successor, &root]);
+        assert_eq!(kept, 2);
+        assert_eq!([&stolen, &successor].map(|by| all.contains(&issue("client", 5, Some(by)).1)), [true, false]);
+        assert!(all.contains(&CertificateDer::from(&root.1[..100])), "a list may name it");
+    }
+
+    fn value(tag: u8, content: &[&[u8]]) -> Vec<u8> {
+        let content = content.concat();
+        [&[tag, 0x83], &(content.len() as u32).to_be_bytes()[1..], &content].concat()
+    }
+
+    /// Returns an unsigned list that withdraws number 7. The arguments are the last numbers of two extensions' ids.
+    fn list_with(issuer: &Signer, of_list: u8, of_entry: u8) -> Vec<u8> {
+        let sequence = |content: &[&[u8]]| value(0x30, content);
+        // For an issuing distribution point, this content says `onlyContainsUserCerts`.
+        let extension = |id| sequence(&[&sequence(&[&[6, 3, 0x55, 0x1d, id, 1, 1, 255, 4, 5, 0x30, 3, 0x81, 1, 255]])]);
+        let time = value(0x17, &[b"200101000000Z"]);
+        let name = sequence(&[CertificateFields::parse(&issuer.1).unwrap().subject]);
+        let entries = sequence(&[&sequence(&[&[2, 2, 0, 7], &time, &extension(of_entry)])]);
+        sequence(&[&sequence(&[&[2, 1, 1, 0x30, 0], &name, &time, &entries, &value(0xa0, &[&extension(of_list)])])])
+    }
+
+    #[test]
+    fn list_counts_whole_or_is_refused() {
+        let root = issue("root", 1, None);
+        let sound = list_with(&root, 28, 21);
+        let directory = crate::support::temp_dir();
+        let paths = ["ca.der", "list.crl"].map(|name| directory.path().join(name));
+        std::fs::write(&paths[0], &root.1).unwrap();
+        std::fs::write(&paths[1], &sound).unwrap();
+        let loaded = crate::security::trust::TrustedAuthorities::load(&paths).unwrap();
+        assert!(loaded.withdrawn.contains(&issue("client", 7, Some(&root)).1));
+
+        let refusal = |list: &[u8]| WithdrawnCertificates::default().add(&list.into()).unwrap_err();
+        assert_eq!(refusal(&list_with(&root, 27, 21)), ListError::Delta);
+        assert_eq!(refusal(&list_with(&root, 28, 29)), ListError::Indirect);
+        assert_eq!(refusal(&sound.repeat(2)), ListError::Damaged);
+        assert!((0..sound.len()).all(|end| refusal(&sound[..end]) == ListError::Damaged));
     }
 }

@@ -271,6 +271,7 @@ fn role_in<'a>(
         _ => {
             let wanted = if must_be_node { "the role `node`" } else { "a role" };
             let names = names.join(" and ");
+            let names = crate::types::printable(&names);
             let what = format!("its certificate is for {names}, which lacks {wanted} in security.roles");
             Err(io::Error::other(what))
         }
@@ -290,6 +291,15 @@ mod tests {
     use super::*;
     use crate::config::SecurityConfig;
     use crate::node::tls::authority::Authority;
+
+    #[test]
+    fn name_in_a_certificate_is_printed_as_text() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "app\n\u{1b}[2J");
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let said = role_in(&Roles::default(), Some(certificate.der()), false).unwrap_err().to_string();
+        assert!(said.contains(r"app\n\u{1b}[2J"), "{said}");
+    }
 
     /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
     #[test]
