@@ -52,3 +52,21 @@ fn catalog_that_has_lost_its_snapshot_is_rebuilt_from_the_earlier_records() {
     fs::write(path, segment).unwrap();
     assert_eq!(retry(&restored_from(&source, 1), |it| it.committed("audit")), Ok(Some(2)));
 }
+
+#[test]
+fn consumer_passes_a_long_batch_that_has_lost_its_tail() {
+    let mut source = start(&shape(1));
+    for (sequences, len_bytes) in [(0..1, 8), (1..2, 1_048_516), (2..3, 8)] {
+        retry(&source, |it| it.produce("orders", batch(sequences.clone(), len_bytes))).unwrap();
+    }
+    source.kill(NODE).unwrap();
+
+    let path = source.lane_directories(NODE)[0].join("segment-00000000.log");
+    let mut segment = fs::read(&path).unwrap();
+    // The tail precedes the head in the log.
+    let in_tail = segment.windows(32).position(|bytes| bytes == value(1, 32)).unwrap();
+    segment[in_tail..][..32].fill(0xff);
+    fs::write(path, segment).unwrap();
+    let fetched = retry(&restored_from(&source, 1), |it| it.fetch("orders", 1)).unwrap();
+    assert_eq!(decode(fetched).iter().map(|record| record.offset).collect::<Vec<_>>(), [2]);
+}

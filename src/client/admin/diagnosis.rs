@@ -199,6 +199,15 @@ mod tests {
     }
 
     #[test]
+    fn few_commits_are_diagnosed_if_they_fill_the_time() {
+        let cause_of = |us| {
+            let stages = [RecordStage::Commit, RecordStage::Disk].map(|stage| (stage, histogram(2, us)));
+            diagnose(0, &[(NodeId(1), LaneLatencies::from(stages))], 1, ELAPSED).map(|found| found.cause)
+        };
+        assert_eq!([cause_of(100), cause_of(500_000)], [None, Some(Cause::Disk(NodeId(1)))]);
+    }
+
+    #[test]
     fn idle_lane_has_no_diagnosis() {
         let idle = [(NodeId(1), LaneLatencies::from([(RecordStage::Commit, Histogram::default())]))];
         assert_eq!(diagnose(0, &idle, 1, ELAPSED), None);
