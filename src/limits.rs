@@ -111,7 +111,7 @@ pub const SUBMITS_PER_TURN_MAX: usize = 1024;
 /// all nodes work in lockstep: with 8 records of 286 KB in flight, 390 MB/s committed instead of 540 MB/s.
 pub const SUBMIT_BYTES_PER_TURN_MAX: usize = 256 << 10;
 
-/// Bytes of incomplete records that a lane assembles from parts at once. Beyond that, the longest of them is `Busy`.
+/// Bytes of incomplete records that a lane assembles from parts at once. Further parts wait for their turn.
 pub const ASSEMBLY_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX;
 
 /// How long a client waits for room for the next part of a record.

@@ -14,6 +14,8 @@ pub(super) struct MemberAddresses {
     configured: Option<Address>,
     /// The address that each member has reported last, by the index of that member.
     reported: BTreeMap<usize, Address>,
+    /// The address of the last greeting. It outlasts the outdated reports that an idle handle reads late.
+    reached: Option<Address>,
     /// The addresses whose last attempt has failed, the earliest first.
     failed: Vec<Address>,
 }
@@ -31,17 +33,12 @@ impl MemberAddresses {
         self.failed = self.failed.iter().filter(|failed| self.all().any(|known| known == *failed)).cloned().collect();
     }
 
-    /// Adds an address at which another client has reached the member.
-    pub(super) fn adopt(&mut self, address: &Address) {
-        if !self.all().any(|known| known == address) {
-            self.reported.insert(usize::MAX, address.clone());
-        }
-    }
-
     /// Notes whether the member has greeted at this address.
     pub(super) fn on_attempt(&mut self, address: &Address, has_greeted: bool) {
         self.failed.retain(|failed| failed != address);
-        if !has_greeted {
+        if has_greeted {
+            self.reached = Some(address.clone());
+        } else {
             self.failed.push(address.clone());
         }
     }
@@ -63,7 +60,7 @@ impl MemberAddresses {
     }
 
     fn all(&self) -> impl Iterator<Item = &Address> {
-        self.configured.iter().chain(self.reported.values())
+        self.configured.iter().chain(self.reported.values()).chain(&self.reached)
     }
 }
 

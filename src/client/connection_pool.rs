@@ -191,7 +191,7 @@ impl Client {
         // client, so each member gets another name. Names are odd, because 0 is no name.
         let hello = Hello { store: StoreId(self.session.wrapping_add(2 * member as u64)), ..hello };
         if dialect == Dialect::Current {
-            self.slots[at].address.clone_from(self.addresses[member].best());
+            self.slots[at].address.clone_from(self.view.lock().addresses(member).best());
             self.options.members[member].1.clone_from(&self.slots[at].address);
         }
         let found = match self.resolver.resolve(&self.slots[at].address.for_lane(lane)) {
@@ -219,6 +219,7 @@ impl Client {
 
     /// Waits until `until` for events, handles them, and expires what is due.
     pub(super) fn poll_io(&mut self, until: Instant) {
+        self.follow_view();
         let now = Instant::now();
         let wait = self.next_wait(now, until);
         let timeout = Timespec { tv_sec: wait.as_secs().min(3600) as i64, tv_nsec: wait.subsec_nanos().into() };
@@ -391,7 +392,7 @@ impl Client {
                     wire::Reply::Records { request: FOUNDING_REQUEST, records, .. } => {
                         let founding = Some(wire::decode_founding(records).map_err(invalid)?);
                         let node = self.options.members[self.slots[at].member].0;
-                        self.foundings.check(node, Origin { founding, ..Origin::UNKNOWN })?;
+                        self.check_founding(node, Origin { founding, ..Origin::UNKNOWN })?;
                     }
                     wire::Reply::Addresses { list, .. } => self.learn_addresses(self.slots[at].member, list)?,
                     answer => {
@@ -409,10 +410,10 @@ impl Client {
         if !self.slots[at].dialect().accepts(&welcome) {
             return Err("it closed a connection without answering the hello".to_owned().into());
         }
-        self.foundings.check(node, extensions.origin)?;
+        self.check_founding(node, extensions.origin)?;
         self.check_shape(welcome)?;
         let slot = &mut self.slots[at];
-        self.addresses[slot.member].on_attempt(&slot.address, true);
+        self.view.lock().addresses(slot.member).on_attempt(&slot.address, true);
         slot.versions = Some(extensions.versions);
         slot.node = Some(welcome.node);
         let knows_addresses = slot.knows_terms();
@@ -424,6 +425,9 @@ impl Client {
         }
         if extensions.versions.wire_max >= wire::WRITERS_SINCE {
             self.submitter.enable_writers(at);
+        }
+        if extensions.versions.wire_max >= wire::CHAINS_AND_ROUNDING_SINCE {
+            self.submitter.enable_chains(at);
         }
         if knows_addresses {
             // Shard i belongs to lane i.
@@ -516,7 +520,7 @@ impl Client {
         let sent_frames = self.slots.sent_frames(at);
         let slot = &self.slots[at];
         if !slot.is_ready() {
-            self.addresses[slot.member].on_attempt(&slot.address, false);
+            self.view.lock().addresses(slot.member).on_attempt(&slot.address, false);
         }
         if let Some(connection) = self.take_connection(at) {
             connection.abort();

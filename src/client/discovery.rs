@@ -40,7 +40,7 @@ impl ClientOptions {
     /// If no member answers within [`ClientOptions::deadline`].
     pub fn with_reported_members(self) -> Result<ClientOptions, ClientError> {
         let until = after(self.deadline);
-        let mut client = Client::connect_to_members(self.clone(), None)?;
+        let mut client = Client::join(super::SharedView::new(self.clone())?, None)?;
         client.await_addresses(until);
         // The caller's addresses come first, because they may lead through a proxy.
         let answered = client.slots.iter().filter_map(|slot| Some((slot.node?, slot.address.clone())));

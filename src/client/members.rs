@@ -3,7 +3,6 @@
 
 use core::time::Duration;
 
-use super::addresses::MemberAddresses;
 use super::connection_pool::ConnectionSlot;
 use super::{Client, ClientError, SubmitOutcome};
 use crate::address::Address;
@@ -67,32 +66,19 @@ impl Client {
 
     /// Whether the slot's member has an address that has not failed.
     pub(super) fn has_other_address(&self, at: usize) -> bool {
-        self.addresses[self.slots[at].member].has_untried()
+        self.view.lock().addresses(self.slots[at].member).has_untried()
     }
 
-    fn add_member(&mut self, node: NodeId, address: Address, addresses: MemberAddresses) {
-        let lanes = self.slots_per_member();
-        self.options.members.push((node, address));
-        self.addresses.push(addresses);
-        self.add_slots(self.addresses.len() - 1, 0..lanes);
-    }
-
-    pub(super) fn add_unknown_members(&mut self, members: &[(NodeId, Address)]) {
-        for (node, address) in members {
-            if self.member_index(*node).is_err() {
-                self.add_member(*node, address.clone(), MemberAddresses::configured(address.clone()));
-            }
+    /// Gives slots to the members that have entered the view.
+    pub(super) fn follow_view(&mut self) {
+        let version = self.view.version();
+        if core::mem::replace(&mut self.view_version, version) == version {
+            return;
         }
-    }
-
-    /// Adds the members and addresses that only `other` knows. A client that nobody polls misses their changes.
-    pub(crate) fn adopt_members(&mut self, other: &Client) {
-        self.add_unknown_members(other.known_members());
-        // One node that it reaches tells it the other addresses.
-        for slot in other.slots.iter().filter(|slot| slot.is_ready()) {
-            if let Ok(member) = self.member_index(other.options.members[slot.member].0) {
-                self.addresses[member].adopt(&slot.address);
-            }
+        let lanes = self.slots_per_member();
+        let known = core::mem::replace(&mut self.options.members, self.view.members()).len();
+        for member in known..self.options.members.len() {
+            self.add_slots(member, 0..lanes);
         }
     }
 
@@ -101,14 +87,9 @@ impl Client {
         self.has_learnt_addresses = true;
         for (node, address) in wire::decode_addresses(list).flatten() {
             let invalid = |error: String| format!("it sent invalid data: {error}");
-            let address: Address = address.parse().map_err(invalid)?;
-            let member = self.member_index(node).unwrap_or(self.addresses.len());
-            if member == self.addresses.len() {
-                self.add_member(node, address.clone(), MemberAddresses::default());
-            }
-            self.addresses[member].on_reported(reporter, address);
-            self.options.members[member].1.clone_from(self.addresses[member].best());
+            self.view.on_reported(reporter, node, address.parse().map_err(invalid)?);
         }
+        self.follow_view();
         Ok(())
     }
 }

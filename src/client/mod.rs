@@ -75,16 +75,17 @@ pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod view;
 mod writer;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::time::Instant;
 
 use rustix::event::epoll;
 
-use self::addresses::MemberAddresses;
 pub use self::admin::changes::GuardedChangeError;
 pub use self::admin::resync::ResyncError;
 pub use self::admin::saves::CheckpointRequestError;
@@ -105,6 +106,7 @@ pub use self::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome
 use self::submitter::Submitter;
 pub use self::submitter::writer::WriterError;
 pub use self::transactions::{SafeTransaction, TransactionReadError, TransactionReader};
+pub(crate) use self::view::SharedView;
 pub use self::writer::Writer;
 use crate::address::Resolver;
 #[cfg_attr(not(internals), doc(hidden))]
@@ -112,7 +114,7 @@ pub use crate::compat::names::client::*;
 use crate::os::fork::{self, ForkGeneration};
 use crate::os::random::random_u64;
 pub use crate::raft::Role;
-use crate::types::{NodeId, ShardId, Time};
+use crate::types::{FoundingId, NodeId, ShardId, Time};
 pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
 pub use crate::wire::hello::Versions;
 use crate::wire::hello::Welcome;
@@ -120,12 +122,13 @@ use crate::wire::hello::Welcome;
 /// A client of one cluster.
 #[derive(Debug)]
 pub struct Client {
-    /// Nodes report further members, which are added to these: see `members.rs`.
+    pub(crate) view: Arc<SharedView>,
+    /// The version of the view for whose members the client has slots.
+    view_version: u64,
+    /// The options of this handle, with the members of that version.
     options: ClientOptions,
-    /// Number of members that the caller has configured.
+    /// Number of members that the client has begun with.
     configured: usize,
-    /// The addresses at which each member may be. `options` has the address that is in use.
-    addresses: Vec<MemberAddresses>,
     /// Whether a node has reported the members.
     has_learnt_addresses: bool,
     epoll: std::os::fd::OwnedFd,
@@ -136,15 +139,15 @@ pub struct Client {
     shards: u32,
     /// The last welcome of each node. The welcomes decide on `lanes` and `shards`: see `shape.rs`.
     welcomes: BTreeMap<NodeId, Welcome>,
-    foundings: foundings::Foundings,
+    stated_foundings: BTreeMap<NodeId, Option<FoundingId>>,
     submitter: Submitter,
     /// Origin of the submitter's clock.
     created: Instant,
     requests: BTreeMap<u64, PendingRequest>,
     /// Reads waiting at a node, at most one per shard.
     parked_reads: BTreeMap<(NodeId, ShardId), ParkedRead>,
-    /// For each shard, the leader that the submits had presumed, and the member that has then answered as the leader.
-    last_leaders: BTreeMap<ShardId, (Option<usize>, usize)>,
+    /// The time that a leader has taken for its last answer to a request. It shows a narrow link.
+    last_attempt: Duration,
     next_request: u64,
     /// Random name of this client in its hellos. A node drops an earlier connection with the same name.
     session: u64,
@@ -156,7 +159,7 @@ pub struct Client {
 impl Client {
     /// Connects to one node, which reports the topology. Fails if none answers within [`ClientOptions::deadline`].
     pub fn connect(options: ClientOptions) -> Result<Client, ClientError> {
-        let mut client = Client::connect_through(options, None)?;
+        let mut client = Client::join(SharedView::new(options.discover()?)?, None)?;
         // The few configured members may fail before the caller's next poll.
         if client.configured < 3 {
             client.await_addresses(Instant::now() + client.options.connect_timeout.min(client.options.deadline));
@@ -164,39 +167,30 @@ impl Client {
         Ok(client)
     }
 
-    /// Like [`Client::connect`], but waits for the node `only`, if given.
-    fn connect_through(options: ClientOptions, only: Option<NodeId>) -> Result<Client, ClientError> {
-        Client::connect_to_members(options.discover()?, only)
-    }
-
-    fn connect_to_members(options: ClientOptions, only: Option<NodeId>) -> Result<Client, ClientError> {
+    /// Creates a handle of a view, and waits until any node has answered, or the node `only`.
+    pub(crate) fn join(view: Arc<SharedView>, only: Option<NodeId>) -> Result<Client, ClientError> {
         let epoll = fork::own(|| epoll::create(epoll::CreateFlags::CLOEXEC))
             .map_err(|error| ClientError::System(error.to_string()))?;
-        if options.members.is_empty() {
-            return Err(ClientError::AllFailed("no members are given".to_owned()));
-        }
-        let options = options.normalized();
+        let view_version = view.version();
+        let options = ClientOptions { members: view.members(), ..view.options.clone() };
         let identity = identity::ClientIdentity::load(&options)?;
         let session = random_u64() | 1;
         let mut client = Client {
             identity,
             configured: options.members.len(),
-            addresses: options
-                .members
-                .iter()
-                .map(|(_, address)| MemberAddresses::configured(address.clone()))
-                .collect(),
+            view,
+            view_version,
             has_learnt_addresses: false,
             slots: Vec::new(),
             lanes: 0,
             shards: 0,
             welcomes: BTreeMap::new(),
-            foundings: foundings::Foundings::new(options.founding),
+            stated_foundings: BTreeMap::new(),
             submitter: Submitter::new(options.for_submitter(), session),
             created: Instant::now(),
             requests: BTreeMap::new(),
             parked_reads: BTreeMap::new(),
-            last_leaders: BTreeMap::new(),
+            last_attempt: Duration::ZERO,
             next_request: FIRST_REQUEST,
             session,
             last_error: None,
@@ -314,15 +308,20 @@ impl Client {
         self.last_error.as_ref()
     }
 
-    /// Returns options with which another client reaches the members that this client knows, and only its history.
-    #[cfg(feature = "async")]
-    pub(crate) fn present_options(&self) -> ClientOptions {
-        ClientOptions { founding: self.foundings.own, ..self.options.clone() }
+    /// Opens another handle of this client's view.
+    fn handle(&self) -> Result<Client, ClientError> {
+        inherited::check_process(self.generation)?;
+        Client::join(Arc::clone(&self.view), None)
     }
 
     /// Changes the deadline of submits, also of the outstanding ones.
     pub(crate) fn set_submit_deadline(&mut self, deadline: Duration) {
         self.submitter.set_deadline(deadline);
+    }
+
+    /// Converts a time from the submitter's clock.
+    fn instant(&self, time: Time) -> Instant {
+        self.created + time.since(Time(0))
     }
 
     /// Converts a time to the submitter's clock.

@@ -52,7 +52,7 @@ pub struct ClientOptions {
     /// Time for which [`super::Client::poll`] spins before it blocks.
     pub spin: Duration,
     /// Whether an uncommitted submit withdraws later ones of its shard. Unsent ones then end as
-    /// [`SubmitOutcome::Withdrawn`].
+    /// [`SubmitOutcome::Withdrawn`]. A leader since 0.1.3 rejects those that were sent after a rejected submit.
     pub strict_order: bool,
 }
 
@@ -82,7 +82,7 @@ pub enum ClientError {
          `plimsoll status`, or read from another node"
     )]
     Behind { node: NodeId, shard: ShardId, last: Index, confirmed: Index },
-    /// The node has dropped the requested entries. Its log of the shard begins with `first`.
+    /// The node has dropped the requested entries. Its whole records of the shard begin with `first`.
     #[error("node {node} has dropped the requested entries: its log begins with {first}; read from there")]
     Compacted { node: NodeId, first: Index },
     /// The node rejected the request.

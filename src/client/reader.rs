@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::connection_end::CloseCause;
 use super::lookout::Lookout;
 use super::records::{CommittedItem, CommittedRecord, Cursor};
-use super::{Client, ClientError, ClientOptions, Retention};
+use super::{Client, ClientError, ClientOptions, Retention, SharedView};
 use crate::client::after;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::record;
@@ -64,6 +64,14 @@ pub struct Reader {
     cursor: Cursor,
 }
 
+impl Client {
+    /// Opens a reader like [`Reader::open_any`]. It has connections of its own, and shares this client's knowledge of
+    /// the members and leaders. So it finds the cluster even if all members were replaced while it was idle.
+    pub fn reader(&self, shard: ShardId, from: Index) -> Result<Reader, ClientError> {
+        Reader::of_any(self.handle()?, shard, from)
+    }
+}
+
 impl Reader {
     /// Creates a reader of `node` alone. Fails if the node cannot be reached, or the node or the shard does not exist.
     pub fn open(options: ClientOptions, node: NodeId, shard: ShardId, from: Index) -> Result<Reader, ClientError> {
@@ -71,7 +79,7 @@ impl Reader {
         if !options.members.iter().any(|(id, _)| *id == node) {
             return Err(ClientError::NoSuchMember(node));
         }
-        let client = Client::connect_through(options, Some(node))?;
+        let client = Client::join(SharedView::new(options)?, Some(node))?;
         Reader::new(client, vec![node], shard, from)
     }
 
@@ -79,7 +87,11 @@ impl Reader {
     /// It leaves a node that lacks records of the others after about a second, for example a node that is removed or
     /// cut off. Fails if no node can be reached, or the shard does not exist.
     pub fn open_any(options: ClientOptions, shard: ShardId, from: Index) -> Result<Reader, ClientError> {
-        let client = Client::connect(options)?;
+        Reader::of_any(Client::connect(options)?, shard, from)
+    }
+
+    /// Turns a handle into a reader that may use any node.
+    pub(crate) fn of_any(client: Client, shard: ShardId, from: Index) -> Result<Reader, ClientError> {
         let mut nodes: Vec<NodeId> = client.options.members.iter().map(|(node, _)| *node).collect();
         // The node that has answered first comes first.
         nodes.sort_by_key(|node| !client.is_connected(*node, ShardId(0)));
@@ -90,7 +102,7 @@ impl Reader {
         if shard.0 >= client.shards() {
             return Err(ClientError::NoSuchShard { shard, shards: client.shards() });
         }
-        let (commit, confirmed, cursor) = (Index::ZERO, Index::ZERO, Cursor::new(shard, from.max(Index(1))));
+        let (commit, confirmed, cursor) = (Index::ZERO, Index::ZERO, Cursor::at_record(shard, from.max(Index(1))));
         let (errors, lookout) = (Vec::new(), Lookout::default());
         Ok(Reader {
             client,
@@ -121,8 +133,8 @@ impl Reader {
 
     /// Returns the next record. `None` if the node's committed records were read and none arrived within `wait`.
     ///
-    /// A reader that starts inside a record in parts begins with the record after it. It passes over dropped entries
-    /// that were no records, such as releases.
+    /// A reader that starts inside a record in parts begins with that record. It passes over dropped entries that were
+    /// no records, such as releases.
     ///
     /// # Errors
     /// If the node fails, is silent for about two deadlines ([`ClientOptions::deadline`]), sends damaged data, or lacks
@@ -136,6 +148,7 @@ impl Reader {
                 match self.fill(until) {
                     Ok(true) => {}
                     Ok(false) => return Ok(None),
+                    Err(ClientError::Compacted { first, .. }) if self.cursor.passes_gap_before(first) => continue,
                     Err(error) => {
                         self.cursor.seek(error.first_index().filter(|_| self.seeks_oldest).ok_or(error)?);
                         continue;
@@ -250,6 +263,7 @@ impl Reader {
     /// Makes the parts of stored states count as records: see [`CommittedRecord::is_state_part`].
     pub(crate) fn with_state_parts(mut self) -> Reader {
         self.cursor.has_state_parts = true;
+        self.cursor.seek(self.position());
         self
     }
 

@@ -3,7 +3,7 @@
 use core::ops::Range;
 
 use crate::log::assemble::{AssembledRecord, Assembler, RecordTooLong};
-use crate::log::record::{self, RecordHeader, RecordKind};
+use crate::log::record::{self, FLAG_CONTINUES, RecordHeader, RecordKind};
 use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Term, Timestamp};
 use crate::watermark::ControlRecord;
 
@@ -89,6 +89,8 @@ pub(super) struct Cursor {
     pub(super) has_state_parts: bool,
     /// The end of the entries at which the cursor has stopped, because a restore has lost them.
     pub(super) lost_through: Option<Index>,
+    /// The index at which the caller has started, until the first part of its record is found.
+    start: Option<Index>,
 }
 
 impl Cursor {
@@ -103,12 +105,46 @@ impl Cursor {
             parts: Assembler::default(),
             has_state_parts: false,
             lost_through: None,
+            start: None,
         }
     }
 
-    /// Starts again at `from`.
+    /// Starts with the record that has an entry at `from`. The index of a record in parts is that of its last part, so
+    /// the cursor may have to step back.
+    pub(super) fn at_record(shard: ShardId, from: Index) -> Cursor {
+        Cursor { start: (from > Index(1)).then_some(from), ..Cursor::new(shard, from) }
+    }
+
+    /// Starts again like [`Cursor::at_record`]. The cursor of a state machine never steps back into released commands.
     pub(super) fn seek(&mut self, from: Index) {
-        *self = Cursor { has_state_parts: self.has_state_parts, ..Cursor::new(self.shard, from) };
+        let cursor = if self.has_state_parts { Cursor::new } else { Cursor::at_record };
+        *self = Cursor { has_state_parts: self.has_state_parts, ..cursor(self.shard, from) };
+    }
+
+    /// Gives up the first record if the caller has started just after missing entries, as their error advises. Returns
+    /// whether it did. A restore and a node before 0.1.3 can name an index inside a record.
+    pub(super) fn passes_gap_before(&mut self, first: Index) -> bool {
+        let passes = self.start.take_if(|start| *start == first && self.next < first).is_some();
+        if passes {
+            self.next = first;
+            self.discard();
+        }
+        passes
+    }
+
+    /// Drops a reply that begins with a later part of the first record, and turns to the entry before it.
+    #[cold]
+    fn find_first_part(&mut self) -> Result<(), String> {
+        match self.check(self.at) {
+            Ok((header, _)) if header.flags & FLAG_CONTINUES != 0 && self.next > Index(1) => {
+                self.next = self.next.previous();
+                self.discard();
+            }
+            Ok(_) => self.start = None,
+            Err(_) if self.lost_through.is_some_and(|last| self.passes_gap_before(last.next())) => {}
+            Err(why) => return Err(why),
+        }
+        Ok(())
     }
 
     pub(super) fn shard(&self) -> ShardId {
@@ -134,8 +170,9 @@ impl Cursor {
     /// node's log begins there, and no record came in between.
     pub(super) fn refill(&mut self, records: &[u8], next: Index) {
         assert!(self.is_empty(), "the last reply is fully read");
-        if records.is_empty() {
-            self.next = self.next.max(next);
+        if records.is_empty() && next > self.next {
+            self.next = next;
+            self.start = None;
         }
         self.bytes.clear();
         self.bytes.extend_from_slice(records);
@@ -173,6 +210,9 @@ impl Cursor {
 
     /// Moves to the next item of the reply, which [`Cursor::item`] returns. Fails if the reply's records are invalid.
     pub(super) fn advance(&mut self) -> Result<Option<ItemLocation>, String> {
+        if self.start.is_some() && !self.is_empty() {
+            self.find_first_part()?;
+        }
         while !self.is_empty() {
             let at = self.at;
             let (header, span) = self.check(at)?;

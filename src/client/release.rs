@@ -1,13 +1,14 @@
-//! Releases, which end between two records.
+//! Releases, which end between two records. The client finds that place for leaders before 0.1.3.
 
 use core::time::Duration;
 use std::time::Instant;
 
 use super::requests::{Response, unexpected_response};
+use super::submitter::request::Repeat;
 use super::{Client, ClientError};
 use crate::log::record::{self, FLAG_CONTINUES, FLAG_MORE, RecordHeader};
 use crate::types::{Index, NodeId, ShardId};
-use crate::wire::client::{Outcome, Request};
+use crate::wire::client::{CHAINS_AND_ROUNDING_SINCE, Outcome, Request};
 
 impl Client {
     /// Lets all nodes drop the shard's entries up to `through`, which must be committed. Do that once their effect is
@@ -39,8 +40,10 @@ impl Client {
         let has_more = |it: RecordHeader| it.flags & FLAG_MORE != 0 && it.len_bytes > 0 && !it.is_state_part();
         let continues = |it: RecordHeader| it.flags & FLAG_CONTINUES != 0;
         // The search goes on in each attempt, because a long record may take more time than one attempt has.
-        self.repeat_at_leader(shard, timeout, |client, node, until| {
-            while through > Index::ZERO
+        self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
+            let is_rounding = client.wire_version(node, shard, until)? >= CHAINS_AND_ROUNDING_SINCE;
+            while !is_rounding
+                && through > Index::ZERO
                 && client.read_header(node, shard, through, until)?.is_some_and(has_more)
                 && client.read_header(node, shard, through.next(), until)?.map_or(may_grow, continues)
             {

@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use super::connection_pool::ConnectionSlot;
 use super::inherited::check_process;
+use super::submitter::request::{AttemptFailure, Repeat, RequestStep};
 use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
-use super::{Client, ClientError, SubmitOutcome};
+use super::{Client, ClientError};
 use crate::client::after;
 use crate::timing::Histogram;
 use crate::types::{Index, NodeId, NodeSet, ShardId};
@@ -18,7 +19,7 @@ use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Reques
 pub(super) const FIRST_REQUEST: u64 = 1 << 54;
 const _: () = assert!(!is_watch(FIRST_REQUEST << 8), "the answer to a watch would pass for the answer to a request");
 
-/// The shortest time that a leader gets for a question, unless the timeout is shorter.
+/// The shortest time that a leader gets for an attempt, unless the timeout is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Committed records, as they are in a node's log.
@@ -55,6 +56,13 @@ pub(super) enum Response {
     Latencies(Vec<(RecordStage, Histogram)>),
     ReadIndex(Index),
     Outcome(wire::Outcome),
+}
+
+impl Response {
+    /// Returns the body of this node's answer. Fails for every other answer.
+    pub(super) fn into_records(self, node: NodeId) -> Result<Records, ClientError> {
+        if let Response::Records(records) = self { Ok(records) } else { Err(unexpected_response(node, self)) }
+    }
 }
 
 impl Client {
@@ -96,10 +104,7 @@ impl Client {
             };
             answer?
         };
-        match answer {
-            Response::Records(records) => Ok(Some(records)),
-            answer => Err(unexpected_response(node, answer)),
-        }
+        answer.into_records(node).map(Some)
     }
 
     /// Returns the parked read if it has the same arguments. Otherwise gives it up.
@@ -118,10 +123,7 @@ impl Client {
     /// ([`Records::next`]). There is no record if the log is whole.
     pub fn base(&mut self, node: NodeId, shard: ShardId) -> Result<Records, ClientError> {
         let until = Instant::now() + self.options.deadline;
-        match self.request(node, shard, until, |request| Request::Base { request, shard })? {
-            Response::Records(records) => Ok(records),
-            answer => Err(unexpected_response(node, answer)),
-        }
+        self.request(node, shard, until, |request| Request::Base { request, shard })?.into_records(node)
     }
 
     /// Returns the state of a shard on one node. Fails if the node cannot be reached or does not answer within
@@ -143,12 +145,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<(RecordStage, Histogram)>, ClientError> {
         let until = after(timeout);
-        // An older node would close the connection. The greeting of lane 0 states the version.
-        if self.versions(node).is_none() {
-            self.status(node, ShardId(0), timeout)?;
-        }
-        let newest = self.versions(node).map(|versions| versions.wire_max);
-        if newest.is_some_and(|newest| newest < wire::LATENCIES_SINCE) {
+        if self.wire_version(node, shard, until)? < wire::LATENCIES_SINCE {
             let what = "it is older than this request; upgrade it".to_owned();
             return Err(ClientError::Malformed { node, what });
         }
@@ -158,24 +155,20 @@ impl Client {
         }
     }
 
-    /// Returns a node's observations about a shard's health, or `None` if its wire version has no such request. The
-    /// node must have answered a request for this shard before, because its greeting states the version.
+    /// Returns a node's observations about a shard's health, or `None` if its wire version has no such request.
     pub(super) fn health(
         &mut self,
         node: NodeId,
         shard: ShardId,
         timeout: Duration,
     ) -> Result<Option<HealthReport>, ClientError> {
-        let slot = &self.slots[self.slot_index(self.member_index(node)?, shard.lane(self.lanes))];
-        if slot.versions.is_none_or(|versions| versions.wire_max < wire::HEALTH_SINCE) {
+        let until = after(timeout);
+        if self.wire_version(node, shard, until)? < wire::HEALTH_SINCE {
             return Ok(None);
         }
-        match self.request(node, shard, after(timeout), |request| Request::Health { request, shard })? {
-            Response::Records(body) => {
-                HealthReport::decode(&body.bytes).map(Some).map_err(|error| ClientError::malformed(node, error))
-            }
-            answer => Err(unexpected_response(node, answer)),
-        }
+        let body =
+            self.request(node, shard, until, |request| Request::Health { request, shard })?.into_records(node)?;
+        HealthReport::decode(&body.bytes).map(Some).map_err(|error| ClientError::malformed(node, error))
     }
 
     /// Requests the shard's leader to transfer leadership to `to`. Returns the leader that has started the transfer.
@@ -183,18 +176,22 @@ impl Client {
     pub fn transfer(&mut self, shard: ShardId, to: NodeId, timeout: Duration) -> Result<NodeId, ClientError> {
         self.member_index(to)?;
         let ask = |request| Request::Transfer { request, shard, to };
-        self.request_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
-            Response::Outcome(wire::Outcome::Accepted) => Ok(node),
-            answer => Err(unexpected_response(node, answer)),
+        self.request_leader(shard, timeout, Repeat::Never, |client, node, until| {
+            match client.request(node, shard, until, ask)? {
+                Response::Outcome(wire::Outcome::Accepted) => Ok(node),
+                answer => Err(unexpected_response(node, answer)),
+            }
         })
     }
 
     /// Returns the shard's leader, and the members that it knows. Fails if no leader answers within `timeout`.
     pub fn members(&mut self, shard: ShardId, timeout: Duration) -> Result<(NodeId, ShardMembers), ClientError> {
         let ask = |request| Request::Members { request, shard };
-        self.request_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
-            Response::Members(members) => Ok((node, members)),
-            answer => Err(unexpected_response(node, answer)),
+        self.request_leader(shard, timeout, Repeat::Never, |client, node, until| {
+            match client.request(node, shard, until, ask)? {
+                Response::Members(members) => Ok((node, members)),
+                answer => Err(unexpected_response(node, answer)),
+            }
         })
     }
 
@@ -216,96 +213,58 @@ impl Client {
         self.request_members(shard, (voters, learners), timeout).map(|(leader, _)| leader)
     }
 
-    /// Like [`Client::request_leader`], for a request that may take effect twice. Also repeats it while the leader is
-    /// busy, or does not know the outcome.
-    pub(super) fn repeat_at_leader<T>(
-        &mut self,
-        shard: ShardId,
-        timeout: Duration,
-        mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        let until = after(timeout);
-        loop {
-            let answer = self.request_leader(shard, until.saturating_duration_since(Instant::now()), &mut ask);
-            let Err(ClientError::Rejected { outcome, .. }) = &answer else { return answer };
-            let can_retry =
-                matches!(outcome, SubmitOutcome::Busy(_) | SubmitOutcome::Stopping | SubmitOutcome::Unknown);
-            let retry_at = Instant::now() + Duration::from_millis(10);
-            if !can_retry || retry_at > until {
-                return answer;
-            }
-            self.poll_io(retry_at);
-        }
-    }
-
     /// Returns the leader and the index up to which the shard's log must be read to miss nothing committed before this
     /// call. The leader confirms with a majority that it still leads (read index, Ongaro's dissertation, section 6.4).
     /// Fails if no leader answers within `timeout`, or too many such requests are pending.
     pub fn read_index(&mut self, shard: ShardId, timeout: Duration) -> Result<(NodeId, Index), ClientError> {
         let ask = |request| Request::ReadIndex { request, shard };
-        self.question_leader(shard, timeout, |client, node, until| match client.request(node, shard, until, ask)? {
-            Response::ReadIndex(index) => Ok((node, index)),
-            answer => Err(unexpected_response(node, answer)),
-        })
-    }
-
-    /// Like [`Client::request_leader`], for a question that is cheap to repeat. A frozen leader gets little time,
-    /// however long the timeout is.
-    pub(super) fn question_leader<T>(
-        &mut self,
-        shard: ShardId,
-        timeout: Duration,
-        mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        let mut patience = self.options.connect_timeout.max(PATIENCE_MIN);
-        self.request_leader(shard, timeout, |client, node, until| {
-            let answer = ask(client, node, until.min(after(patience)));
-            if matches!(answer, Err(ClientError::Timeout { .. })) {
-                patience = patience.saturating_mul(2);
+        self.request_leader(shard, timeout, Repeat::Never, |client, node, until| {
+            match client.request(node, shard, until, ask)? {
+                Response::ReadIndex(index) => Ok((node, index)),
+                answer => Err(unexpected_response(node, answer)),
             }
-            answer
         })
     }
 
-    /// Finds the shard's leader and sends it a request. Each node gets a part of the time, in case one is frozen.
+    /// Makes a request to the shard's leader. `ask` makes one attempt at a node, until the time that it gets.
     pub(super) fn request_leader<T>(
         &mut self,
         shard: ShardId,
         timeout: Duration,
+        repeat: Repeat,
         mut ask: impl FnMut(&mut Client, NodeId, Instant) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let until = after(timeout);
-        let part = timeout.min(super::WAIT_MAX) / self.options.members.len() as u32;
-        let mut search = self.submitter.start_leader_search(shard);
-        let presumed = self.submitter.presumed_leader(shard);
-        // The submits may have found a later leader since.
-        if let Some((_, member)) = self.last_leaders.remove(&shard).filter(|(then, _)| *then == presumed) {
-            search.member = member;
-        }
+        check_process(self.generation)?;
+        let leader = self.view.lock().leaders.get(&shard).copied();
+        self.follow_view();
+        let patience = self.options.connect_timeout.max(PATIENCE_MIN).max(2 * self.last_attempt);
+        let times = (timeout.min(super::WAIT_MAX), patience);
+        let mut request = self.submitter.begin_request((shard, repeat), leader, times, self.time(Instant::now()));
         let mut errors = BTreeMap::new();
         loop {
-            let node = self.options.members[search.member].0;
+            let member = request.member();
+            let node = self.options.members[member].0;
             let asked_at = Instant::now();
-            let error = match ask(self, node, until.min(asked_at + part)) {
-                Ok(answer) => {
-                    self.last_leaders.insert(shard, (presumed, search.member));
-                    return Ok(answer);
-                }
-                Err(error) => error,
-            };
-            let hint = match &error {
-                ClientError::Rejected { outcome: SubmitOutcome::NotLeader { leader }, .. } => *leader,
-                ClientError::Unreachable { .. } | ClientError::Timeout { .. } => None,
-                _ => return Err(error),
-            };
-            errors.insert(node, error);
+            let answer = ask(self, node, self.instant(request.begin_attempt(self.time(asked_at))));
+            self.view.lock().on_answer(shard, member, answer.is_ok());
             let now = Instant::now();
-            self.close_if_silent(self.slot_index(search.member, shard.lane(self.lanes)), asked_at, now);
-            if now >= until {
-                return Err(ClientError::combine(errors.into_values().collect()));
+            let (failure, error) = match answer {
+                Err(error @ ClientError::Rejected { outcome, .. }) => (AttemptFailure::Rejected(outcome), error),
+                Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => {
+                    (AttemptFailure::NoAnswer, error)
+                }
+                answer => {
+                    self.last_attempt = now - asked_at;
+                    return answer;
+                }
+            };
+            self.close_if_silent(self.slot_index(member, shard.lane(self.lanes)), asked_at, now);
+            errors.insert(node, error.clone());
+            match request.on_failure(&self.submitter, failure, self.time(now)) {
+                RequestStep::AskAt(time) => self.poll_io(self.instant(time)),
+                RequestStep::Rejected => return Err(error),
+                RequestStep::Expired => return Err(ClientError::combine(errors.into_values().collect())),
             }
-            self.submitter.continue_leader_search(&mut search, shard, hint, self.time(now));
-            self.poll_io(until.min(now + search.not_before.since(self.time(now))));
         }
     }
 
@@ -335,7 +294,20 @@ impl Client {
         until: Instant,
         make: impl FnOnce(u64) -> Request<'a>,
     ) -> Result<u64, ClientError> {
+        let at = self.await_connection(node, shard, until)?;
+        Ok(self.push_request(at, make))
+    }
+
+    /// Connects to a node, and returns its newest wire version. A node closes the connection after an unknown request.
+    pub(super) fn wire_version(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<u8, ClientError> {
+        let at = self.await_connection(node, shard, until)?;
+        Ok(self.slots[at].versions.map_or(0, |versions| versions.wire_max))
+    }
+
+    /// Waits until the connection to a node's lane for the shard is ready, and returns its slot.
+    fn await_connection(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<usize, ClientError> {
         check_process(self.generation)?;
+        self.follow_view();
         let member = self.member_index(node)?;
         if shard.0 >= self.shards {
             return Err(ClientError::NoSuchShard { shard, shards: self.shards });
@@ -351,7 +323,7 @@ impl Client {
             }
             self.poll_io(until.min(now + Duration::from_millis(10)));
         }
-        Ok(self.push_request(at, make))
+        Ok(at)
     }
 
     /// Returns whether a slot's connection is ready, and starts to open it if not. Fails once the slot has more than
@@ -418,6 +390,9 @@ impl Client {
     }
 
     pub(super) fn handle_response(&mut self, at: usize, reply: Reply<'_>) {
+        if let Reply::Status { status, .. } = reply {
+            self.view.lock().on_answer(status.shard, self.slots[at].member, status.role == super::Role::Leader);
+        }
         if self.requests.is_empty() {
             return;
         }

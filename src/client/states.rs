@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::time::Instant;
 
 use super::requests::{Response, unexpected_response};
+use super::submitter::request::Repeat;
 use super::{Client, ClientError, CommittedRecord, SubmitOutcome};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::{STATE_SESSION, payload_crc};
@@ -43,7 +44,7 @@ impl Client {
 
     /// Returns the entries that the shard's leader keeps.
     pub(crate) fn leader_retention(&mut self, shard: ShardId, timeout: Duration) -> Result<Retention, ClientError> {
-        self.question_leader(shard, timeout, |client, node, until| {
+        self.request_leader(shard, timeout, Repeat::Never, |client, node, until| {
             client.leader_status(node, shard, until)?;
             client.retention(node, shard, until)
         })
@@ -51,9 +52,6 @@ impl Client {
 
     /// Returns the entries that a node keeps.
     pub(crate) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
-        if !self.is_connected(node, shard) {
-            self.status(node, shard, until.saturating_duration_since(Instant::now()))?;
-        }
         let report = self.health(node, shard, until.saturating_duration_since(Instant::now()))?;
         Ok(report.map_or_else(Retention::default, |report| Retention {
             accepts_states: report.has(Symptom::AcceptsStates),
@@ -75,7 +73,7 @@ impl Client {
         unread: Index,
         timeout: Duration,
     ) -> Result<Option<Index>, ClientError> {
-        self.repeat_at_leader(shard, timeout, |client, node, until| {
+        self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             // An older leader would append the part as a record. Only the process that leads this term accepts it.
             let term = client.leader_status(node, shard, until)?.term;
             if !client.retention(node, shard, until)?.accepts_states {
@@ -105,7 +103,7 @@ impl Client {
     ) -> Result<Option<Index>, ClientError> {
         let submit = plain_submit(shard, self.session(), serial, command);
         let mut is_unknown = false;
-        let committed = self.repeat_at_leader(shard, timeout, |client, node, until| {
+        let committed = self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             client.leader_status(node, shard, until)?;
             if !client.retention(node, shard, until)?.accepts_shrinks || command.len() > ENTRY_PAYLOAD_BYTES_MAX {
                 return Err(ClientError::Rejected { node, outcome: SubmitOutcome::LogFull });
@@ -125,7 +123,12 @@ impl Client {
     }
 
     /// Returns the status of a node. Fails like a request for the leader if the node does not lead.
-    fn leader_status(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<ShardStatus, ClientError> {
+    pub(super) fn leader_status(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        until: Instant,
+    ) -> Result<ShardStatus, ClientError> {
         let status = self.status(node, shard, until.saturating_duration_since(Instant::now()))?;
         if status.role != Role::Leader {
             return Err(ClientError::Rejected { node, outcome: SubmitOutcome::NotLeader { leader: status.leader } });

@@ -57,9 +57,8 @@ pub(crate) struct ShardReader {
 }
 
 impl TailReader {
-    /// Starts at `from`. Each read asks for `bytes_max`.
-    pub(super) fn new(shard: ShardId, from: Index, bytes_max: u32) -> TailReader {
-        let cursor = Cursor::new(shard, from);
+    /// Starts at the cursor. Each read asks for `bytes_max`.
+    pub(super) fn new(cursor: Cursor, bytes_max: u32) -> TailReader {
         TailReader {
             cursor,
             pending_read: None,
@@ -93,7 +92,7 @@ impl TailReader {
             Reply::Outcome { request, outcome: Outcome::Compacted { first } }
                 if Some(request) == expected && self.cursor.position() > Index::ZERO =>
             {
-                self.compacted = Some(first);
+                self.compacted = (!self.cursor.passes_gap_before(first)).then_some(first);
             }
             Reply::Outcome { request, outcome: Outcome::Busy(BusyReason::Damaged) } if Some(request) == expected => {
                 self.is_damaged = true;
@@ -154,7 +153,7 @@ impl TailReader {
 
 impl ShardReader {
     pub(crate) fn new(shard: ShardId, from: Index, bytes_max: u32) -> ShardReader {
-        let tail = TailReader::new(shard, from, bytes_max);
+        let tail = TailReader::new(Cursor::new(shard, from), bytes_max);
         ShardReader {
             tail,
             resumes_at: from,

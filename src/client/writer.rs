@@ -5,10 +5,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
 
 use super::inherited::check_process;
+use super::requests::{Response, unexpected_response};
+use super::submitter::request::Repeat;
 use super::submitter::writer::WriterQueue;
-use super::{Client, ClientOptions, Completion, SubmitError, WriterError};
+use super::{Client, ClientError, ClientOptions, Completion, SubmitError, WriterError};
 use crate::client::after;
-use crate::types::{Index, ShardId};
+use crate::types::{Epoch, Index, ShardId};
+use crate::wire::client::{Outcome, Request, WRITERS_SINCE};
 
 /// Longest wait of one poll in the calls that have no timeout. The writer's deadline ends these calls.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -39,6 +42,31 @@ pub struct Writer {
     completions: Vec<Completion>,
 }
 
+impl Client {
+    /// Opens the shard's writer like [`Writer::open`]. It has connections of its own, and shares this client's
+    /// knowledge of the cluster.
+    pub fn writer(&self, shard: ShardId) -> Result<Writer, WriterError> {
+        Writer::open_while(self.handle()?, shard, || true)
+    }
+
+    /// Returns the number of the last record that the shard's writers have committed, and replaces no writer. `None` if
+    /// the shard has never had a writer. Fails if no leader answers within `timeout`, or the client may not write.
+    pub fn last_number(&mut self, shard: ShardId, timeout: Duration) -> Result<Option<u64>, ClientError> {
+        // No writer has generation 0, so the leader refuses the opening, and names its state.
+        let ask = |request| Request::OpenWriter { request, shard, generation: Epoch(0) };
+        self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
+            if client.wire_version(node, shard, until)? < WRITERS_SINCE {
+                return client.leader_status(node, shard, until).map(|_| None);
+            }
+            match client.request(node, shard, until, ask)? {
+                Response::Outcome(Outcome::Behind { last }) => Ok((last.epoch > Epoch(0)).then_some(last.timestamp.0)),
+                Response::Outcome(Outcome::Invalid) => Ok(None),
+                answer => Err(unexpected_response(node, answer)),
+            }
+        })
+    }
+}
+
 impl Writer {
     /// Connects, and replaces the shard's earlier writer. [`Writer::committed`] is then the number of the shard's last
     /// record, or 0.
@@ -47,16 +75,16 @@ impl Writer {
     /// If no leader commits the opening within about two deadlines, a member runs an earlier release, or an engine or a
     /// state machine uses the shard.
     pub fn open(options: ClientOptions, shard: ShardId) -> Result<Writer, WriterError> {
-        Writer::open_while(options, shard, || true)
+        Writer::open_while(Client::connect(options)?, shard, || true)
     }
 
-    /// Like [`Writer::open`]. Stops its attempts once the writer is not wanted, and returns an unopened writer.
-    pub(super) fn open_while(
-        options: ClientOptions,
+    /// Turns a handle into a writer. Stops its attempts once the writer is not wanted, and returns an unopened writer.
+    pub(crate) fn open_while(
+        mut client: Client,
         shard: ShardId,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Writer, WriterError> {
-        let client = Client::connect(ClientOptions { strict_order: true, ..options })?;
+        client.submitter.options.strict_order = true;
         let queue = WriterQueue::new(&client.submitter, shard)?;
         let mut writer = Writer { client, queue, shard, completions: Vec::new() };
         while writer.queue.is_opening() && is_wanted() {

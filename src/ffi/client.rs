@@ -31,6 +31,14 @@ pub struct ClientHandle {
     pub(super) cell: HandleCell<ClientState>,
 }
 
+impl ClientHandle {
+    /// Opens another handle of the client's view. Other threads may use the client while the handle connects.
+    pub(super) fn handle(&self) -> Result<Client, CallError> {
+        let view = self.cell.with(|state| Ok(std::sync::Arc::clone(&state.client.view)))?;
+        Ok(Client::join(view, None)?)
+    }
+}
+
 impl ProcessBound for ClientHandle {
     fn generation(&self) -> ForkGeneration {
         self.cell.generation
@@ -62,10 +70,6 @@ impl ClientState {
         let state =
             ClientState { client: Client::connect(options)?, user_data: BTreeMap::new(), ended: VecDeque::new() };
         Ok(Box::into_raw(Box::new(ClientHandle { cell: HandleCell::new(state) })))
-    }
-
-    pub(super) fn present_options(&self) -> ClientOptions {
-        self.client.present_options()
     }
 
     fn poll(&mut self, timeout: Duration) {
@@ -260,7 +264,7 @@ pub unsafe extern "C" fn plimsoll_client_release(client: *mut ClientHandle, shar
     ffi_call(|| {
         // SAFETY: the caller passes a valid pointer or null.
         unsafe { reference(client)? }.cell.with(|state| {
-            let deadline = state.present_options().deadline;
+            let deadline = state.client.view.options.deadline;
             Ok(state.client.release(ShardId(shard), Index(through), deadline).map(drop)?)
         })
     })

@@ -37,9 +37,9 @@ pub unsafe extern "C" fn plimsoll_reader_open(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (client, mut out) = unsafe { (reference(client)?, OutParam::new(reader)?) };
-        let options = client.cell.with(|state| Ok(state.present_options()))?;
-        let deadline = options.deadline;
-        let mut reader = Reader::open_any(options, ShardId(shard), Index(from_index))?;
+        let client = client.handle()?;
+        let deadline = client.view.options.deadline;
+        let mut reader = Reader::of_any(client, ShardId(shard), Index(from_index))?;
         if from_index == 0 {
             reader.seek_oldest();
         }

@@ -79,9 +79,9 @@ pub unsafe extern "C" fn plimsoll_transactions_open(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (client, from, mut out) = unsafe { (reference(client)?, optional_stamp(from)?, OutParam::new(reader)?) };
-        let options = client.cell.with(|state| Ok(state.present_options()))?;
-        let deadline = options.deadline;
-        let mut reader = TransactionReader::open_any(options)?;
+        let client = client.handle()?;
+        let deadline = client.view.options.deadline;
+        let mut reader = TransactionReader::of_any(client)?;
         if let Some(from) = from {
             reader.seek(from);
         }

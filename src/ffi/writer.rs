@@ -62,8 +62,8 @@ pub unsafe extern "C" fn plimsoll_writer_open(
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (client, mut last, mut out) = unsafe { (reference(client)?, OutParam::new(last)?, OutParam::new(writer)?) };
-        let options = client.cell.with(|state| Ok(state.present_options()))?;
-        let writer = Writer::open(options, ShardId(shard))?;
+        let client = client.handle()?;
+        let writer = Writer::open_while(client, ShardId(shard), || true)?;
         last.set(writer.committed());
         out.set(Box::into_raw(Box::new(WriterHandle { cell: HandleCell::new(writer) })));
         Ok(())

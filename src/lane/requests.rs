@@ -7,12 +7,11 @@
 use alloc::vec::Vec;
 
 use super::Platform;
-use super::context::assembly::RecordAssembly;
 use super::context::clients::ClientRef;
 use super::context::{Admission, Context};
 use super::peers::Peers;
 use super::shard::reads::{LogRead, ReadContent};
-use super::shard::{Shard, large_records, position_of};
+use super::shard::{Shard, large_records, position_of, release};
 use super::streams::engines;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{SUBMIT_BYTES_PER_TURN_MAX, SUBMITS_PER_TURN_MAX};
@@ -38,7 +37,10 @@ impl Requests {
         transport: &mut P::ClientTransport,
     ) -> usize {
         cx.admission.is_log_busy = false;
-        let mut work = large_records::append_all(shards, cx);
+        let mut work = large_records::continue_append(shards, cx);
+        if !cx.releasing.is_empty() {
+            release::continue_all(shards, cx);
+        }
         let (mut requests, mut len_bytes, mut partial) = (0, 0, 0);
         work += transport.poll(cx.now, &mut |event| {
             let (accepted, admission, event_bytes) = match event {
@@ -150,18 +152,17 @@ fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client:
     let gone = cx.clients.find(client);
     if let Some(gone) = gone {
         engines::on_client_closed(cx, gone);
+        cx.large_records.remove_client(gone);
     }
     for shard in shards {
         shard.reads.remove_client(gone);
         shard.watchers.remove_client(gone);
         // The client may look the record up over another connection, and submit it again if it is not there.
-        if shard.large_record.as_ref().is_some_and(|record| Some(record.client) == gone) {
+        if shard.large_record.as_ref().is_some_and(|record| Some(record.parts.client) == gone) {
             shard.abandon_large_record(cx, None);
         }
     }
-    if let Some(RecordAssembly::Receiving(parts)) = cx.clients.close(client) {
-        cx.admission.assembling_bytes -= parts.len_bytes();
-    }
+    cx.clients.close(client);
 }
 
 /// Returns the client's number of a request, and the shard that it is for.
@@ -197,6 +198,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Checkpoint { request, shard }
         | Request::Resync { request, shard, .. }
         | Request::Figures { request, shard }
+        | Request::Chain { request, shard }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -231,7 +233,35 @@ fn on_request<P: Platform>(
         cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
         return Admission::Done;
     }
-    dispatch(shards, at, cx, peers, (client, number), request)
+    if shards[at].large_record.is_some() && awaits_large_record(cx, client, request) {
+        if matches!(request, Request::Submit(_) | Request::Numbered(_)) {
+            cx.clients.deferred_at(client).get_or_insert(cx.now);
+        }
+        return cx.large_records.defer(client, cx.now);
+    }
+    let admission = dispatch(shards, at, cx, peers, (client, number), request);
+    if admission == Admission::Done {
+        cx.large_records.end_wait(client);
+    }
+    admission
+}
+
+/// Returns whether a request waits while its shard appends a large record. Parts and releases wait by themselves.
+#[cold]
+fn awaits_large_record<P: Platform>(cx: &Context<P>, client: ClientRef, request: &Request<'_>) -> bool {
+    match request {
+        Request::Submit(submit) | Request::Numbered(submit) => submit.more_bytes == 0,
+        // The renewals of a lease must not wait. Its engine repeats a request that is rejected as busy.
+        Request::Stream { .. } | Request::Idle { .. } | Request::Declare { .. } => {
+            cx.engines.lease.is_none_or(|lease| lease.client != client)
+        }
+        Request::Shrink(_)
+        | Request::OpenWriter { .. }
+        | Request::SetMembers { .. }
+        | Request::GuardedChange { .. }
+        | Request::Change { change: Some(_), .. } => true,
+        _ => false,
+    }
 }
 
 /// Passes an allowed request to the shard at position `at`.
@@ -247,7 +277,7 @@ fn dispatch<P: Platform>(
     match *request {
         Request::Submit(SubmitRequest { session: WRITER_SESSION, .. })
         | Request::Shrink(SubmitRequest { session: WRITER_SESSION, .. }) => {
-            cx.clients.reject_submit(client, number, Outcome::Invalid);
+            cx.clients.reject_submit(client, shard.id, number, Outcome::Invalid);
         }
         Request::Submit(ref submit) => return on_submit(shards, at, cx, client, submit),
         Request::Numbered(submit) => {
@@ -255,6 +285,7 @@ fn dispatch<P: Platform>(
             return on_submit(shards, at, cx, client, &submit);
         }
         Request::OpenWriter { request, generation, .. } => return shard.open_writer(cx, client, request, generation),
+        Request::Chain { .. } => cx.clients.begin_chain(client, shard.id),
         Request::Shrink(ref submit) => return on_shrink(shard, cx, client, submit),
         Request::Read { request, from, bytes_max, wait, .. } => {
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);
@@ -345,7 +376,7 @@ fn on_submit<P: Platform>(
     client: ClientRef,
     submit: &SubmitRequest<'_>,
 ) -> Admission {
-    let admission = if submit.more_bytes == 0 && !cx.clients.is_assembling(client) {
+    let admission = if submit.more_bytes == 0 && cx.clients.large_request(client).is_none() {
         shards[at].submit(cx, client, submit, cx.class_of(submit))
     } else {
         large_records::submit_part(shards, at, cx, client, submit)

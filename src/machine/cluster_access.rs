@@ -52,15 +52,9 @@ impl From<Retention> for KeptEntries {
 impl ClusterAccess {
     pub(super) fn connect(options: ClientOptions, shard: ShardId) -> Result<ClusterAccess, ClientError> {
         let deadline = options.deadline;
-        let reader = Reader::open_any(options.clone(), shard, Index(1))?.with_state_parts();
-        let client = Client::connect(ClientOptions { deadline: deadline / ATTEMPTS, ..options })?;
+        let client = Client::connect(options)?;
+        let reader = client.reader(shard, Index(1))?.with_state_parts();
         Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), client, reader })
-    }
-
-    /// Lets the reader and the client for writes know the same members. A copy may use only one of them for long.
-    fn share_members(&mut self) {
-        self.client.adopt_members(&self.reader.client);
-        self.reader.client.adopt_members(&self.client);
     }
 
     /// Submits a command until it is committed. Returns its index.
@@ -147,12 +141,10 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn confirm(&mut self) -> CopyResult<Index, Self> {
-        self.share_members();
         Ok(self.reader.confirm(self.deadline)?)
     }
 
     async fn next_entry(&mut self, wait: Duration) -> CopyResult<Option<ShardEntry<'_>>, Self> {
-        self.share_members();
         match self.reader.next_record(wait) {
             Ok(record) => Ok(record.map(|record| ShardEntry {
                 index: record.id.index,
@@ -170,12 +162,10 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self> {
-        self.share_members();
         Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
     }
 
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {
-        self.share_members();
         if !shrinks {
             return self.submit(serial, command);
         }
@@ -203,7 +193,6 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn release(&mut self, through: Index) -> CopyResult<(), Self> {
-        self.share_members();
         self.client.release(self.shard, through, self.deadline)?;
         Ok(())
     }

@@ -204,7 +204,9 @@ impl SimClients {
         let Some(connection) = self.connect(env, client, node) else { return };
         let bytes = payload(client as u64 + 1, serial, key, len_bytes);
         let request = self.clients[client].next_request;
-        let parts = bytes.chunks(ENTRY_PAYLOAD_BYTES_MAX);
+        // Short parts give a run many records in parts, at the cost of short records.
+        let is_split = env.plan.seed % 4 == 1 && serial % 8 == 7 && len_bytes > PAYLOAD_HEADER_BYTES;
+        let parts = bytes.chunks(ENTRY_PAYLOAD_BYTES_MAX.min(if is_split { len_bytes.div_ceil(3) } else { len_bytes }));
         let mut more_bytes = bytes.len();
         let mut last_crc = 0;
         for part in parts {

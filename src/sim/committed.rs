@@ -1,6 +1,7 @@
 //! The committed entries of a shard, as the oracle knows them.
 
 use super::oracle::CommittedEntry;
+use crate::log::record::FLAG_CONTINUES;
 use crate::types::{EntryId, Index};
 
 /// The entries that have committed during a run.
@@ -35,6 +36,16 @@ impl CommittedLog {
     /// Returns whether this entry has committed, during the run or before.
     pub(super) fn contains(&self, id: EntryId) -> bool {
         id.index <= self.before || self.get(id.index).is_some_and(|entry| entry.term == id.term)
+    }
+
+    /// Returns whether a release ends inside a record that reaches beyond the highest `requested` release.
+    pub(super) fn cuts(&self, through: Index, requested: Index) -> bool {
+        (through.0..=requested.max(through).0).all(|index| self.is_later_part(Index(index).next()))
+    }
+
+    /// Returns whether an entry is known to be a later part of a record.
+    fn is_later_part(&self, index: Index) -> bool {
+        self.get(index).and_then(|entry| entry.content).is_some_and(|content| content.flags & FLAG_CONTINUES != 0)
     }
 
     /// Returns all entries with their ids.

@@ -457,6 +457,10 @@ impl Oracle {
     /// Checks the content of a committed entry when it becomes known.
     fn on_content(&mut self, shard: ShardId, id: EntryId, content: &EntryContent) {
         self.counts.changes += u64::from(content.kind == RecordKind::Members as u8);
+        let is_release = content.kind == RecordKind::Release as u8;
+        if is_release && self.shards[shard.0 as usize].cuts(Index(content.serial), self.released[shard.0 as usize]) {
+            return self.fail(format!("shard {shard}: the release {id} cuts a record after entry {}", content.serial));
+        }
         if content.kind != RecordKind::Data as u8 || content.flags & FLAG_MORE != 0 || shard.0 >= self.plain_shards {
             return;
         }

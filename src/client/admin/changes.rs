@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::client::after;
 use crate::client::requests::{Response, unexpected_response};
+use crate::client::submitter::request::Repeat;
 use crate::client::{Client, ClientError};
 use crate::types::{ChangeStatus, Index, MemberChange, NodeId, NodeSet, Refusal, ShardId};
 use crate::wire::client::{CHANGES_SINCE, Outcome, Request};
@@ -100,7 +101,7 @@ impl Client {
     ) -> Result<(NodeId, ChangeStatus), ClientError> {
         let until = after(timeout);
         loop {
-            let answer = self.request_leader(shard, timeout, |client, node, until| {
+            let answer = self.request_leader(shard, timeout, Repeat::Never, |client, node, until| {
                 client.ask_for_change(node, shard, change, keeps_engine, until).map(|status| (node, status))
             })?;
             let retry_at = Instant::now() + RETRY_PAUSE;
@@ -121,24 +122,18 @@ impl Client {
         keeps_engine: bool,
         until: Instant,
     ) -> Result<ChangeStatus, ClientError> {
-        // An older node would close the connection. The greeting of lane 0 states the version.
-        self.status(node, ShardId(0), until.saturating_duration_since(Instant::now()))?;
-        if self.versions(node).is_some_and(|versions| versions.wire_max < CHANGES_SINCE) {
+        let version = self.wire_version(node, shard, until)?;
+        if version < CHANGES_SINCE {
             return self.ask_older_leader(node, shard, change, until);
         }
-        let is_guarded = keeps_engine && self.versions(node).is_some_and(|versions| versions.wire_max >= ADVICE_SINCE);
+        let is_guarded = keeps_engine && version >= ADVICE_SINCE;
         let answer = self.request(node, shard, until, |request| match change {
             Some(MemberChange::Set { voters, learners }) if is_guarded => {
                 Request::GuardedChange { request, shard, voters, learners }
             }
             _ => Request::Change { request, shard, change },
         });
-        match answer? {
-            Response::Records(answer) => {
-                ChangeStatus::decode(&answer.bytes).map_err(|error| ClientError::malformed(node, error))
-            }
-            answer => Err(unexpected_response(node, answer)),
-        }
+        ChangeStatus::decode(&answer?.into_records(node)?.bytes).map_err(|error| ClientError::malformed(node, error))
     }
 
     /// Checks a change on behalf of a leader that checks none, and then requests it.

@@ -4,7 +4,6 @@ use core::time::Duration;
 use std::time::Instant;
 
 use super::saves::CheckpointRequestError;
-use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError, after};
 use crate::types::{NodeId, ShardId};
 use crate::wire::client::{Request, ResyncProblem, ResyncReceipt, ResyncStep};
@@ -61,9 +60,7 @@ impl Client {
         }
         let until = after(timeout);
         for party in [node, source] {
-            // An older node would close the connection. Its greeting states the version.
-            self.status(party, ShardId(0), self.options.deadline)?;
-            if self.versions(party).is_none_or(|versions| versions.wire_max < ADVICE_SINCE) {
+            if self.wire_version(party, ShardId(0), after(self.options.deadline))? < ADVICE_SINCE {
                 return Err(ResyncError::Unsupported(party));
             }
         }
@@ -93,10 +90,8 @@ impl Client {
     fn resync_step(&mut self, node: NodeId, step: ResyncStep, until: Instant) -> Result<(), ResyncError> {
         let shard = ShardId(0);
         let body = match self.request(node, shard, until, |request| Request::Resync { request, shard, step }) {
-            Ok(Response::Records(body)) => body.bytes,
-            Ok(other) => return Err(unexpected_response(node, other).into()),
             Err(ClientError::Timeout { .. }) => return Err(ResyncError::TimedOut(node)),
-            Err(error) => return Err(error.into()),
+            answer => answer?.into_records(node)?.bytes,
         };
         let receipt = body.first_chunk::<8>().map(|bytes| bytemuck::cast::<_, ResyncReceipt>(*bytes));
         let result = receipt.and_then(|receipt| receipt.result_of(0));

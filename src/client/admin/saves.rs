@@ -2,7 +2,6 @@
 
 use core::time::Duration;
 
-use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError, after};
 use crate::health::Problem;
 use crate::types::{NodeId, ShardId};
@@ -44,16 +43,12 @@ impl Client {
     pub fn save_checkpoint(&mut self, node: NodeId, timeout: Duration) -> Result<(), CheckpointRequestError> {
         let shard = ShardId(0);
         let until = after(timeout);
-        // An older node would close the connection. Its greeting states the version.
-        self.status(node, shard, self.options.deadline)?;
-        if self.versions(node).is_none_or(|versions| versions.wire_max < ADVICE_SINCE) {
+        if self.wire_version(node, shard, after(self.options.deadline))? < ADVICE_SINCE {
             return Err(CheckpointRequestError::Unsupported(node));
         }
         let body = match self.request(node, shard, until, |request| Request::Checkpoint { request, shard }) {
-            Ok(Response::Records(body)) => body.bytes,
-            Ok(other) => return Err(unexpected_response(node, other).into()),
             Err(ClientError::Timeout { .. }) => return Err(CheckpointRequestError::TimedOut(node, timeout)),
-            Err(error) => return Err(error.into()),
+            answer => answer?.into_records(node)?.bytes,
         };
         match SaveAnswer::decode(&body).ok_or_else(|| ClientError::malformed(node, "an unknown end of a checkpoint"))? {
             SaveAnswer::Saved => Ok(()),

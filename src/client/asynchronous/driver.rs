@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use super::AppendError;
-use crate::client::{Client, ClientOptions, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
+use crate::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use crate::os::fork;
 use crate::types::EntryId;
 
@@ -34,8 +34,6 @@ pub(super) struct ClientDriver {
     /// A copy of the client's descriptor.
     events: AsyncFd<std::os::fd::OwnedFd>,
     client: Client,
-    /// The present members and the founding, for readers and writers with connections of their own.
-    pub(super) options: watch::Sender<ClientOptions>,
     queue: mpsc::Receiver<QueuedSubmit>,
     /// Whether a handle still exists.
     is_open: bool,
@@ -55,7 +53,6 @@ impl ClientDriver {
     pub(super) fn new(client: Client, queue: mpsc::Receiver<QueuedSubmit>) -> io::Result<ClientDriver> {
         Ok(ClientDriver {
             events: watch(&client)?,
-            options: watch::Sender::new(client.present_options()),
             client,
             queue,
             is_open: true,
@@ -69,7 +66,6 @@ impl ClientDriver {
         while self.is_open || self.held.is_some() || !self.replies.is_empty() {
             self.submit_queued();
             let ended = self.client.poll(Duration::ZERO, &mut self.completions);
-            self.publish_options();
             if ended > 0 {
                 self.reply();
                 // The client sends nothing in a poll that has outcomes.
@@ -79,14 +75,6 @@ impl ClientDriver {
                 }
             }
             self.wait().await;
-        }
-    }
-
-    fn publish_options(&self) {
-        let is_present =
-            |it: &ClientOptions| it.founding == self.client.foundings.own && it.members == self.client.known_members();
-        if !is_present(&self.options.borrow()) {
-            self.options.send_replace(self.client.present_options());
         }
     }
 

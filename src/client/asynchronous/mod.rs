@@ -9,13 +9,15 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
 pub use self::writer::AsyncWriter;
 use super::inherited::check_process;
-use super::{Client, ClientError, ClientOptions, Reader, Submit, SubmitError, SubmitOutcome, Writer, WriterError};
+use super::{
+    Client, ClientError, ClientOptions, Reader, SharedView, Submit, SubmitError, SubmitOutcome, Writer, WriterError,
+};
 use crate::os::fork::ForkGeneration;
 use crate::types::{EntryId, Index, ShardId};
 
@@ -37,7 +39,7 @@ const QUEUED_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct AsyncClient {
     queue: mpsc::Sender<QueuedSubmit>,
-    options: watch::Receiver<ClientOptions>,
+    view: Arc<SharedView>,
     /// Held while the writer of a shard is opened.
     openings: Arc<Mutex<BTreeMap<ShardId, Arc<Mutex<()>>>>>,
     generation: ForkGeneration,
@@ -65,10 +67,10 @@ impl AsyncClient {
         let client =
             unblock(move || Client::connect(ClientOptions { spin: core::time::Duration::ZERO, ..options })).await?;
         let (queue, submits) = mpsc::channel(QUEUED_MAX);
+        let view = Arc::clone(&client.view);
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
-        let options = driver.options.subscribe();
         tokio::spawn(driver.run());
-        Ok(AsyncClient { queue, options, openings: Arc::default(), generation: ForkGeneration::current() })
+        Ok(AsyncClient { queue, view, openings: Arc::default(), generation: ForkGeneration::current() })
     }
 
     /// Appends a record, and returns its entry once a quorum has it. The client follows changes of the leader, and
@@ -89,16 +91,12 @@ impl AsyncClient {
     /// Returns the committed records of a shard from this index on, and then each new record. The stream has a thread
     /// and connections of its own, and changes to another node when its node fails.
     pub async fn follow(&self, shard: ShardId, from: Index) -> Result<RecordStream, ClientError> {
-        check_process(self.generation)?;
-        let options = self.options.borrow().clone();
-        RecordStream::start(unblock(move || Reader::open_any(options, shard, from)).await?)
+        RecordStream::start(Reader::of_any(self.handle().await?, shard, from)?)
     }
 
     /// Like [`AsyncClient::follow`], from the oldest record that a node still has.
     pub async fn follow_oldest(&self, shard: ShardId) -> Result<RecordStream, ClientError> {
-        check_process(self.generation)?;
-        let options = self.options.borrow().clone();
-        let mut reader = unblock(move || Reader::open_any(options, shard, Index(1))).await?;
+        let mut reader = Reader::of_any(self.handle().await?, shard, Index(1))?;
         reader.seek_oldest();
         RecordStream::start(reader)
     }
@@ -109,20 +107,25 @@ impl AsyncClient {
         // An opening may be in flight when its future is dropped, and must not replace the writer of a later call.
         let opening = Arc::clone(self.openings.lock().await.entry(shard).or_default());
         let turn = opening.lock_owned().await;
-        let options = self.options.borrow().clone();
+        let client = self.handle().await?;
         let (wish, _wanted) = oneshot::channel::<()>();
         let (writer, _turn) =
-            unblock(move || Ok((Writer::open_while(options, shard, || !wish.is_closed()), turn))).await?;
-        Ok(AsyncWriter::new(writer?, self.options.clone())?)
+            unblock(move || Ok((Writer::open_while(client, shard, || !wish.is_closed()), turn))).await?;
+        Ok(AsyncWriter::new(writer?)?)
     }
 
     /// Lets all nodes drop the shard's entries up to `through`, as [`Client::release`] does. Each call has connections
     /// of its own.
     pub async fn release(&self, shard: ShardId, through: Index) -> Result<(), ClientError> {
+        let mut client = self.handle().await?;
+        unblock(move || client.release(shard, through, client.options.deadline).map(drop)).await
+    }
+
+    /// Opens another handle of the client's view.
+    async fn handle(&self) -> Result<Client, ClientError> {
         check_process(self.generation)?;
-        let options = self.options.borrow().clone();
-        let deadline = options.deadline;
-        unblock(move || Client::connect(options)?.release(shard, through, deadline).map(drop)).await
+        let view = Arc::clone(&self.view);
+        unblock(move || Client::join(view, None)).await
     }
 
     async fn send(&self, fields: Submit<'static>, payload: Vec<u8>) -> Result<EntryId, AppendError> {

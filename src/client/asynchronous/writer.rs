@@ -5,10 +5,9 @@ use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 use tokio::io::unix::AsyncFd;
-use tokio::sync::watch::Receiver;
 
 use super::driver::{WAIT_MAX, watch};
-use crate::client::{ClientError, ClientOptions, SubmitError, Writer, WriterError};
+use crate::client::{ClientError, SubmitError, Writer, WriterError};
 use crate::types::Index;
 
 /// A [`Writer`] for tokio, from [`AsyncClient::writer`](super::AsyncClient::writer). It has connections of its own and
@@ -19,14 +18,12 @@ pub struct AsyncWriter {
     /// A copy of the writer's descriptor.
     events: AsyncFd<OwnedFd>,
     writer: Writer,
-    /// The members that its client knows. An idle writer misses their changes.
-    options: Receiver<ClientOptions>,
 }
 
 impl AsyncWriter {
-    pub(super) fn new(writer: Writer, options: Receiver<ClientOptions>) -> Result<AsyncWriter, ClientError> {
+    pub(super) fn new(writer: Writer) -> Result<AsyncWriter, ClientError> {
         let events = watch(&writer.client).map_err(|error| ClientError::System(error.to_string()))?;
-        Ok(AsyncWriter { events, writer, options })
+        Ok(AsyncWriter { events, writer })
     }
 
     /// Takes a record like [`Writer::submit`], and waits while too many are outstanding. The record leaves during such
@@ -81,7 +78,6 @@ impl AsyncWriter {
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
-            self.writer.client.add_unknown_members(&self.options.borrow().members);
             let now = Instant::now();
             let due = now + self.writer.client.next_wait(now, now + WAIT_MAX);
             tokio::select! {

@@ -6,6 +6,7 @@ use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use super::{Attachment, RingError};
 use crate::client::RequestId;
 use crate::client::records::CommittedItem;
+use crate::client::records::Cursor;
 use crate::client::tail::{ReadError, TailReader};
 use crate::limits::APPEND_BYTES_MAX;
 use crate::raft::Role;
@@ -141,7 +142,7 @@ impl EngineStream {
     /// the node's log holds. Replaces an earlier call.
     pub fn follow(&mut self, from: Index) {
         self.has_read = self.has_followed();
-        self.tail = Some(TailReader::new(self.ring.options.shard, from, self.ring.read_bytes_max()));
+        self.tail = Some(TailReader::new(Cursor::at_record(self.ring.options.shard, from), self.ring.read_bytes_max()));
     }
 
     /// The attachment, for submits and other requests.

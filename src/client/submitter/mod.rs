@@ -13,6 +13,7 @@
 mod deadlines;
 mod leader;
 mod lookup;
+pub(crate) mod request;
 mod route;
 mod send;
 mod slots;

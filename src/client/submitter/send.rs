@@ -7,7 +7,7 @@ use super::{RequestSink, SubmitOutcome, SubmitStage, Submitter, wire_id};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::payload_crc;
 use crate::types::{ShardId, Time};
-use crate::wire::client::{EarlierMember, Request, SubmitRequest};
+use crate::wire::client::{EarlierMember, Request, SubmitRequest, UNMATCHED_REQUEST};
 
 impl Submitter {
     /// Whether submits wait to be sent or looked up.
@@ -119,7 +119,13 @@ impl Submitter {
             return self.ask(shard, slot, sink, now);
         }
         while sink.has_room(slot) && !self.has_parts(slot) {
-            let Some(id) = self.route(shard).send_next() else { return };
+            let route = self.route(shard);
+            let is_first = !route.has_in_flight();
+            let Some(id) = route.send_next() else { return };
+            // The numbers of a writer's records already rule out a gap.
+            if self.options.strict_order && is_first && self.slots[slot].has_chains && !self.pending[&id].is_numbered {
+                sink.push(slot, &Request::Chain { request: UNMATCHED_REQUEST, shard }, &[]);
+            }
             self.start_flight(id, slot, now);
             // A node closes the connection after a request that it does not know.
             if self.pending[&id].is_numbered && !self.slots[slot].has_writers {

@@ -43,6 +43,8 @@ pub(super) struct SlotState {
     pub(super) watches: SlotWatches,
     /// Whether the node is connected, and supports writers.
     pub(super) has_writers: bool,
+    /// Whether the node is connected, and supports chains of submits.
+    pub(super) has_chains: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -129,6 +131,11 @@ impl Submitter {
     /// Notes that a node supports writers. Follows [`Submitter::on_connected`].
     pub(crate) fn enable_writers(&mut self, slot: usize) {
         self.slots[slot].has_writers = true;
+    }
+
+    /// Notes that a node supports chains of submits. Follows [`Submitter::on_connected`].
+    pub(crate) fn enable_chains(&mut self, slot: usize) {
+        self.slots[slot].has_chains = true;
     }
 
     /// Returns whether submits are in flight on a connection.
@@ -224,6 +231,7 @@ impl SlotState {
         self.reconnect_at = reconnect_at;
         self.partial = None;
         self.has_writers = false;
+        self.has_chains = false;
         core::mem::take(&mut self.is_overdue)
     }
 

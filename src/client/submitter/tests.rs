@@ -487,3 +487,22 @@ fn silent_member_is_left_although_the_deadline_is_shorter_than_the_timeout_of_a_
     script.submit();
     script.expect(1, Sent::Status);
 }
+
+#[test]
+fn request_leaves_a_frozen_leader_early_and_waits_longer_for_a_slow_one() {
+    use super::request::{AttemptFailure, Repeat, RequestStep};
+    let submitter = Script::with_submits(1).0.submitter;
+    let times = (Duration::from_secs(600), Duration::from_secs(1));
+    let mut request = submitter.begin_request((SHARD, Repeat::UntilDecided), Some(2), times, Time(0));
+    let mut now = Time(0);
+    for (member, seconds) in [(2, 1), (0, 2), (1, 4)] {
+        let end = request.begin_attempt(now);
+        assert_eq!((request.member(), end.since(now).as_secs()), (member, seconds));
+        let RequestStep::AskAt(next) = request.on_failure(&submitter, AttemptFailure::NoAnswer, end) else { panic!() };
+        now = next;
+    }
+    let busy = AttemptFailure::Rejected(SubmitOutcome::Busy(BusyReason::Room));
+    assert_eq!(request.on_failure(&submitter, busy, now), RequestStep::AskAt(now.plus(OPTIONS.retry_pause)));
+    assert_eq!(request.member(), 2);
+    assert_eq!(request.on_failure(&submitter, busy, Time(0).plus(times.0)), RequestStep::Rejected);
+}

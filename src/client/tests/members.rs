@@ -165,16 +165,22 @@ fn time_without_attempts_does_not_count_as_silence() {
 }
 
 #[test]
-fn client_that_was_not_polled_adopts_the_members_of_another() {
-    let (mut idle, one) = connect(options(&[]), |end, _| end.wait_until_closed());
-    let (mut polled, other) = connect(options(&[]), |end, _| end.wait_until_closed());
-    polled.learn_addresses(0, "4=127.0.0.1:4").unwrap();
-    let configured = idle.known_members()[0].clone();
-    idle.adopt_members(&polled);
-    assert_eq!(idle.known_members(), [configured, polled.known_members()[1].clone()]);
-    idle.addresses[0].on_attempt(&idle.slots[0].address, false);
-    assert_eq!(idle.addresses[0].best(), &polled.known_members()[0].1);
-    finish((idle, polled), [one, other]);
+fn idle_handle_finds_the_members_that_another_handle_has_learnt() {
+    let (mut polled, one) = connect(options(&[]), |end, listener| {
+        let _other = FakeConnection::accept(&listener, 1);
+        end.wait_until_closed();
+    });
+    let mut idle = polled.handle().unwrap();
+    let successor = fake(4);
+    polled.learn_addresses(0, &format!("4={}", successor.member.1)).unwrap();
+    finish(polled, [one]);
+    let successor = play(successor, |mut end, _| {
+        while let Some(asked) = end.next_or_closed() {
+            end.reply(&Reply::ReadIndex { request: asked.request(), index: Index(9) }, &[]);
+        }
+    });
+    assert_eq!(idle.read_index(ShardId(0), PATIENCE), Ok((NodeId(4), Index(9))));
+    finish(idle, [successor]);
 }
 
 #[test]

@@ -87,9 +87,30 @@ fn a_reader_gives_whole_records() {
     let whole =
         [(2, 2, b"one".to_vec()), (3, 5, b"two-parts".to_vec()), (8, 8, b"three".to_vec()), (11, 11, b"four".to_vec())];
     for from in 0..=12 {
-        let expected: Vec<_> = whole.iter().filter(|(first, ..)| *first >= from).cloned().collect();
+        let expected: Vec<_> = whole.iter().filter(|(_, last, _)| *last >= from).cloned().collect();
         assert_eq!(read_all(log_with_parts(), from).unwrap(), expected, "from {from}");
     }
+}
+
+#[test]
+fn reader_continues_where_an_earlier_node_has_cut_a_record() {
+    let (client, node) = connect(options(&[]), |mut end, _| {
+        while let Some(asked) = end.next_or_closed() {
+            match asked {
+                ReceivedRequest::Read { request, from: Index(from @ 4..), .. } => {
+                    let body = log_with_parts()[from as usize - 1..].concat();
+                    end.reply(&Reply::Records { request, next: Index(12), commit: Index(11), records: &[] }, &body);
+                }
+                ReceivedRequest::Read { .. } => end.outcome(&asked, wire::Outcome::Compacted { first: Index(4) }),
+                _ => {}
+            }
+        }
+    });
+    let mut reader = Reader::of_any(client, ShardId(1), Index(5)).unwrap();
+    let first = reader.next_record(Duration::ZERO).unwrap_err().first_index().unwrap();
+    reader.seek(first);
+    assert_eq!(reader.next_record(Duration::ZERO).unwrap().unwrap().payload, b"three");
+    finish(reader, [node]);
 }
 
 #[test]

@@ -80,6 +80,13 @@ pub struct TransactionReader {
     merge: StreamMerge,
 }
 
+impl super::Client {
+    /// Opens a reader like [`TransactionReader::open_any`], which shares this client's knowledge of the cluster.
+    pub fn transactions(&self) -> Result<TransactionReader, TransactionReadError> {
+        TransactionReader::of_any(self.handle()?)
+    }
+}
+
 impl TransactionReader {
     /// Creates a reader that may use any node, and changes nodes like [`Reader::open_any`]. Fails if no node can be
     /// reached, or the cluster serves no engine.
@@ -90,6 +97,11 @@ impl TransactionReader {
     /// Creates a reader of `node` alone. Fails if the node cannot be reached, or the cluster serves no engine.
     pub fn open(options: ClientOptions, node: NodeId) -> Result<TransactionReader, TransactionReadError> {
         TransactionReader::new(Reader::open(options, node, REGISTRY_SHARD, Index(1))?)
+    }
+
+    /// Turns a handle into a reader that may use any node.
+    pub(crate) fn of_any(client: super::Client) -> Result<TransactionReader, TransactionReadError> {
+        TransactionReader::new(Reader::of_any(client, REGISTRY_SHARD, Index(1))?)
     }
 
     fn new(reader: Reader) -> Result<TransactionReader, TransactionReadError> {

@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use super::{StreamExtent, StreamLogs};
 use crate::client::inherited::check_process;
-use crate::client::requests::{Response, unexpected_response};
 use crate::client::{ClientError, Reader, Records, after};
 use crate::log::record::{self, RecordKind};
 use crate::types::{Index, NodeId, ShardId, Stamp};
@@ -73,10 +72,7 @@ impl RemoteLogs {
         timeout: Duration,
         make: impl FnOnce(u64) -> Request<'static>,
     ) -> Result<Records, ClientError> {
-        match self.reader.client.request(node, shard, after(timeout), make)? {
-            Response::Records(records) => Ok(records),
-            answer => Err(unexpected_response(node, answer)),
-        }
+        self.reader.client.request(node, shard, after(timeout), make)?.into_records(node)
     }
 
     fn extent_on(&mut self, node: NodeId, shard: ShardId, timeout: Duration) -> Result<StreamExtent, ClientError> {

@@ -1,18 +1,14 @@
 //! The lane's clients. The replies that one input of a turn causes share one frame per client.
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::assembly::{RecordAssembly, RecordParts};
+use super::chains::SubmitChains;
 use super::rejections::RejectedSubmits;
 use crate::io::{ClientId, ClientTransport};
-use crate::types::{Access, EntryId, Index, Time, Timestamp};
+use crate::types::{Access, EntryId, Index, ShardId, Time, Timestamp};
 use crate::wire::client::{Outcome, Reply, Request};
 use crate::wire::frame::{FrameBuilder, FrameKind, encode_head};
-
-/// Received bytes from which the longest unfinished record keeps its memory.
-const HEAD_START_BYTES: usize = 2 * crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 
 /// Refers to a client in [`Clients`]. It stays valid after the client has disconnected: replies are then dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +39,9 @@ pub(crate) struct ClientSlot {
     replies: FrameBuilder,
     /// Frames that were filled before the end of the turn.
     full_frames: Vec<Vec<u8>>,
-    /// The large record that this client is sending.
-    assembly: Option<RecordAssembly>,
+    /// The request number of the large record that this client is sending, even if that record is rejected.
+    large_request: Option<u64>,
+    pub(crate) chains: SubmitChains,
     /// Accepted requests of the frame that the transport offers again.
     accepted_requests: usize,
     /// The turn that first deferred the client's next submit.
@@ -74,7 +71,8 @@ impl Clients {
                 open: false,
                 replies: FrameBuilder::new(FrameKind::Reply),
                 full_frames: Vec::new(),
-                assembly: None,
+                large_request: None,
+                chains: SubmitChains::default(),
                 accepted_requests: 0,
                 deferred_at: None,
                 pending_submits: 0,
@@ -114,7 +112,7 @@ impl Clients {
     pub(crate) fn send_go_away_if_idle(&mut self, id: ClientId) -> bool {
         let Some(&slot) = self.by_id.get(&id) else { return false };
         let entry = &self.slots[slot as usize];
-        let is_idle = entry.pending_submits == 0 && entry.pending_requests == 0 && entry.assembly.is_none();
+        let is_idle = entry.pending_submits == 0 && entry.pending_requests == 0 && entry.large_request.is_none();
         if is_idle && !self.sent_go_away {
             self.push(slot, &Reply::GoAway);
             self.slots[slot as usize].sent_go_away = true;
@@ -169,15 +167,15 @@ impl Clients {
         self.by_id.len()
     }
 
-    /// Removes a client. Returns its unfinished large record, whose memory the caller must account for.
-    pub(crate) fn close(&mut self, id: ClientId) -> Option<RecordAssembly> {
-        let slot = self.by_id.remove(&id)?;
+    pub(crate) fn close(&mut self, id: ClientId) {
+        let Some(slot) = self.by_id.remove(&id) else { return };
         let entry = &mut self.slots[slot as usize];
         entry.open = false;
         entry.replies.clear();
         entry.full_frames.clear();
+        entry.large_request = None;
+        entry.chains = SubmitChains::default();
         self.free.push(slot);
-        entry.assembly.take()
     }
 
     pub(crate) fn find(&self, id: ClientId) -> Option<ClientRef> {
@@ -201,34 +199,14 @@ impl Clients {
         &mut self.slots[client.slot as usize].deferred_at
     }
 
-    /// The client's unfinished large record, or `None` if it has disconnected.
-    pub(crate) fn assembly(&mut self, client: ClientRef) -> Option<&mut Option<RecordAssembly>> {
-        self.id(client)?;
-        Some(&mut self.slots[client.slot as usize].assembly)
+    /// The request number of the large record that the client is sending.
+    pub(crate) fn large_request(&mut self, client: ClientRef) -> &mut Option<u64> {
+        &mut self.slots[client.slot as usize].large_request
     }
 
-    pub(crate) fn is_assembling(&self, client: ClientRef) -> bool {
-        self.id(client).is_some() && self.slots[client.slot as usize].assembly.is_some()
-    }
-
-    /// Rejects a large record in favour of the caller's, which has `than_bytes`. Returns its client and parts. That is
-    /// the longest one, unless it has a head start: records that always yield to shorter ones would never end.
-    pub(crate) fn reject_long(&mut self, than_bytes: usize) -> Option<(ClientRef, Box<RecordParts>)> {
-        let len_bytes = |slot: &ClientSlot| match &slot.assembly {
-            Some(RecordAssembly::Receiving(parts)) => parts.len_bytes(),
-            _ => 0,
-        };
-        let (longest, longest_bytes) = (0..).zip(self.slots.iter().map(len_bytes)).max_by_key(|(_, bytes)| *bytes)?;
-        let is_ahead = than_bytes > longest_bytes && than_bytes >= HEAD_START_BYTES;
-        let spared = Some(longest).filter(|_| !is_ahead && longest_bytes >= HEAD_START_BYTES);
-        let others = (0..).zip(&mut self.slots).filter(|(slot, _)| Some(*slot) != spared);
-        let (slot, entry) = others.max_by_key(|(_, slot)| len_bytes(slot))?;
-        if len_bytes(entry) <= if is_ahead { 0 } else { than_bytes } {
-            return None;
-        }
-        let Some(RecordAssembly::Receiving(parts)) = entry.assembly.take() else { return None };
-        entry.assembly = Some(RecordAssembly::Rejected { request: parts.request() });
-        Some((ClientRef { slot, generation: entry.generation }, parts))
+    /// Begins a chain of the client's submits to a shard.
+    pub(crate) fn begin_chain(&mut self, client: ClientRef, shard: ShardId) {
+        self.slots[client.slot as usize].chains.begin(shard);
     }
 
     /// Limits the requests that a client may make.
@@ -246,7 +224,10 @@ impl Clients {
     }
 
     /// Answers a submit that was not accepted.
-    pub(crate) fn reject_submit(&mut self, client: ClientRef, request: u64, outcome: Outcome) {
+    pub(crate) fn reject_submit(&mut self, client: ClientRef, shard: ShardId, request: u64, outcome: Outcome) {
+        if let Some(slot) = self.slot(client) {
+            slot.chains.on_rejected(shard, outcome);
+        }
         self.rejected_submits.count(&outcome);
         self.answer(client, request, outcome);
     }

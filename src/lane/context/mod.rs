@@ -2,6 +2,7 @@
 
 pub(super) mod assembly;
 pub(super) mod backlogs;
+mod chains;
 pub(super) mod clients;
 pub(super) mod connections;
 pub(super) mod drain;
@@ -23,6 +24,7 @@ pub(super) mod window;
 
 use core::ops::Range;
 
+use self::assembly::LargeRecords;
 use self::backlogs::CatchUps;
 use self::clients::Clients;
 use self::connections::ConnectedPeers;
@@ -66,8 +68,9 @@ pub(super) struct Context<P: Platform> {
     pub(super) active: ShardSet,
     /// Shards whose streams the next update visits, besides the active shards.
     pub(super) due_streams: ShardSet,
-    /// Shards that are appending a large record.
-    pub(super) large_records: ShardSet,
+    pub(super) large_records: LargeRecords,
+    /// Shards with waiting releases.
+    pub(super) releasing: ShardSet,
     /// Shards whose search for a writer's state waits for a read. They are active at each check of health.
     pub(super) searching: ShardSet,
     pub(super) timers: Timers,
@@ -104,7 +107,8 @@ impl<P: Platform> Context<P> {
             facts: NodeFacts::own(),
             active,
             due_streams: ShardSet::new(shards),
-            large_records: ShardSet::new(shards),
+            large_records: LargeRecords::default(),
+            releasing: ShardSet::new(shards),
             searching: ShardSet::new(shards),
             timers: Timers::new(shards, now),
             admission: AdmissionState::default(),
@@ -151,8 +155,6 @@ impl<P: Platform> Context<P> {
 /// The memory that decides whether the lane admits a submit.
 #[derive(Default)]
 pub(super) struct AdmissionState {
-    /// The memory of all large records that are being received or appended.
-    pub(super) assembling_bytes: usize,
     /// A submit has found no memory in this turn. Later ones wait too, or short submits could starve a long one.
     pub(super) is_log_busy: bool,
     /// The length of the last record that the log had no room for, and the time of its rejection.

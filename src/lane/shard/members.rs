@@ -100,18 +100,26 @@ impl Shard {
 
     /// As leader, takes the next step of a change. Called at each tick.
     pub(crate) fn continue_change<P: Platform>(&mut self, cx: &mut Context<P>) {
-        let members = self.raft.members();
-        let is_complete = !members.is_changing() && members.learners.is_empty();
-        let is_settled = is_complete && members.voters.contains(cx.options.node);
-        if is_settled || cx.drain.is_requested() {
-            return;
-        }
-        if let Some(members) = self.raft.next_safe_members(cx.now, |node| cx.connected_peers.store_tag(node)) {
-            self.append_members(cx, members);
-        } else if self.raft.must_leave() {
+        if self.has_open_change(cx) && !self.append_next_members(cx) && self.raft.must_leave() {
             self.hand_over(cx, HandoverReason::Leaving, self.transfer_attempts.made);
             self.transfer_attempts.made += 1;
         }
+    }
+
+    /// Returns whether the members may need another step from this node.
+    pub(super) fn has_open_change<P: Platform>(&self, cx: &Context<P>) -> bool {
+        let members = self.raft.members();
+        let is_complete = !members.is_changing() && members.learners.is_empty();
+        let is_settled = is_complete && members.voters.contains(cx.options.node);
+        !is_settled && !cx.drain.is_requested()
+    }
+
+    /// As leader, tries to append the next members of a change. Returns whether such members are due.
+    pub(super) fn append_next_members<P: Platform>(&mut self, cx: &mut Context<P>) -> bool {
+        let next = self.raft.next_safe_members(cx.now, |node| cx.connected_peers.store_tag(node));
+        let Some(members) = next else { return false };
+        self.append_members(cx, members);
+        true
     }
 
     /// Appends an entry that names these members. Returns false if the log has no room for it, or a large record is

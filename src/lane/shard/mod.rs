@@ -19,7 +19,7 @@ mod legacy;
 mod members;
 pub(super) mod noop;
 pub(super) mod reads;
-mod release;
+pub(super) mod release;
 pub(super) mod report;
 pub(super) mod rest;
 pub(super) mod stream;
@@ -28,12 +28,14 @@ mod watchers;
 mod writer;
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use self::balance::LeaderBalance;
 use self::large_records::LargeRecord;
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::reads::Reads;
+use self::release::ReleaseRequest;
 use self::report::CommitSamples;
 use self::rest::{Rest, RestState};
 use self::stream::ShardStream;
@@ -80,6 +82,7 @@ pub(super) struct Shard {
     last_release: (Term, Index),
     /// Last index that clients have released in a term of this leader, which may not know yet that it is committed.
     requested_release: (Term, Index),
+    waiting_releases: Vec<ReleaseRequest>,
     pub(super) reads: Reads,
     pub(super) watchers: Watchers,
     pub(super) stream: ShardStream,
@@ -129,6 +132,7 @@ impl Shard {
             large_record: None,
             last_release: (Term(0), Index::ZERO),
             requested_release: (Term(0), Index::ZERO),
+            waiting_releases: Vec::new(),
             reads: Reads::default(),
             watchers: Watchers::default(),
             stream: ShardStream::default(),
@@ -150,9 +154,6 @@ impl Shard {
         submit: &SubmitRequest<'_>,
         class: RecordClass,
     ) -> Admission {
-        if self.large_record.is_some() {
-            return Admission::Deferred;
-        }
         let rejection = self.submit_rejection(cx, client, submit.term);
         let &SubmitRequest { request, timestamp, epoch, acks, session, .. } = submit;
         if rejection.is_none()
@@ -175,7 +176,7 @@ impl Shard {
             Ok(id) => self.await_acks(cx, acks, AcceptedSubmit { id, client, request, timestamp }),
             Err(outcome) => {
                 self.note_rejected(cx, Stamp::new(epoch, timestamp), &outcome);
-                cx.clients.reject_submit(client, request, outcome);
+                cx.clients.reject_submit(client, self.id, request, outcome);
             }
         }
         Admission::Done
@@ -188,7 +189,11 @@ impl Shard {
         client: ClientRef,
         term: Term,
     ) -> Option<Outcome> {
-        let own = cx.clients.slot(client).map_or(0, |it| it.pending_submits);
+        let slot = cx.clients.slot(client);
+        if let Some(outcome) = slot.as_ref().and_then(|slot| slot.chains.rejection(self.id)) {
+            return Some(outcome);
+        }
+        let own = slot.map_or(0, |slot| slot.pending_submits);
         let is_busy = !has_share(own, self.pending_submits(), SUBMITS_PENDING_MAX);
         self.append_rejection(cx)
             .or_else(|| self.term_rejection(term))
@@ -240,6 +245,7 @@ impl Shard {
     }
 
     fn propose<P: Platform>(&mut self, cx: &mut Context<P>, entry: &NewEntry) -> Result<EntryId, Outcome> {
+        debug_assert!(self.large_record.is_none(), "no entry lies between the parts of a record");
         // All parts of a record have the stamp of the first.
         if entry.flags & FLAG_CONTINUES == 0 {
             self.check_stamp(cx, Stamp::new(entry.epoch, entry.timestamp))?;

@@ -36,6 +36,8 @@ pub(crate) struct Reads {
     awaiting_commit: Vec<LogRead>,
     /// Requests for the index of a linearizable read.
     indexes: VecDeque<ReadIndexRequest>,
+    /// All entries of the log before this index are later parts of a dropped record.
+    whole_from: Index,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -222,6 +224,19 @@ impl Shard {
         count
     }
 
+    /// Answers a read of dropped records with the index of the next whole record, because the log may begin inside a
+    /// record. Returns false while that search waits for the disk.
+    #[cold]
+    fn answer_dropped<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) -> bool {
+        let first = &mut self.reads.whole_from;
+        *first = cx.log.first(self.id).max(*first);
+        let is_found = cx.log.raise_to_record_start(self.id, first, self.applied);
+        if is_found {
+            cx.clients.answer(read.client, read.request, Outcome::Compacted { first: *first });
+        }
+        is_found
+    }
+
     /// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.
     #[cold]
     pub(crate) fn answer_unreadable<P: Platform>(
@@ -274,7 +289,7 @@ impl Shard {
 /// A node with entries that its leader has lost serves no records, because a leader confirms only an index.
 fn serve_read<P: Platform>(
     cx: &mut Context<P>,
-    source: &Shard,
+    source: &mut Shard,
     read: LogRead,
     transport: &mut P::ClientTransport,
 ) -> bool {
@@ -305,8 +320,7 @@ fn serve_read<P: Platform>(
     // Entry 1 is a no-op, which an index does not tell. In an engine's stream it may stand for an imported database.
     let first_record = if cx.streams.is_some() { from } else { from.max(Index(2)) };
     if from < first && first_record <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
-        cx.clients.answer(client, request, Outcome::Compacted { first });
-        return true;
+        return source.answer_dropped(cx, read);
     }
     // The client reads on from there. No record is missing.
     let is_skipping = from < first;

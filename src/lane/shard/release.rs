@@ -1,17 +1,43 @@
-//! Releases: entries that let all nodes drop earlier entries.
+//! Releases: entries that let all nodes drop earlier entries. A release ends between two records.
 
 use super::{Shard, empty_entry};
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
+use crate::lane::context::clients::{AcceptedSubmit, ClientRef, has_share};
+use crate::limits::READS_WAITING_MAX;
 use crate::log::NewEntry;
 use crate::log::record::RecordKind;
 use crate::raft::Role;
-use crate::types::{Acks, Index, Timestamp};
+use crate::types::{Acks, Index, Term, Timestamp};
 use crate::wire::client::{BusyReason, Outcome};
 
+/// A release that a leader has accepted. It may wait for a read of the log, or for a large record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReleaseRequest {
+    client: ClientRef,
+    request: u64,
+    term: Term,
+    /// The last entry to release. It moves down to the end of a record.
+    through: Index,
+    is_rounded: bool,
+}
+
+/// Continues the releases that wait, and removes those that have ended.
+#[cold]
+pub(crate) fn continue_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+    let mut from = 0;
+    while let Some(at) = cx.releasing.next(from) {
+        cx.releasing.remove(at);
+        for release in core::mem::take(&mut shards[at].waiting_releases) {
+            cx.clients.remove_request(release.client);
+            shards[at].continue_release(cx, release);
+        }
+        from = at + 1;
+    }
+}
+
 impl Shard {
-    /// Appends a release: no node needs the committed entries up to `through` any more. The streams of an
+    /// Appends a release: no node needs the committed records that end at `through` or before. The streams of an
     /// engine accept none.
     pub(crate) fn release<P: Platform>(
         &mut self,
@@ -20,33 +46,61 @@ impl Shard {
         request: u64,
         through: Index,
     ) {
-        let is_invalid = through > self.raft.last().index || cx.is_stream(self.id);
-        if self.raft.role() == Role::Leader && !is_invalid {
+        let last = self.raft.last().index;
+        if through > last || cx.is_stream(self.id) {
+            return cx.clients.answer(client, request, self.append_rejection(cx).unwrap_or(Outcome::Invalid));
+        }
+        let waiting = self.waiting_releases.len();
+        if !has_share(cx.clients.pending_requests(client), waiting, READS_WAITING_MAX) {
+            return cx.clients.answer(client, request, Outcome::Busy(BusyReason::Earlier));
+        }
+        let unfinished_parts = self.large_record.as_ref().map_or(0, |record| record.appended_parts as u64);
+        let through = through.min(Index(last.0 - unfinished_parts));
+        let term = self.raft.term();
+        self.continue_release(cx, ReleaseRequest { client, request, term, through, is_rounded: false });
+    }
+
+    fn continue_release<P: Platform>(&mut self, cx: &mut Context<P>, mut release: ReleaseRequest) {
+        let leads = self.raft.role() == Role::Leader && self.raft.term() == release.term;
+        if leads && !release.is_rounded && cx.log.lower_to_record_end(self.id, &mut release.through) {
+            release.is_rounded = true;
             // A new leader does not know yet that all of it is committed. If logs are full, the release or what comes
             // before it finds room only after they have dropped the rest. Heartbeats tell the followers, which may know
             // of more commits than the leader.
-            self.note_released(cx, through);
-            self.requested_release = self.requested_release.max((self.raft.term(), through));
+            self.note_released(cx, release.through);
+            self.requested_release = self.requested_release.max((release.term, release.through));
             self.keep_awake(cx);
         }
-        let rejection = self.append_rejection(cx).or(is_invalid.then_some(Outcome::Invalid));
-        // A full log must accept a release, so the room that leaders leave to followers counts, too.
-        let has_room = self.large_record.is_none() && cx.log.room_for_release().is_ok();
-        if rejection.is_none() && (through > self.applied || !has_room) {
-            let reason = if has_room { BusyReason::Earlier } else { BusyReason::Room };
-            return cx.clients.answer(client, request, Outcome::Busy(reason));
+        let rejection = self.append_rejection(cx).or_else(|| self.term_rejection(release.term));
+        if rejection.is_none() && (!release.is_rounded || self.large_record.is_some()) {
+            cx.clients.add_request(release.client);
+            cx.releasing.insert(self.position);
+            self.waiting_releases.push(release);
+        } else if let Some(outcome) = rejection.or_else(|| self.append_release(cx, release)) {
+            cx.clients.answer(release.client, release.request, outcome);
         }
-        let id = match rejection {
-            Some(outcome) => return cx.clients.answer(client, request, outcome),
-            None if self.last_release >= (self.raft.term(), through) && self.applied == self.raft.last().index => {
-                return cx.clients.answer(client, request, Outcome::Accepted);
-            }
-            None => self.raft.propose().expect("this node leads and transfers nothing"),
-        };
+    }
+
+    /// Appends the entry of a release. Returns the outcome if the release gets no entry.
+    fn append_release<P: Platform>(&mut self, cx: &mut Context<P>, release: ReleaseRequest) -> Option<Outcome> {
+        let ReleaseRequest { client, request, term, through, .. } = release;
+        // A full log must accept a release, so the room that leaders leave to followers counts, too.
+        if cx.log.room_for_release().is_err() {
+            return Some(Outcome::Busy(BusyReason::Room));
+        }
+        if through > self.applied {
+            return Some(Outcome::Busy(BusyReason::Earlier));
+        }
+        self.note_released(cx, through);
+        if self.last_release >= (term, through) && self.applied == self.raft.last().index {
+            return Some(Outcome::Accepted);
+        }
+        let id = self.raft.propose().expect("this node leads and transfers nothing");
         cx.log.append(NewEntry { serial: through.0, ..empty_entry(self.id, id, RecordKind::Release) }, &[]);
         self.last_release = self.last_release.max((id.term, through));
         cx.active.insert(self.position);
         self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) });
+        None
     }
 
     /// Lets the log drop released entries, as far as this node has finished with them.

@@ -234,7 +234,7 @@ impl Shard {
     ) -> Admission {
         match obstacle {
             WriterObstacle::Searching => return Admission::Deferred,
-            WriterObstacle::Rejected(outcome) => cx.clients.reject_submit(client, request, outcome),
+            WriterObstacle::Rejected(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
             WriterObstacle::Mismatch(last) if self.applied == self.raft.last().index || cx.streams.is_some() => {
                 cx.clients.answer(client, request, Outcome::Behind { last });
             }
@@ -257,9 +257,6 @@ impl Shard {
         request: u64,
         generation: Epoch,
     ) -> Admission {
-        if self.large_record.is_some() {
-            return Admission::Deferred;
-        }
         let last = match self.check_opening(cx, client, generation) {
             Ok(last) => last,
             Err(obstacle) => return self.on_obstacle(cx, client, request, obstacle),
@@ -280,7 +277,7 @@ impl Shard {
             Ok(id) => {
                 self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: last.timestamp });
             }
-            Err(outcome) => cx.clients.reject_submit(client, request, outcome),
+            Err(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
         }
         Admission::Done
     }

@@ -156,7 +156,7 @@ fn packed_bundle_in_parts_is_invalid() {
     // The first part alone would pass for the bundle.
     let payload = pack(&[(0, b"a"), (1, b"b")]);
     assert_eq!(send_in_parts(&mut bench, packed(2, 1, &payload), &payload), Outcome::Invalid);
-    assert_eq!((last(&bench), bench.lane.context.admission.assembling_bytes), (before, 0));
+    assert_eq!((last(&bench), bench.lane.context.large_records.len_bytes()), (before, 0));
 }
 
 #[test]

@@ -100,30 +100,7 @@ fn announced_bytes_take_no_memory_from_others() {
     }
     bench.send(ALICE, &[Request::Submit(part(2, b"a", 1)), Request::Submit(part(2, b"b", 0))]);
     assert_eq!(bench.run_and_receive(ALICE), [committed(2, 3)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 4 * b"begun".len());
-}
-
-#[test]
-fn longest_record_is_rejected_in_favour_of_shorter_ones() {
-    let mut bench = Bench::new();
-    bench.push(MockEvent::Opened(CAROL));
-    bench.send(ALICE, &[Request::Submit(part(1, &[1; 3000], 1000))]);
-    bench.send(BOB, &[Request::Submit(part(1, &[1; 1000], 1000))]);
-    bench.turn().unwrap();
-    // As if other clients had sent so much that 500 bytes are left.
-    let others = ASSEMBLY_BYTES_MAX - 4500;
-    bench.lane.context.admission.assembling_bytes += others;
-    bench.send(CAROL, &[Request::Submit(part(1, &[1; 600], 10)), Request::Submit(part(1, &[1; 10], 0))]);
-    bench.take_turns(8);
-    let replies = bench.transport.0.borrow().outbox.iter().map(|(to, _)| *to).collect::<BTreeSet<_>>();
-    assert_eq!(replies, BTreeSet::from([ALICE, CAROL]));
-    assert_eq!(bench.received(CAROL), [committed(1, 3)]);
-    // The rest of the rejected record is skipped, and the next record is accepted.
-    bench.send(ALICE, &[Request::Submit(part(1, b"late", 996)), Request::Submit(submit(3, b"fresh"))]);
-    assert_eq!(bench.run_and_receive(ALICE), [committed(3, 4)]);
-    bench.send(BOB, &[Request::Submit(part(1, &[1; 1000], 0))]);
-    assert_eq!(bench.run_and_receive(BOB), [committed(1, 6)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, others);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 4 * b"begun".len());
 }
 
 #[test]
@@ -143,19 +120,4 @@ fn only_idle_client_is_evicted() {
     bench.push(MockEvent::Yield(ALICE));
     bench.turn().unwrap();
     assert_eq!(bench.transport.0.borrow().yielded.last(), Some(&(ALICE, true)));
-}
-
-#[test]
-fn record_with_a_head_start_ends_although_memory_is_short() {
-    let mut bench = Bench::new();
-    let payload = vec![1; 1_000_000];
-    for left in [3, 2, 1] {
-        bench.send(ALICE, &[Request::Submit(part(1, &payload, left * 1_000_000))]);
-    }
-    bench.send(BOB, &[Request::Submit(part(1, &payload, 1000))]);
-    bench.take_turns(8);
-    let clients = &mut bench.lane.context.clients;
-    assert!(clients.reject_long(2 << 20).is_none());
-    assert_eq!(clients.reject_long(1000).map(|(_, parts)| parts.len_bytes()), Some(1_000_000));
-    assert!(clients.reject_long(4 << 20).is_some(), "the caller's record is ahead");
 }

@@ -12,6 +12,7 @@ mod fairness;
 mod founding;
 mod health;
 mod heartbeats;
+mod large_records;
 mod latencies;
 mod link;
 mod observer;
@@ -358,7 +359,7 @@ fn parts_become_one_record() {
     bench.send(ALICE, &parts.map(Request::Submit));
     bench.send(ALICE, &[Request::Submit(submit(2, b"after it"))]);
     assert_eq!(bench.run_and_receive(ALICE), [committed(1, 4), committed(2, 5)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 0);
     let flags: Vec<u8> = (2..=5).map(|index| bench.lane.peek(ShardId(0), Index(index)).unwrap().flags).collect();
     let (more, further) = (record::FLAG_MORE, record::FLAG_CONTINUES);
     assert_eq!(flags, [more, more | further, further, 0]);
@@ -385,7 +386,7 @@ fn unfinished_record_is_rejected_and_the_next_is_accepted() {
     bench.send(ALICE, &[Request::Submit(part(1, &[1; 1000], 2000))]);
     bench.send(ALICE, &[Request::Submit(submit(2, b"fresh"))]);
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid), committed(2, 2)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 0);
 }
 
 #[test]
@@ -439,7 +440,7 @@ fn record_with_too_many_parts_is_rejected() {
         bench.send(ALICE, &[Request::Submit(part(1, b"x", (1 << 20) - n))]);
     }
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 0);
 }
 
 /// The lane rejects the record at its first part, and skips the others.
@@ -454,7 +455,7 @@ fn record_above_the_limit_is_rejected_once() {
     }
     bench.send(ALICE, &[Request::Submit(submit(2, b"the next one"))]);
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Invalid), committed(2, 2)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 0);
 }
 
 #[test]
@@ -474,7 +475,7 @@ fn full_log_rejects_every_submit() {
     let parts = [part(21, &payload, payload.len()), part(21, &payload, 0)];
     parts.iter().for_each(|part| bench.send(ALICE, &[Request::Submit(*part)]));
     assert_eq!(bench.run_and_receive(ALICE), [(21, Outcome::LogFull)]);
-    assert_eq!(bench.lane.context.admission.assembling_bytes, 0);
+    assert_eq!(bench.lane.context.large_records.len_bytes(), 0);
 }
 
 /// A regression test: a deferred submit stopped the lane from reading any client.

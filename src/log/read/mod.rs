@@ -1,5 +1,6 @@
 //! Reads of entries: from recent batches, and from regions that were fetched from the disk.
 
+mod boundaries;
 pub(super) mod cache;
 pub(super) mod recent_batches;
 pub(super) mod search;

@@ -18,6 +18,7 @@ pub(in crate::sim) struct ProducerChecker {
     election_ns: u64,
     deadline_ns: u64,
     refresh_after_ns: u64,
+    strict_order: bool,
     shards: Vec<ShardService>,
     /// Indexed by serial.
     submits: Vec<CheckedSubmit>,
@@ -52,6 +53,7 @@ impl ProducerChecker {
             election_ns: plan.election_ns,
             deadline_ns: options.deadline.as_nanos() as u64,
             refresh_after_ns: options.refresh_after.as_nanos() as u64,
+            strict_order: options.strict_order,
             shards: vec![ShardService::default(); plan.shards as usize],
             submits: Vec::new(),
         }
@@ -144,6 +146,23 @@ impl ProducerChecker {
         // A deposed leader knows less than the cluster.
         let node_commit = self.submits[serial].node_commit.unwrap_or_default();
         before.last().map_or(Index::ZERO, |&(_, commit)| commit.min(node_commit))
+    }
+
+    /// Checks that a strict order leaves no gap: no record commits that was submitted while a rejected record of its
+    /// shard was outstanding.
+    pub(super) fn check_gaps(&self, oracle: &Oracle) -> Result<(), String> {
+        let mut rejected = vec![(0, 0); self.shards.len()];
+        for (serial, submit) in oracle.submits[self.client].iter().enumerate() {
+            let shard = submit.shard;
+            let (return_ns, earlier) = rejected[shard.0 as usize];
+            if self.strict_order && submit.committed.is_some() && submit.call_ns < return_ns {
+                return Err(format!("shard {shard}: submit {serial} commits after the rejected submit {earlier}"));
+            }
+            if let (Some(ReportedOutcome::Rejected), Some(at_ns)) = (submit.reported, submit.return_ns) {
+                rejected[shard.0 as usize] = (at_ns, serial).max((return_ns, earlier));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the records of each shard are in the order of submission, whatever their acks and outcomes.

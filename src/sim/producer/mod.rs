@@ -139,7 +139,7 @@ impl SimProducer {
 
     /// Checks the promises that need the whole log.
     pub(super) fn check(&self, oracle: &mut Oracle) {
-        if let Err(why) = self.checker.check_order(oracle) {
+        if let Err(why) = self.checker.check_order(oracle).and_then(|()| self.checker.check_gaps(oracle)) {
             oracle.fail(why);
         }
     }

@@ -25,17 +25,7 @@ pub(in crate::sim) struct SubmitterShell {
 
 impl SubmitterShell {
     pub(in crate::sim) fn new(plan: &Plan, client: usize, strict_order: bool, watches: bool) -> SubmitterShell {
-        let election = Duration::from_nanos(plan.election_ns);
-        let options = SubmitterOptions {
-            deadline: DEADLINE_TIMEOUTS * election,
-            connect_timeout: 2 * election,
-            outstanding_max: OUTSTANDING_MAX,
-            outstanding_bytes_max: OUTSTANDING_MAX * RECORD_BYTES_MAX,
-            strict_order,
-            retry_pause: election / 2,
-            refresh_after: election / 2,
-        };
-        let submitter = new_submitter(plan, client, options);
+        let submitter = new_submitter(plan, client, options_for(plan, strict_order));
         SubmitterShell { submitter, connections: ProducerConnections::new(client, plan.nodes), watches }
     }
 
@@ -51,6 +41,7 @@ impl SubmitterShell {
             match event {
                 ConnectionEvent::Welcome { node } => {
                     self.submitter.on_connected(node, true);
+                    self.submitter.enable_chains(node);
                     if self.watches {
                         self.submitter.enable_watches(node);
                     }
@@ -117,11 +108,24 @@ impl SubmitterShell {
     }
 }
 
-fn new_submitter(plan: &Plan, client: usize, options: SubmitterOptions) -> Submitter {
+pub(in crate::sim) fn new_submitter(plan: &Plan, client: usize, options: SubmitterOptions) -> Submitter {
     let mut submitter = Submitter::new(options, client as u64 + 1);
     for node in 0..plan.nodes {
         submitter.add_slot(node, node_id(node));
     }
     submitter.set_shards(plan.shards);
     submitter
+}
+
+pub(in crate::sim) fn options_for(plan: &Plan, strict_order: bool) -> SubmitterOptions {
+    let election = Duration::from_nanos(plan.election_ns);
+    SubmitterOptions {
+        deadline: DEADLINE_TIMEOUTS * election,
+        connect_timeout: 2 * election,
+        outstanding_max: OUTSTANDING_MAX,
+        outstanding_bytes_max: OUTSTANDING_MAX * RECORD_BYTES_MAX,
+        strict_order,
+        retry_pause: election / 2,
+        refresh_after: election / 2,
+    }
 }

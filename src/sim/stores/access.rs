@@ -8,14 +8,16 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use crate::client::submit::SubmitOutcome;
+use crate::client::submitter::Submitter;
+use crate::client::submitter::request::{AttemptFailure, Repeat, RequestStep};
 use crate::io::ClientId;
 use crate::log::record::{self, RecordHeader, STATE_MARKER_BYTES, STATE_SESSION};
 use crate::machine::access::{CopyError, CopyResult, KeptEntries, ShardAccess, ShardEntry};
 use crate::raft::Role;
 use crate::sim::clients::send;
 use crate::sim::environment::{ClientInput, NodeInput, SharedEnvironment, SimEvent};
-use crate::sim::net::node_index;
-use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp};
+use crate::sim::producer::shell::{new_submitter, options_for};
+use crate::types::{Acks, Epoch, Index, ShardId, Term, Time, Timestamp};
 use crate::wire::client::{BusyReason, HealthReport, Outcome, Reply, Request, SubmitRequest, Symptom, decode_replies};
 
 /// Election timeouts for a call, and for one answer.
@@ -47,6 +49,8 @@ pub(super) struct SimAccess {
     inbox: SimInbox,
     connection: Option<(usize, ClientId)>,
     leader: usize,
+    /// Decides the course of each request to a leader.
+    submitter: Submitter,
     reading_from: usize,
     request: u64,
     session: u64,
@@ -73,6 +77,8 @@ impl SimAccess {
         let nodes = shared.nodes.len() as u64;
         let node = shared.random.below(nodes) as usize;
         let session = shared.random.draw() | 1;
+        let mut submitter = new_submitter(&shared.plan, client, options_for(&shared.plan, false));
+        submitter.options.retry_pause /= 5;
         drop(shared);
         SimAccess {
             env,
@@ -81,6 +87,7 @@ impl SimAccess {
             inbox,
             connection: None,
             leader: node,
+            submitter,
             reading_from: node,
             request: 0,
             session,
@@ -139,6 +146,15 @@ impl SimAccess {
 
     /// Sends a request to a node, and waits for its answer. A node that is down answers that it does not lead.
     async fn ask<'a>(&mut self, node: usize, make: impl Fn(u64) -> Request<'a>) -> Option<NodeAnswer> {
+        self.ask_until(node, self.now() + ANSWER_TIMEOUTS * self.election(), make).await
+    }
+
+    async fn ask_until<'a>(
+        &mut self,
+        node: usize,
+        until: Duration,
+        make: impl Fn(u64) -> Request<'a>,
+    ) -> Option<NodeAnswer> {
         let Some(connection) = self.connect(node) else {
             return Some(NodeAnswer::Outcome(Outcome::NotLeader { leader: None }));
         };
@@ -149,7 +165,6 @@ impl SimAccess {
             _ => Vec::new(),
         };
         send(&mut self.env.borrow_mut(), self.client, node, connection, &request.encode(), &body);
-        let until = self.now() + ANSWER_TIMEOUTS * self.election();
         while let Some(input) = self.receive(until).await {
             match input {
                 ClientInput::Frame(from, frame) if from == connection => {
@@ -170,23 +185,32 @@ impl SimAccess {
         make: impl Fn(u64) -> Request<'a>,
         is_unknown: &mut bool,
     ) -> CopyResult<NodeAnswer, SimAccess> {
-        let until = self.now() + self.deadline();
-        while self.now() < until {
-            let other = self.other_node();
-            match self.ask(self.leader, &make).await {
-                Some(NodeAnswer::Outcome(Outcome::NotLeader { leader })) => {
-                    self.leader = leader.map_or(other, node_index)
+        let times = (self.deadline(), ANSWER_TIMEOUTS * self.election());
+        let mut request =
+            self.submitter.begin_request((self.shard, Repeat::UntilDecided), Some(self.leader), times, self.time());
+        loop {
+            let until = request.begin_attempt(self.time()).since(Time(0));
+            let answer = self.ask_until(self.leader, until, &make).await;
+            *is_unknown |= matches!(answer, None | Some(NodeAnswer::Outcome(Outcome::Unknown | Outcome::Stopping)));
+            let failure = match answer {
+                None => AttemptFailure::NoAnswer,
+                Some(busy @ NodeAnswer::Outcome(Outcome::Busy(_))) if matches!(make(0), Request::Submit(_)) => {
+                    return Ok(busy);
                 }
-                None | Some(NodeAnswer::Outcome(Outcome::Unknown | Outcome::Stopping)) => {
-                    *is_unknown = true;
-                    self.leader = other;
-                }
-                Some(NodeAnswer::Outcome(Outcome::Busy(_))) if !matches!(make(0), Request::Submit(_)) => {}
+                Some(NodeAnswer::Outcome(
+                    outcome @ (Outcome::NotLeader { .. } | Outcome::Busy(_) | Outcome::Unknown | Outcome::Stopping),
+                )) => AttemptFailure::Rejected(outcome.into()),
                 Some(answer) => return Ok(answer),
-            }
-            self.sleep(self.election() / 10).await;
+            };
+            let step = request.on_failure(&self.submitter, failure, self.time());
+            self.leader = request.member();
+            let RequestStep::AskAt(time) = step else { return Err(CopyError::Access(NoAnswer)) };
+            self.sleep(time.since(self.time())).await;
         }
-        Err(CopyError::Access(NoAnswer))
+    }
+
+    fn time(&self) -> Time {
+        Time(0).plus(self.now())
     }
 
     async fn kept_by(&mut self, node: usize) -> Option<KeptEntries> {

@@ -41,6 +41,7 @@ impl Request<'_> {
             | Request::Founding { .. }
             | Request::Leadership { .. }
             | Request::Figures { .. }
+            | Request::Chain { .. }
             | Request::Health { .. } => true,
         }
     }

@@ -9,7 +9,7 @@
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
 //!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change,
-//!                              37 resync (see `resync.rs`), 38 engine's figures (all since version 7)
+//!                              37 resync (see `resync.rs`), 38 engine's figures, 39 chain (all since version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
 //!          2 reserved     u16  0
@@ -122,6 +122,10 @@ pub const LATENCIES_SINCE: u8 = 3;
 /// The first wire version with the request that waits for leadership.
 pub const LEADERSHIP_SINCE: u8 = 4;
 
+/// The first wire version with chains of submits, and whose leaders release only whole records.
+#[cfg(feature = "client")]
+pub(crate) const CHAINS_AND_ROUNDING_SINCE: u8 = 7;
+
 /// A request of a client. `request` identifies each one in its replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
@@ -144,7 +148,7 @@ pub enum Request<'a> {
     Stream { request: u64, shard: ShardId, command: StreamRequest },
     /// Subscribes to a stream's status: the node sends it now and after every change.
     Subscribe { request: u64, shard: ShardId },
-    /// Lets all nodes drop the shard's entries up to `through`. Answered once that is committed.
+    /// Lets all nodes drop the shard's records that end at `through` or before. Answered once that is committed.
     Release { request: u64, shard: ShardId, through: Index },
     /// Requests the shard's base on this node: the record after which its log begins, or nothing if the log is whole.
     /// The answer is [`Reply::Records`], and `next` is the log's first index.
@@ -214,6 +218,9 @@ pub enum Request<'a> {
     Resync { request: u64, shard: ShardId, step: ResyncStep },
     /// Requests the figures of the engine from shard 0. The answer is [`Reply::Records`], with them instead of records.
     Figures { request: u64, shard: ShardId },
+    /// Begins a chain: once a further submit of this connection to the shard is rejected, all later ones are rejected,
+    /// until the next chain begins. Has no answer.
+    Chain { request: u64, shard: ShardId },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -245,7 +252,7 @@ pub enum Outcome {
     /// Rejected: the stamp's epoch accepts no records. `open` accepts them, or will once the end of the previous epoch
     /// is settled.
     EpochClosed { open: Epoch },
-    /// This node has dropped the requested entries. Its log begins with `first`.
+    /// This node has dropped the requested entries. Its whole records begin with `first`.
     Compacted { first: Index },
     /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka
     /// or has a writer, or the request is for a raw stream and the cluster has `engine.bundles`.
@@ -319,6 +326,7 @@ const CHECKPOINT: u8 = 35;
 const GUARDED_CHANGE: u8 = 36;
 const RESYNC: u8 = 37;
 const FIGURES: u8 = 38;
+const CHAIN: u8 = 39;
 
 impl Request<'_> {
     /// Returns the request's row. The payload is the row's body.
@@ -390,6 +398,7 @@ impl Request<'_> {
             }
             Request::Resync { request, shard, step } => step.row(request, shard),
             Request::Figures { request, shard } => plain(FIGURES, request, shard),
+            Request::Chain { request, shard } => plain(CHAIN, request, shard),
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
@@ -488,6 +497,7 @@ fn decode_request_row<'a>(
         }
         RESYNC => Request::Resync { request, shard, step: ResyncStep::from_row(&row)? },
         FIGURES => Request::Figures { request, shard },
+        CHAIN => Request::Chain { request, shard },
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };
