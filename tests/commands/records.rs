@@ -63,16 +63,39 @@ fn append_resumes_only_the_input_of_the_earlier_run() {
         ("a\nb\nc\n", "0: records in shard 0: 3, of which 0 are new"),
         ("a\nb\nx\ny\n", "record 3 of the input differs"),
         ("a\n", "the input ends after 1 records, but shard 0 has 3"),
+        ("x\nb\nc\nd\n", "record 1 of the input differs"),
+        ("a\nb\nc\nd\nhal", "1: records in shard 0: 4, of which 1 are new"),
+        ("a\nb\nc\nd\nhalf", "add --commit-unfinished"),
     ] {
         let said = append(input, &["--resume"]);
         assert!(said.contains(expected), "{said}");
     }
+    for more in [&["--resume", "--commit-unfinished"][..], &["--resume"]] {
+        assert!(append("a\nb\nc\nd\nhalf", more).starts_with("0: records in shard 0: 5,"));
+    }
     assert!(append("plain\n", &[]).contains("writer"));
-    assert_eq!(run_expecting(0, &["read", "--config", &config]), "a\nb\nc\n");
+    assert_eq!(run_expecting(0, &["read", "--config", &config]), "a\nb\nc\nd\nhalf\n");
     assert!(run_expecting(0, &["read", "--config", &config, "--json"]).contains(r#""number":3"#));
 
+    // An input without an accepted record opens no writer.
+    assert!(append("", &["--shard", "1", "--resume"]).starts_with("0: "));
+    assert!(append("hal", &["--shard", "1", "--resume"]).contains("add --commit-unfinished"));
+    assert!(append("", &["--shard", "1", "--resume", "--input", "/"]).starts_with("2: "));
     assert!(append("plain\n", &["--shard", "1"]).starts_with("0: "));
     assert!(append("a\n", &["--shard", "1", "--resume"]).contains("would lock its clients out"));
+}
+
+#[test]
+fn append_leaves_a_prefix_in_a_full_log() {
+    let (cluster, config) = cluster("prefix", &ClusterOptions { segment_mib: 8, capacity_mib: 64, ..small(1) });
+    let line = |number: usize| format!("{number} {}\n", "x".repeat(number % 2 * 300_000));
+    let lines: String = (0..500).map(line).collect();
+    let input = cluster.directory().join("input");
+    fs::write(&input, &lines).unwrap();
+    let output = run(&["append", "--config", &config, "--timeout", "60", "--input", &input.display().to_string()]);
+    assert_eq!(output.status.code(), Some(1), "{:?}", output_texts(&output));
+    let found = run_expecting(0, &["read", "--config", &config]);
+    assert!(!found.is_empty() && lines.starts_with(&found), "{:?}", output_texts(&output));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use plimsoll::limits::RECORD_BYTES_MAX;
@@ -82,6 +83,12 @@ impl RecordInput {
                 (false, _) => return if self.ended { InputStatus::End } else { InputStatus::Incomplete },
             }
         }
+    }
+
+    /// Whether the last record is a line inside which a pipe has ended. Its producer may have died.
+    pub(crate) fn is_line_unfinished(&self) -> bool {
+        let kind = || self.reader.get_ref().metadata().map(|metadata| metadata.file_type());
+        self.ended && self.record_bytes.is_none() && kind().map_or(true, |kind| kind.is_fifo() || kind.is_socket())
     }
 
     pub(crate) fn fill(&mut self) -> Result<(), CommandError> {

@@ -46,6 +46,9 @@ pub(crate) struct Arguments {
     /// The shard then takes records only from such runs and from writers
     #[arg(long, conflicts_with_all = ["acks", "epoch"])]
     resume: bool,
+    /// With --resume, also commit the last line of a pipe if it has no line feed
+    #[arg(long, requires = "resume", conflicts_with = "record_bytes")]
+    commit_unfinished: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -98,7 +101,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
     let (mut number, started) = (0_u64, Instant::now());
-    // Nothing is submitted after a failure. Records that were already sent may still commit.
+    // Nothing is submitted after a failure. A leader before 0.1.3 may still commit records that were already sent.
     while counts.failed.is_none() && !interrupt.is_set() {
         let sent = match input.next(&mut record) {
             InputStatus::Record => {

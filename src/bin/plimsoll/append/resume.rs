@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use plimsoll::client::{ClientOptions, Reader, SubmitError, Writer, WriterError};
+use plimsoll::client::{Client, Reader, SubmitError, Writer, WriterError};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::types::{Index, ShardId};
 
@@ -35,14 +35,29 @@ pub(super) fn run(
     let (options, shard) = (arguments.target.options()?, ShardId(arguments.shard));
     let bar = progress(input.len_bytes());
     let mut input = NumberedInput { arguments, input, interrupt, bar, record: Vec::new(), number: 0 };
+    let deadline = options.deadline;
+    let mut client = Client::connect(options)?;
+    let mut reader = client.reader(shard, Index(1))?;
+    reader.seek_oldest();
     // These checks come first, because opening a writer stops the earlier writer and all plain clients.
-    input.compare_last_record(&options, shard)?;
-    let mut writer = Writer::open(options.clone(), shard).map_err(CommandError::new)?;
-    let (present, started) = (writer.committed(), Instant::now());
-    if present > input.number {
-        input.compare_last_record(&options, shard)?;
+    let known = client.last_number(shard, deadline)?;
+    reader.confirm(deadline)?;
+    input.compare(&mut reader, known)?;
+    if input.number == 0 {
+        if input.next(None).map_err(CommandError::new)?? {
+            input.check_finished()?;
+        } else if known.is_none() {
+            print_line(&format!("records in shard {shard}: 0, of which 0 are new, in 0.000 s"));
+            return Ok(CommandResult::Passed);
+        }
     }
-    input.skip_through(present, Some(&mut writer))?;
+    let mut writer = client.writer(shard).map_err(CommandError::new)?;
+    let (present, started) = (writer.committed(), Instant::now());
+    if present > known.unwrap_or(0) {
+        reader.confirm(deadline)?;
+        input.compare(&mut reader, Some(present))?;
+    }
+    drop((client, reader));
     let copied = copy(&mut input, &mut writer);
     // The records before an invalid record or an interrupt still commit.
     let flushed = if copied.is_err() { Ok(0) } else { writer.flush() };
@@ -64,9 +79,14 @@ pub(super) fn run(
 /// Submits the rest of the input. The inner error is the reason why the input has ended early.
 fn copy(input: &mut NumberedInput<'_>, writer: &mut Writer) -> Result<Result<(), CommandError>, WriterError> {
     loop {
-        match input.next(Some(writer))? {
-            Ok(true) => {}
-            ended => return Ok(ended.map(drop)),
+        if input.number < writer.next_number() {
+            match input.next(Some(writer))? {
+                Ok(true) => {}
+                ended => return Ok(ended.map(drop)),
+            }
+        }
+        if let Err(error) = input.check_finished() {
+            return Ok(Err(error));
         }
         while let Err(error) = writer.submit(input.number, &input.record) {
             if error != WriterError::Submit(SubmitError::Full) {
@@ -80,66 +100,77 @@ fn copy(input: &mut NumberedInput<'_>, writer: &mut Writer) -> Result<Result<(),
     }
 }
 
-/// Returns the number and the bytes of the shard's last record, unless the nodes have dropped all its records.
-fn last_record(options: &ClientOptions, shard: ShardId) -> Result<Option<(u64, Vec<u8>)>, CommandError> {
-    let mut reader = Reader::open_any(options.clone(), shard, Index(1))?;
-    let end = reader.confirm(options.deadline)?;
-    let mut count = 1;
-    loop {
-        let from = Index(end.next().0.saturating_sub(count));
-        let mut is_whole = from <= Index(1);
-        let mut last = None;
-        reader.seek(from);
-        while reader.position() <= end {
-            match reader.next_record(Duration::ZERO) {
-                Ok(Some(record)) => last = Some((record.number(), record.payload.to_vec())),
+impl NumberedInput<'_> {
+    /// Reads up to the record with the number `last`, and compares each record that the log still has. `last` is `None`
+    /// if the shard has never had a writer.
+    fn compare(&mut self, reader: &mut Reader, last: Option<u64>) -> Result<(), CommandError> {
+        let shard = self.arguments.shard;
+        let count = last.unwrap_or(0);
+        while last != Some(0) && !self.interrupt.is_set() {
+            let (number, payload) = match reader.next_record(Duration::ZERO) {
+                Ok(Some(record)) => (record.number(), record.payload),
                 Ok(None) => break,
                 Err(error) => {
-                    is_whole |= error.first_index().is_some();
                     reader.seek(error.first_index().or(reader.index_after_loss()).ok_or(error)?);
+                    continue;
                 }
-            }
-        }
-        match last {
-            Some((Some(number), payload)) => return Ok(Some((number, payload))),
-            Some((None, _)) => {
+            };
+            if number.is_none() && last.is_none() {
                 return Err(CommandError(format!(
-                    "shard {shard} ends with a record that no writer has appended, and --resume would lock its clients \
-                     out; choose an empty shard with --shard"
+                    "shard {shard} has records that no writer has appended, and --resume would lock its clients out; \
+                     choose an empty shard with --shard"
                 )));
             }
-            None if is_whole => return Ok(None),
-            None => count *= 4,
+            let Some(number) = number else { continue };
+            self.skip_through(number, count.max(number))?;
+            if self.record != payload {
+                let is_cut = self.input.is_line_unfinished() && payload.starts_with(&self.record);
+                return Err(if is_cut { self.short_input(number - 1, count.max(number)) } else { self.other_input() });
+            }
+            if number >= count {
+                break;
+            }
         }
-    }
-}
-
-impl NumberedInput<'_> {
-    /// Reads up to the shard's last record, and checks that it is equal.
-    fn compare_last_record(&mut self, options: &ClientOptions, shard: ShardId) -> Result<(), CommandError> {
-        let Some((number, payload)) = last_record(options, shard)? else { return Ok(()) };
-        self.skip_through(number, None)?;
-        if self.record == payload {
-            return Ok(());
-        }
-        Err(CommandError(format!(
-            "record {number} of the input differs from the last record of shard {shard}; give the input and the options \
-             of the earlier run, or another shard"
-        )))
+        self.skip_through(count, count)
     }
 
-    /// Reads up to the record with this number, which the shard has already.
-    fn skip_through(&mut self, number: u64, mut writer: Option<&mut Writer>) -> Result<(), CommandError> {
+    /// Reads up to the record with this number. The shard has `count` records.
+    fn skip_through(&mut self, number: u64, count: u64) -> Result<(), CommandError> {
         while self.number < number {
-            if !self.next(writer.as_deref_mut()).map_err(CommandError::new)?? {
-                return Err(CommandError(format!(
-                    "the input ends after {} records, but shard {} has {number}; give the whole input of the earlier run, \
-                     or another shard",
-                    self.number, self.arguments.shard
-                )));
+            if !self.next(None).map_err(CommandError::new)?? {
+                return Err(self.short_input(self.number, count));
             }
         }
         Ok(())
+    }
+
+    fn short_input(&self, found: u64, count: u64) -> CommandError {
+        CommandError(format!(
+            "the input ends after {found} records, but shard {} has {count}; give the whole input of the earlier run, \
+             or another shard",
+            self.arguments.shard
+        ))
+    }
+
+    fn other_input(&self) -> CommandError {
+        CommandError(format!(
+            "record {} of the input differs from that record of shard {}; give the input and the options of the \
+             earlier run, or another shard",
+            self.number, self.arguments.shard
+        ))
+    }
+
+    /// Fails if the present record may be half a line. A later run could not complete it.
+    fn check_finished(&self) -> Result<(), CommandError> {
+        if self.arguments.commit_unfinished || !self.input.is_line_unfinished() {
+            return Ok(());
+        }
+        Err(CommandError(format!(
+            "the pipe ends inside record {}, after {} bytes without a line feed. If its producer has failed, the same \
+             command continues. If the record is complete, add --commit-unfinished",
+            self.number,
+            self.record.len()
+        )))
     }
 
     /// Reads the next record, and runs the writer while it waits. Returns false at the end of the input.
