@@ -97,9 +97,11 @@ fn waiting_request_comes_before_the_next_large_record() {
     bench.take_turns(4);
     bench.send_parts(CAROL, 3, 0..9);
     bench.take_turns(16);
-    // The transport offers the later request first.
-    bench.transport.0.borrow_mut().inbox.make_contiguous().reverse();
+    // A busy transport does not offer every request in every turn.
+    let short = bench.transport.0.borrow_mut().inbox.pop_front().unwrap();
     bench.disk().eager = true;
+    bench.take_turns(128);
+    bench.transport.0.borrow_mut().inbox.push_back(short);
     assert_eq!(bench.await_commits(3), [1, 2, 3]);
 }
 
