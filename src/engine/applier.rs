@@ -443,6 +443,11 @@ impl<E: Engine> Applier<E> {
     pub(crate) fn due_save(&mut self, now: Time, state: &TakeoverState<impl StreamPort>) -> Option<DueSave> {
         let mut ledger = lock(&state.ledger);
         if !self.saves.is_due(now, &mut ledger) {
+            let must_ask = ledger.audit.take_first_question();
+            drop(ledger);
+            if must_ask && let Ok(None) = self.engine.digest_tables() {
+                lock(&state.ledger).audit.on_digest(DigestRound::default(), Ok(None));
+            }
             return None;
         }
         if ledger.has_blocking_save {

@@ -50,6 +50,7 @@ pub(crate) struct TableAudit {
     pub(super) own: RoundDigest,
     /// Whether the engine supplies no digests.
     is_off: bool,
+    was_asked: bool,
     /// The error of a digest, until it is logged.
     pub(super) failure: Option<String>,
     /// Whether the last digest has failed.
@@ -110,6 +111,11 @@ impl TableAudit {
         now >= until || (is_compared || is_needless) && self.unstored().is_none()
     }
 
+    /// Returns true once if a checkpoint waits, and nobody knows yet whether the engine supplies digests.
+    pub(super) fn take_first_question(&mut self) -> bool {
+        self.before_save.is_some() && !core::mem::replace(&mut self.was_asked, true)
+    }
+
     fn adopt(&mut self, round: DigestRound) {
         if round > self.round && !self.is_off {
             self.round = round;
@@ -119,6 +125,7 @@ impl TableAudit {
 
     /// Takes the engine's answer for a round.
     pub(super) fn on_digest(&mut self, round: DigestRound, answer: std::io::Result<Option<TableDigest>>) {
+        self.was_asked = true;
         self.has_failed = answer.as_ref().is_err_and(|error| error.kind() != std::io::ErrorKind::WouldBlock);
         match answer {
             Ok(Some(TableDigest { version, value })) => {
