@@ -35,7 +35,8 @@ pub(super) struct ListFields<'a> {
 
 impl<'a> CertificateFields<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Option<CertificateFields<'a>> {
-        let mut whole = DerValues(bytes).take(SEQUENCE)?;
+        let mut file = DerValues(bytes);
+        let mut whole = file.take(SEQUENCE).filter(|_| file.0.is_empty())?;
         let start = whole.0;
         let mut fields = whole.take(SEQUENCE)?;
         let signed = &start[..start.len() - whole.0.len()];

@@ -94,7 +94,10 @@ fn read(path: &Path) -> Result<Contents, String> {
     {
         return Err("has lost its line ends; copy the file itself, with `-----BEGIN` on a line of its own".to_owned());
     }
-    Ok(Contents::Pem(text.lines().flat_map(|line| [line.trim(), "\n"]).collect()))
+    // A file without a last line end was joined with another file. The parser would skip the later section.
+    let is_end = |line: &str| line.trim_start().starts_with("-----END ");
+    let part = |line: &str| line.trim().replacen("-----BEGIN ", "\n-----BEGIN ", is_end(line).into()) + "\n";
+    Ok(Contents::Pem(text.lines().map(part).collect()))
 }
 
 fn damaged(error: pem::Error) -> String {
@@ -103,4 +106,19 @@ fn damaged(error: pem::Error) -> String {
         _ => "has a section that is damaged",
     };
     format!("{what}; copy the whole file again")
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_after_a_file_without_a_last_line_end_is_read() {
+        let directory = crate::support::temp_dir();
+        let path = directory.path().join("ca.pem");
+        let sections = ["CERTIFICATE", "X509 CRL"].map(|it| format!("-----BEGIN {it}-----\nAAAA\n-----END {it}-----"));
+        std::fs::write(&path, sections.concat()).unwrap();
+        assert_eq!([read_certificates(&path).unwrap().len(), read_revocation_lists(&path).unwrap().len()], [1, 1]);
+    }
 }
