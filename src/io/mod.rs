@@ -339,6 +339,11 @@ pub trait ClientTransport {
         usize::MAX
     }
 
+    /// Returns how many long frames may stay with [`Flow::Retry`] for long, while other clients can still send.
+    fn retried_frames_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns whether the client shares memory with this node, and so cannot read from another one.
     fn is_attached(&self, client: ClientId) -> bool {
         let _ = client;

@@ -45,6 +45,10 @@ impl ClientTransport for ClientMux {
         if RingClientTransport::is_ring_client(to) { self.rings.send_capacity(to) } else { self.tcp.send_capacity(to) }
     }
 
+    fn retried_frames_max(&self) -> usize {
+        self.tcp.retried_frames_max()
+    }
+
     fn is_attached(&self, client: ClientId) -> bool {
         RingClientTransport::is_ring_client(client)
     }

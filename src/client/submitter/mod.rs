@@ -318,6 +318,10 @@ impl Submitter {
             Outcome::Stopping => return self.reject(id, None, now),
             Outcome::Unknown if pending.term != Term(0) => return self.doubt_shard(shard, slot, now),
             Outcome::Committed { id: entry, .. } => self.route(shard).accepted(entry, now),
+            // Long records take turns, so the record goes to the same leader again.
+            Outcome::Busy(BusyReason::LargeRecords) => {
+                return self.reject_as(id, outcome.into(), Some(self.slots[slot].member), now);
+            }
             Outcome::Busy(_) => self.route(shard).confirm_leader(),
             _ => {}
         }
@@ -326,13 +330,18 @@ impl Submitter {
 
     /// Handles a submit that a node has not accepted. Another node may accept it, unless an earlier submit has failed.
     fn reject(&mut self, id: u64, leader: Option<NodeId>, now: Time) {
-        let PendingSubmit { shard, rejection, .. } = self.pending[&id];
-        let rejection = if leader.is_some() { SubmitOutcome::NotLeader { leader } } else { rejection };
+        let rejection =
+            if leader.is_some() { SubmitOutcome::NotLeader { leader } } else { self.pending[&id].rejection };
+        self.reject_as(id, rejection, leader.and_then(|node| self.slots.member_of(node)), now);
+    }
+
+    /// Queues a submit again, for this member if there is one. It ends as `rejection` if it cannot be sent again.
+    fn reject_as(&mut self, id: u64, rejection: SubmitOutcome, member: Option<usize>, now: Time) {
+        let shard = self.pending[&id].shard;
         if self.route(shard).is_aborted {
             return self.complete_in_flight(id, rejection, now);
         }
         self.end_flight(id, SubmitStage::Waiting).rejection = rejection;
-        let member = leader.and_then(|node| self.slots.member_of(node));
         self.route(shard).rejected(id, member);
         self.waiting_shards.insert(shard);
     }

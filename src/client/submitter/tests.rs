@@ -506,3 +506,11 @@ fn request_leaves_a_frozen_leader_early_and_waits_longer_for_a_slow_one() {
     assert_eq!(request.member(), 2);
     assert_eq!(request.on_failure(&submitter, busy, Time(0).plus(times.0)), RequestStep::Rejected);
 }
+
+#[test]
+fn long_record_without_a_turn_goes_to_the_same_leader_again() {
+    let (mut script, request) = Script::with_long_record();
+    script.answer(0, request, Outcome::Busy(BusyReason::LargeRecords));
+    script.lead(0, 3, 10);
+    script.expect(0, Sent::Submit { serial: 2, term: 3 });
+}

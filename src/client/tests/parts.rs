@@ -33,7 +33,7 @@ fn a_record_refused_at_its_first_part_leaves_the_connection_in_order() {
     let (mut client, node) = connect(options(&[]), |mut end, _| {
         settle_at(&mut end);
         let first = end.next();
-        end.outcome(&first, wire::Outcome::Busy(wire::BusyReason::LargeRecords));
+        end.outcome(&first, wire::Outcome::Busy(wire::BusyReason::Submits));
         let mut passed_over = 0;
         let next = loop {
             let asked = end.next();
@@ -49,7 +49,7 @@ fn a_record_refused_at_its_first_part_leaves_the_connection_in_order() {
     });
     settle(&mut client);
     submit(&mut client, &vec![7; RECORD_BYTES_MAX]);
-    assert_eq!(ends(&mut client, 1)[0].1, SubmitOutcome::Busy(wire::BusyReason::LargeRecords));
+    assert_eq!(ends(&mut client, 1)[0].1, SubmitOutcome::Busy(wire::BusyReason::Submits));
     submit(&mut client, b"b");
     assert_eq!(ends(&mut client, 1)[0].1, committed(2, b'b'));
     finish(client, [node]);

@@ -1,7 +1,8 @@
 //! The turns of a lane's large records: for memory while their parts arrive, and then for the log.
 //!
-//! - **Memory.** Half of [`ASSEMBLY_BYTES_MAX`] is kept for the oldest record, so that record always ends. The others
-//!   share the rest, and wait while it is used. Only received bytes count, so an announcement takes nothing away.
+//! - **Memory.** A record takes a part only while its whole rest fits into the free part of [`ASSEMBLY_BYTES_MAX`], so
+//!   one record can always end. Nothing is reserved, so a slow client holds only the bytes that it has sent. No record
+//!   begins while an older record waits.
 //! - **The log.** A lane appends one large record at a time, because their first parts together could fill the log.
 //!   Other entries of that shard wait meanwhile. The next large record begins after all requests that waited before it.
 //!
@@ -14,22 +15,13 @@ use core::time::Duration;
 
 use super::Admission;
 use super::clients::ClientRef;
-use crate::limits::{
-    ASSEMBLY_BYTES_MAX, CLIENT_MEMORY_BYTES_MAX, ENTRY_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX, RECORD_BYTES_MAX,
-    RECORD_PARTS_MAX,
-};
+use crate::limits::{ASSEMBLY_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
 use crate::log::{NewEntry, record};
 use crate::types::{Acks, Stamp, Time};
 use crate::wire::client::SubmitRequest;
 
-/// The silence after which a client loses its turn and its memory to a waiting client.
+/// The silence after which other clients no longer wait for a client.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
-
-/// The number of records that may wait for memory. Their frames must leave the transport memory for the oldest record.
-pub(crate) const WAITING_MAX: usize = CLIENT_MEMORY_BYTES_MAX / FRAME_BYTES_MAX / 2;
-
-/// The memory of all records except the oldest. The last part of a record needs none before the record has its turn.
-const SHARED_BYTES: usize = ASSEMBLY_BYTES_MAX - RECORD_BYTES_MAX - ENTRY_PAYLOAD_BYTES_MAX;
 
 /// The received parts of a large record.
 pub(crate) struct RecordParts {
@@ -44,6 +36,8 @@ pub(crate) struct RecordParts {
     remaining_bytes: usize,
     /// The time at which the client has last offered a part.
     pub(crate) offered_at: Time,
+    /// Whether that part waits for memory.
+    pub(crate) is_waiting: bool,
 }
 
 /// The large record that has its turn in the log.
@@ -63,6 +57,8 @@ pub(crate) struct LargeRecords {
     /// The incomplete records, in the order of their first parts.
     pub(crate) receiving: VecDeque<RecordParts>,
     pub(crate) turn: LogTurn,
+    /// The number of records that may wait for memory. Each holds a frame of the transport.
+    pub(crate) waiting_max: usize,
     /// The clients whose next request waits for the log, in order, each with the time of its last offer.
     waiting: VecDeque<(ClientRef, Time)>,
 }
@@ -79,15 +75,28 @@ impl LargeRecords {
         appending_bytes + self.receiving.iter().map(|parts| parts.bytes.len()).sum::<usize>()
     }
 
-    /// Returns whether the record at this place has memory for another part.
-    pub(crate) fn has_memory(&self, place: usize, part_bytes: usize) -> bool {
-        let free_bytes = if place == 0 { RECORD_BYTES_MAX } else { self.receiving[0].bytes.len() };
-        self.len_bytes() + part_bytes <= SHARED_BYTES + free_bytes
+    /// Returns whether the record at this place may take another part.
+    pub(crate) fn has_memory(&self, place: usize, now: Time) -> bool {
+        let parts = &self.receiving[place];
+        let is_next = !parts.bytes.is_empty() || self.waiting_before(place, now) == 0;
+        is_next && self.len_bytes() + parts.remaining_bytes <= ASSEMBLY_BYTES_MAX
     }
 
-    /// Returns the place of the oldest record whose client has stopped sending it.
-    pub(crate) fn find_stalled(&self, now: Time) -> Option<usize> {
-        self.receiving.iter().position(|parts| now.since(parts.offered_at) >= STALL_MAX)
+    /// Returns the number of older records that wait for memory.
+    pub(crate) fn waiting_before(&self, place: usize, now: Time) -> usize {
+        self.receiving.iter().take(place).filter(|parts| parts.is_waiting && !parts.is_stalled(now)).count()
+    }
+
+    /// Returns the client whose record must yield its memory, if only stalled records could go on. That is a stalled
+    /// record, or else the youngest. The oldest record stays, because its client may only be slow.
+    pub(crate) fn find_yielding(&self, now: Time) -> Option<ClientRef> {
+        let mut records = self.receiving.iter().enumerate();
+        let goes_on = records.any(|(place, it)| !it.is_stalled(now) && (!it.is_waiting || self.has_memory(place, now)));
+        if goes_on || self.turn != LogTurn::Free {
+            return None;
+        }
+        let begun = self.receiving.iter().skip(1).filter(|parts| !parts.bytes.is_empty());
+        begun.max_by_key(|parts| parts.is_stalled(now)).map(|parts| parts.client)
     }
 
     /// Returns whether this client's complete record may begin now.
@@ -135,6 +144,7 @@ impl RecordParts {
             bytes: Vec::new(),
             remaining_bytes: submit.payload.len() + submit.more_bytes as usize,
             offered_at: now,
+            is_waiting: false,
         }
     }
 
@@ -144,6 +154,10 @@ impl RecordParts {
             && submit.payload.len() + submit.more_bytes as usize == self.remaining_bytes
             && self.remaining_bytes <= RECORD_BYTES_MAX
             && self.layout.len() < RECORD_PARTS_MAX
+    }
+
+    fn is_stalled(&self, now: Time) -> bool {
+        now.since(self.offered_at) >= STALL_MAX
     }
 
     pub(crate) fn stamp(&self) -> Stamp {

@@ -4,7 +4,7 @@
 use super::{Shard, entry_of, position_of};
 use crate::io::ClientTransport as _;
 use crate::lane::Platform;
-use crate::lane::context::assembly::{LogTurn, RecordParts, WAITING_MAX};
+use crate::lane::context::assembly::{LogTurn, RecordParts};
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
 use crate::limits::{BATCH_BYTES_MAX, PART_TIMEOUT};
@@ -56,7 +56,7 @@ fn add_part<P: Platform>(
     client: ClientRef,
     submit: &SubmitRequest<'_>,
 ) -> Result<Admission, Outcome> {
-    let Some(mut place) = cx.large_records.place_of(client) else { return Ok(Admission::Done) };
+    let Some(place) = cx.large_records.place_of(client) else { return Ok(Admission::Done) };
     cx.large_records.receiving[place].offered_at = cx.now;
     if !cx.large_records.receiving[place].is_next_part(submit) {
         return Err(Outcome::Invalid);
@@ -64,14 +64,18 @@ fn add_part<P: Platform>(
     if let Some(rejection) = shards[at].submit_rejection(cx, client, submit.term) {
         return Err(rejection);
     }
+    let has_memory = cx.large_records.has_memory(place, cx.now);
+    cx.large_records.receiving[place].is_waiting = !has_memory;
+    if !has_memory {
+        // Records that could free memory must not wait for this record's place in the log.
+        cx.large_records.end_wait(client);
+        let Some(yielding) = cx.large_records.find_yielding(cx.now) else { return await_memory(cx, client, place) };
+        reject_incomplete(shards, cx, yielding, NO_MEMORY);
+        return Ok(Admission::Deferred);
+    }
     let is_last = submit.more_bytes == 0;
     if is_last && !cx.large_records.is_turn_of(client, cx.now) {
         return Ok(cx.large_records.defer(client, cx.now));
-    }
-    while !is_last && !cx.large_records.has_memory(place, submit.payload.len()) {
-        let Some(stalled) = cx.large_records.find_stalled(cx.now) else { return await_memory(cx, client, place) };
-        reject_incomplete(shards, cx, cx.large_records.receiving[stalled].client, NO_MEMORY);
-        place -= usize::from(stalled < place);
     }
     if !cx.large_records.receiving[place].add(submit) {
         return Err(Outcome::Invalid);
@@ -87,7 +91,8 @@ fn await_memory<P: Platform>(cx: &mut Context<P>, client: ClientRef, place: usiz
     // The client of a ring would end its attachment.
     let is_late = cx.clients.deferred_at(client).is_some_and(|since| cx.now.since(since) >= PART_TIMEOUT / 2);
     let is_remote = cx.clients.id(client).is_some_and(P::ClientTransport::is_remote);
-    if place > WAITING_MAX || is_late && !is_remote { Err(NO_MEMORY) } else { Ok(Admission::Deferred) }
+    let is_crowded = cx.large_records.waiting_before(place, cx.now) >= cx.large_records.waiting_max;
+    if is_crowded || is_late && !is_remote { Err(NO_MEMORY) } else { Ok(Admission::Deferred) }
 }
 
 /// Rejects the client's incomplete record, if it has one.

@@ -118,20 +118,38 @@ fn records_that_exceed_the_memory_together_commit_in_turn() {
 }
 
 #[test]
-fn stalled_record_yields_its_memory() {
+fn stalled_record_yields_its_memory_unless_it_is_the_oldest() {
     let mut bench = Bench::new();
-    bench.transport.0.borrow_mut().inbox.extend([MockEvent::Opened(REMOTE)]);
-    bench.send_parts(ALICE, 1, 1..2);
+    let waiting = [REMOTE, CAROL, ClientId(4)];
+    bench.transport.0.borrow_mut().inbox.extend(waiting.map(MockEvent::Opened));
+    bench.send_parts(ALICE, 1, 1..63);
     bench.send_parts(BOB, 2, 1..63);
-    bench.send_parts(REMOTE, 3, 0..5);
-    bench.take_turns(128);
-    assert!(bench.transport.0.borrow().outbox.is_empty(), "all records wait");
+    // The later records would fit, but must not overtake.
+    for (client, (request, parts)) in waiting.into_iter().zip([(3, 5), (4, 2), (5, 2)]) {
+        bench.send_parts(client, request, 0..parts);
+    }
+    bench.take_turns(160);
+    let busy = Outcome::Busy(BusyReason::LargeRecords);
+    assert_eq!(bench.received(waiting[2]), [(5, busy)], "the transport holds only two frames");
     bench.advance_clock(STALL_MAX);
     bench.turn().unwrap();
-    assert_eq!(bench.received(ALICE), [(1, Outcome::Busy(BusyReason::LargeRecords))]);
-    // The rest of the rejected record is skipped.
+    assert_eq!(bench.received(BOB), [(2, busy)]);
+    bench.send_parts(BOB, 2, 0..1);
     bench.send_parts(ALICE, 1, 0..1);
-    assert_eq!(bench.await_commits(1), [3]);
+    assert!(bench.await_commits(3).contains(&1));
+}
+
+#[test]
+fn slow_record_delays_no_records_that_fit_beside_it_in_turn() {
+    let mut bench = Bench::with_segments(32);
+    bench.transport.0.borrow_mut().inbox.push_back(MockEvent::Opened(CAROL));
+    bench.send_parts(ALICE, 1, 30..63);
+    for more in (0..52).rev() {
+        for client in [BOB, CAROL] {
+            bench.send_parts(client, client.0, more..more + 1);
+        }
+    }
+    assert_eq!(bench.await_commits(2), [2, 3]);
 }
 
 #[test]

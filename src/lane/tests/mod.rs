@@ -162,6 +162,9 @@ impl ClientTransport for MockClientTransport {
     fn send_capacity(&mut self, to: ClientId) -> usize {
         if self.0.borrow().clogged.contains(&to) { 0 } else { usize::MAX }
     }
+    fn retried_frames_max(&self) -> usize {
+        2
+    }
     fn is_attached(&self, client: ClientId) -> bool {
         self.0.borrow().attached.contains(&client)
     }

@@ -186,6 +186,10 @@ impl ClientTransport for TcpClientTransport {
         }
     }
 
+    fn retried_frames_max(&self) -> usize {
+        self.memory_bytes_max / crate::limits::FRAME_BYTES_MAX / 2
+    }
+
     fn send_capacity(&mut self, to: ClientId) -> usize {
         self.room_for(to)
     }
