@@ -1,7 +1,7 @@
 //! `append` and `read`.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 
 use plimsoll::local::ClusterOptions;
@@ -79,10 +79,25 @@ fn append_resumes_only_the_input_of_the_earlier_run() {
 
     // An input without an accepted record opens no writer.
     assert!(append("", &["--shard", "1", "--resume"]).starts_with("0: "));
-    assert!(append("hal", &["--shard", "1", "--resume"]).contains("add --commit-unfinished"));
+    assert!(append("hal", &["--shard", "1", "--resume"]).starts_with("1: "));
     assert!(append("", &["--shard", "1", "--resume", "--input", "/"]).starts_with("2: "));
     assert!(append("plain\n", &["--shard", "1"]).starts_with("0: "));
     assert!(append("a\n", &["--shard", "1", "--resume"]).contains("would lock its clients out"));
+}
+
+#[test]
+fn append_that_has_waited_for_its_input_locks_out_no_client() {
+    let (_cluster, config) = cluster("late-input", &small(1));
+    let plain = ["append", "--config", &config, "--timeout", "60"];
+    let mut late = plimsoll(&plain).arg("--resume").stdin(Stdio::piped()).spawn().unwrap();
+    let mut pipe = late.stdin.take().unwrap();
+    // These empty lines exceed the pipe, so the command has checked the shard when the write ends.
+    pipe.write_all(&vec![b'\n'; 2 << 20]).unwrap();
+    assert!(run_with_input(b"before\n", &plain).status.success());
+    pipe.write_all(b"late\n").unwrap();
+    drop(pipe);
+    assert_eq!(late.wait().unwrap().code(), Some(2));
+    assert!(run_with_input(b"after\n", &plain).status.success());
 }
 
 #[test]
@@ -200,4 +215,10 @@ fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() 
     assert!(late.contains(&format!("its log begins with {first};")), "{late}");
     run_expecting(0, &["read", "--config", &config, "--shard", "1", "--from", first]);
     assert!(cluster.log(NODE_1).contains(advice), "{}", cluster.log_tail(NODE_1));
+
+    // The shard still belongs to its plain clients.
+    for (more, code) in [("--lines", 2), ("--lock-out-clients", 0)] {
+        let output = run_with_input(b"a\n", &["append", "--config", &config, "--shard", "1", "--resume", more]);
+        assert_eq!(output.status.code(), Some(code), "{:?}", output_texts(&output));
+    }
 }

@@ -38,19 +38,25 @@ pub(super) fn run(
     let deadline = options.deadline;
     let mut client = Client::connect(options)?;
     let mut reader = client.reader(shard, Index(1))?;
-    reader.seek_oldest();
     // These checks come first, because opening a writer stops the earlier writer and all plain clients.
-    let known = client.last_number(shard, deadline)?;
-    reader.confirm(deadline)?;
-    input.compare(&mut reader, known)?;
+    let mut check = |input: &mut NumberedInput<'_>| {
+        let last = client.last_number(shard, deadline)?.or(arguments.lock_out_clients.then_some(0));
+        reader.confirm(deadline)?;
+        input.compare(&mut reader, last).map(|()| last)
+    };
+    let mut known = check(&mut input)?;
     if input.number == 0 {
-        if input.next(None).map_err(CommandError::new)?? {
-            input.check_finished()?;
-        } else if known.is_none() {
+        if !input.next(None).map_err(CommandError::new)?? && known.is_none() {
             print_line(&format!("records in shard {shard}: 0, of which 0 are new, in 0.000 s"));
             return Ok(CommandResult::Passed);
         }
+        if let Err(CommandError(why)) = input.check_finished() {
+            print_error(&format!("nothing was sent: {why}"));
+            return Ok(CommandResult::Failed);
+        }
     }
+    // Others may have appended during the wait for the input.
+    known = check(&mut input)?;
     let mut writer = client.writer(shard).map_err(CommandError::new)?;
     let (present, started) = (writer.committed(), Instant::now());
     if present > known.unwrap_or(0) {
@@ -110,15 +116,23 @@ impl NumberedInput<'_> {
             let (number, payload) = match reader.next_record(Duration::ZERO) {
                 Ok(Some(record)) => (record.number(), record.payload),
                 Ok(None) => break,
+                Err(error) if error.first_index().is_some() && last.is_none() => (None, &[][..]),
                 Err(error) => {
-                    reader.seek(error.first_index().or(reader.index_after_loss()).ok_or(error)?);
+                    let next = error.first_index().or(reader.index_after_loss()).ok_or_else(|| {
+                        CommandError(format!(
+                            "the input cannot be compared with shard {shard}: {error}. If no node can ever read entry \
+                             {0} and nobody needs the earlier records, give `plimsoll release` --through {0}",
+                            reader.position()
+                        ))
+                    })?;
+                    reader.seek(next);
                     continue;
                 }
             };
             if number.is_none() && last.is_none() {
                 return Err(CommandError(format!(
-                    "shard {shard} has records that no writer has appended, and --resume would lock its clients out; \
-                     choose an empty shard with --shard"
+                    "shard {shard} has or had records that no writer has appended, and --resume would lock its clients \
+                     out for ever; choose an unused shard with --shard, or add --lock-out-clients"
                 )));
             }
             let Some(number) = number else { continue };
@@ -162,7 +176,7 @@ impl NumberedInput<'_> {
 
     /// Fails if the present record may be half a line. A later run could not complete it.
     fn check_finished(&self) -> Result<(), CommandError> {
-        if self.arguments.commit_unfinished || !self.input.is_line_unfinished() {
+        if self.arguments.commit_unfinished || self.record.is_empty() || !self.input.is_line_unfinished() {
             return Ok(());
         }
         Err(CommandError(format!(
