@@ -37,7 +37,6 @@ impl Requests {
         transport: &mut P::ClientTransport,
     ) -> usize {
         cx.admission.is_log_busy = false;
-        cx.large_records.waiting_max = transport.retried_frames_max();
         let mut work = large_records::continue_append(shards, cx);
         if !cx.releasing.is_empty() {
             release::continue_all(shards, cx);

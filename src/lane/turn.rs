@@ -111,6 +111,7 @@ impl<P: Platform> Lane<P> {
         assert!(shards.is_sorted_by_key(|shard| shard.id), "a lane finds its shards by binary search");
         let mut context = Context::new(now, options, log, observer, shards.len());
         context.refresh_features();
+        context.large_records.waiting_max = client_transport.retried_frames_max();
         let mut peers = Peers::default();
         peers.repairs.surveys.begin(&mut shards, &mut context);
         shards.iter().for_each(|shard| context.timers.set(shard.position, shard.raft.next_wake()));
