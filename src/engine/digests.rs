@@ -59,7 +59,7 @@ pub(crate) struct TableAudit {
     /// The standing on the node's disk.
     pub(crate) stored: TableStanding,
     /// Whether another engine that has caught up could compare its digest.
-    has_partner: bool,
+    pub(crate) has_partner: bool,
     /// While a checkpoint waits for a comparison: the round of the last digest before, and the end of the wait.
     pub(crate) before_save: Option<(DigestRound, Time)>,
     /// The peers whose digest was different in their last common round, unless they are known to have diverged.

@@ -177,6 +177,9 @@ mod tests {
         std::fs::write(&paths[1], &sound).unwrap();
         let loaded = crate::security::trust::TrustedAuthorities::load(&paths).unwrap();
         assert!(loaded.withdrawn.contains(&issue("client", 7, Some(&root)).1));
+        std::fs::write(&paths[0], [&root.1[..], &sound].concat()).unwrap();
+        assert!(crate::security::pem::read_certificates(&paths[0]).is_err(), "the list would be ignored");
+        std::fs::write(&paths[0], &root.1).unwrap();
 
         let refusal = |list: &[u8]| WithdrawnCertificates::default().add(&list.into()).unwrap_err();
         assert_eq!(refusal(&list_with(&root, 27, 21)), ListError::Delta);

@@ -14,9 +14,3 @@ fn engines_apply_the_same_records_without_a_gap() {
     }
     assert!(replayed > 200 && epochs > 8, "{replayed} records in {epochs} epochs");
 }
-
-/// In this run, the logs fill up before any round has asked the engines for a digest.
-#[test]
-fn engine_without_digests_saves_without_waiting_for_a_comparison() {
-    assert_eq!(run(225_621_859_543_486, &Bounds::default(), RunOptions::default()).violation, None);
-}

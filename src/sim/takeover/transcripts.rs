@@ -47,6 +47,16 @@ fn transcripts_of_the_takeover_match_the_golden_files() {
     golden::check::<Option<Script>>("tests/transcripts/takeover", 10);
 }
 
+#[test]
+fn engine_without_digests_saves_without_waiting_for_a_comparison() {
+    let mut script: Option<Script> = None;
+    script.run("streams 1").unwrap();
+    let Script { mut applier, state, now, .. } = script.unwrap();
+    lock(&state.ledger).wants_checkpoint = true;
+    lock(&state.ledger).audit.has_partner = true;
+    assert!((0..2).any(|_| applier.due_save(now, &state).is_some()));
+}
+
 /// A request that the node has not answered.
 enum WaitingRequest {
     Leadership(LeadershipRequest),
