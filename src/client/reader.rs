@@ -59,6 +59,8 @@ pub struct Reader {
     gaps: u64,
     /// Whether the next record is the oldest one that a node still has.
     seeks_oldest: bool,
+    /// The entry at which a read has failed because its copies are damaged.
+    damaged: Option<Index>,
     /// The length of the replies that the reader asks for.
     read_bytes: u32,
     cursor: Cursor,
@@ -117,6 +119,7 @@ impl Reader {
             confirmed,
             gaps: 0,
             seeks_oldest: false,
+            damaged: None,
             read_bytes: READ_BYTES,
             cursor,
         })
@@ -187,6 +190,14 @@ impl Reader {
     /// Returns the index for [`Reader::seek`] if the last read has failed at entries that a restore has lost.
     pub fn index_after_loss(&self) -> Option<Index> {
         self.cursor.lost_through.map(Index::next).filter(|next| *next > self.position())
+    }
+
+    /// Gives up the next record if the last read has failed because no reachable node has a whole copy of it. Returns
+    /// whether it did.
+    pub fn skip_damaged(&mut self) -> bool {
+        let Some(damaged) = self.damaged.take().filter(|damaged| *damaged == self.position()) else { return false };
+        self.cursor = Cursor::new(self.shard, damaged.next());
+        true
     }
 
     /// Continues at the oldest record that any of its nodes still has.
@@ -392,6 +403,7 @@ impl Reader {
             return Ok(());
         }
         let is_damaged = errors.iter().any(is_damage);
+        self.damaged = is_damaged.then(|| self.position());
         match ClientError::combine(errors) {
             error @ (ClientError::AllFailed(_) | ClientError::Rejected { .. }) if is_damaged => {
                 let each = if let ClientError::AllFailed(each) = error { each } else { error.to_string() };

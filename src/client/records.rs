@@ -109,7 +109,7 @@ impl Cursor {
         }
     }
 
-    /// Starts with the record that has an entry at `from`. The index of a record in parts is that of its last part, so
+    /// Starts with the record that has an entry at `from`. A record in parts has its last part's index, so
     /// the cursor may have to step back.
     pub(super) fn at_record(shard: ShardId, from: Index) -> Cursor {
         Cursor { start: (from > Index(1)).then_some(from), ..Cursor::new(shard, from) }

@@ -11,7 +11,7 @@ use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::metrics::get;
-use crate::survivors::{append, started, stop_cleanly};
+use crate::survivors::{append, run, started, stop_cleanly};
 use crate::{stable, wait_for};
 
 const RECORDS: [&str; 3] = ["first needle", "second needle", "third needle"];
@@ -49,7 +49,7 @@ fn first_segment(cluster: &Cluster, node: NodeId) -> PathBuf {
 /// Flips a bit `back_bytes` before the last copy of a record's payload. Returns the offset and the original byte.
 fn flip(cluster: &Cluster, node: NodeId, record: &str, back_bytes: usize) -> (u64, u8) {
     let file = std::fs::File::options().read(true).write(true).open(first_segment(cluster, node)).unwrap();
-    let mut bytes = vec![0; 1 << 20];
+    let mut bytes = vec![0; 2 << 20];
     file.read_exact_at(&mut bytes, 0).unwrap();
     let at = bytes.windows(record.len()).rposition(|found| found == record.as_bytes()).unwrap() - back_bytes;
     file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
@@ -102,4 +102,31 @@ fn entry_that_is_damaged_everywhere_is_named_and_hides_no_other() {
     assert!(error.contains(&format!("entry {index} of shard 0 is damaged")), "{error}");
     wait_for("the records behind the damage", || read(&cluster, node, index.next()).0 == [RECORDS[2], "later"]);
     cluster.check_running().unwrap();
+}
+
+#[test]
+fn append_resumes_after_a_damaged_record_unless_it_is_the_last() {
+    let mut cluster = started("resume-damage", &ClusterOptions { segment_mib: 8, capacity_mib: 32, ..stable() });
+    // The damage lies in the first part of a long record.
+    let input = cluster.directory().join("input").display().to_string();
+    std::fs::write(&input, format!("first needle{}\nsecond needle\n", "x".repeat(1_500_000))).unwrap();
+    let arguments = ["append", "--resume", "--timeout", "60", "--input", &input];
+    let resume = |cluster: &Cluster| run(cluster, NodeId(1), &arguments, "");
+    assert!(resume(&cluster).status.success());
+    for node in cluster.ids() {
+        wait_for("every node has the records", || read(&cluster, node, Index(1)).0.len() == 2);
+    }
+    for (record, code, message) in [(RECORDS[0], 0, "was not compared"), (RECORDS[1], 2, "cannot be compared")] {
+        for node in cluster.ids() {
+            stop_cleanly(&mut cluster, node);
+        }
+        for node in cluster.ids() {
+            flip(&cluster, node, record, 0);
+        }
+        cluster.start_all().unwrap();
+        wait_for(message, || {
+            let output = resume(&cluster);
+            output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(message)
+        });
+    }
 }

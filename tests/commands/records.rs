@@ -50,7 +50,7 @@ fn append_and_read_support_every_format() {
 
 #[test]
 fn append_resumes_only_the_input_of_the_earlier_run() {
-    let (_cluster, config) = cluster("resume", &ClusterOptions { shards: 2, ..small(1) });
+    let (_cluster, config) = cluster("resume", &ClusterOptions { shards: 3, ..small(1) });
     let append = |input: &str, more: &[&str]| {
         let output =
             run_with_input(input.as_bytes(), &[&["append", "--config", &config, "--timeout", "60"], more].concat());
@@ -77,8 +77,10 @@ fn append_resumes_only_the_input_of_the_earlier_run() {
     assert_eq!(run_expecting(0, &["read", "--config", &config]), "a\nb\nc\nd\nhalf\n");
     assert!(run_expecting(0, &["read", "--config", &config, "--json"]).contains(r#""number":3"#));
 
-    // An input without an accepted record opens no writer.
-    assert!(append("", &["--shard", "1", "--resume"]).starts_with("0: "));
+    assert!(append("", &["--shard", "2", "--resume"]).starts_with("0: "));
+    assert!(append("plain\n", &["--shard", "2"]).contains("writer"));
+
+    // A refused input opens no writer.
     assert!(append("hal", &["--shard", "1", "--resume"]).starts_with("1: "));
     assert!(append("", &["--shard", "1", "--resume", "--input", "/"]).starts_with("2: "));
     assert!(append("plain\n", &["--shard", "1"]).starts_with("0: "));
@@ -216,9 +218,7 @@ fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() 
     run_expecting(0, &["read", "--config", &config, "--shard", "1", "--from", first]);
     assert!(cluster.log(NODE_1).contains(advice), "{}", cluster.log_tail(NODE_1));
 
-    // The shard still belongs to its plain clients.
-    for (more, code) in [("--lines", 2), ("--lock-out-clients", 0)] {
-        let output = run_with_input(b"a\n", &["append", "--config", &config, "--shard", "1", "--resume", more]);
-        assert_eq!(output.status.code(), Some(code), "{:?}", output_texts(&output));
-    }
+    let output = run_with_input(b"a\n", &["append", "--config", &config, "--shard", "1", "--resume"]);
+    let (_, errors) = output_texts(&output);
+    assert!(output.status.success() && errors.contains("locks those clients out"), "{errors}");
 }

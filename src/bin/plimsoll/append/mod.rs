@@ -49,9 +49,6 @@ pub(crate) struct Arguments {
     /// With --resume, also commit the last line of a pipe if it has no line feed
     #[arg(long, requires = "resume", conflicts_with = "record_bytes")]
     commit_unfinished: bool,
-    /// With --resume, also take a shard that plain clients have used. They can never append to it again
-    #[arg(long, requires = "resume")]
-    lock_out_clients: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

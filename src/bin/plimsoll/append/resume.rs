@@ -40,23 +40,20 @@ pub(super) fn run(
     let mut reader = client.reader(shard, Index(1))?;
     // These checks come first, because opening a writer stops the earlier writer and all plain clients.
     let mut check = |input: &mut NumberedInput<'_>| {
-        let last = client.last_number(shard, deadline)?.or(arguments.lock_out_clients.then_some(0));
+        let last = client.last_number(shard, deadline)?;
         reader.confirm(deadline)?;
         input.compare(&mut reader, last).map(|()| last)
     };
-    let mut known = check(&mut input)?;
+    check(&mut input)?;
     if input.number == 0 {
-        if !input.next(None).map_err(CommandError::new)?? && known.is_none() {
-            print_line(&format!("records in shard {shard}: 0, of which 0 are new, in 0.000 s"));
-            return Ok(CommandResult::Passed);
-        }
+        input.next(None).map_err(CommandError::new)??;
         if let Err(CommandError(why)) = input.check_finished() {
             print_error(&format!("nothing was sent: {why}"));
             return Ok(CommandResult::Failed);
         }
     }
     // Others may have appended during the wait for the input.
-    known = check(&mut input)?;
+    let known = check(&mut input)?;
     let mut writer = client.writer(shard).map_err(CommandError::new)?;
     let (present, started) = (writer.committed(), Instant::now());
     if present > known.unwrap_or(0) {
@@ -112,27 +109,31 @@ impl NumberedInput<'_> {
     fn compare(&mut self, reader: &mut Reader, last: Option<u64>) -> Result<(), CommandError> {
         let shard = self.arguments.shard;
         let count = last.unwrap_or(0);
+        // The error at a damaged record, until a later record has shown that the input is the right one.
+        let mut doubt = None;
         while last != Some(0) && !self.interrupt.is_set() {
             let (number, payload) = match reader.next_record(Duration::ZERO) {
                 Ok(Some(record)) => (record.number(), record.payload),
                 Ok(None) => break,
-                Err(error) if error.first_index().is_some() && last.is_none() => (None, &[][..]),
                 Err(error) => {
-                    let next = error.first_index().or(reader.index_after_loss()).ok_or_else(|| {
-                        CommandError(format!(
-                            "the input cannot be compared with shard {shard}: {error}. If no node can ever read entry \
-                             {0} and nobody needs the earlier records, give `plimsoll release` --through {0}",
-                            reader.position()
-                        ))
-                    })?;
-                    reader.seek(next);
-                    continue;
+                    if let Some(next) = error.first_index().or(reader.index_after_loss()) {
+                        if last.is_none() {
+                            print_error(&format!(
+                                "warning: shard {shard} has dropped entries. If plain clients have appended them, \
+                                 --resume locks those clients out"
+                            ));
+                        }
+                        reader.seek(next);
+                        continue;
+                    }
+                    doubt = Some(error);
+                    if reader.skip_damaged() { continue } else { break }
                 }
             };
             if number.is_none() && last.is_none() {
                 return Err(CommandError(format!(
-                    "shard {shard} has or had records that no writer has appended, and --resume would lock its clients \
-                     out for ever; choose an unused shard with --shard, or add --lock-out-clients"
+                    "shard {shard} has records that no writer has appended, and --resume would lock its clients out \
+                     for ever; choose an unused shard with --shard"
                 )));
             }
             let Some(number) = number else { continue };
@@ -141,9 +142,20 @@ impl NumberedInput<'_> {
                 let is_cut = self.input.is_line_unfinished() && payload.starts_with(&self.record);
                 return Err(if is_cut { self.short_input(number - 1, count.max(number)) } else { self.other_input() });
             }
+            if let Some(error) = doubt.take() {
+                print_error(&format!("warning: a record before record {number} was not compared: {error}"));
+            }
             if number >= count {
                 break;
             }
+        }
+        if let Some(error) = doubt {
+            return Err(CommandError(format!(
+                "the input cannot be compared with the end of shard {shard}: {error}. See `plimsoll status`"
+            )));
+        }
+        if self.interrupt.is_set() {
+            return Err(CommandError("interrupted before the first new record".to_owned()));
         }
         self.skip_through(count, count)
     }
