@@ -2,6 +2,7 @@
 
 mod access;
 mod change;
+mod charter;
 mod checksum;
 mod members;
 mod printable;
@@ -15,6 +16,8 @@ use core::time::Duration;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::access::Access;
 pub use self::change::{ChangeStatus, MemberChange, Refusal};
+pub(crate) use self::charter::{Charter, StatedFiles};
+pub use self::charter::{KeepRule, Purpose};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
 pub use self::members::NodeSet;

@@ -12,6 +12,7 @@
 //! backup.
 //! [`Node::restore`](crate::node::Node::restore) makes data directories from it.
 
+pub(crate) mod charters;
 mod database;
 mod epochs;
 mod output;

@@ -17,7 +17,7 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, WriterState};
 use crate::os::flock::LockedFile;
-use crate::types::{Index, ShardId};
+use crate::types::{Charter, Index, ShardId};
 
 /// Length up to which entries are joined to one piece.
 const PIECE_BYTES: usize = 1 << 20;
@@ -43,6 +43,8 @@ pub(crate) struct BackupOutput {
     pub(crate) alignment: CatalogAlignment,
     /// Set this if the cluster has `engine.bundles`.
     pub(crate) has_bundles: bool,
+    /// The charter of each shard.
+    pub(crate) charters: Vec<Charter>,
 }
 
 struct ShardFile {
@@ -78,6 +80,7 @@ impl BackupOutput {
             _lock: LockedFile::new(lock),
             alignment,
             has_bundles: false,
+            charters: Vec::new(),
         })
     }
 
@@ -153,7 +156,11 @@ impl BackupOutput {
             .map_err(|what| format!("the backup would not restore: {what}"))?;
         let unfinished = self.directory.join(UNFINISHED_MANIFEST);
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH));
-        let manifest = format!("{MADE_AT}{now}\n{}", to_toml(&backup)?);
+        for (charter, content) in self.charters.iter_mut().zip(&backup.shard) {
+            // The restored cluster gives the later indexes to other entries.
+            charter.given_up = charter.given_up.min(Index(content.last));
+        }
+        let manifest = format!("{MADE_AT}{now}\n{}{}", super::charters::encode(&self.charters), to_toml(&backup)?);
         write_text(&unfinished, &format!("{}\n{manifest}", checksum_line(&self.directory, &manifest)?))?;
         sync(&self.directory)?;
         fs::rename(&unfinished, self.directory.join(MANIFEST)).map_err(|error| file_error(&unfinished, &error))?;

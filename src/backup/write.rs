@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{Backup, BackupOutput, check_entries, decode_base, last_dropped};
+use super::{Backup, BackupOutput, charters, check_entries, decode_base, last_dropped};
 use crate::checkpoint::CheckpointStore;
-use crate::client::{Client, ClientError, ClientOptions};
+use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, RecordHeader, WriterState, encode_base};
-use crate::types::{ClusterId, Index, NodeId, ShardId};
+use crate::types::{Charter, ClusterId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
 
 /// Attempts to copy entries that the log drops meanwhile.
@@ -87,7 +87,9 @@ pub(super) fn write_once(
         checkpoint.verify().map_err(|error| error.to_string())?;
     }
     let deadline = source.cluster.deadline;
-    output.alignment = CatalogAlignment::new(source.first_reserved.0..client.shards());
+    output.charters = read_charters(client, source)?;
+    let first_of_kafka = charters::first_of_kafka(&output.charters, source.first_reserved.0);
+    output.alignment = CatalogAlignment::new(first_of_kafka..client.shards());
     let shards = (0..client.shards()).map(ShardId);
     for shard in shards.clone().skip(bases.len()) {
         let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
@@ -102,8 +104,16 @@ pub(super) fn write_once(
         let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
         copy.copy_shard(&mut output, shard, needs_checkpoint.then_some(covered))?;
     }
+    // A shard may have got its owner meanwhile.
+    output.charters = read_charters(client, source)?;
     let backup = Backup::without_shards(source.cluster.cluster, source.streams, checkpoint.is_some());
     Ok(output.finish(backup, checkpoint.as_ref(), None)?)
+}
+
+fn read_charters(client: &mut Client, source: &BackupSource) -> Result<Vec<Charter>, String> {
+    let all = (0..client.shards()).map(ShardId);
+    let asked = all.map(|shard| client.retention(source.node, shard, after(source.cluster.deadline)));
+    asked.map(|answer| answer.map(|retention| retention.charter).map_err(|error| error.to_string())).collect()
 }
 
 struct Copy<'a> {
@@ -137,7 +147,11 @@ impl Copy<'_> {
         let (mut last, state) = decode_base(&base.bytes, shard)?;
         let dropped = last_dropped(&base.bytes, shard)?;
         let is_base_ahead = StreamBase::decode(state).is_some_and(|stream| stream.scanned > end);
-        if covered.is_some_and(|covered| covered < dropped) || is_base_ahead {
+        let charter = output.charters[shard.0 as usize];
+        let is_continued = |covered: Index| covered >= dropped && covered > charter.foreign_through();
+        let covered = covered.filter(|it| is_continued(*it) || charters::needs_checkpoint(&charter, end));
+        let lacks_checkpoint = covered.is_some_and(|it| it < dropped) && charters::needs_checkpoint(&charter, dropped);
+        if lacks_checkpoint || is_base_ahead {
             return Err(Failure::Dropped);
         }
         let unneeded = retention.map_or(Index::ZERO, |retention| {

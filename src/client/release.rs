@@ -17,8 +17,8 @@ impl Client {
     /// of a state machine: see [`Client::releases_state`]. A record in parts that ends after `through` stays whole.
     ///
     /// # Errors
-    /// If no leader accepts it within `timeout`, `through` is not committed yet, or the cluster serves an engine
-    /// (`engine.streams`).
+    /// If no leader accepts it within `timeout`, `through` is not committed yet, or the shard is left to an
+    /// engine's checkpoints.
     pub fn release(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<NodeId, ClientError> {
         let (leader, released) = self.release_records(shard, through, timeout, true)?;
         if released == through {

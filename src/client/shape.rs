@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Returns whether the shards are streams of an engine. `None` if the nodes are too old to state that.
-    pub(super) fn has_streams(&self) -> Option<bool> {
+    pub(crate) fn has_streams(&self) -> Option<bool> {
         let stating = self.welcomes.values().map(|welcome| welcome.extensions).filter(|stated| stated.shape != 0);
         stating.max_by_key(|stated| stated.origin.founding.is_some()).map(|stated| stated.shape >> 31 == 1)
     }

@@ -9,7 +9,7 @@ use super::{Client, ClientError, CommittedRecord, SubmitOutcome};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::{STATE_SESSION, payload_crc};
 use crate::raft::Role;
-use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Term, Timestamp};
+use crate::types::{Acks, Charter, Epoch, Index, NodeId, ShardId, Term, Timestamp};
 use crate::wire::client::{BusyReason, Outcome, Request, ShardStatus, SubmitRequest, Symptom};
 
 /// The entries that a node keeps of a shard. The default describes a node that knows no stored states.
@@ -25,6 +25,8 @@ pub(crate) struct Retention {
     pub(crate) drops_oldest: bool,
     /// The last released index.
     pub(crate) released: Index,
+    #[cfg_attr(not(feature = "node"), allow(dead_code))]
+    pub(crate) charter: Charter,
 }
 
 impl CommittedRecord<'_> {
@@ -59,6 +61,7 @@ impl Client {
             holds_state: report.has(Symptom::HoldsState),
             drops_oldest: report.has(Symptom::DropsOldest),
             released: Index(report.released),
+            charter: Charter::decode(report.charter).unwrap_or_default(),
         }))
     }
 

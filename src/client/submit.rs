@@ -190,7 +190,7 @@ impl fmt::Display for SubmitOutcome {
                      \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
                      A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`. \
                      The streams of a takeover take stamped records only from its engines, and a cluster with \
-                     `engine.bundles` has no raw streams"
+                     `engine.bundles` has no raw streams. `plimsoll charter` shows the owner of each shard"
                 )
             }
             SubmitOutcome::Withdrawn => {

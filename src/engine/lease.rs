@@ -169,7 +169,15 @@ impl Lease {
         self.sent = Some((note, saves));
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
-        Some(LeaseRequest { note, saves, timeout: options.timeout, patience: options.patience, is_lifeline: false })
+        let stream_shards = if ledger.has_advice { options.streams } else { 0 };
+        Some(LeaseRequest {
+            note,
+            saves,
+            stream_shards,
+            timeout: options.timeout,
+            patience: options.patience,
+            is_lifeline: false,
+        })
     }
 }
 

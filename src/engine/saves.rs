@@ -3,6 +3,9 @@
 //! A checkpoint is *needed* if the log fills up, if the node has lost a checkpoint, or if the last attempt has failed.
 //! It is *requested* if the program or an operator has asked for it. Only a needed checkpoint waits for the engine's
 //! [turn](super::turns).
+//!
+//! A log that drops its oldest records *invites* a checkpoint, and keeps the records after it. Such an engine need not
+//! be able to save, so the failure of an invited checkpoint is no problem.
 
 use core::time::Duration;
 
@@ -46,6 +49,10 @@ pub(crate) struct SaveSchedule {
     was_lost: bool,
     /// Whether the program has requested the last checkpoint.
     was_wanted: bool,
+    /// Whether the due checkpoint has no reason but an invitation.
+    pub(crate) is_invited: bool,
+    /// Whether an invitation has shown that the engine has no `save`.
+    pub(crate) declines: bool,
     doublings: u32,
     begun_at: Time,
     next_at: Time,
@@ -72,6 +79,8 @@ impl SaveSchedule {
             saved: Vec::new(),
             was_lost: false,
             was_wanted: false,
+            is_invited: false,
+            declines: false,
             doublings: 0,
             begun_at: Time(0),
             next_at: Time(0),
@@ -100,11 +109,13 @@ impl SaveSchedule {
         let is_requested = ledger.wants_checkpoint || ledger.audit.owes_checkpoint || request.is_some();
         let has_reason = is_requested || is_lacking || ledger.save_report.problem.is_some();
         let is_paused = now < self.next_at && request.is_none_or(|request| request <= ledger.begun_request);
-        if !has_reason || is_paused || !has_usable_tables(ledger) {
+        let has_records = ledger.applied().is_some_and(|applied| applied.timestamp.0 > 0) && ledger.read != self.saved;
+        self.is_invited = !has_reason && ledger.advice.is_inviting() && has_records && !self.declines;
+        if !has_reason && !self.is_invited || is_paused || !has_usable_tables(ledger) {
             self.turns.leave(ledger);
             return false;
         }
-        if is_requested || !ledger.has_blocking_save || self.turns.is_own_turn(now, ledger) {
+        if is_requested || self.is_invited || !ledger.has_blocking_save || self.turns.is_own_turn(now, ledger) {
             return true;
         }
         // Commits must not wait for an attempt that would only show whether a problem has passed.
@@ -137,7 +148,7 @@ impl SaveSchedule {
             }
             SaveEnd::Postponed => self.saved.clear(),
             SaveEnd::Failed(problem) => {
-                report.problem = Some(problem);
+                report.problem = (!self.is_invited).then_some(problem);
                 self.saved.clear();
                 self.doublings = PAUSE_DOUBLINGS_MAX.min(self.doublings + 1);
                 // An engine whose attempts fail late still gets half of its time for records.

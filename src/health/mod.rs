@@ -174,6 +174,7 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::EngineDiverged, evidence.reports().flat_map(|report| report.diverged.iter()).collect());
     verdict.blame(Problem::TablesDiffer, evidence.select(|witness| witness.has(Symptom::TablesDiffer)));
     verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
+    verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));
     verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
     let Some(witness) = evidence.best_witness().filter(|witness| witness.has(Symptom::HasTakeover)) else { return };
     let (Some(report), Some(leader)) = (witness.report, witness.status.leader) else { return };
@@ -251,6 +252,8 @@ fn assess_leader(evidence: &ShardEvidence<'_>, leader: &Witness, verdict: &mut V
     let report = leader.report.unwrap_or_else(|| evidence.infer_report(leader));
     let lagging = assess_followers(evidence, leader, &report, verdict);
     verdict.note(Problem::Changing, report.has(Symptom::Changing));
+    verdict.blame(Problem::ReclaimDiffers, report.other_reclaim);
+    verdict.note(Problem::MachineFull, report.has(Symptom::MachineFull));
     verdict.set_members(report.voters, report.members);
 
     let frozen = verdict.blamed_for([Problem::DiskStalled, Problem::EntriesLost]);

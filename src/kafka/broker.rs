@@ -29,6 +29,9 @@ use crate::types::{NodeId, NodeSet, ShardId, Term, Time};
 /// Requests that read logs at the same time. It bounds the memory of incomplete responses.
 const READERS_MAX: usize = 16;
 
+/// Pause between two comparisons of the file's retentions with the catalog.
+const RETENTION_PERIOD: Duration = Duration::from_millis(100);
+
 pub(super) struct Broker {
     pub(super) options: GatewayOptions,
     pub(super) catalog: Rc<Catalog>,
@@ -72,6 +75,7 @@ impl Broker {
             spawn_local(async move { reporting.partitions[&shard].report_retention().await });
         }
         spawn_local(Rc::clone(&broker).run_catalog());
+        spawn_local(Rc::clone(&broker).store_declared_retentions());
         broker
     }
 
@@ -89,14 +93,15 @@ impl Broker {
 
     /// Serves as controller and group coordinator until this node no longer leads the catalog's shard.
     async fn coordinate(&self, term: Term) -> KafkaResult<()> {
-        let writer = Rc::new(CatalogWriter::recover(&self.catalog, term).await?);
+        self.cluster.survey().await?;
+        let draws_id = self.cluster.view.borrow().is_upgraded();
+        let writer = Rc::new(CatalogWriter::recover(&self.catalog, term, draws_id).await?);
         let coordinator = Rc::new(Coordinator::new(Rc::clone(&writer)));
         self.coordinator.replace(Some(Rc::clone(&coordinator)));
-        let declare = async { tokio::join!(self.create_declared_topics(), self.store_declared_retentions()) };
         tokio::select! {
             () = writer.run() => {}
             () = self.cluster.control(Controller::new(self, &writer)) => {}
-            _ = async { tokio::join!(declare, coordinator.run_timers()) } => {}
+            _ = async { tokio::join!(self.create_declared_topics(), coordinator.run_timers()) } => {}
         }
         self.coordinator.take();
         coordinator.resign();
@@ -122,31 +127,51 @@ impl Broker {
         }
     }
 
-    /// Stores the declared retentions in the catalog, whose earlier values would return with a later edit of the file.
-    /// A client's setting ends only once all members have the same file, because another file would take its place.
-    async fn store_declared_retentions(&self) {
-        let outdated =
-            || self.options.topics.iter().filter(|(name, it)| self.has_outdated_retention(name, it.retention_ms));
-        while outdated().next().is_some() {
-            let are_equal = self.cluster.view.borrow().has_equal_settings(&self.options, Instant::now());
-            for (name, _) in
-                outdated().filter(|(name, _)| are_equal || self.catalog.settings(name).replaced_retention_ms.is_none())
-            {
-                let action = TopicAction::Configure { settings: Vec::new(), replaces_all: false };
+    /// Passes the retentions of this node's file to the catalog, from which all partitions take them.
+    async fn store_declared_retentions(self: Rc<Broker>) {
+        while !self.options.topics.is_empty() {
+            sleep(RETENTION_PERIOD).await;
+            self.catalog.note_files(self.has_equal_files());
+            for name in self.options.topics.keys() {
+                let Some(action) = self.retention_action(name) else { continue };
                 let request = TopicRequest { name: name.clone(), action, validate_only: false };
-                if let Err((error, what)) = self.cluster.execute(request).await
+                if let Err((error, what)) = self.cluster.change_topic(request).await
                     && !error.is_retriable()
                 {
-                    return self.warn(format_args!("the retention of {name} is not stored: {what}"));
+                    self.warn(format_args!("the retention of {name} is not stored: {what}"));
                 }
             }
-            sleep(Duration::from_millis(100)).await;
         }
     }
 
-    fn has_outdated_retention(&self, name: &str, declared_ms: u64) -> bool {
-        self.catalog.topic(name).is_some_and(|topic| self.catalog.retention_ms(name, &topic) > topic.retention_ms)
-            || self.catalog.settings(name).replaced_retention_ms.is_some_and(|replaced_ms| replaced_ms != declared_ms)
+    /// Returns the change that this node's file asks for. A longer retention counts at once. A shorter retention, and
+    /// the end of a client's setting, wait until all members have the same file.
+    fn retention_action(&self, name: &str) -> Option<TopicAction> {
+        let topic = self.catalog.topic(name)?;
+        let retention_ms = self.catalog.wanted_retention_ms(name, &topic);
+        let replaced_ms = self.catalog.settings(name).replaced_retention_ms;
+        if replaced_ms.is_none() && retention_ms > topic.retention_ms {
+            return Some(TopicAction::Lengthen { retention_ms });
+        }
+        let ends_setting = replaced_ms.is_some_and(|replaced_ms| replaced_ms != self.options.topics[name].retention_ms);
+        let is_due = (ends_setting || retention_ms != topic.retention_ms) && self.coordinator().is_ok();
+        (is_due && self.has_equal_files()).then_some(TopicAction::AdoptFiles)
+    }
+
+    pub(super) fn has_equal_files(&self) -> bool {
+        self.cluster.view.borrow().has_equal_settings(&self.options, Instant::now())
+    }
+
+    /// Returns the id that clients see. `None` while this node has not read it yet.
+    pub(super) fn cluster_id(&self) -> Option<String> {
+        let name = &self.options.cluster;
+        let has_no_id =
+            !self.cluster.view.borrow().is_upgraded() && self.cluster.was_current() || self.coordinator().is_ok();
+        match self.catalog.state().cluster_id {
+            None => has_no_id.then(|| name.clone()),
+            Some(0) => Some(name.clone()),
+            Some(id) => Some(format!("{name}-{id:016x}")),
+        }
     }
 
     /// Logs a warning, at a limited rate.

@@ -42,10 +42,10 @@ impl<P: Platform> Lane<P> {
 
     /// Reserves the cluster's last shards for the node's gateway. Call it before any other method.
     pub fn reserve_shards(&mut self, reserved: Range<u32>) {
-        for shard in self.shards.iter().filter(|shard| reserved.contains(&shard.id.0)) {
-            self.context.log.keep_until_released(shard.id);
-        }
         self.context.reserved = reserved;
+        for shard in &mut self.shards {
+            shard.load_charter(&mut self.context);
+        }
     }
 
     /// Sets the facts that the lane reports about its node. They may hold new formats back.

@@ -73,6 +73,7 @@ impl LaneHost for FixedHost {
             features.set(peer, Feature::CheckedSketches, !self.older.contains(peer));
             features.set(peer, Feature::StreamReads, !self.older.contains(peer));
             features.set(peer, Feature::Writers, !self.older.contains(peer));
+            features.set(peer, Feature::Charters, !self.older.contains(peer));
         }
         features
     }
@@ -117,6 +118,7 @@ impl<O: Observer> LaneHost for O {
         for &peer in peers {
             features.set(peer, Feature::Releases, !self.is_legacy(peer));
             features.set(peer, Feature::LaneFrames, self.speaks_version_4(peer));
+            features.set(peer, Feature::Charters, false);
         }
         features
     }

@@ -199,6 +199,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Resync { request, shard, .. }
         | Request::Figures { request, shard }
         | Request::Chain { request, shard }
+        | Request::Charter { request, shard, .. }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -214,10 +215,7 @@ fn on_request<P: Platform>(
     request: &Request<'_>,
 ) -> Admission {
     let (number, id) = number_and_shard(request);
-    if !cx.clients.may_make(client, request)
-        || cx.violates_reservation(client, request)
-        || cx.disturbs_takeover(client, request)
-    {
+    if !cx.clients.may_make(client, request) {
         cx.clients.answer(client, number, Outcome::Forbidden);
         return Admission::Done;
     }
@@ -229,6 +227,14 @@ fn on_request<P: Platform>(
         cx.clients.answer(client, number, Outcome::Invalid);
         return Admission::Done;
     };
+    if let Err(outcome) = shards[at].check_purpose(cx, client, request) {
+        if matches!(request, Request::Submit(_) | Request::Shrink(_) | Request::Numbered(_)) {
+            cx.clients.reject_submit(client, id, number, outcome);
+        } else {
+            cx.clients.answer(client, number, outcome);
+        }
+        return Admission::Done;
+    }
     if shards[at].awaits_upgrade(cx, request) {
         cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
         return Admission::Done;
@@ -320,6 +326,7 @@ fn dispatch<P: Platform>(
         Request::SubscribeQuietly { request, .. } => shard.subscribe(cx, client, request, true),
         Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
+        Request::Charter { request, change, .. } => shard.change_charter(cx, client, request, change),
         Request::Members { request, .. } => report_members(shard, cx, client, request),
         Request::Change { change, .. } => answer_change(shard.change_members(cx, change), cx, client, number),
         Request::GuardedChange { voters, learners, .. } => {
@@ -362,7 +369,7 @@ fn on_shrink<P: Platform>(
     submit: &SubmitRequest<'_>,
 ) -> Admission {
     let class = match cx.class_of(submit) {
-        RecordClass::Record if !cx.is_stream(shard.id) => RecordClass::Shrink,
+        RecordClass::Record if !shard.is_left_to_engine(cx) => RecordClass::Shrink,
         class => class,
     };
     shard.submit(cx, client, submit, class)

@@ -112,6 +112,9 @@ impl<P: Platform> Lane<P> {
         let mut context = Context::new(now, options, log, observer, shards.len());
         context.refresh_features();
         context.large_records.waiting_max = client_transport.retried_frames_max();
+        for shard in &mut shards {
+            shard.load_charter(&mut context);
+        }
         let mut peers = Peers::default();
         peers.repairs.surveys.begin(&mut shards, &mut context);
         shards.iter().for_each(|shard| context.timers.set(shard.position, shard.raft.next_wake()));
@@ -143,7 +146,11 @@ impl<P: Platform> Lane<P> {
             cx.log.expect_bundles();
         }
         cx.streams = Some(LaneStreams::new(table, shards.len()));
-        shards.iter_mut().for_each(|shard| shard.restore_stream(cx));
+        cx.log.expect_engine();
+        for shard in &mut *shards {
+            shard.review_charter(cx);
+            shard.restore_stream(cx);
+        }
         engines::restore(shards, cx);
     }
 

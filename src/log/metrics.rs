@@ -109,7 +109,15 @@ impl<D: Disk> Log<D> {
     /// Returns the distance from the oldest segment that a shard needs to the next write, in thousandths of the
     /// capacity. Without a shard, measures the whole log. An engine's checkpoints follow it, so no rewrite is due.
     pub(crate) fn age_permille(&self, shard: Option<ShardId>) -> u16 {
-        self.permille(shard.map_or(self.head.used_bytes(), |shard| self.age_bytes(shard)))
+        self.permille(match shard {
+            Some(shard) => self.age_bytes(shard),
+            // No checkpoint frees the entries that wait for a release.
+            None if self.pinned_by().is_some_and(|oldest| self.needs_release(oldest)) => {
+                let others = self.shards.logs.iter().filter(|log| !log.retention.needs_release());
+                others.map(|log| self.age_bytes(log.shard)).max().unwrap_or(0)
+            }
+            None => self.head.used_bytes(),
+        })
     }
 
     fn permille(&self, bytes: u64) -> u16 {

@@ -120,7 +120,7 @@ use self::write::window::WriteWindow;
 use crate::io::pool::{BufferPool, Chunk};
 use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full, JOURNAL_WRITE};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
-use crate::types::{ClusterId, Durable, EntryId, Index, LaneId, NodeId, ShardId, Vote};
+use crate::types::{ClusterId, Durable, EntryId, Index, KeepRule, LaneId, NodeId, ShardId, Vote};
 
 /// Maximum length in bytes of a disk extent, which one read brings back.
 const FETCH_BYTES: u32 = 1 << 20;
@@ -143,7 +143,7 @@ pub struct LogOptions {
     pub segments_max: u64,
     /// Whether to create all segments at once, in the background. Otherwise only one is ready before it is needed.
     pub preallocate: bool,
-    /// Which entries the log may drop when it is full.
+    /// Which entries the log may drop when it is full. In a lane, the charters of the shards decide that.
     pub reclaim: Reclaim,
     /// Maximum length of what the lane keeps with all bases together: see [`Log::reclaim_segment`].
     pub base_state_bytes: usize,
@@ -327,7 +327,9 @@ impl<D: Disk> Log<D> {
             pool,
         };
         log.await_first_segment()?;
+        let rule = if options.reclaim == Reclaim::Oldest { KeepRule::Oldest } else { KeepRule::Checkpointed };
         for position in 0..log.shards.logs.len() {
+            log.set_rule(log.shards.logs[position].shard, rule);
             log.note_lost_entries(position);
         }
         if recovered.is_end_doubtful {

@@ -7,9 +7,11 @@ use std::time::Instant;
 
 use super::MachineError;
 use super::access::{CopyError, CopyResult, KeptEntries, ShardAccess, ShardEntry};
-use crate::client::{Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome, after};
+use crate::client::{
+    CharterChange, Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome, after,
+};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
-use crate::types::{Index, ShardId};
+use crate::types::{Index, Purpose, ShardId};
 
 /// Number of times that a command is submitted within a deadline if no node answers.
 const ATTEMPTS: u32 = 4;
@@ -44,8 +46,8 @@ impl From<ClientError> for CopyError<MachineError> {
 }
 
 impl From<Retention> for KeptEntries {
-    fn from(Retention { accepts_states, holds_state, released, .. }: Retention) -> KeptEntries {
-        KeptEntries { accepts_states, holds_state, released }
+    fn from(Retention { accepts_states, holds_state, released, charter, .. }: Retention) -> KeptEntries {
+        KeptEntries { accepts_states, holds_state, released, given_up: charter.given_up }
     }
 }
 
@@ -163,6 +165,21 @@ impl ShardAccess for ClusterAccess {
 
     async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self> {
         Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
+    }
+
+    async fn claim(&mut self, is_shared: bool) -> CopyResult<(), Self> {
+        if self.client.has_streams() != Some(true) {
+            return Ok(());
+        }
+        let Some(charter) = self.client.charter(self.shard, self.deadline)? else { return Ok(()) };
+        if charter.purpose == Purpose::Takeover {
+            let owner = charter.purpose.describe_owner(self.shard);
+            return Err(CopyError::State(format!("no command is written, because {owner}")));
+        }
+        match (!is_shared).then(|| self.client.change_charter(self.shard, CharterChange::Claim, self.deadline)) {
+            Some(Err(ClientError::Rejected { outcome, .. })) => Err(CopyError::Rejected(outcome)),
+            claimed => Ok(claimed.unwrap_or(Ok(()))?),
+        }
     }
 
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {

@@ -174,8 +174,8 @@ impl<M: StateMachine> Replicated<M> {
         self.explain(result)
     }
 
-    /// Returns whether the shard accepts a state. It does not with `engine.streams`, or under a leader of an earlier
-    /// release.
+    /// Returns whether the shard accepts a state. An engine's shards do not, and neither does a leader of release
+    /// 0.1.0. Beside an engine, all shards wait for the end of an upgrade.
     pub fn can_store(&mut self) -> Result<bool, MachineError> {
         let result = complete(self.copy.access.kept_by_leader());
         Ok(self.explain(result)?.accepts_states)

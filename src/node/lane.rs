@@ -217,8 +217,8 @@ impl LaneBuilder {
         let closed = closing::read_mark(&self.config.data_dir, self.lane);
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
         super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
-        super::store::reservation::check(&self.config, self.lane, &mut log.0)?;
         self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
+        super::store::charters::complete(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
         }

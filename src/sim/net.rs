@@ -117,6 +117,9 @@ impl SimNetwork {
         }
         let Ok(messages) = wire::peer::decode(&bytes) else { return Some(bytes) };
         let (mut head, mut body) = (FrameBuilder::new(FrameKind::Peer), Vec::new());
+        for note in messages.notes() {
+            head.push(&note.encode(), 0);
+        }
         for (shard, message, records) in messages {
             if !matches!(message, Message::TimeoutNow { .. }) {
                 head.push(&wire::peer::encode(shard, &message, records.len()), records.len());

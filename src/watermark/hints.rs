@@ -13,6 +13,7 @@ pub(crate) struct EngineHints {
     impaired: AtomicU64,
     is_absent: AtomicBool,
     wants_copy: AtomicBool,
+    saves: AtomicBool,
     has_peer_checkpoint: AtomicBool,
     has_diverged: AtomicBool,
     /// The [`TableStanding`] on the node's disk.
@@ -78,6 +79,8 @@ pub(crate) struct PublishedHints {
     pub(crate) is_absent: bool,
     /// No engine saves checkpoints on this node.
     pub(crate) wants_copy: bool,
+    /// This node's engine can save checkpoints.
+    pub(crate) saves: bool,
     /// The tables of this node's engine have diverged.
     pub(crate) has_diverged: bool,
 }
@@ -89,6 +92,7 @@ impl EngineHints {
         self.impaired.store(hints.impaired.0, Ordering::Relaxed);
         self.is_absent.store(hints.is_absent, Ordering::Relaxed);
         self.wants_copy.store(hints.wants_copy, Ordering::Relaxed);
+        self.saves.store(hints.saves, Ordering::Relaxed);
         self.has_diverged.store(hints.has_diverged, Ordering::Relaxed);
     }
 
@@ -103,6 +107,10 @@ impl EngineHints {
 
     pub(crate) fn impaired(&self) -> NodeSet {
         NodeSet(self.impaired.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn saves(&self) -> bool {
+        self.saves.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_absent(&self) -> bool {

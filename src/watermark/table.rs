@@ -73,6 +73,8 @@ pub struct StreamsSummary {
 
 #[derive(Debug, Default)]
 struct StreamCells {
+    /// Whether the shard's charter allows no stream.
+    is_taken: AtomicBool,
     position: SeqLock,
     floor: SeqLock,
     /// The last index that the node's newest checkpoint covers.
@@ -223,6 +225,31 @@ impl WatermarkTable {
     /// Notes that a checkpoint of this node has covered a shard up to `through`.
     pub(crate) fn note_once_saved(&self, shard: ShardId, through: Index) {
         self.cells(shard).once_saved.fetch_max(through.0, Ordering::Relaxed);
+    }
+
+    /// Forgets which entries of a shard a checkpoint must cover, because the shard has another rule now.
+    pub(crate) fn forget_needs(&self, shard: ShardId) {
+        self.require_checkpoint(shard, Index::ZERO);
+        self.cells(shard).once_saved.store(self.saved(shard).0, Ordering::Relaxed);
+    }
+
+    /// Notes whether the shard's charter allows no stream. Called by the shard's lane.
+    pub(crate) fn set_taken(&self, shard: ShardId, is_taken: bool) {
+        if self.is_taken(shard) != is_taken {
+            self.cells(shard).is_taken.store(is_taken, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_taken(&self, shard: ShardId) -> bool {
+        self.streams.get(shard.0 as usize).is_some_and(|cells| cells.is_taken.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn has_taken_below(&self, shards: u32) -> bool {
+        self.streams.iter().take(shards as usize).any(|cells| cells.is_taken.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn has_takeover(&self) -> bool {
+        self.has_takeover.load(Ordering::Relaxed)
     }
 
     /// Finds out whether the newest checkpoint of a takeover covers less than an earlier checkpoint did.

@@ -34,10 +34,14 @@ pub enum Feature {
     StreamReads,
     /// Notes with the progress of an engine.
     EngineProgress,
+    /// Notes with the charter of a shard.
+    Charters,
+    /// The node holds no way back open.
+    LeavesEarlier,
 }
 
 impl Feature {
-    const ALL: [Feature; 13] = [
+    const ALL: [Feature; 15] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -51,6 +55,8 @@ impl Feature {
         Feature::CheckedSketches,
         Feature::StreamReads,
         Feature::EngineProgress,
+        Feature::Charters,
+        Feature::LeavesEarlier,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -66,6 +72,8 @@ impl Feature {
             Feature::Writers => versions.wire_max >= super::client::WRITERS_SINCE,
             Feature::CheckedSketches => versions.wire_max >= super::repair::CHECKED_SKETCHES_SINCE,
             Feature::StreamReads | Feature::EngineProgress => versions.wire_max >= super::engine::ADVICE_SINCE,
+            Feature::Charters => versions.wire_max >= super::charter::CHARTERS_SINCE,
+            Feature::LeavesEarlier => greeting.origin.held_format == 0,
             Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
             Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
         }

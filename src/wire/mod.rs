@@ -18,6 +18,7 @@
 //! `docs/node-protocol.md` the messages between nodes.
 
 pub mod attach;
+pub(crate) mod charter;
 pub mod checkpoint;
 pub mod client;
 pub mod datagram;

@@ -18,10 +18,12 @@
 //!                           which the log begins
 //! ```
 //! Fields that a kind does not use are zero. The rows' `body_bytes` add up to the frame's body.
+//! The table may begin with notes on charters, which `charter.rs` documents.
 
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
+use super::charter::{CharterNote, NOTE_KIND};
 use super::frame::{self, FrameKind};
 use crate::limits::{APPEND_BYTES_MAX, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES};
 use crate::raft::Message;
@@ -115,6 +117,10 @@ fn encode_row(shard: ShardId, message: &Message, body_bytes: u32) -> MessageRow 
 /// Decodes the messages of a whole peer frame, all of them checked before the first is returned.
 pub fn decode(frame: &[u8]) -> Result<Messages<'_>, DecodeError> {
     let (table, body) = frame::decode_kind(FrameKind::Peer, frame)?;
+    let (notes, table) = table.split_at(table.iter().take_while(|row| row[0] == NOTE_KIND).count());
+    for row in notes {
+        CharterNote::decode(row)?;
+    }
     let mut rest = body;
     for bytes in table {
         decode_row(bytes, &mut rest)?;
@@ -122,14 +128,23 @@ pub fn decode(frame: &[u8]) -> Result<Messages<'_>, DecodeError> {
     if !rest.is_empty() {
         return Err(DecodeError::Truncated);
     }
-    Ok(Messages { table, body })
+    Ok(Messages { notes, table, body })
 }
 
 /// Messages of a peer frame, each with its shard and an append's records. The records' checksums are not yet verified.
 #[derive(Clone, Debug)]
 pub struct Messages<'a> {
+    notes: &'a [[u8; 64]],
     table: &'a [[u8; 64]],
     body: &'a [u8],
+}
+
+impl Messages<'_> {
+    /// Returns the notes that precede the messages.
+    #[inline]
+    pub(crate) fn notes(&self) -> impl Iterator<Item = CharterNote> {
+        self.notes.iter().map(|row| CharterNote::decode(row).expect("decode() has checked all rows"))
+    }
 }
 
 impl<'a> Iterator for Messages<'a> {

@@ -476,7 +476,7 @@ fn each_bound_of_an_append_is_kept() {
     let row = peer::encode(ShardId(1), &append, 128);
     let error = |change: &dyn Fn(&mut [u8])| error_of(FrameKind::Peer, row, &[0; 128], change);
     let field = |name| DecodeError::Field(name);
-    assert_eq!(error(&|row| row[0] = 10), field("message kind"));
+    assert_eq!(error(&|row| row[0] = 11), field("message kind"));
     assert_eq!(error(&|row| row[1] = 1), field("flag"));
     assert_eq!(error(&|row| row[1] = 2), field("reserved"));
     assert_eq!(error(&|row| row[7] = 1), field("shard"));

@@ -1,5 +1,6 @@
 //! State machines and their readers, on nodes that are killed and logs that wrap around.
 
+mod charters;
 #[path = "../../examples/machines/counter.rs"]
 mod counter;
 mod readers;

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use plimsoll::client::Client;
+use plimsoll::client::overview::Overview;
 use plimsoll::config::{LinkKind, MemberRole};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
@@ -90,6 +91,45 @@ fn one_node_grows_without_a_restart() {
 #[test]
 fn one_node_grows_without_a_restart_over_encrypted_udp() {
     grow_from_one("grow-udp", &ClusterOptions { links: vec![LinkKind::Udp], sealed: true, ..stable() });
+}
+
+#[test]
+fn new_voters_are_added_only_once_they_reach_each_other() {
+    let mut cluster = cluster("new-links", &stable());
+    let first = NodeId(1);
+    let whole = cluster.config(first).members.clone();
+    cluster.reconfigure(first, |config| config.members.truncate(1)).unwrap();
+    cluster.start(first).unwrap();
+    crate::wait_for("node 1 serves", || Client::connect(cluster.config(first).client_options()).is_ok());
+    assert_eq!(voters(&cluster, ShardId(0)).len(), 1);
+    cluster.reconfigure(first, |config| config.members.clone_from(&whole)).unwrap();
+    reload(&mut cluster, first, "loaded the addresses");
+    for (id, other) in [(NodeId(2), 2), (NodeId(3), 1)] {
+        let mistype = |config: &mut Config| {
+            config.join = true;
+            config.members[other].peer = format!("127.0.0.9:{}", whole[other].peer.port()).parse().unwrap();
+        };
+        cluster.reconfigure(id, mistype).unwrap();
+        cluster.start(id).unwrap();
+    }
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    let [one, two, three] = [1, 2, 3].map(|id| NodeSet::from_iter([NodeId(id)]));
+    crate::wait_for("the links to node 1", || {
+        let overview = Overview::collect(&mut client, 0..1, PATIENCE);
+        overview.missing_link(two, three).is_some() && overview.missing_link(two.union(three), one).is_none()
+    });
+    let mut add = Command::new(binary());
+    add.args(["members", "add", "2", "3", "--within", "2s", "--config"]).arg(cluster.config_path(first));
+    let output = add.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("the new voter 2 has no link to node 3"), "{errors}");
+    assert_eq!(voters(&cluster, ShardId(0)).len(), 1);
+
+    for id in [NodeId(2), NodeId(3)] {
+        cluster.reconfigure(id, |config| config.members.clone_from(&whole)).unwrap();
+        reload(&mut cluster, id, "loaded the addresses");
+    }
+    set_voters(cluster.config_path(first), &["1", "2", "3"]);
 }
 
 #[test]

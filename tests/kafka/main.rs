@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod backups;
+mod charters;
 mod compression;
 mod engine;
 mod groups;

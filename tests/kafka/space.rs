@@ -7,12 +7,12 @@ use plimsoll::log::Reclaim;
 
 use crate::harness::*;
 
-const LONG: usize = 256 << 10;
+pub(crate) const LONG: usize = 256 << 10;
 
 /// Records of `LONG` that fill a log once.
-const LAP: i32 = 192;
+pub(crate) const LAP: i32 = 192;
 
-fn produce(cluster: &Cluster, topic: &str, sequences: Range<i32>) {
+pub(crate) fn produce(cluster: &Cluster, topic: &str, sequences: Range<i32>) {
     for sequence in sequences {
         let batch = batch(sequence..sequence + 1, LONG);
         assert_eq!(retry(cluster, |it| it.produce(topic, batch.clone())), Ok(sequence.into()));

@@ -11,7 +11,7 @@ use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::log::Reclaim;
 use plimsoll::node::survivor::{self, SurvivorOptions};
 use plimsoll::node::{Config, Node};
-use plimsoll::types::ShardId;
+use plimsoll::types::{KeepRule, ShardId};
 
 use crate::common::{counted, print_error};
 
@@ -91,7 +91,10 @@ fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, C
     let mut cluster = config.client_options();
     cluster.deadline = DEADLINE;
     let streams = config.engine.streams;
-    let needs_checkpoints = streams && config.log.reclaim == Reclaim::Saved;
+    // The backup reports a cluster that does not answer.
+    let charter = Client::connect(cluster.clone()).and_then(|mut client| client.charter(ShardId(0), LEADER_DEADLINE));
+    let rule = charter.ok().flatten().map(|charter| charter.rule);
+    let needs_checkpoints = streams && rule.map_or(config.log.reclaim == Reclaim::Saved, |it| it != KeepRule::Oldest);
     let has_checkpoint = |store: &CheckpointStore| streams && !matches!(store.newest(), Ok(None));
     let checkpoints =
         Some(CheckpointStore::new(config.checkpoints())).filter(|it| needs_checkpoints || has_checkpoint(it));

@@ -26,6 +26,7 @@ const EXAMPLES: &[&str] = &[
     "members replace 3",
     "members promote 6",
     "release --shard 0 --through 5000",
+    "charter --shard 3 --reclaim saved",
     "checkpoint --node 2 --within 10min",
     "resync --node 3",
     "backup /backup/monday --config /etc/plimsoll/node.toml",

@@ -4,10 +4,11 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::charter::name_owner;
 use clap::{Args, Subcommand};
 use plimsoll::client::SubmitOutcome;
 use plimsoll::machine::{Change, KeyValueStore, KeyWrite, MachineError, Replicated};
-use plimsoll::types::{ShardId, printable};
+use plimsoll::types::{Purpose, ShardId, printable};
 use serde_json::{Value, json};
 
 use crate::common::{ClusterArgs, insert_bytes, print_error};
@@ -114,9 +115,11 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     | Command::Store { store }) = command;
     let (options, file) = (store.target.options()?, store.state.as_deref());
     let shard = ShardId(store.shard);
-    let mut store = Replicated::open(options, shard, KeyValueStore::default(), file).map_err(CommandError::new)?;
+    let mut store =
+        Replicated::open(options.clone(), shard, KeyValueStore::default(), file).map_err(CommandError::new)?;
     // Everything that can fail with exit code 2 comes before a write.
-    store.read().map_err(CommandError::new)?;
+    let name_owner = |_: &CommandError| name_owner(&options, shard, &[Purpose::Machine, Purpose::Takeover]);
+    store.read().map_err(CommandError::new).inspect_err(name_owner)?;
     let is_write = matches!(command, Command::Put { .. } | Command::Delete { .. });
     if let Some(path) = file.filter(|path| !path.exists()) {
         store.save(path).map_err(CommandError::new)?;
@@ -141,7 +144,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     if let Some(Err(error)) = file.map(|path| store.save(path)) {
         print_error(&format!("warning: the file keeps an earlier state: {error}"));
     }
-    result
+    result.inspect_err(name_owner)
 }
 
 /// Stores the state if that is due, and warns of another program's records. The inner error does not prevent the write.
@@ -156,14 +159,14 @@ fn prepare_write(
     }
     if matches!(store.can_store(), Ok(false)) {
         print_error(&format!(
-            "warning: shard {shard} stores no state. With engine.streams, the engine's checkpoints let the log drop the \
-             keys; give the store a cluster of its own"
+            "warning: shard {shard} stores no state, so the log may drop the keys or fill up. With engine.streams, choose \
+             an open shard other than 0, after the end of any upgrade; see `plimsoll charter`"
         ));
     } else if let Some(foreign) = store.foreign_record() {
         print_error(&format!(
             "warning: this write goes among the records of another program in shard {shard}. No state is stored there, \
-             because that would release entry {foreign}, so log.reclaim = \"oldest\" may drop the keys. Give the store \
-             a shard of its own with --shard"
+             because that would release entry {foreign}, so a checkpoint or log.reclaim = \"oldest\" may drop the \
+             keys. Give the store a shard of its own with --shard"
         ));
     }
     Ok(stored)

@@ -7,6 +7,7 @@ mod append;
 mod backup;
 mod bench;
 mod cert;
+mod charter;
 mod checkpoint;
 mod common;
 mod config;
@@ -86,6 +87,8 @@ enum Command {
     Members(members::Command),
     /// Let all nodes drop the oldest entries of a shard, once nobody needs them
     Release(release::Arguments),
+    /// Show what each shard is for and which records it keeps, or change that
+    Charter(charter::Arguments),
     /// Let the engines save a checkpoint, one after the other, and wait for them
     ///
     /// Commits wait while a leading engine without `prepare_save` saves. Exits with 1 if an engine has not saved.
@@ -164,6 +167,7 @@ fn main() -> ExitCode {
         Command::Transfer(arguments) => transfer::run(&arguments),
         Command::Members(command) => members::run(&command),
         Command::Release(arguments) => release::run(&arguments),
+        Command::Charter(arguments) => charter::run(&arguments),
         Command::Checkpoint(arguments) => checkpoint::run(&arguments),
         Command::Resync(arguments) => resync::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),

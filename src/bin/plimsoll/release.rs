@@ -1,9 +1,10 @@
 //! `plimsoll release`: lets all nodes drop the oldest entries of a shard.
 
+use crate::charter::name_owner;
 use clap::Args;
 use plimsoll::client::{Client, ClientError, ClientOptions, SubmitOutcome};
 use plimsoll::machine::{KeyValueStore, MachineError, Replicated};
-use plimsoll::types::{Index, ShardId};
+use plimsoll::types::{Index, Purpose, ShardId};
 
 use crate::common::ClusterArgs;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
@@ -34,7 +35,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         {
             check_end(shard, through, commit)?;
         }
-        released?;
+        released.inspect_err(|_| name_owner(&options, shard, &[Purpose::Writer, Purpose::Machine]))?;
     }
     print_line(&format!(
         "released shard {shard} up to entry {through}; each node drops it when its log needs the space"

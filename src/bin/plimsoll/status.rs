@@ -42,8 +42,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         if let Some(engines) = overview.describe_engines() {
             print_line(&format!("\n{engines}\n{}", engine_table(&overview.engine_activities())));
         }
-        print_line(&format!("\n{}", as_table(&overview, shards.map(ShardId))));
+        print_line(&format!("\n{}", as_table(&overview, shards.clone().map(ShardId))));
         if arguments.shard.is_none() {
+            print_line(&format!("\n{}", crate::charter::describe(&overview, shards)));
             print_line(&format!("\nrelease: {}\nway back: {}", describe_releases(&overview), overview.way_back()));
             if overview.has_bundles() {
                 print_line("bundles: shard 0 holds the transactions of all streams; releases before 0.1.3 read none");
@@ -75,6 +76,8 @@ fn as_json(overview: &Overview, shards: usize) -> String {
             "last_index": status.last.index.0, "last_term": status.last.term.0,
             "commit": status.commit.0, "durable": status.durable.0, "elections": status.elections,
             "log_used_percent": f64::from(status.log_used_permille) / 10.0,
+            "purpose": overview.charter(*shard).map(|charter| charter.purpose.name()),
+            "keeps": overview.charter(*shard).map(|charter| charter.rule.name()),
         }),
         Err(error) => json!({ "node": node.node.0, "shard": shard.0, "error": error.to_string() }),
     });

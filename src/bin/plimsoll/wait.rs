@@ -11,7 +11,7 @@ use plimsoll::types::{Index, NodeId, ShardId};
 use crate::common::{ClusterArgs, print_error};
 
 /// The warnings with which the stop of one more node could stop commits, or leave an entry with too few copies.
-const OBSTACLES: [&str; 11] = [
+const OBSTACLES: [&str; 12] = [
     "unreachable",
     "empty",
     "unheard",
@@ -20,6 +20,7 @@ const OBSTACLES: [&str; 11] = [
     "behind",
     "log_damaged",
     "checkpoint_lost",
+    "shard_taken",
     "no_spare",
     "no_spare_engine",
     "changing",

@@ -1,6 +1,7 @@
 //! The operator's tools: the state of a cluster, the causes of slow commits, and changes of members.
 
 pub(super) mod changes;
+pub(super) mod charters;
 pub mod diagnosis;
 pub mod overview;
 pub(super) mod resync;

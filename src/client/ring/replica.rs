@@ -401,6 +401,12 @@ impl Replica {
         (is_wanted && self.follows_watermark).then_some(self.node_watermark)
     }
 
+    /// Reads on at `first` in a shard that is no stream.
+    pub(crate) fn pass_dropped(&mut self, shard: ShardId, first: Index) {
+        self.restart_reader(shard.0 as usize, first);
+        self.is_resumed_too_old = false;
+    }
+
     pub(crate) fn replay_mut(&mut self) -> &mut ReplayQueue {
         &mut self.replay
     }

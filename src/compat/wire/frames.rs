@@ -62,7 +62,8 @@ fn translate_messages(frame: &[u8], translate: impl Fn(&mut Message)) -> Result<
         head.push(&peer::encode(shard, &message, records.len()), records.len());
         body.extend_from_slice(records);
     }
-    Ok([head.finish(), &body].concat())
+    // A frame may have nothing but notes.
+    Ok(if head.is_empty() { frame.to_vec() } else { [head.finish(), &body].concat() })
 }
 
 /// Translates the replies to one legacy client.

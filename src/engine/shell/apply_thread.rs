@@ -73,12 +73,6 @@ impl<E: Engine> ApplyThread<'_, E> {
     pub(super) fn run(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
-        if shared.options.checkpoints && !shared.options.keeps_records {
-            self.retries.report(format_args!(
-                "saves checkpoints only on request, and cannot restart once the log has dropped a later record; set \
-                 `log.reclaim = \"saved\"`"
-            ));
-        }
         self.note_history();
         if !self.find_bookmark()? {
             return Ok(());
@@ -246,6 +240,11 @@ impl<E: Engine> ApplyThread<'_, E> {
     /// Continues from a checkpoint, because the shard's log begins with `first`. The node may have to fetch it first.
     fn resume(&mut self, shard: ShardId, first: Index) -> Result<(), TakeoverError> {
         let shared = self.shared;
+        // A shard beside the streams may drop its oldest records, of which the engine needs none.
+        if shard.0 >= shared.options.stream_shards() {
+            self.replica.pass_dropped(shard, first);
+            return Ok(());
+        }
         self.loader.choice.on_dropped(shard, self.replica.next_entry(shard).0.previous());
         if self.search_origin()? == FoundOrigin::Checkpoint || shared.is_overdue() {
             return Ok(());

@@ -14,7 +14,7 @@ use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
 use crate::logging::{Level, log, log_info};
 use crate::types::{Index, NodeId, ShardId};
-use crate::wire::client::{LeaseRequest, StreamRequest};
+use crate::wire::client::{LeaseRequest, Outcome, StreamRequest};
 
 /// The failure of a takeover whose embedded node has ended.
 pub(super) const NODE_ENDED: &str = "the node has stopped or failed before the takeover; see the node's log";
@@ -202,12 +202,20 @@ impl LeadershipThread<'_> {
                 ),
             ),
             TakeoverNotice::Diverged(false) => log_info(format_args!("the engine's tables count as sound again")),
+            TakeoverNotice::ControlRejected(_, StreamRequest::Register(shard), Outcome::Forbidden) => {
+                self.retries.report(format_args!(
+                    "cannot make shard {shard} a stream. If `plimsoll charter` shows a state machine or Kafka there, \
+                     use fewer `streams`, or free the shard with `plimsoll charter --shard {shard} --give-up`. Otherwise \
+                     check the node's `engine.bundles`"
+                ));
+            }
             TakeoverNotice::ControlRejected(shard, command, outcome) => {
                 self.retries
                     .report(format_args!("repeats {command:?} in shard {shard}, which is rejected: {outcome:?}"));
             }
             TakeoverNotice::DeclarationRejected(outcome) => self.retries.report(format_args!(
-                "repeats the declaration of bundles, which is rejected: {outcome:?}; check the node's `engine.bundles`"
+                "repeats the declaration of bundles, which is rejected: {outcome:?}; check the node's `engine.bundles`, \
+                 and that `plimsoll charter` shows no state machine in shard 0"
             )),
             TakeoverNotice::TransferRejected(shard, to) => self.retries.report(format_args!(
                 "cannot pass shard {shard} to node {to}, which is no voter there; see `plimsoll members list`"

@@ -112,7 +112,14 @@ impl Saver<'_> {
         }
         let Some(due) = applier.due_save(shared.now(), &shared.state) else { return };
         shared.leadership_waker.wake();
-        let begun = Saver::begin(due, &mut applier.engine, replica);
+        // An engine whose `save` is a stub runs on a log that drops its oldest records.
+        let begun = catch_unwind(AssertUnwindSafe(|| Saver::begin(due, applier, replica))).unwrap_or_else(|panic| {
+            if !applier.saves.is_invited {
+                std::panic::resume_unwind(panic);
+            }
+            applier.saves.declines = true;
+            Err(SaveAttempt(SaveEnd::Failed(SaveProblem::Engine), "the engine's `save` has panicked".to_owned()))
+        });
         shared.state.begin(ApplierTask::Applying);
         match begun {
             Ok(running) => self.running = Some(running),
@@ -158,7 +165,7 @@ impl Saver<'_> {
     }
 
     #[cold]
-    fn begin(due: DueSave, engine: &mut impl Engine, replica: &Replica) -> Result<SavingThread, SaveAttempt> {
+    fn begin(due: DueSave, applier: &mut Applier<impl Engine>, replica: &Replica) -> Result<SavingThread, SaveAttempt> {
         // Without its node, the takeover knows no directory.
         let store = replica.checkpoints().map_err(|_| SaveAttempt(SaveEnd::Postponed, String::new()))?;
         let store = store.directory();
@@ -169,8 +176,11 @@ impl Saver<'_> {
             DueSave::Blocking => None,
         };
         let writer = replica.checkpoint().map_err(|error| SaveAttempt::of_library(&error, store))?;
-        if view.is_none() {
-            engine.save(writer.path()).map_err(|error| SaveAttempt::of_engine("`save`", &error, store))?;
+        if view.is_none()
+            && let Err(error) = applier.engine.save(writer.path())
+        {
+            applier.saves.declines = error.kind() == ErrorKind::Unsupported;
+            return Err(SaveAttempt::of_engine("`save`", &error, store));
         }
         SavingThread::start(writer, view, store).map_err(|error| SaveAttempt::of_library(&error, store))
     }
@@ -189,7 +199,9 @@ impl Saver<'_> {
         applier.saves.end(shared.now(), end, &mut ledger);
         drop(ledger);
         shared.leadership_waker.wake();
-        if let SaveEnd::Failed(problem) = end {
+        if matches!(end, SaveEnd::Failed(_)) && applier.saves.is_invited {
+            self.retries.report(format_args!("cannot restart once the log has dropped a record, because {why}"));
+        } else if let SaveEnd::Failed(problem) = end {
             let advice = match problem {
                 SaveProblem::NoSpace => "free space on the filesystem of the checkpoints",
                 SaveProblem::NoDescriptors => "close files or connections, or raise `ulimit -n`",

@@ -133,7 +133,7 @@ impl<'a> Directions<'a> {
         for (id, host, port) in self.brokers() {
             response.brokers.push(MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port));
         }
-        Some(response.with_cluster_id(Some(text(&self.broker.options.cluster))))
+        Some(response.with_cluster_id(self.broker.cluster_id().map(text)))
     }
 
     /// Returns a topic, and creates it if the client, its role and the configuration allow that.
@@ -182,7 +182,7 @@ impl<'a> Directions<'a> {
 
     pub(super) fn describe_cluster(&mut self, request: &DescribeClusterRequest) -> DescribeClusterResponse {
         let mut response = DescribeClusterResponse::default()
-            .with_cluster_id(text(&self.broker.options.cluster))
+            .with_cluster_id(text(self.broker.cluster_id().unwrap_or_default()))
             .with_controller_id(broker_id(self.controller()))
             .with_cluster_authorized_operations(self.cluster_operations(request.include_cluster_authorized_operations));
         for (id, host, port) in self.brokers() {

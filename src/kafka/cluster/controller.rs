@@ -50,6 +50,12 @@ pub(in crate::kafka) enum TopicAction {
     Delete {
         id: Option<TopicId>,
     },
+    /// Raises the retention to the value in some node's file, unless a client has replaced a file's value.
+    Lengthen {
+        retention_ms: u64,
+    },
+    /// Takes the retention from the files, if all are equal.
+    AdoptFiles,
 }
 
 pub(in crate::kafka) struct Controller<'a> {
@@ -98,7 +104,8 @@ impl<'a> Controller<'a> {
         action: TopicAction,
     ) -> Result<Vec<CatalogChange>, ExplainedError> {
         let deadline = Instant::now() + self.broker.cluster.hold;
-        let takes_shards = !matches!(action, TopicAction::Configure { .. } | TopicAction::Delete { .. });
+        let takes_shards =
+            matches!(action, TopicAction::Declare | TopicAction::Create { .. } | TopicAction::Grow { .. });
         loop {
             if takes_shards {
                 self.read_journals(&self.deletions.shards()).await;
@@ -124,6 +131,18 @@ impl<'a> Controller<'a> {
                 self.configure(name, existing?, settings, replaces_all)
             }
             TopicAction::Delete { id } => self.delete(name, &existing?, id),
+            TopicAction::Lengthen { retention_ms } => {
+                let topic = existing?;
+                let is_replaced = self.broker.catalog.settings(name).replaced_retention_ms.is_some();
+                let is_due = retention_ms > topic.retention_ms && !is_replaced;
+                Ok(Vec::from_iter(is_due.then(|| set_topic(name, Topic { retention_ms, ..topic }))))
+            }
+            TopicAction::AdoptFiles if self.broker.has_equal_files() => {
+                let topic = existing?;
+                let retention_ms = self.broker.catalog.wanted_retention_ms(name, &topic).to_string();
+                self.configure(name, topic, vec![(RETENTION.to_owned(), Some(retention_ms))], false)
+            }
+            TopicAction::AdoptFiles => Ok(Vec::new()),
         }
     }
 
@@ -238,7 +257,18 @@ impl<'a> Controller<'a> {
         let (before, retention_before) = (catalog.settings(name), catalog.retention_ms(name, &topic));
         let declared_ms = catalog.declared.get(name).map(|declared| declared.retention_ms);
         let mut after = if replaces_all { TopicSettings::default() } else { before.clone() };
-        topic.retention_ms = if replaces_all { declared_ms.unwrap_or(0) } else { retention_before };
+        let sets_retention = replaces_all || changes.iter().any(|(key, _)| key == RETENTION);
+        // The setting ends when the file's value changes, which the correction of a stray file would look like.
+        let other = self.broker.cluster.view.borrow().with_other_settings(&self.broker.options, Instant::now());
+        if sets_retention && declared_ms.is_some() && !other.is_empty() {
+            let what = format!(
+                "{RETENTION} is unchanged, because node {other} has other [kafka] settings; make the files equal"
+            );
+            return Err((ResponseError::PolicyViolation, what));
+        }
+        if replaces_all {
+            topic.retention_ms = declared_ms.unwrap_or(0);
+        }
         for (key, value) in changes {
             match (key.as_str(), value) {
                 (RETENTION, value) => {
@@ -257,7 +287,9 @@ impl<'a> Controller<'a> {
             );
             return Err((ResponseError::InvalidConfig, what));
         }
-        after.replaced_retention_ms = declared_ms.filter(|declared_ms| *declared_ms != topic.retention_ms);
+        if sets_retention {
+            after.replaced_retention_ms = declared_ms.filter(|declared_ms| *declared_ms != topic.retention_ms);
+        }
         let mut changes = vec![set_topic(name, topic)];
         if after != before {
             changes.push((CatalogKey::Settings(name.to_owned()), Some(CatalogValue::Settings(after))));

@@ -139,7 +139,7 @@ impl GatewayCluster {
     }
 
     /// Asks the lanes what they know of the other nodes.
-    async fn survey(&self) -> KafkaResult<()> {
+    pub(super) async fn survey(&self) -> KafkaResult<()> {
         let mut survey = self.catalog.journal.shard.relay(&[]).await?;
         for lane in &self.other_lanes {
             survey.behind = survey.behind.union(lane.relay(&[]).await?.behind);

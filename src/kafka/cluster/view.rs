@@ -141,6 +141,11 @@ impl ClusterView {
         !self.members().is_empty() && self.members().without(self.node).iter().all(agrees)
     }
 
+    /// Returns the running members that have stated other settings.
+    pub(in crate::kafka) fn with_other_settings(&self, options: &GatewayOptions, now: Instant) -> NodeSet {
+        self.compare_settings(SharedSettings::of(options), now).other_settings
+    }
+
     /// Returns a report with the running members whose settings differ from `own`.
     pub(super) fn compare_settings(&self, own: SharedSettings, now: Instant) -> GatewayReport {
         let mut report = GatewayReport::default();
@@ -166,6 +171,11 @@ impl ClusterView {
     /// Returns all nodes that receive the log. Empty on a node that has joined and received nothing yet.
     pub(in crate::kafka) fn members(&self) -> NodeSet {
         self.survey.members
+    }
+
+    /// Returns whether the cluster has left the releases before 0.1.3 behind.
+    pub(in crate::kafka) fn is_upgraded(&self) -> bool {
+        self.survey.is_upgraded == 1
     }
 
     pub(in crate::kafka) fn voters(&self) -> NodeSet {

@@ -2,7 +2,7 @@
 //!
 //! The gateway of that shard's leader changes the map. The others follow its records, because they need the topics.
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::catalog_state::{CatalogState, concerns_topic, needs_version_2};
 use super::journal::{BODY_BYTES_MAX, Journal, JournalState as _, JournalWriter, RETRY_PAUSE, encode};
 use super::queue::{QueueBudget, WriteQueue};
-use crate::kafka::{GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig};
+use crate::kafka::{GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig, random_id};
 use crate::types::{Acks, Index, ShardId, Term, crc32c};
 
 /// Largest encoded size of all keys and values. A snapshot of them, with their number, is one record.
@@ -150,6 +150,8 @@ pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) shards: Range<u32>,
     /// The topics in the node's configuration.
     pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
+    /// Whether all members run with this node's file.
+    has_equal_files: Cell<bool>,
     state: RefCell<CatalogState>,
     /// An index up to which the copy has all changes.
     applied: watch::Sender<Index>,
@@ -166,6 +168,7 @@ impl Catalog {
             shard_changes: shards.clone().map(|shard| (shard, watch::Sender::default())).collect(),
             shards,
             declared: options.topics.clone(),
+            has_equal_files: Cell::default(),
             state: RefCell::default(),
             applied: watch::Sender::default(),
             topic_changes: watch::Sender::default(),
@@ -273,8 +276,21 @@ impl Catalog {
         }
     }
 
-    /// Returns a topic's retention. The configuration overrides the catalog, unless a client has replaced its value.
+    pub(in crate::kafka) fn note_files(&self, are_equal: bool) {
+        if self.has_equal_files.replace(are_equal) != are_equal {
+            self.shard_changes.values().for_each(|watchers| watchers.send_replace(()));
+        }
+    }
+
+    /// Returns a topic's retention. This node's file alone can only lengthen it. Equal files count before the catalog
+    /// has their value, because a controller of release 0.1.2 stores no shorter retention.
     pub(in crate::kafka) fn retention_ms(&self, name: &str, topic: &Topic) -> u64 {
+        let wanted_ms = self.wanted_retention_ms(name, topic);
+        if self.has_equal_files.get() { wanted_ms } else { wanted_ms.max(topic.retention_ms) }
+    }
+
+    /// Returns the retention that this node's file asks for, unless a client has replaced that value.
+    pub(in crate::kafka) fn wanted_retention_ms(&self, name: &str, topic: &Topic) -> u64 {
         // Only a client asks for ever. A declaration without a retention does not end that.
         let declared = self.declared.get(name).map(|declared| declared.retention_ms);
         let declared = declared.filter(|declared| *declared > 0 || topic.retention_ms < u64::MAX);
@@ -339,8 +355,18 @@ pub(in crate::kafka) struct CatalogWriter {
 }
 
 impl CatalogWriter {
-    pub(in crate::kafka) async fn recover(catalog: &Rc<Catalog>, term: Term) -> KafkaResult<CatalogWriter> {
-        let (writer, state) = JournalWriter::recover(&catalog.journal, term).await?;
+    /// With `draws_id`, a catalog without records gets a cluster id.
+    pub(in crate::kafka) async fn recover(
+        catalog: &Rc<Catalog>,
+        term: Term,
+        draws_id: bool,
+    ) -> KafkaResult<CatalogWriter> {
+        let (writer, mut state): (_, CatalogState) = JournalWriter::recover(&catalog.journal, term).await?;
+        if state.cluster_id.is_none() && draws_id {
+            let header = writer.next_header().with_cluster_id(random_id());
+            catalog.applied.send_replace(writer.append_snapshot(header, &state.snapshot()).await?);
+            state.cluster_id = Some(header.cluster_id());
+        }
         catalog.replace(state);
         let queue = WriteQueue::new(QueueBudget::default());
         Ok(CatalogWriter { catalog: Rc::clone(catalog), writer, queue })

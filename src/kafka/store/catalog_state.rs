@@ -15,6 +15,8 @@ pub(in crate::kafka) struct CatalogState {
     /// The encoded size of the entries.
     pub(super) bytes: usize,
     pub(super) has_version_2: bool,
+    /// `None` without records, and 0 if a cluster of an earlier release has written the first record.
+    pub(in crate::kafka) cluster_id: Option<u64>,
     /// Each shard that a topic has, with the topic's name.
     owners: BTreeSet<(u32, String)>,
     /// Shards whose topic, settings or generation have changed since the catalog took this set last.
@@ -164,6 +166,7 @@ impl JournalState for CatalogState {
             *self = CatalogState::default();
         }
         self.has_version_2 = record.header.has_version_2();
+        self.cluster_id = Some(record.header.cluster_id());
         changes.into_iter().for_each(|change| self.change(change));
         Some(())
     }

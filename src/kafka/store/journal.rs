@@ -79,7 +79,8 @@ pub(super) struct JournalHeader {
     /// Offsets of the Kafka records in this one. The range is empty in snapshots and in the catalog.
     pub(super) base_offset: i64,
     pub(super) end_offset: i64,
-    /// The highest timestamp of all Kafka records so far.
+    /// The highest timestamp of all Kafka records so far. In the catalog: the cluster id, or 0. Gateways of all
+    /// releases copy it to the next record.
     pub(super) timestamp_max: i64,
     /// The time at which the last Kafka record was appended, in milliseconds since 1970.
     pub(super) appended_ms: u64,
@@ -111,6 +112,14 @@ impl JournalHeader {
     /// Returns this header in version 2. Write it only if the gateways of all members read that version.
     pub(super) fn in_version_2(self) -> JournalHeader {
         JournalHeader { format: 2, ..self }
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.timestamp_max.cast_unsigned()
+    }
+
+    pub(super) fn with_cluster_id(self, id: u64) -> JournalHeader {
+        JournalHeader { timestamp_max: id.max(1).cast_signed(), ..self }
     }
 
     pub(super) fn holds(&self, part: BatchPart) -> bool {

@@ -9,11 +9,11 @@ use super::Context;
 use super::clients::{ClientRef, Clients};
 use super::resync::ResyncDesk;
 use super::save_requests::SaveRequests;
-use crate::io::{ClientTransport as _, PeerTransport};
+use crate::io::PeerTransport;
 use crate::lane::Platform;
 use crate::types::{Index, NodeId, NodeSet, Time};
 use crate::watermark::hints::{PublishedHints, TableStanding};
-use crate::wire::client::{LeaseReport, LeaseRequest, Reply, Request, SpareTable, StreamRequest};
+use crate::wire::client::{LeaseReport, LeaseRequest, Reply, SpareTable};
 use crate::wire::engine::{
     DigestTally, EngineCard, EngineDetails, EngineMessage, EngineNote, EngineProgress, EngineState, ReportedTime,
 };
@@ -157,18 +157,9 @@ impl<P: Platform> Context<P> {
         self.now >= self.engines.next_at || streams.table.hints.home() != self.engines.home
     }
 
-    /// Whether the request would move the clock of a takeover's stream, and its client is no takeover. The watermark
-    /// would then pass records that the log lacks.
-    #[inline]
-    pub(crate) fn disturbs_takeover(&self, client: ClientRef, request: &Request<'_>) -> bool {
-        let has_stamp = || match request {
-            Request::Submit(submit) | Request::Shrink(submit) => submit.timestamp.0 > 0,
-            Request::Idle { .. } | Request::Stream { command: StreamRequest::Advance(_), .. } => true,
-            _ => false,
-        };
-        self.streams.as_ref().is_some_and(|streams| streams.table.has_takeover.load(Ordering::Relaxed))
-            && self.clients.id(client).is_some_and(P::ClientTransport::is_remote)
-            && has_stamp()
+    /// Returns whether an engine needs a shard that a state machine or Kafka has.
+    pub(crate) fn lacks_shard(&self, terms: &LeaseRequest) -> bool {
+        self.streams.as_ref().is_some_and(|streams| streams.table.has_taken_below(terms.stream_shards))
     }
 
     /// Returns the note of the engine beside this node.

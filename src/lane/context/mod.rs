@@ -39,7 +39,7 @@ use self::timers::Timers;
 use super::host::LaneHost;
 use super::{LaneOptions, Observer, Platform};
 use crate::identity::FoundingState;
-use crate::log::{Log, NoRoom};
+use crate::log::Log;
 use crate::raft::{Effects, ReadId};
 use crate::types::{NodeSet, Time};
 use crate::wire::client::NodeFacts;
@@ -145,11 +145,6 @@ impl<P: Platform> Context<P> {
     pub(super) fn peers_with(&self, feature: Feature) -> NodeSet {
         self.connected_peers.features.with(feature).intersection(self.connected_peers.met)
     }
-
-    /// Whether the log accepts a submit of this length in this turn.
-    pub(super) fn room_for_submit(&self, len_bytes: usize) -> Result<(), NoRoom> {
-        if self.admission.is_log_busy { Err(NoRoom::Busy) } else { self.log.room_for(len_bytes) }
-    }
 }
 
 /// The memory that decides whether the lane admits a submit.
@@ -157,6 +152,8 @@ impl<P: Platform> Context<P> {
 pub(super) struct AdmissionState {
     /// A submit has found no memory in this turn. Later ones wait too, or short submits could starve a long one.
     pub(super) is_log_busy: bool,
+    /// Whether the log holds several machines, and this node may lack entries of one of them.
+    pub(super) misses_machine: bool,
     /// The length of the last record that the log had no room for, and the time of its rejection.
     pub(super) shortage: Option<(usize, Time)>,
     /// The earliest large record of a stream that waits for room, and the time of its last rejection.

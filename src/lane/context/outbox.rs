@@ -1,15 +1,17 @@
 //! Messages to the peers: one frame per peer for all shards. Records are sent from the log's memory.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::window::{LinkWindow, WindowUser};
 use crate::io::{Disk, PeerTransport};
 use crate::lane::LaneOptions;
-use crate::limits::FRAME_BYTES_MAX;
+use crate::limits::{FRAME_BYTES_MAX, FRAME_MESSAGES_MAX};
 use crate::log::Log;
 use crate::raft::{Entries, Message, Span};
 use crate::types::{Index, NodeId, NodeSet, ShardId, Time};
 use crate::wire;
+use crate::wire::charter::CharterNote;
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
 pub(crate) struct Outbox {
@@ -25,6 +27,8 @@ struct PeerOutbox {
     id: NodeId,
     head: FrameBuilder,
     messages: Vec<PeerMessage>,
+    /// The notes that the next frames carry, by shard.
+    notes: BTreeMap<ShardId, CharterNote>,
     window: LinkWindow,
 }
 
@@ -41,6 +45,7 @@ impl PeerOutbox {
             id,
             head: FrameBuilder::new(FrameKind::Peer),
             messages: Vec::with_capacity(256),
+            notes: BTreeMap::new(),
             window: LinkWindow::new(shards),
         }
     }
@@ -105,6 +110,14 @@ impl Outbox {
         self.has_messages = true;
     }
 
+    /// Lets a note precede the shard's queued messages, in every frame that has one of them.
+    #[cold]
+    pub(crate) fn push_note(&mut self, to: NodeId, note: CharterNote) {
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == to) {
+            peer.notes.insert(note.shard, note);
+        }
+    }
+
     /// Sends one frame to each peer that has messages, or more if they do not fit one.
     #[inline]
     pub(crate) fn send<D: Disk>(&mut self, now: Time, log: &Log<D>, transport: &mut impl PeerTransport) {
@@ -117,10 +130,10 @@ impl Outbox {
     fn send_frames<D: Disk>(&mut self, log: &Log<D>, transport: &mut impl PeerTransport) {
         let Outbox { peers, pieces, .. } = self;
         for peer in peers.iter_mut().filter(|peer| !peer.messages.is_empty()) {
-            let PeerOutbox { id, head, messages, .. } = peer;
+            let PeerOutbox { id, head, messages, notes, .. } = peer;
             let mut rest = &messages[..];
             while !rest.is_empty() {
-                let count = fill_frame(head, rest);
+                let count = if notes.is_empty() { fill_frame(head, rest) } else { fill_with_notes(head, rest, notes) };
                 let mut frame = recycle(core::mem::take(pieces));
                 frame.push(head.finish());
                 for &PeerMessage { shard, message, .. } in &rest[..count] {
@@ -141,6 +154,9 @@ impl Outbox {
             // The first follower may complete the majority, so its frame does not wait for the others.
             transport.flush();
             messages.clear();
+            if !notes.is_empty() {
+                notes.clear();
+            }
         }
     }
 }
@@ -157,6 +173,16 @@ fn fill_frame(head: &mut FrameBuilder, messages: &[PeerMessage]) -> usize {
     }
     assert!(count > 0, "every message fits a frame of {FRAME_BYTES_MAX} bytes");
     count
+}
+
+/// Like [`fill_frame`], after the notes on the shards of these messages.
+#[cold]
+fn fill_with_notes(head: &mut FrameBuilder, messages: &[PeerMessage], notes: &BTreeMap<ShardId, CharterNote>) -> usize {
+    let messages = &messages[..messages.len().min(FRAME_MESSAGES_MAX / 2)];
+    for note in messages.iter().filter_map(|message| notes.get(&message.shard)) {
+        head.push(&note.encode(), 0);
+    }
+    fill_frame(head, messages)
 }
 
 /// Reuses the memory for slices of another lifetime. In-place collection keeps the allocation.

@@ -7,10 +7,8 @@
 //!   for other records still accepts that snapshot, and changes of the catalog.
 
 use super::Context;
-use super::clients::ClientRef;
 use crate::lane::Platform;
-use crate::types::ShardId;
-use crate::wire::client::{Request, StreamRequest, SubmitRequest};
+use crate::types::{Purpose, ShardId};
 
 impl<P: Platform> Context<P> {
     pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
@@ -27,16 +25,12 @@ impl<P: Platform> Context<P> {
         self.streams.is_some() && !self.is_reserved(shard)
     }
 
-    /// Whether the request would change a reserved shard, and its client is not the gateway.
-    pub(crate) fn violates_reservation(&self, client: ClientRef, request: &Request<'_>) -> bool {
-        match *request {
-            Request::Stream { command: StreamRequest::Register(shard), .. }
-            | Request::Submit(SubmitRequest { shard, .. })
-            | Request::Shrink(SubmitRequest { shard, .. })
-            | Request::Numbered(SubmitRequest { shard, .. })
-            | Request::OpenWriter { shard, .. }
-            | Request::Release { shard, .. } => self.is_reserved(shard) && !self.clients.is_gateway(client),
-            _ => false,
+    /// Returns the purpose that a shard has on this node, whose file may keep it free for the gateway.
+    pub(crate) fn with_reservation(&self, shard: ShardId, purpose: Purpose) -> Purpose {
+        if purpose == Purpose::Open && self.is_reserved(shard) {
+            Purpose::of_kafka(shard, self.reserved.end)
+        } else {
+            purpose
         }
     }
 }

@@ -5,8 +5,8 @@ use alloc::sync::Arc;
 use super::shard_set::ShardSet;
 use crate::io::Disk;
 use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
-use crate::log::{Log, Reclaim};
-use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::log::Log;
+use crate::types::{Epoch, Index, KeepRule, ShardId, Stamp, Time};
 use crate::watermark::epochs::Registry;
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::tracker::WatermarkTracker;
@@ -80,7 +80,8 @@ impl LaneStreams {
     /// Returns whether this node's disk needs no entry of the shard up to `through`, because a checkpoint covers them.
     /// If not, the node requests one.
     pub(crate) fn covers<D: Disk>(&self, log: &Log<D>, shard: ShardId, through: Index) -> bool {
-        if log.reclaim() == Reclaim::Oldest || log.needs_release(shard) {
+        if log.rule(shard) != KeepRule::Checkpointed || through > Index::ZERO && through <= log.charter(shard).given_up
+        {
             return true;
         }
         self.table.require_checkpoint(shard, through);

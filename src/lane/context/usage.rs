@@ -14,8 +14,8 @@ const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
 impl<P: Platform> Context<P> {
     /// Returns the shard's part of the log in thousandths, for its status. While a record waits for room, a
     /// stream reports that a checkpoint is overdue.
-    pub(crate) fn log_used_permille(&self, shard: ShardId) -> u16 {
-        if !self.is_stream(shard) {
+    pub(crate) fn log_used_permille(&self, shard: ShardId, is_stream: bool) -> u16 {
+        if !is_stream {
             return self.log.pinned_permille(shard);
         }
         self.streams_used_permille(Some(shard))
@@ -24,7 +24,7 @@ impl<P: Platform> Context<P> {
     /// Returns [`Context::log_used_permille`] of a stream, or the largest of all streams.
     pub(crate) fn streams_used_permille(&self, shard: Option<ShardId>) -> u16 {
         let used = self.log.age_permille(shard);
-        if self.is_short_of_room() { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
+        if self.is_short_of_room(shard) { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
     }
 
     /// Notes that the log has no room for a large record of a stream.
@@ -42,9 +42,10 @@ impl<P: Platform> Context<P> {
     }
 
     /// Whether the log still has no room for a record that it has rejected a moment ago.
-    pub(crate) fn is_short_of_room(&self) -> bool {
+    pub(crate) fn is_short_of_room(&self, shard: Option<ShardId>) -> bool {
         self.admission.shortage.is_some_and(|(len_bytes, rejected_at)| {
-            self.now.since(rejected_at) < SHORTAGE_LIFETIME && self.log.room_for_all(len_bytes) == Err(NoRoom::Full)
+            self.now.since(rejected_at) < SHORTAGE_LIFETIME
+                && self.log.room_for_all(shard, len_bytes) == Err(NoRoom::Full)
         })
     }
 }

@@ -190,6 +190,7 @@ impl HealthCheck {
         }
         let before = self.impairment;
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
+        self.space.review_charters(shards, cx);
         self.space.review(shards, cx);
         report_due_releases(shards, cx);
         pass_blocked_shards(shards, cx);

@@ -9,8 +9,11 @@ use crate::lane::context::Context;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
 use crate::limits::REWRITTEN_LOG_VERSION;
-use crate::types::{NodeSet, Time};
+use crate::types::{NodeSet, Purpose, Time};
 use crate::wire::features::Feature;
+
+/// Unchanged charters that one review visits.
+const CHARTERS_PER_REVIEW: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
@@ -20,12 +23,30 @@ pub(crate) struct SpaceWatch {
     has_reviewed: bool,
     /// The format that the lane's data needed at the last review.
     needed_format: Option<u8>,
+    /// The position of the shard whose charter was reviewed last.
+    reviewed: usize,
 }
 
 impl SpaceWatch {
+    /// Reviews the next charters, and stores the new versions that no batch has waited for. Called once per heartbeat.
+    pub(crate) fn review_charters<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>) {
+        let mut unchanged = 0;
+        for _ in 0..shards.len() {
+            self.reviewed = (self.reviewed + 1) % shards.len();
+            unchanged += usize::from(!shards[self.reviewed].review_charter(cx));
+            if unchanged == CHARTERS_PER_REVIEW {
+                break;
+            }
+        }
+        cx.log.write_journal();
+    }
+
     /// Reviews the log's space. Called once per heartbeat.
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         cx.active.take_members(&mut cx.searching);
+        let is_missed = |shard: &Shard| shard.charter.in_force.purpose == Purpose::Machine && shard.may_lack_commits();
+        cx.admission.misses_machine =
+            cx.log.has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
         let needed = shards.last().map_or(0, |shard| shard.needed_format(cx));
         // The start itself may have found a hole.
         let has_hole = cx.log.written_format() < cx.log.needed_format();

@@ -55,6 +55,9 @@ impl Peers {
                     window.restart(cx.now);
                 }
                 cx.connected_peers.insert(peer, cx.host().tag_of(peer));
+                for shard in &mut *shards {
+                    shard.charter.forget(peer);
+                }
                 heartbeats::on_connected(shards, cx);
                 catch_up::on_contact(cx, peer, true);
                 engines::on_link(cx, peer, true);
@@ -75,6 +78,11 @@ impl Peers {
             PeerEvent::Frame { from, bytes } => match wire::peer::decode(bytes) {
                 Ok(messages) => {
                     catch_up::on_contact(cx, from, false);
+                    for note in messages.notes() {
+                        if let Some(at) = position_of(shards, note.shard) {
+                            shards[at].on_charter_note(cx, from, note);
+                        }
+                    }
                     for (shard, message, records) in messages {
                         self.on_message(shards, cx, (from, shard, message), records);
                     }

@@ -62,6 +62,7 @@ impl GatewayRelay {
             relaying: cx.peers_with(Feature::LaneFrames),
             behind: shards.iter().flat_map(Shard::followers_behind).collect(),
             holding: cx.connected_peers.features.without(Feature::AllowsJournal2),
+            is_upgraded: (!shards[position].may_go_back(cx)).into(),
         };
         if !message.is_empty() {
             self.outgoing.push((survey.connected.intersection(survey.relaying), wire::relay::encode(&message)));

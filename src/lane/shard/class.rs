@@ -30,15 +30,10 @@ impl<P: Platform> Context<P> {
     /// Returns whether the log accepts a record of this class in this turn.
     #[inline]
     pub(crate) fn room_for_record(&self, class: RecordClass, submit: &SubmitRequest<'_>) -> Result<(), NoRoom> {
-        let len_bytes = submit.payload.len();
-        match class {
-            RecordClass::Record if self.log.has_long_machine(submit.shard) => Err(NoRoom::Full),
-            RecordClass::Record => self.room_for_submit(len_bytes),
-            RecordClass::Catalog | RecordClass::Snapshot => self.log.room_for_class(class, len_bytes),
-            RecordClass::Shrink | RecordClass::StatePart { .. } => {
-                self.log.room_for_machine(submit.shard, class, len_bytes)
-            }
+        if class == RecordClass::Record && self.admission.is_log_busy {
+            return Err(NoRoom::Busy);
         }
+        self.log.room_for_class(Some(submit.shard), class, submit.payload.len())
     }
 }
 
@@ -54,12 +49,11 @@ impl Shard {
         class: RecordClass,
         submit: &SubmitRequest<'_>,
     ) -> Option<Outcome> {
+        if cx.admission.misses_machine && class == RecordClass::Record && cx.log.exceeds_share(self.id) {
+            return Some(Outcome::Busy(BusyReason::Room));
+        }
         if !matches!(class, RecordClass::StatePart { .. }) {
             return None;
-        }
-        // Checkpoints shorten the streams of an engine, whatever they hold.
-        if cx.is_stream(self.id) {
-            return Some(Outcome::Invalid);
         }
         let unread = submit.timestamp.0;
         (unread > 0 && cx.log.last_state_part(self.id).0 >= unread).then_some(Outcome::Busy(BusyReason::Earlier))

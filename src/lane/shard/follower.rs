@@ -23,8 +23,7 @@ impl Shard {
             return Some(message);
         };
         if count == 0 {
-            // An engine's entries are dropped only once a checkpoint covers them.
-            if released > Index::ZERO && !cx.is_stream(self.id) {
+            if released > Index::ZERO {
                 self.note_released(cx, released);
             }
             return if is_beginning { self.check_beginning(cx, from, message, records) } else { Some(message) };

@@ -11,6 +11,7 @@
 
 mod backlog;
 mod balance;
+pub(super) mod charter;
 mod class;
 mod follower;
 mod handover;
@@ -31,6 +32,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use self::balance::LeaderBalance;
+use self::charter::CharterCopy;
 use self::large_records::LargeRecord;
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
@@ -87,6 +89,7 @@ pub(super) struct Shard {
     pub(super) watchers: Watchers,
     pub(super) stream: ShardStream,
     pub(super) writer: ShardWriter,
+    pub(super) charter: CharterCopy,
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
     pub(super) blocked: BlockedWatch,
@@ -137,6 +140,7 @@ impl Shard {
             watchers: Watchers::default(),
             stream: ShardStream::default(),
             writer: ShardWriter::default(),
+            charter: CharterCopy::default(),
             transfer_attempts: TransferAttempts::default(),
             blocked: BlockedWatch::default(),
             balance: LeaderBalance::default(),
@@ -172,6 +176,9 @@ impl Shard {
                 }
             },
         };
+        if matches!(class, RecordClass::Shrink | RecordClass::Catalog) && accepted.is_ok() {
+            cx.log.draw_allowance(self.id, submit.payload.len());
+        }
         match accepted {
             Ok(id) => self.await_acks(cx, acks, AcceptedSubmit { id, client, request, timestamp }),
             Err(outcome) => {
@@ -337,6 +344,7 @@ impl Shard {
             let session = number_of_noop(cx.options.seed, self.id, id);
             let serial = cx.log.last(self.id).term.0;
             cx.log.append(NewEntry { session, serial, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
+            self.review_charter(cx);
         }
         debug_assert_eq!(self.raft.last(), cx.log.last(self.id), "shard {}: protocol and log end alike", self.id);
         self.send_messages(cx, &[]);
@@ -382,6 +390,9 @@ impl Shard {
             }
             if !cx.log.has_writers() || self.writer.admits(&cx.connected_peers.features, to, &mut message) {
                 cx.outbox.push(to, self.id, message, spans, &cx.log);
+                if !self.charter.settled.contains(to) {
+                    self.charter.tell(&mut cx.outbox, &cx.connected_peers, self.id, [cx.options.node, to]);
+                }
             }
         }
         self.reads.answer_indexes(cx, self.raft.leader());
@@ -486,7 +497,7 @@ impl Shard {
             commit: self.raft.commit(),
             durable: self.durable,
             elections: self.elections,
-            log_used_permille: cx.log_used_permille(self.id),
+            log_used_permille: cx.log_used_permille(self.id, self.is_left_to_engine(cx)),
         }
     }
 

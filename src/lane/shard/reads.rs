@@ -313,13 +313,12 @@ fn serve_read<P: Platform>(
             return send_whole(&cx.clients, client, &Reply::Latencies { request, stages }, stages, transport);
         }
         ReadContent::Health => {
+            source.review_charter(cx);
             return send_whole(&cx.clients, client, &whole, &source.health_report(cx).encode(), transport);
         }
         ReadContent::Registry => return send_registry(cx, source, read, transport),
     }
-    // Entry 1 is a no-op, which an index does not tell. In an engine's stream it may stand for an imported database.
-    let first_record = if cx.streams.is_some() { from } else { from.max(Index(2)) };
-    if from < first && first_record <= last_dropped(&cx.log, shard).min(cx.log.last_dropped_record(shard)) {
+    if from < first && misses_records(cx, source, read, transport) {
         return source.answer_dropped(cx, read);
     }
     // The client reads on from there. No record is missing.
@@ -354,6 +353,18 @@ fn serve_read<P: Platform>(
         cx.outbox.return_pieces(pieces);
     }
     true
+}
+
+/// Returns whether a read from before the log's first entry would skip records that its client needs.
+#[cold]
+fn misses_records<P: Platform>(cx: &Context<P>, source: &Shard, read: LogRead, transport: &P::ClientTransport) -> bool {
+    // Entry 1 is a no-op, which an index does not tell. In an engine's stream it may stand for an imported database.
+    let first_record = if cx.streams.is_some() { read.from } else { read.from.max(Index(2)) };
+    let dropped = last_dropped(&cx.log, source.id);
+    // An engine reads all shards, and must not wait for a checkpoint of a machine's commands.
+    let is_engine = cx.is_stream(source.id) && cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
+    first_record <= dropped.min(cx.log.last_dropped_record(source.id))
+        && (!is_engine || dropped > source.charter.in_force.foreign_through())
 }
 
 /// Answers a request for the registry if the client has room. Returns whether it did.

@@ -37,8 +37,7 @@ pub(crate) fn continue_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P
 }
 
 impl Shard {
-    /// Appends a release: no node needs the committed records that end at `through` or before. The streams of an
-    /// engine accept none.
+    /// Appends a release: no node needs the committed records that end at `through` or before.
     pub(crate) fn release<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
@@ -47,7 +46,7 @@ impl Shard {
         through: Index,
     ) {
         let last = self.raft.last().index;
-        if through > last || cx.is_stream(self.id) {
+        if through > last {
             return cx.clients.answer(client, request, self.append_rejection(cx).unwrap_or(Outcome::Invalid));
         }
         let waiting = self.waiting_releases.len();
@@ -105,10 +104,12 @@ impl Shard {
 
     /// Lets the log drop released entries, as far as this node has finished with them.
     pub(super) fn note_released<P: Platform>(&self, cx: &mut Context<P>, through: Index) {
-        let finished = if cx.log.has_writers() { self.writer.covered() } else { self.applied };
-        if through > finished {
-            cx.log.expect_release(self.id, through);
-        }
+        let finished = match cx.streams {
+            // An engine's entries are dropped only once a checkpoint covers them.
+            Some(_) => self.stream.reported.min(self.charter.in_force.foreign_through()),
+            None if cx.log.has_writers() => self.writer.covered(),
+            None => self.applied,
+        };
         cx.log.set_released(self.id, through.min(finished));
     }
 }

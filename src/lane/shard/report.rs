@@ -8,7 +8,7 @@ use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::limits::{BLOCK_BYTES_MAX, BUNDLED_LOG_VERSION, REWRITTEN_LOG_VERSION};
-use crate::log::{NoRoom, Reclaim};
+use crate::log::{NoRoom, RecordClass};
 use crate::raft::{Fitness, Raft, Role};
 use crate::types::{Index, NodeId, NodeSet};
 use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
@@ -69,15 +69,30 @@ impl Shard {
         is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.durable < older)
     }
 
+    /// Returns whether the shard may have committed entries that this node lacks.
+    pub(crate) fn may_lack_commits(&self) -> bool {
+        self.raft.leader().is_none() || self.raft.last().index < self.commit_samples.of_leader
+    }
+
     /// Returns whether the shard does not count in its group until peers have answered its survey.
     pub(crate) fn is_recovering(&self) -> bool {
         self.is_suspended || !self.awaited.is_empty()
     }
 
+    fn report_room<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
+        // A log that has room for less than a block accepts at most one more write.
+        let room = cx.log.room_for_class(Some(self.id), RecordClass::Record, BLOCK_BYTES_MAX);
+        let is_refused = room == Err(NoRoom::Full) || cx.is_short_of_room(Some(self.id));
+        let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
+        report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
+        report.note(Symptom::NoSpace, cx.log.lacks_space());
+    }
+
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
     pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
         let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
-        let of_engine = if cx.has_bundles() { BUNDLED_LOG_VERSION } else { 0 };
+        let has_state = cx.streams.is_some() && cx.log.holds_state(self.id);
+        let of_engine = if cx.has_bundles() || has_state { BUNDLED_LOG_VERSION } else { 0 };
         cx.log.needed_format().max(of_gateway).max(of_engine)
     }
 
@@ -123,9 +138,7 @@ impl Shard {
                 }
             }
         }
-        // A log that has room for less than a block accepts at most one more write.
-        report.note(Symptom::LogFull, cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room());
-        report.note(Symptom::NoSpace, cx.log.lacks_space());
+        self.report_room(cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory());
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
@@ -141,10 +154,8 @@ impl Shard {
         }
         report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
-        report.note(Symptom::AcceptsStates, !cx.is_stream(self.id) && !cx.has_legacy_peer());
         report.note(Symptom::AcceptsShrinks, true);
-        let is_kept = cx.log.needs_release(self.id) || cx.log.holds_state(self.id);
-        report.note(Symptom::DropsOldest, cx.log.reclaim() == Reclaim::Oldest && !is_kept);
+        self.report_charter(cx, &mut report);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
         report.gateway = self.gateway_report;
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());

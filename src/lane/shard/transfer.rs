@@ -44,7 +44,7 @@ impl Shard {
         let is_due = cx.now >= next_at || (why == Impairment::LogFull && made == 0);
         let has_reserve = why == Impairment::LogFull
             && cx.is_catalog(self.id)
-            && cx.log.room_for_class(RecordClass::Catalog, 0).is_ok();
+            && cx.log.room_for_class(Some(self.id), RecordClass::Catalog, 0).is_ok();
         if !is_free || !is_due || has_reserve || cx.drain.is_requested() {
             return false;
         }

@@ -133,6 +133,11 @@ impl ShardWriter {
         self.unread = None;
     }
 
+    /// Returns whether a committed entry has opened a writer.
+    pub(super) fn is_open(&self) -> bool {
+        self.committed.state != WriterState::Plain
+    }
+
     /// Returns the last committed entry that the log may drop without losing the state.
     pub(super) fn covered(&self) -> Index {
         self.committed.through
@@ -268,13 +273,14 @@ impl Shard {
             return Admission::Done;
         }
         // A log that is full for records still lets a writer start, because that writer may have to release them.
-        let appended = match cx.log.room_for_class(RecordClass::Catalog, 0) {
+        let appended = match cx.log.room_for_class(Some(self.id), RecordClass::Opening, 0) {
             Ok(()) => self.append(cx, opening_entry(self.id, generation, last), [][..].into()),
             Err(NoRoom::Full) => Err(self.reject_log_full(cx, 0)),
             Err(NoRoom::Busy) => return Admission::Deferred,
         };
         match appended {
             Ok(id) => {
+                cx.log.draw_allowance(self.id, 0);
                 self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: last.timestamp });
             }
             Err(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
@@ -289,8 +295,8 @@ impl Shard {
         client: ClientRef,
         generation: Epoch,
     ) -> Result<Stamp, WriterObstacle> {
-        // A writer would lock out the engine or the state machine that uses the shard.
-        let is_unsuitable = cx.streams.is_some() || cx.log.holds_state(self.id) || generation.0 > EPOCH_MAX;
+        // The bases of a cluster with an engine cannot hold a writer's state.
+        let is_unsuitable = cx.streams.is_some() || generation.0 > EPOCH_MAX;
         if let Some(outcome) = self.submit_rejection(cx, client, Term(0)).or(is_unsuitable.then_some(Outcome::Invalid))
         {
             return Err(WriterObstacle::Rejected(outcome));

@@ -224,6 +224,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
         impaired,
         is_absent,
         wants_copy: is_absent || note.wants_copy,
+        saves: note.saves,
         has_diverged: note.has_diverged,
     };
     if core::mem::replace(&mut watch.published, hints) != hints {
@@ -244,9 +245,10 @@ impl Shard {
         cx: &mut Context<P>,
         client: ClientRef,
         request: u64,
-        terms: LeaseRequest,
+        mut terms: LeaseRequest,
         report: SharedBytes<'_>,
     ) {
+        terms.note.may_lead &= !cx.lacks_shard(&terms);
         if !self.serves_takeover(cx) {
             return cx.clients.answer(client, request, Outcome::Invalid);
         }
@@ -284,7 +286,7 @@ impl Shard {
         let (serving, address) = self.serving_engine(cx).unzip();
         LeaseAnswer {
             engines: self.survey_engines(cx),
-            advice: cx.engines.save_requests.advice(is_lost),
+            advice: cx.engines.save_requests.advice(is_lost).inviting(self.awaits_first_save(cx)),
             spares: cx.engines.spares(members.voters),
             resync: cx.engines.resync.order(),
             round: cx.engines.notes.iter().map(|it| it.card.round).max().unwrap_or_default(),

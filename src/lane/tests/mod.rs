@@ -7,6 +7,7 @@ mod bases;
 mod batching;
 mod bundles;
 mod catch_up;
+mod charters;
 mod engines;
 mod fairness;
 mod founding;

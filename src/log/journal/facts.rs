@@ -5,13 +5,14 @@
 //! leader replaces the entries, and the journal keeps them until the log drops their place.
 //!
 //! ```text
-//! fact  0  kind   u32  1: vote; 2: beginning of a term; 3: members; 4: base
+//! fact  0  kind   u32  1: vote; 2: beginning of a term; 3: members; 4: base; 5: charter
 //!       4  shard  u32
 //!       8  term   u64
 //!      16  index  u64  of the entry; 0 in a vote
 //!      24  value  u64  vote: the candidate, or 0; beginning of a term: the term of the previous entry; otherwise 0
 //!      32  members only: the payload of the entry
 //! ```
+//! A charter has its three [words](Charter::encode) in the place of term, index and value.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -22,12 +23,13 @@ use crate::limits::{INDEX_MAX, TERM_MAX};
 use crate::log::NamedMembers;
 use crate::log::shards::ShardLog;
 use crate::log::shards::sketch::{CONTINUES, LogSketch, NAMED, TermMembers, TermRun};
-use crate::types::{EntryId, Index, Members, NodeId, ShardId, Term, Vote};
+use crate::types::{Charter, EntryId, Index, Members, NodeId, ShardId, Term, Vote};
 
 const VOTE: u32 = 1;
 const TERM_START: u32 = 2;
 const MEMBERS: u32 = 3;
 const BASE: u32 = 4;
+const CHARTER: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 #[allow(clippy::large_enum_variant, reason = "facts are passed on one by one, and not stored")]
@@ -41,6 +43,8 @@ pub(super) enum JournalFact {
     Members(TermMembers),
     /// The log begins after this entry.
     Base(EntryId),
+    /// It counts even where the journal does not cover the shard.
+    Charter(Charter),
 }
 
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -60,6 +64,10 @@ impl JournalFact {
             JournalFact::TermStart { first, previous } => (TERM_START, first.term.0, first.index.0, previous.0),
             JournalFact::Members(members) => (MEMBERS, members.term, members.named.index, 0),
             JournalFact::Base(before) => (BASE, before.term.0, before.index.0, 0),
+            JournalFact::Charter(charter) => {
+                let [term, index, value] = charter.encode();
+                (CHARTER, term, index, value)
+            }
         };
         bytes.extend_from_slice(bytemuck::bytes_of(&FactHead { kind, shard, term, index, value }));
         if let JournalFact::Members(members) = self {
@@ -73,6 +81,7 @@ impl JournalFact {
         let FactHead { kind, shard, term, index, value } = bytemuck::pod_read_unaligned(head);
         let id = EntryId { term: Term(term), index: Index(index) };
         let fact = match kind {
+            CHARTER => JournalFact::Charter(Charter::decode([term, index, value])?),
             _ if term > TERM_MAX || index > INDEX_MAX => return None,
             VOTE => {
                 let candidate = NodeId(value.try_into().ok()?);
@@ -137,6 +146,7 @@ impl ShardFacts {
             JournalFact::Members(TermMembers { term, named }) => {
                 self.members.insert(EntryId { term: Term(term), index: Index(named.index) }, named.members).is_none()
             }
+            JournalFact::Charter(_) => false,
             JournalFact::Base(before) if before.index == Index::ZERO => false,
             JournalFact::Base(before) => {
                 self.starts.retain(|_, (first, _)| *first > before.index);

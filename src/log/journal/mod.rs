@@ -4,6 +4,8 @@
 //! The journal has one rule: it is written first. A batch with a new vote, a new term or members reaches the disk only
 //! after both copies have that fact. Other batches need no write of the journal.
 //!
+//! The journal also has each shard's [`Charter`], by the same rule. The log itself does not, so its format stays.
+//!
 //! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard with a hole
 //! and without a journal asks its peers and guesses, and stays uncovered meanwhile.
 
@@ -19,7 +21,7 @@ use super::shards::term_tree::TermTree;
 use super::shards::{ShardLog, Shards};
 use super::{Log, LogIdentity, RecoveredShard};
 use crate::io::{Disk, JournalWrite};
-use crate::types::{EntryId, NodeId, ShardId, Vote};
+use crate::types::{Charter, EntryId, NodeId, ShardId, Vote};
 
 /// A copy has room for at least this many times its snapshot, so that snapshots are rare.
 const SNAPSHOTS_PER_COPY: usize = 4;
@@ -80,6 +82,9 @@ impl LogJournal {
     fn snapshot(&mut self, shards: &Shards) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (facts, log) in self.shards.iter_mut().zip(&shards.logs) {
+            if log.retention.charter.is_declared() {
+                JournalFact::Charter(log.retention.charter).encode(log.shard, &mut bytes);
+            }
             let Some(facts) = facts else { continue };
             facts.apply(JournalFact::Base(log.before));
             for fact in facts.all() {
@@ -90,10 +95,12 @@ impl LogJournal {
     }
 
     /// Replays the facts that the copies hold. Covers no shard if they are incomplete, or older than the log.
-    fn replay(&mut self, mut bytes: &[u8], shards: &Shards) {
+    fn replay(&mut self, mut bytes: &[u8], shards: &mut Shards) {
         while let Some((shard, fact)) = JournalFact::decode(&mut bytes) {
-            if let Ok(position) = shards.logs.binary_search_by_key(&shard, |log| log.shard) {
-                self.shards[position].get_or_insert_default().apply(fact);
+            match (shards.find(shard), fact) {
+                (Some(position), JournalFact::Charter(charter)) => shards.logs[position].retention.charter = charter,
+                (Some(position), fact) => drop(self.shards[position].get_or_insert_default().apply(fact)),
+                (None, _) => {}
             }
         }
         let is_older = |(facts, log): (&Option<ShardFacts>, &ShardLog)| {
@@ -105,9 +112,9 @@ impl LogJournal {
     }
 }
 
-/// Returns the terms that these copies of a journal know of each shard.
+/// Returns the terms that these copies of a journal know of each shard, and gives the shards their charters.
 #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
-pub(super) fn term_trees(copies: [&[u8]; 2], owner: &LogIdentity, shards: &Shards) -> Vec<TermTree> {
+pub(super) fn term_trees(copies: [&[u8]; 2], owner: &LogIdentity, shards: &mut Shards) -> Vec<TermTree> {
     let mut journal = LogJournal { shards: alloc::vec![None; shards.logs.len()], ..LogJournal::default() };
     journal.replay(&frames::read(owner, copies).1.unwrap_or_default(), shards);
     let starts = journal.shards.iter().map(|facts| facts.iter().flat_map(ShardFacts::term_starts));
@@ -127,7 +134,7 @@ impl<D: Disk> Log<D> {
         let order = if first >= second { [1, 0] } else { [0, 1] };
         self.journal = LogJournal { number, order, len_bytes, ..LogJournal::default() };
         self.journal.shards.resize(self.shards.logs.len(), None);
-        self.journal.replay(&facts.unwrap_or_default(), &self.shards);
+        self.journal.replay(&facts.unwrap_or_default(), &mut self.shards);
         let covered = self.journal.shards.iter().flatten().count();
         for (position, shard) in recovered.iter_mut().enumerate() {
             if self.restore_vote(position) {
@@ -182,6 +189,22 @@ impl<D: Disk> Log<D> {
         self.journal.shards.get(position)?.as_ref().map(ShardFacts::sketch)
     }
 
+    /// Returns the shard's charter.
+    pub(crate) fn charter(&self, shard: ShardId) -> Charter {
+        self.shards.logs[self.shards.position_of(shard)].retention.charter
+    }
+
+    /// Stores the shard's charter, before the open batch and all later batches. [`Log::set_rule`] applies it.
+    pub(crate) fn set_charter(&mut self, shard: ShardId, charter: Charter) {
+        let position = self.shards.position_of(shard);
+        self.shards.logs[position].retention.charter = charter;
+        self.update_state_room(position);
+        if charter.is_declared() && !self.journal.shards.is_empty() {
+            JournalFact::Charter(charter).encode(shard, &mut self.journal.pending);
+            self.journal.pending_for.get_or_insert(self.head.sequence + 1);
+        }
+    }
+
     /// Notes the shard's present vote.
     pub(super) fn journal_vote(&mut self, position: usize) {
         self.add_fact(position, JournalFact::Vote(self.shards.logs[position].vote));
@@ -219,7 +242,7 @@ impl<D: Disk> Log<D> {
 
     /// Starts to write the new facts, unless a write of the journal is in flight.
     #[cold]
-    pub(super) fn write_journal(&mut self) {
+    pub(crate) fn write_journal(&mut self) {
         if let Some(write) = self.journal.next_write(&self.shards, &self.head.identity) {
             self.disk.write_journal(write);
         }

@@ -52,6 +52,8 @@ pub(crate) struct SalvagedShard {
     pub(crate) state: Vec<u8>,
     /// The last entry that the cluster has released.
     pub(crate) released: Index,
+    #[cfg(feature = "node")]
+    pub(crate) charter: crate::types::Charter,
     /// The last of these entries that the node knew to be committed.
     pub(crate) committed: Index,
     /// The highest index that the node knew to be committed. Damage may have taken the entries after `last`.
@@ -143,7 +145,7 @@ impl<D: SegmentSource> SalvagedLog<D> {
         let claimed = shards.logs.iter().map(|log| log.fragments.as_ref().map_or(Index::ZERO, |it| it.claimed_commit));
         let claimed = claimed.collect();
         let cluster = ClusterId(identity.cluster);
-        let trees = term_trees(journal, &identity, &shards);
+        let trees = term_trees(journal, &identity, &mut shards);
         if shards.holes.is_empty() {
             finish_replay(&mut shards, cluster, begins_with).map_err(|error| error.to_string())?;
         } else {
@@ -161,6 +163,8 @@ impl<D: SegmentSource> SalvagedLog<D> {
             before: log.before,
             state: log.base_state().to_vec(),
             released: log.retention.released.min(log.last.index),
+            #[cfg(feature = "node")]
+            charter: log.retention.charter,
             committed: log.committed.max(log.retention.released).clamp(log.before.index, log.last.index),
             claimed: self.claimed[position],
             uncertain: self.uncertain[position].clone(),

@@ -37,7 +37,7 @@ use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
 use crate::log::record::{self, RecordHeader};
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{Log, LogEvent, Reclaim};
+use crate::log::{Log, LogEvent};
 use crate::types::{EntryId, NodeId, ShardId, WriteSequence};
 
 /// Sequence of the writes of a repair. No batch reaches it.
@@ -471,7 +471,7 @@ impl<D: Disk> Log<D> {
 
     /// Overwrites a segment with irreparable damage early, if only entries that nobody wants are lost by that.
     fn overwrite_if_released(&mut self, segment: u32) {
-        if self.head.reclaim == Reclaim::Saved && !self.shards.logs.iter().any(|log| log.retention.needs_release()) {
+        if self.shards.logs.iter().all(|log| log.retention.drops_only_unwanted()) {
             self.overwrite_damaged(SegmentId(segment.into()));
         }
     }

@@ -21,8 +21,8 @@ use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::COPY_BYTES;
 use crate::log::write::rewrite::StagedRun;
-use crate::log::{Log, LogEvent, NamedMembers, Reclaim};
-use crate::types::{EntryId, Index, NodeId, ShardId, Term};
+use crate::log::{Log, LogEvent, NamedMembers};
+use crate::types::{EntryId, Index, KeepRule, NodeId, ShardId, Term};
 
 /// Maximum number of requests without an answer: for one range of entries, and for all.
 const RANGE_REQUESTS_MAX: usize = 8;
@@ -301,7 +301,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Lets each shard begin after its overdue entries that nobody needs. They would hold up a follower that catches
-    /// up. With [`Reclaim::Oldest`] the entries before them may still have readers, so they stay.
+    /// up. With [`KeepRule::Oldest`] the entries before them may still have readers, so they stay.
     #[inline]
     pub(in crate::log) fn drop_unreadable(
         &mut self,
@@ -314,9 +314,9 @@ impl<D: Disk> Log<D> {
         for at in 0..self.read_cache.damaged.0.len() {
             let read = &self.read_cache.damaged.0[at];
             let (position, log) = (read.shard, &self.shards.logs[read.shard]);
-            let unneeded = match self.head.reclaim {
-                Reclaim::Saved => log.retention.droppable(),
-                Reclaim::Oldest => log.retention.droppable().min(log.retention.released),
+            let unneeded = match log.retention.rule() {
+                KeepRule::Released | KeepRule::Checkpointed => log.retention.droppable(),
+                KeepRule::Oldest => log.retention.droppable().min(log.retention.released),
             };
             let Some(through) = read.held(log).take_while(|index| *index <= unneeded.0).last() else { continue };
             let mut state = Vec::new();

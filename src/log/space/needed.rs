@@ -31,6 +31,8 @@ pub(in crate::log) struct NeededBytes {
     bytes: u64,
     /// Number of shards with a state machine.
     pub(in crate::log) machines: usize,
+    /// Whether the log serves an engine, whose records need most of it.
+    pub(in crate::log) has_engine: bool,
     /// Room for the next states of all state machines. It is always up to date.
     pub(in crate::log) states_bytes: u64,
     /// The part of that room which belongs to [oversized](super::room::is_oversized) machines.
@@ -59,6 +61,7 @@ impl NeededBytes {
         NeededBytes {
             bytes: log.used_bytes,
             machines: 0,
+            has_engine: false,
             states_bytes: 0,
             oversized_bytes: 0,
             wanted_bytes: 0,

@@ -1,7 +1,7 @@
 //! The entries that a shard still needs.
 
 use super::states::BegunStates;
-use crate::types::Index;
+use crate::types::{Charter, Index, KeepRule, Purpose};
 
 /// Which entries a log may drop. All of them must be committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,8 +30,10 @@ pub(in crate::log) struct ShardRetention {
     applied: Index,
     /// The last index that a checkpoint of this node covers.
     saved: Index,
-    /// Whether only a release lets this node drop entries.
-    needs_release: bool,
+    pub(in crate::log) charter: Charter,
+    rule: KeepRule,
+    /// Whether only a release lets this node drop entries, whatever rule it gets.
+    is_reserved: bool,
     /// The first entry that may name members which the node does not know. It stays, and so do all later entries.
     open_guess: Option<Index>,
     droppable: Index,
@@ -48,6 +50,8 @@ pub(in crate::log) enum RetentionEvent {
     Saved(Index),
     /// From now on only a release lets this node drop entries.
     Reserved,
+    /// This rule holds for all entries that the log still has.
+    Rule(KeepRule),
     /// This is now the first [guessed](crate::log::shards::guesses) entry that may name the members in force.
     Guessed(Option<Index>),
 }
@@ -55,7 +59,7 @@ pub(in crate::log) enum RetentionEvent {
 impl ShardRetention {
     /// Computes the last entry that the node may drop. No other code changes that index. `before` is the entry after
     /// which the shard's log begins.
-    pub(in crate::log) fn update(&mut self, event: RetentionEvent, reclaim: Reclaim, before: Index) {
+    pub(in crate::log) fn update(&mut self, event: RetentionEvent, before: Index) {
         match event {
             RetentionEvent::Applied(index) => self.applied = self.applied.max(index),
             RetentionEvent::Released(through) => {
@@ -65,7 +69,7 @@ impl ShardRetention {
                 }
                 self.droppable = self.droppable.max(through);
             }
-            RetentionEvent::Saved(_) if self.needs_release => {}
+            RetentionEvent::Saved(through) if self.rule != KeepRule::Checkpointed => self.saved = through,
             RetentionEvent::Saved(through) => {
                 // A checkpoint was deleted, so the log keeps what it still holds.
                 if through < self.saved {
@@ -75,15 +79,37 @@ impl ShardRetention {
                 self.droppable = self.droppable.max(through);
             }
             RetentionEvent::Reserved => {
-                self.needs_release = true;
-                self.droppable = self.droppable.min(self.released);
+                self.is_reserved = true;
+                self.set_rule(KeepRule::Released);
             }
+            RetentionEvent::Rule(_) if self.is_reserved => {}
+            RetentionEvent::Rule(rule) => self.set_rule(rule),
             RetentionEvent::Guessed(first) => self.open_guess = first,
         }
-        let is_disposable = reclaim == Reclaim::Oldest && !self.needs_release && !self.holds_state(before);
+        let is_disposable = self.drops_oldest(before);
         let has_no_data = self.last_data.max(self.expected_data) <= self.droppable.max(before);
         let unneeded = if is_disposable || has_no_data { self.applied } else { self.released.min(self.applied) };
         self.droppable = self.droppable.max(unneeded);
+    }
+
+    fn set_rule(&mut self, rule: KeepRule) {
+        self.rule = rule;
+        let saved = if rule == KeepRule::Checkpointed { self.saved } else { Index::ZERO };
+        self.droppable = self.droppable.min(self.released).max(saved);
+    }
+
+    pub(in crate::log) fn rule(&self) -> KeepRule {
+        self.rule
+    }
+
+    /// Returns whether the entries that may be dropped have no readers.
+    pub(in crate::log) fn drops_only_unwanted(&self) -> bool {
+        self.rule == KeepRule::Checkpointed || self.needs_release() && self.charter.purpose == Purpose::Machine
+    }
+
+    /// Returns whether each entry may go once it is committed. A stored state stays under every rule.
+    pub(in crate::log) fn drops_oldest(&self, before: Index) -> bool {
+        self.rule == KeepRule::Oldest && !self.holds_state(before)
     }
 
     /// Returns the last entry that the node may drop.
@@ -104,7 +130,7 @@ impl ShardRetention {
 
     /// Returns whether only a release lets this node drop entries.
     pub(in crate::log) fn needs_release(&self) -> bool {
-        self.needs_release
+        self.rule == KeepRule::Released
     }
 
     /// Returns whether the log holds a part of a stored state that is not released.

@@ -1,22 +1,36 @@
 //! Decides which records a log has room for. The fuller it is, the more important a record must be.
 //!
 //! Leaders leave a *followers' part* of the log free. Followers batch the same records differently, which may take more
-//! blocks, and must not be full before their leader. Records that make room may use some of that part.
+//! blocks, and must not be full before their leader. Records that make room may use some of that part:
+//!
+//! | Eighths left free | For | Which also leave |
+//! |---|---|---|
+//! | 8 | records | the next states, and half as much again |
+//! | 6 | deletions, and openings of writers | the next states |
+//! | 4 | changes of Kafka's catalog | the next states |
+//! | 3 | states, and each shard's *allowance* of deletions or openings between two releases | |
+//!
+//! So whatever one shard sends, every machine can still store its state, and every other shard keeps its allowance.
 
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::NoRoom;
 
-/// Eighths of the followers' part that each class of record leaves free.
 const RECORD_EIGHTHS: u64 = 8;
-const CATALOG_EIGHTHS: u64 = 6;
-const SHRINK_EIGHTHS: u64 = 4;
-pub(in crate::log) const STATE_EIGHTHS: u64 = 3;
+const COMMON_EIGHTHS: u64 = 6;
+const CATALOG_EIGHTHS: u64 = 4;
+const STATE_EIGHTHS: u64 = 3;
 
 /// Eighths of the followers' part that a follower keeps for a shard whose uncommitted entry pins the log.
-pub(in crate::log) const PINNED_EIGHTHS: u64 = 4;
+const PINNED_EIGHTHS: u64 = 4;
 
 /// Eighths of the followers' part that patches leave free, unless they free the log.
 pub(in crate::log) const PATCH_EIGHTHS: u64 = 3;
+
+/// The machines' allowances together have this part of the followers' part.
+const ALLOWANCES_DIVISOR: u64 = 32;
+
+/// The allowance of a shard without a machine.
+const ALLOWANCE_BYTES_MIN: u64 = 1 << 10;
 
 /// Length by which the last accepted command can take a machine and the room for its next state beyond a log's limit.
 const OVERSHOOT_BYTES: u64 = 2 * ENTRY_BYTES_MAX as u64;
@@ -27,18 +41,13 @@ pub(in crate::log) fn is_oversized(needed_bytes: u64, state_room_bytes: u64, lim
     needed_bytes + state_room_bytes > limit_bytes + OVERSHOOT_BYTES
 }
 
-/// Returns whether a machine has its whole share of a log that holds other machines, too. The leader of another machine
-/// may lack this one's entries, and accept as much again. It may also accept a state at the same time. The log
-/// must then still hold both machines, both next states, and the copies of a segment.
-pub(in crate::log) fn fills_share(content_bytes: u64, limit_bytes: u64, segment_bytes: u64) -> bool {
-    content_bytes > (limit_bytes - segment_bytes.min(limit_bytes / 4)) / 4
-}
-
-/// The purpose of an entry that a leader appends. It decides how full the log may be.
+/// The purpose of an entry. It decides how full the log may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordClass {
     /// A record of a client.
     Record,
+    /// The opening of a writer, which may have to release the records that fill a log.
+    Opening,
     /// A change of the Kafka catalog, with which operators free a log.
     Catalog,
     /// A command that makes the state of a machine shorter.
@@ -47,6 +56,8 @@ pub(crate) enum RecordClass {
     StatePart { remaining_bytes: u64 },
     /// A snapshot of a reserved shard, which allows a release.
     Snapshot,
+    /// Entries from a leader. A single entry without a payload may be a release, which makes room.
+    Replicated { has_payload: bool },
 }
 
 /// Free room of a log, and the part of it that leaders leave to followers.
@@ -69,48 +80,181 @@ pub(in crate::log) struct LogFill {
     pub(in crate::log) free: FreeRoom,
     /// The room in the existing segments, if the filesystem has no space for another segment.
     pub(in crate::log) existing: Option<FreeRoom>,
-    /// Room for the next states of all state machines.
+    /// The number of shards with a state machine.
+    pub(in crate::log) machines: u64,
+    /// Room that records leave for the next states of all machines that are not oversized.
     pub(in crate::log) states_bytes: u64,
-    /// Garbage that counts as room for states, although it is in the head's segment. The head must leave that segment
-    /// before a rewrite can free it.
-    pub(in crate::log) head_garbage_bytes: u64,
     /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
     pub(in crate::log) is_rewriting: bool,
+    /// The room beyond the copies of a due rewrite. `u64::MAX` if none is due.
+    pub(in crate::log) beside_rewrite_bytes: u64,
+}
+
+/// The part of one shard in a log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::log) struct ShardFill {
+    pub(in crate::log) total_bytes: u64,
+    pub(in crate::log) limit_bytes: u64,
+    pub(in crate::log) segment_bytes: u64,
+    /// The length of a machine's state and later commands. 0 for other shards.
+    pub(in crate::log) content_bytes: u64,
+    pub(in crate::log) holds_state: bool,
+    pub(in crate::log) is_oversized: bool,
+    pub(in crate::log) is_beside_engine: bool,
+    pub(in crate::log) drops_oldest: bool,
+    /// The part of its allowance that the shard has used.
+    pub(in crate::log) drawn_bytes: u64,
+}
+
+/// The prospects of rewriting a segment of stored states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::log) enum StatesRewrite {
+    /// The log may not rewrite entries. The next states of all machines need this room.
+    Forbidden { states_bytes: u64 },
+    /// The copies leave this room. `is_undecided`: a follower may not know yet which entries are released.
+    Leaves { spare_bytes: u64, is_undecided: bool },
+}
+
+/// The facts about a log and the shard of an entry that take time to find. A log with room needs few of them.
+pub(in crate::log) trait RoomFacts {
+    fn shard(&self) -> ShardFill;
+    /// The room that rewrites can free.
+    fn garbage_bytes(&self) -> u64;
+    /// Garbage that counts as room for states, although the head must leave its segment before a rewrite can free it.
+    fn head_garbage_bytes(&self) -> u64;
+    /// The bytes that other shards' states lack, if they lack less than `remaining_bytes`.
+    fn missing_before(&self, remaining_bytes: u64) -> u64;
+    fn states_rewrite(&self) -> StatesRewrite;
+    /// Whether another shard's state holds the oldest needed segment, and this shard's entries do not help to free it.
+    fn is_pinned_by_state(&self) -> bool;
+    /// Whether only uncommitted entries of other shards keep the log from a rewrite that would free room.
+    fn awaits_other_commit(&self) -> bool;
+    /// Whether the shard drops its oldest records, and the log does not count its last records as garbage yet.
+    fn awaits_garbage(&self) -> bool;
+    /// Whether the log drops nothing until another shard commits more.
+    fn is_pinned_by_other(&self) -> bool;
+}
+
+impl ShardFill {
+    /// Returns the length up to which a machine grows whatever other machines do. Their leaders may lack its entries,
+    /// and accept as much again. The log must then still hold two machines, both next states, and a segment's copies.
+    pub(in crate::log) fn share_bytes(&self) -> u64 {
+        (self.limit_bytes - self.segment_bytes.min(self.limit_bytes / 4)) / 4
+    }
 }
 
 impl LogFill {
-    /// Returns whether a leader accepts this many bytes of a class. `garbage_bytes` is called for the room that
-    /// rewrites can free.
+    /// Returns whether the log accepts this many bytes of a class.
     #[inline]
-    pub(in crate::log) fn admit(
-        &self,
-        class: RecordClass,
-        bytes: u64,
-        garbage_bytes: impl FnOnce() -> u64,
-    ) -> Result<(), NoRoom> {
-        // The room for states also lets rewrites work, so the records that may use it wait for a rewrite first.
-        let rewriting_bytes = if self.is_rewriting { self.states_bytes } else { 0 };
+    pub(in crate::log) fn admit(&self, class: RecordClass, bytes: u64, facts: &impl RoomFacts) -> Result<(), NoRoom> {
         let fits = match class {
-            RecordClass::Record => {
-                self.leaves(bytes + self.states_bytes.saturating_sub(self.head_garbage_bytes), RECORD_EIGHTHS)
-            }
-            RecordClass::Catalog => self.leaves(bytes, CATALOG_EIGHTHS),
-            RecordClass::Shrink => self.leaves(bytes + rewriting_bytes, SHRINK_EIGHTHS),
-            RecordClass::StatePart { remaining_bytes } if self.is_rewriting => {
-                self.leaves(remaining_bytes.max(bytes + rewriting_bytes), STATE_EIGHTHS)
-            }
-            RecordClass::StatePart { remaining_bytes } => {
-                self.leaves(remaining_bytes.saturating_sub(garbage_bytes()).max(bytes), STATE_EIGHTHS)
-            }
-            RecordClass::Snapshot => true,
+            RecordClass::Replicated { has_payload } => return self.admit_replicated(bytes, has_payload, facts),
+            RecordClass::Record if self.machines == 0 => self.leaves(bytes, RECORD_EIGHTHS),
+            RecordClass::Record if self.is_too_long(&facts.shard()) => return Err(NoRoom::Full),
+            _ => self.fits(class, bytes, facts),
         };
         match (fits, self.is_rewriting) {
-            (true, _) => Ok(()),
-            (false, true) => Err(NoRoom::Busy),
+            (true, false) => Ok(()),
+            (true, true) if bytes <= self.beside_rewrite_bytes => Ok(()),
+            (_, true) => Err(NoRoom::Busy),
+            (false, false) if self.machines > 0 && class == RecordClass::Record && facts.awaits_garbage() => {
+                Err(NoRoom::Busy)
+            }
             (false, false) => Err(NoRoom::Full),
         }
     }
 
+    #[inline(never)]
+    fn fits(&self, class: RecordClass, bytes: u64, facts: &impl RoomFacts) -> bool {
+        let shard = facts.shard();
+        // The room for states also lets rewrites work, so the records that may use it wait for a rewrite first.
+        let rewriting_bytes = if self.is_rewriting { self.states_bytes } else { 0 };
+        match class {
+            RecordClass::Record => {
+                // Records that are garbage at once may borrow room, so that a long machine is refused alone.
+                let may_borrow = shard.drops_oldest
+                    && !self.is_rewriting
+                    && matches!(facts.states_rewrite(), StatesRewrite::Leaves { .. });
+                let borrowed_bytes = if may_borrow { shard.limit_bytes / 4 } else { 0 };
+                let kept_bytes = self.states_bytes.saturating_sub(facts.head_garbage_bytes() + borrowed_bytes);
+                self.leaves(bytes + kept_bytes, RECORD_EIGHTHS)
+            }
+            RecordClass::Opening => self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard),
+            RecordClass::Catalog => self.leaves_reserves(bytes, CATALOG_EIGHTHS, &shard),
+            RecordClass::Shrink => {
+                // Only deletions help a machine whose state does not fit.
+                let is_only_way = shard.holds_state && !self.leaves(shard.content_bytes, STATE_EIGHTHS);
+                (is_only_way || self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard))
+                    && (self.leaves(bytes + rewriting_bytes, CATALOG_EIGHTHS) || !is_only_way && !self.is_rewriting)
+                    && !self.takes_room_of_states(bytes, false, facts)
+            }
+            RecordClass::StatePart { remaining_bytes } => {
+                // Where the room suffices for only one of two states, they would share it, and neither would end.
+                let remaining_bytes = remaining_bytes.saturating_add(facts.missing_before(remaining_bytes));
+                let garbage_bytes = if self.is_rewriting { 0 } else { facts.garbage_bytes() };
+                self.leaves(remaining_bytes.saturating_sub(garbage_bytes).max(bytes + rewriting_bytes), STATE_EIGHTHS)
+                    && !self.takes_room_of_states(bytes, false, facts)
+            }
+            RecordClass::Snapshot | RecordClass::Replicated { .. } => true,
+        }
+    }
+
+    #[inline]
+    fn admit_replicated(&self, bytes: u64, has_payload: bool, facts: &impl RoomFacts) -> Result<(), NoRoom> {
+        // The last room is for the shard that pins the log. Other shards may have a majority without this node.
+        if !self.free.leaves(bytes, PINNED_EIGHTHS) && facts.is_pinned_by_other() {
+            return Err(NoRoom::Full);
+        }
+        let hinders_states = self.machines > 0 && has_payload && self.takes_room_of_states(bytes, true, facts);
+        if bytes > self.beside_rewrite_bytes || hinders_states { Err(NoRoom::Busy) } else { Ok(()) }
+    }
+
+    /// Returns whether a machine takes only commands that shrink it.
+    fn is_too_long(&self, shard: &ShardFill) -> bool {
+        let is_over = if shard.is_beside_engine {
+            let is_small = shard.content_bytes < shard.share_bytes() / 8 / self.machines;
+            !is_small && shard.content_bytes.max(self.next_states_bytes()) > shard.share_bytes()
+        } else {
+            // That is a state of a quarter of the log, and the commands until the next state is due.
+            self.machines > 1 && shard.content_bytes > shard.total_bytes / 3
+        };
+        shard.is_oversized || shard.content_bytes > 0 && is_over
+    }
+
+    fn next_states_bytes(&self) -> u64 {
+        self.states_bytes / 3 * 2
+    }
+
+    /// Returns whether an entry is within its shard's allowance, or leaves the next states and these eighths free.
+    fn leaves_reserves(&self, bytes: u64, eighths: u64, shard: &ShardFill) -> bool {
+        let machine_bytes = self.free.followers_bytes / ALLOWANCES_DIVISOR / self.machines.max(1);
+        let allowance_bytes = if shard.content_bytes > 0 { machine_bytes } else { ALLOWANCE_BYTES_MIN };
+        let is_allowed = shard.drawn_bytes < allowance_bytes && bytes <= self.free.followers_bytes / 16;
+        // A machine's command also counts for the length of its next state.
+        let own_bytes =
+            if shard.holds_state { bytes } else { 0 } + if shard.is_oversized { shard.content_bytes } else { 0 };
+        is_allowed && self.leaves(bytes, STATE_EIGHTHS)
+            || self.leaves(bytes + own_bytes + self.next_states_bytes(), eighths)
+    }
+
+    /// Returns whether this many more bytes would leave too little room to rewrite a segment of stored states. An
+    /// operator can release other entries, but a state goes only after a new state has found room. With `may_lag`, the
+    /// log may not know yet which entries are released.
+    #[cold]
+    fn takes_room_of_states(&self, bytes: u64, may_lag: bool, facts: &impl RoomFacts) -> bool {
+        match facts.states_rewrite() {
+            // The earlier states of this shard stay, and would take the room of the next states.
+            StatesRewrite::Forbidden { states_bytes } => {
+                states_bytes > 0 && !self.free.leaves(bytes + states_bytes, STATE_EIGHTHS) && facts.is_pinned_by_state()
+            }
+            StatesRewrite::Leaves { spare_bytes, is_undecided } => {
+                bytes > spare_bytes
+                    && (may_lag && is_undecided || facts.is_pinned_by_state() || facts.awaits_other_commit())
+            }
+        }
+    }
+
+    #[inline]
     fn leaves(&self, bytes: u64, eighths: u64) -> bool {
         self.free.leaves(bytes, eighths) && self.existing.is_none_or(|existing| existing.leaves(bytes, eighths))
     }

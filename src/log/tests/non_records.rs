@@ -3,6 +3,7 @@
 use super::super::{NoRoom, RecordClass};
 use super::*;
 use crate::log::record::{FLAG_MORE, STATE_SESSION};
+use crate::types::{Charter, Purpose};
 
 const QUIET: ShardId = ShardId(4);
 
@@ -131,13 +132,16 @@ fn full_log_accepts_a_state_only_if_all_its_parts_fit() {
     let options = LogOptions { segments_max: 8, ..options() };
     let (mut log, _) = Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(4), options).unwrap();
     assert_eq!(
-        log.room_for_class(RecordClass::StatePart { remaining_bytes: 8 * SEGMENT_BYTES }, 100),
+        log.room_for_class(None, RecordClass::StatePart { remaining_bytes: 8 * SEGMENT_BYTES }, 100),
         Err(NoRoom::Full)
     );
     write_until(&mut log, |log| log.room_for(2000) == Err(NoRoom::Full));
     assert_eq!(log.room_for(2000), Err(NoRoom::Full));
-    assert_eq!(log.room_for_class(RecordClass::StatePart { remaining_bytes: 10_000 }, 2000), Ok(()));
-    assert_eq!(log.room_for_class(RecordClass::StatePart { remaining_bytes: SEGMENT_BYTES }, 2000), Err(NoRoom::Full));
+    assert_eq!(log.room_for_class(None, RecordClass::StatePart { remaining_bytes: 10_000 }, 2000), Ok(()));
+    assert_eq!(
+        log.room_for_class(None, RecordClass::StatePart { remaining_bytes: SEGMENT_BYTES }, 2000),
+        Err(NoRoom::Full)
+    );
 }
 
 /// Regression: a state that a node of release 6ba5879 had received was dropped after that node's upgrade.
@@ -160,12 +164,12 @@ fn machine_keeps_to_its_share_while_the_next_state_of_another_machine_is_missing
     let mut log = start(Image::default());
     append_state_part(&mut log);
     log.append(NewEntry { session: STATE_SESSION, flags: FLAG_MORE, ..new_entry(1, id(1, 1), b"part") }, b"part");
-    write_until(&mut log, |log| log.has_long_machine(ShardId(1)));
+    write_until(&mut log, |log| log.exceeds_share(ShardId(1)));
     assert!(4 * log.shards.logs[0].need.bytes < log.head.limit_bytes());
-    log.expect_release(QUIET, Index(2));
+    log.set_charter(QUIET, Charter { purpose: Purpose::Machine, ..Charter::default() });
     log.set_released(QUIET, Index(1));
     append(&mut log, QUIET.0, 1, b"a released command");
-    assert!(log.has_long_machine(ShardId(1)));
-    append(&mut log, QUIET.0, 1, b"no command");
-    assert!(!log.has_long_machine(ShardId(1)));
+    assert!(log.has_several_machines());
+    log.set_charter(QUIET, Charter::default());
+    assert!(!log.has_several_machines());
 }

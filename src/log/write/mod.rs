@@ -11,4 +11,5 @@ pub(super) mod reclaim;
 pub(crate) mod restore;
 pub(super) mod rewrite;
 pub(super) mod room;
+mod room_facts;
 pub(super) mod window;

@@ -7,7 +7,7 @@ use crate::log::record::{FLAG_BUNDLE, RecordHeader};
 use crate::log::shards::ShardLog;
 use crate::log::space::retention::{RetentionEvent, ShardRetention};
 use crate::log::space::room::is_oversized;
-use crate::types::{Index, ShardId};
+use crate::types::{Index, KeepRule, Purpose, ShardId};
 
 /// The bytes that one shard needs.
 #[derive(Debug, Default)]
@@ -15,10 +15,10 @@ pub(in crate::log) struct ShardNeed {
     /// Length of the entries after `after`. Appends add to it.
     pub(in crate::log) bytes: u64,
     after: Option<Index>,
-    /// The last index that the cluster had released before this node had finished with it.
-    expected_release: Index,
-    /// Whether the shard holds a state, or has had only released records since it held one.
-    pub(in crate::log) is_machine: bool,
+    /// Length of the entries with which this leader has drawn on a full log's reserve since the shard's last release.
+    pub(in crate::log) drawn_bytes: u64,
+    /// Whether the log's number of machines includes the shard.
+    pub(in crate::log) is_counted: bool,
     /// Room that the log keeps for the next state of the shard's machine.
     pub(in crate::log) state_room_bytes: u64,
     /// That room if the machine is oversized, or else 0.
@@ -70,6 +70,7 @@ impl<D: Disk> Log<D> {
         // Every heartbeat repeats the released index.
         if through > log.retention.droppable().min(log.retention.released) {
             self.update_retention(position, RetentionEvent::Released(through));
+            self.shards.logs[position].need.drawn_bytes = 0;
         }
     }
 
@@ -93,17 +94,30 @@ impl<D: Disk> Log<D> {
         retention.expected_data = retention.expected_data.max(index);
     }
 
-    /// Reports that the cluster has released entries which this node has not finished with.
-    pub(crate) fn expect_release(&mut self, shard: ShardId, through: Index) {
-        let position = self.shards.position_of(shard);
-        self.shards.logs[position].need.expected_release = through;
+    /// Sets the rule by which the log drops the shard's entries. Returns whether that is another rule.
+    pub(crate) fn set_rule(&mut self, shard: ShardId, rule: KeepRule) -> bool {
+        let is_other = self.rule(shard) != rule;
+        if is_other {
+            self.update_retention(self.shards.position_of(shard), RetentionEvent::Rule(rule));
+            self.needed.count_soon();
+        }
+        is_other
+    }
+
+    pub(crate) fn rule(&self, shard: ShardId) -> KeepRule {
+        self.retention(shard).rule()
+    }
+
+    /// Returns whether the shard may have records that are neither released nor dropped.
+    pub(crate) fn has_records(&self, shard: ShardId) -> bool {
+        self.retention(shard).last_data > self.released(shard).max(self.first(shard).previous())
     }
 
     #[inline]
     pub(in crate::log) fn update_retention(&mut self, position: usize, event: RetentionEvent) {
         let log = &mut self.shards.logs[position];
         let droppable = log.retention.droppable();
-        log.retention.update(event, self.head.reclaim, log.before.index);
+        log.retention.update(event, log.before.index);
         if log.retention.droppable() < droppable {
             self.head.needed = self.head.first as u32;
             self.reclaim.search_again();
@@ -130,15 +144,14 @@ impl<D: Disk> Log<D> {
     pub(in crate::log) fn update_state_room(&mut self, position: usize) {
         let log = &mut self.shards.logs[position];
         let holds_state = log.holds_state();
-        if !holds_state && !log.need.is_machine {
+        let is_machine = holds_state || log.retention.charter.purpose == Purpose::Machine;
+        if !is_machine && !log.need.is_counted {
             return;
         }
-        // A follower that lags learns of a release before it gets the state that has allowed it.
-        let released = log.retention.released.max(log.before.index).max(log.need.expected_release);
-        let is_machine = holds_state || log.retention.last_data <= released;
-        self.needed.machines = self.needed.machines - usize::from(log.need.is_machine) + usize::from(is_machine);
-        log.need.is_machine = is_machine;
-        let needed_bytes = if holds_state { log.count_needed() } else { 0 };
+        self.needed.machines = self.needed.machines - usize::from(log.need.is_counted) + usize::from(is_machine);
+        log.need.is_counted = is_machine;
+        let counted_bytes = log.count_needed();
+        let needed_bytes = if holds_state { counted_bytes } else { 0 };
         let room_bytes = log.retention.state_room_bytes(needed_bytes, self.head.total_bytes());
         self.needed.states_bytes = self.needed.states_bytes - log.need.state_room_bytes + room_bytes;
         log.need.state_room_bytes = room_bytes;
@@ -157,7 +170,7 @@ impl<D: Disk> Log<D> {
         self.retention(shard).released
     }
 
-    /// Returns whether [`Log::keep_until_released`] was called for the shard.
+    /// Returns whether only a release lets the log drop the shard's entries, as after [`Log::keep_until_released`].
     pub fn needs_release(&self, shard: ShardId) -> bool {
         self.retention(shard).needs_release()
     }

@@ -75,6 +75,8 @@ pub(crate) struct MachineCopy<M, A> {
     shard: ShardId,
     history: History,
     origin: StateOrigin,
+    /// The first command that this copy has applied, or the last entry of the state with which it has begun.
+    first_input: Option<Index>,
     /// The saved machine before any command, if this copy may have to compute an earlier state from it.
     initial: Option<Vec<u8>>,
     /// The last released index that a node has reported.
@@ -113,6 +115,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             history: History::new(state.applied.next()),
             origin: if state.applied > Index::ZERO { StateOrigin::UncheckedFile } else { StateOrigin::Shard },
             initial,
+            first_input: (state.sessions.len() > 0).then_some(state.applied),
             released: Index::ZERO,
             read_through: Index::ZERO,
             has_begun: false,
@@ -149,6 +152,9 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Commits a command, and returns an index up to which every copy has applied it.
     pub(crate) async fn submit(&mut self, command: &[u8]) -> CopyResult<Index, A> {
+        if self.serial == 0 {
+            self.access.claim(self.foreign_record().is_some()).await?;
+        }
         self.serial += 1;
         let mut result = self.access.commit(self.serial, command, false).await;
         if is_log_full(&result) && M::shrinks(command) {
@@ -242,6 +248,9 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let wait = until.saturating_sub(self.access.now());
             let Some(entry) = self.access.next_entry(wait).await? else { return Ok(None) };
             self.history.note::<M>(&entry);
+            if self.first_input.is_none() && !entry.is_state_part && M::is_command(entry.payload) {
+                self.first_input = Some(entry.index);
+            }
             if let Some(answer) = self.state.apply(&entry) {
                 return Ok(Some(Applied { index: entry.index, session: entry.session, serial: entry.serial, answer }));
             }

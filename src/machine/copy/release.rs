@@ -19,6 +19,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         }
         self.check_file().await?;
         let kept = self.access.kept_by_leader().await?;
+        self.pass_given_up(kept.given_up)?;
         if kept.holds_state && through > kept.released {
             return self.store_and_release(through).await;
         }

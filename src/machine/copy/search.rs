@@ -33,6 +33,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         // Any node will do: a state that it does not know yet is only a shorter way.
         let kept = self.access.kept_by_any().await.unwrap_or_default();
         self.released = self.released.max(kept.released);
+        let has_passed = self.pass_given_up(kept.given_up)?;
+        let first = first.filter(|first| !has_passed || *first > kept.given_up.next());
         let marker = (kept.holds_state && kept.released > self.state.applied).then(|| kept.released.next());
         for from in [marker, first].into_iter().flatten() {
             let found = self.find_state(from).await;
@@ -42,11 +44,28 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 return Ok(true);
             }
         }
-        if kept.holds_state && self.state.applied == Index::ZERO {
+        if kept.holds_state && self.state.applied == kept.given_up {
             // The shard's first state may be abandoned.
             self.initial = Some(self.state.machine.save());
         }
-        Ok(false)
+        Ok(has_passed)
+    }
+
+    /// Skips the entries of the shard's former owner, and returns whether there were any. Fails if this copy is of
+    /// that owner.
+    pub(super) fn pass_given_up(&mut self, given_up: Index) -> CopyResult<bool, A> {
+        if self.first_input.is_some_and(|first| first <= given_up) {
+            return Err(CopyError::State(format!(
+                "an operator has given it up at entry {given_up}; open the machine again, without a saved state"
+            )));
+        }
+        let is_behind = self.state.applied < given_up;
+        if is_behind {
+            self.state.applied = given_up;
+            self.history = History::new(given_up.next());
+            self.access.seek(given_up.next());
+        }
+        Ok(is_behind)
     }
 
     fn continue_from(&mut self, FoundState { mut state, history }: FoundState<M>) -> CopyResult<(), A> {
@@ -56,6 +75,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             state.applied = history.last_part;
         }
         self.access.seek(state.applied.next());
+        self.first_input = Some(state.applied);
         self.state = state;
         self.history = history;
         self.origin = StateOrigin::Shard;
@@ -71,12 +91,13 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     async fn replay_through(&mut self, through: Index) -> CopyResult<Rebuilt<MachineState<M>>, A> {
         let kept = self.access.kept_by_leader().await?;
-        let has_state = kept.holds_state && kept.released > Index::ZERO;
+        let has_state = kept.holds_state && kept.released > kept.given_up;
         let found = if has_state { self.find_state(kept.released.next()).await? } else { None };
         let beginning = found.map(|found| found.state);
         let Some(mut state) = beginning.or_else(|| M::restore(self.initial.as_ref()?).map(MachineState::new)) else {
             return Ok(Rebuilt::Impossible);
         };
+        state.applied = state.applied.max(kept.given_up);
         if state.applied > through {
             return Ok(Rebuilt::Passed);
         }

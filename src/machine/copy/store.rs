@@ -19,7 +19,7 @@ use super::origin::StateOrigin;
 use super::search::Rebuilt;
 use super::{ANY_CLUSTER, MachineCopy, is_log_full};
 use crate::client::submit::SubmitOutcome;
-use crate::machine::access::{CopyError, CopyResult, ShardAccess};
+use crate::machine::access::{CopyError, CopyResult, KeptEntries, ShardAccess};
 use crate::machine::history::{StateProgress, TAIL_BYTES_MIN};
 use crate::machine::{StateMachine, parts, saved};
 use crate::types::Index;
@@ -89,7 +89,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         if !kept.accepts_states {
             return Ok(false);
         }
-        self.review(kept.released).await?;
+        self.review(kept).await?;
         self.check_records()?;
         let Some(goal) = self.due_goal() else { return Ok(false) };
         self.is_short_of_room = false;
@@ -113,9 +113,10 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         Some(StoreGoal { after, through: None, waits: self.is_short_of_room })
     }
 
-    /// Learns everything that the shard holds after `released`. Fails if that includes another machine's state.
-    async fn review(&mut self, released: Index) -> CopyResult<(), A> {
-        self.released = self.released.max(released);
+    /// Learns everything that the shard holds after its release. Fails if that includes another machine's state.
+    async fn review(&mut self, kept: KeptEntries) -> CopyResult<(), A> {
+        self.pass_given_up(kept.given_up)?;
+        self.released = self.released.max(kept.released);
         self.catch_up().await?;
         self.complete_history().await?;
         let (index, why) = self.history.last_foreign_part;
@@ -139,12 +140,12 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let kept = self.access.kept_by_leader().await?;
             if !kept.accepts_states {
                 return Err(CopyError::State(
-                    "the cluster accepts none while it has engine.streams, or nodes of an earlier release; keep the \
-                     state in a file"
+                    "it accepts none, because it is an engine's shard or the cluster may return to an earlier release; \
+                     choose another shard, or keep the state in a file"
                         .into(),
                 ));
             }
-            self.review(kept.released).await?;
+            self.review(kept).await?;
             if goal.through.is_none() {
                 self.check_records()?;
             }

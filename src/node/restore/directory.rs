@@ -13,7 +13,7 @@ use crate::limits::LANES_MAX;
 use crate::node::error::StartError;
 use crate::node::store::founding;
 use crate::node::store::identity::{self, COMPLETE, RESTORING};
-use crate::node::store::{closing, doubts};
+use crate::node::store::{charters, closing, doubts};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, StoreId};
@@ -72,7 +72,8 @@ impl RestoredDirectory {
                 remains.push(path);
             }
         }
-        let files = [COMPLETE, founding::FILE, founding::RESTORED_FILE].map(|name| self.path.join(name));
+        let files = [COMPLETE, founding::FILE, founding::RESTORED_FILE, charters::RESTORED_FILE]
+            .map(|name| self.path.join(name));
         let marks =
             (0..LANES_MAX).flat_map(|lane| [closing::file, doubts::file].map(|of| of(&self.path, LaneId(lane))));
         for path in marks.chain(files).filter(|path| path.exists()) {

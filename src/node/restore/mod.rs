@@ -12,13 +12,13 @@ use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
 use self::log_writer::write_log;
 use super::Node;
 use super::store::devices::ClaimedDevices;
-use super::store::reservation::GATEWAY_PREFIX;
 use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
+use crate::compat::charter::derive_purpose;
 use crate::config::Config;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
-use crate::types::{EntryId, LaneId, ShardId, StoreId};
+use crate::types::{EntryId, LaneId, Purpose, ShardId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -51,10 +51,7 @@ impl Node {
         config.check().map_err(|error| error.to_string())?;
         let backup = Backup::load(directory)?;
         check_config(&backup, config)?;
-        check_catalog(directory, &backup, config)?;
-        for shard in (config.first_reserved_shard().0..config.shards).rev() {
-            check_reservation(directory, &backup, ShardId(shard), config)?;
-        }
+        check_kafka_shards(directory, &backup, config)?;
         Ok(capacity_mib(&backup, config))
     }
 }
@@ -71,47 +68,51 @@ fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
     ((longest_bytes + longest_bytes / 4).div_ceil(config.log.segment_bytes()).max(1) + 1) * config.log.segment_mib
 }
 
-/// Refuses more shards for a cluster whose last shard holds Kafka's catalog. The gateway looks for it only there.
-fn check_catalog(directory: &Path, backup: &Backup, config: &Config) -> Result<(), String> {
+/// Refuses more shards after Kafka's catalog, which the gateway looks for only in the last shard. Refuses to reserve a
+/// shard for Kafka that other clients use, because the node would not start.
+fn check_kafka_shards(directory: &Path, backup: &Backup, config: &Config) -> Result<(), String> {
+    let charters = backup::charters::load(directory, backup)?;
+    let is_kafka = |shard: u32| match charters[shard as usize].purpose {
+        purpose if purpose.is_kafka() => Ok(Some(true)),
+        _ => find_purpose(directory, backup, ShardId(shard)).map(|found| found.map(Purpose::is_kafka)),
+    };
     let shards = backup.shard.len() as u32;
-    if shards == 0 || shards == config.shards {
-        return Ok(());
+    if (1..config.shards).contains(&shards) && is_kafka(shards - 1)? == Some(true) {
+        return Err(format!(
+            "the backup has Kafka's catalog in its last shard, and with shards = {} the gateway would lose all topics \
+             and offsets; keep shards = {shards}. Raising kafka.shards gives Kafka more of them",
+            config.shards
+        ));
     }
-    for piece in open_shard(directory, backup, ShardId(shards - 1))?.pieces {
-        if record::records(&piece?).flatten().any(|record| record.payload.starts_with(GATEWAY_PREFIX)) {
+    for shard in (config.first_reserved_shard().0..shards).rev() {
+        if is_kafka(shard)? == Some(false) {
             return Err(format!(
-                "the backup has Kafka's catalog in its last shard, and with shards = {} the gateway would lose all \
-                 topics and offsets; keep shards = {shards}. Raising kafka.shards gives Kafka more of them",
-                config.shards
+                "kafka.shards = {} reserves shard {shard}, which other clients use in the backup; reserve only the \
+                 shards after it",
+                config.kafka.shards
             ));
         }
     }
     Ok(())
 }
 
-/// Refuses to reserve a shard for Kafka that other clients use. The node would not start.
-fn check_reservation(directory: &Path, backup: &Backup, shard: ShardId, config: &Config) -> Result<(), String> {
+/// Returns the purpose that a shard's entries show, or `None` if nobody uses it.
+fn find_purpose(directory: &Path, backup: &Backup, shard: ShardId) -> Result<Option<Purpose>, String> {
     let copy = open_shard(directory, backup, shard)?;
     let mut writer = WriterState::of_base(&copy.state);
-    let mut released = 0;
-    let mut last_foreign = None;
+    let mut last = None;
     for piece in copy.pieces {
         for entry in record::records(&piece?).flatten() {
             writer = WriterState::of_entry(&entry.header).unwrap_or(writer);
             if entry.header.kind() == Some(RecordKind::Release) {
-                released = entry.header.serial.max(released);
+                last.take_if(|(index, _)| *index <= entry.header.serial);
             } else if entry.header.begins_record() {
-                last_foreign = (!entry.payload.starts_with(GATEWAY_PREFIX)).then_some(entry.header.index);
+                last = Some((entry.header.index, entry.payload.to_vec()));
             }
         }
     }
-    if writer == WriterState::Plain && last_foreign.is_none_or(|index| index <= released) {
-        return Ok(());
-    }
-    Err(format!(
-        "kafka.shards = {} reserves shard {shard}, which other clients use in the backup; reserve only the shards after it",
-        config.kafka.shards
-    ))
+    let last = last.map(|(_, payload)| payload);
+    Ok(derive_purpose(shard, backup.shard.len() as u32, writer != WriterState::Plain, last.as_deref()))
 }
 
 /// Writes the logs and the checkpoint. Formats no device before the whole backup has been verified.
@@ -129,6 +130,8 @@ fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> 
             RestoreFailure::Other(what) => what,
         })?;
     }
+    super::store::charters::write_restored(config, &backup::charters::load(directory, &verified.backup)?)
+        .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
     if verified.backup.checkpoint {
         restore_checkpoint(&directory.join(CHECKPOINT), config)?;
     }

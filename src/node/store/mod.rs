@@ -1,6 +1,7 @@
 //! A node's data directory and block devices: their owner, their history, and checks of their contents.
 
 pub(super) mod bundles;
+pub(super) mod charters;
 pub(super) mod closing;
 pub(super) mod devices;
 pub(crate) mod doubts;
@@ -8,7 +9,6 @@ pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod identity;
 pub(crate) mod journal;
-pub(super) mod reservation;
 pub(super) mod scrubber;
 pub mod verify;
 pub(super) mod way_back;

@@ -45,7 +45,9 @@ impl ShardPlan {
             lost_last: None,
             cluster: config.cluster_id(),
             has_stream_base: config.engine.streams,
-            is_stream: config.engine.streams && found.shard < config.first_reserved_shard(),
+            is_stream: config.engine.streams
+                && found.shard < config.first_reserved_shard()
+                && !found.charter.purpose.releases_by_itself(),
             found,
         }
     }
@@ -78,7 +80,7 @@ impl ShardPlan {
         let end = Index(lost.start - 1).max(covered);
         // The stream cannot end before the entries that the state in its base includes.
         let scanned = StreamBase::decode(&self.found.state).map_or(Index::ZERO, |base| base.scanned);
-        let is_moved = (scanned..self.end).contains(&end);
+        let is_moved = self.is_stream && (scanned..self.end).contains(&end);
         if is_moved {
             self.end = end;
         }
@@ -190,6 +192,7 @@ mod tests {
         StreamBase { scanned, ..StreamBase::default() }.encode(&mut state);
         let end = Index(9);
         let found = SalvagedShard {
+            charter: Default::default(),
             shard: ShardId(1),
             before: EntryId::default(),
             state,

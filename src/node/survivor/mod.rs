@@ -10,7 +10,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use self::losses::ShardPlan;
-use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard};
+use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard, charters};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::io::pool::BufferPool;
@@ -18,7 +18,7 @@ use crate::kafka::CatalogAlignment;
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::log::{LogOptions, Reclaim};
 use crate::node::store::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
-use crate::types::{Index, LaneId, ShardId};
+use crate::types::{Charter, Index, KeepRule, LaneId, ShardId};
 
 /// Options of [`back_up`].
 #[derive(Clone, Debug, Default)]
@@ -46,13 +46,17 @@ pub fn is_stopped(config: &Config) -> bool {
 pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> Result<(Backup, StoppedNode), String> {
     let (data_dir, logs) = open_places(config, &options.places)?;
     let mut output = BackupOutput::create(directory)?;
-    output.alignment = CatalogAlignment::new(config.first_reserved_shard().0..config.shards);
     output.has_bundles = config.engine.bundles;
     let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
     let mut logs = read_logs(config, data_dir.as_ref(), logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
+    output.charters = shards.iter().map(|shard| shard.found.charter).collect();
+    let first_of_kafka = charters::first_of_kafka(&output.charters, config.first_reserved_shard().0);
+    output.alignment = CatalogAlignment::new(first_of_kafka..config.shards);
+    let rule = Some(output.charters[0]).filter(Charter::is_declared).map(|charter| charter.rule());
     let stream_count = if config.engine.streams { config.first_reserved_shard().0 as usize } else { 0 };
-    let needs_checkpoint = config.engine.streams && config.log.reclaim == Reclaim::Saved;
+    let needs_checkpoint =
+        config.engine.streams && rule.map_or(config.log.reclaim == Reclaim::Saved, |rule| rule != KeepRule::Oldest);
     let store = data_dir.as_ref().map(StoppedDirectory::checkpoints);
     store.iter().try_for_each(CheckpointStore::check_standing).map_err(|error| error.to_string())?;
     // A stream that ends earlier may need an older checkpoint, which covers fewer lost entries.
@@ -233,7 +237,10 @@ fn choose_checkpoint(
     streams: &[ShardPlan],
     report: &mut StoppedNode,
 ) -> Result<Option<Checkpoint>, String> {
-    let dropped = streams.iter().map(|stream| backup::last_dropped(&stream.base(), stream.found.shard));
+    let dropped = streams.iter().map(|stream| {
+        let dropped = backup::last_dropped(&stream.base(), stream.found.shard)?;
+        Ok(if charters::needs_checkpoint(&stream.found.charter, dropped) { dropped } else { Index::ZERO })
+    });
     let dropped = dropped.collect::<Result<Vec<Index>, String>>()?;
     let paths = store.map_or(Ok(Vec::new()), CheckpointStore::finished).map_err(|error| error.to_string())?;
     let mut problems = Vec::new();

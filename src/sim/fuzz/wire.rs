@@ -77,7 +77,8 @@ fn try_frame(input: &[u8]) -> Result<(), DecodeError> {
             assert!(!matches!(greeting, hello::Greeting::Reject(error) if error.to_string().is_empty()));
         }
         FrameKind::Peer => {
-            for (row, (shard, message, records)) in table.iter().zip(peer::decode(input)?) {
+            let messages = peer::decode(input)?;
+            for (row, (shard, message, records)) in table.iter().skip(messages.notes().count()).zip(messages) {
                 assert_eq!(peer::encode(shard, &message, records.len()), *row);
                 let _ = record::check_append(records, shard, Index(1));
             }

@@ -224,6 +224,7 @@ impl SimAccess {
             accepts_states: report.has(Symptom::AcceptsStates),
             holds_state: report.has(Symptom::HoldsState),
             released: Index(report.released),
+            given_up: Index::ZERO,
         })
     }
 
@@ -408,6 +409,11 @@ impl ShardAccess for SimAccess {
         let shard = self.shard;
         self.ask_leader(|request| Request::Status { request, shard }, &mut false).await?;
         self.kept_by(self.leader).await.ok_or(CopyError::Access(NoAnswer))
+    }
+
+    async fn claim(&mut self, _: bool) -> CopyResult<(), Self> {
+        // These stores have no engine beside them. `charters` runs the claims.
+        Ok(())
     }
 
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {

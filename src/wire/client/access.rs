@@ -1,6 +1,6 @@
 //! The requests that each client may make.
 
-use super::{Request, StreamRequest, SubmitRequest};
+use super::{CharterChange, Request, StreamRequest, SubmitRequest};
 use crate::types::{Access, ShardId};
 
 impl Request<'_> {
@@ -12,6 +12,7 @@ impl Request<'_> {
             Request::Submit(SubmitRequest { shard, .. })
             | Request::Shrink(SubmitRequest { shard, .. })
             | Request::Numbered(SubmitRequest { shard, .. })
+            | Request::Charter { shard, change: CharterChange::Claim, .. }
             | Request::OpenWriter { shard, .. } => writes(shard),
             Request::Stream { command: StreamRequest::Register(stream), .. } => writes(stream),
             Request::Stream { command: StreamRequest::EndOfStream, shard, .. }
@@ -21,6 +22,7 @@ impl Request<'_> {
             Request::SetMembers { .. }
             | Request::GuardedChange { .. }
             | Request::Change { change: Some(_), .. }
+            | Request::Charter { .. }
             | Request::Resync { .. }
             | Request::Checkpoint { .. } => operates,
             Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,

@@ -86,6 +86,14 @@ pub(crate) enum Symptom {
     EngineHalted = 39,
     /// The last digest of the node's engine has failed.
     DigestFails = 40,
+    /// The node drops the entries of the shard that a checkpoint covers.
+    DropsCheckpointed = 41,
+    /// The charter takes no command, because a member runs an earlier release or holds the way back.
+    CharterWaits = 42,
+    /// The shard's state machine has reached its share of a log that has room for other records.
+    MachineFull = 43,
+    /// The node's engine needs a shard that a state machine or Kafka has.
+    ShardTaken = 44,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -149,6 +157,10 @@ pub(crate) struct HealthReport {
     pub(crate) slow_engines: NodeSet,
     /// With [`Symptom::HasTakeover`]: the nodes whose engine has diverged.
     pub(crate) diverged: NodeSet,
+    /// The words of the shard's charter.
+    pub(crate) charter: [u64; 3],
+    /// As leader: the members whose `log.reclaim` differs from the value on which the files have last agreed.
+    pub(crate) other_reclaim: NodeSet,
 }
 
 impl HealthReport {

@@ -54,6 +54,8 @@ pub struct LeaseRequest {
     pub(crate) note: EngineNote,
     /// Empty for a node before wire version 7, which rejects unknown bits.
     pub(crate) saves: SaveReport,
+    /// The number of shards that the engine needs as streams. 0 before wire version 7.
+    pub(crate) stream_shards: u32,
     /// The time after which the lease ends, unless it is renewed.
     pub(crate) timeout: Duration,
     /// The time after which the node passes the lead on if the engine has caught up and does not begin to lead.
@@ -69,6 +71,7 @@ impl LeaseRequest {
             kind: LEASE,
             flag: u8::from(self.is_lifeline),
             position: self.note.to_word() | self.saves.to_word(),
+            number: self.stream_shards,
             session: nanoseconds(self.timeout),
             serial: nanoseconds(self.patience),
             ..RequestRow::default()
@@ -79,6 +82,7 @@ impl LeaseRequest {
         Ok(LeaseRequest {
             note: EngineNote::from_word(row.position)?,
             saves: SaveReport::from_word(row.position),
+            stream_shards: row.number,
             timeout: Duration::from_nanos(row.session),
             patience: Duration::from_nanos(row.serial),
             is_lifeline: row.flag == 1,

@@ -9,9 +9,11 @@
 //!                              29 shrink (with the fields of 1; only to a node with `Symptom::AcceptsShrinks`; all
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
 //!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change,
-//!                              37 resync (see `resync.rs`), 38 engine's figures, 39 chain (all since version 7)
+//!                              37 resync (see `resync.rs`), 38 engine's figures, 39 chain, 40 charter (all since
+//!                              version 7)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
-//!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch; else 0
+//!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch;
+//!                              40: 0 claim, 1 keep, 2 drop the oldest, 3 give up; else 0
 //!          2 reserved     u16  0
 //!          4 shard        u32
 //!          8 request      u64
@@ -60,6 +62,7 @@
 mod access;
 mod addresses;
 mod busy;
+mod charter;
 mod facts;
 mod health;
 mod latencies;
@@ -81,6 +84,7 @@ mod writer;
 pub(crate) use self::addresses::UNMATCHED_REQUEST;
 pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
+pub use self::charter::CharterChange;
 pub(crate) use self::facts::{NodeFacts, release_of_format};
 pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
@@ -221,6 +225,8 @@ pub enum Request<'a> {
     /// Begins a chain: once a further submit of this connection to the shard is rejected, all later ones are rejected,
     /// until the next chain begins. Has no answer.
     Chain { request: u64, shard: ShardId },
+    /// Changes the shard's charter. Answered once a majority has it.
+    Charter { request: u64, shard: ShardId, change: CharterChange },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -327,6 +333,7 @@ const GUARDED_CHANGE: u8 = 36;
 const RESYNC: u8 = 37;
 const FIGURES: u8 = 38;
 const CHAIN: u8 = 39;
+const CHARTER: u8 = 40;
 
 impl Request<'_> {
     /// Returns the request's row. The payload is the row's body.
@@ -399,6 +406,7 @@ impl Request<'_> {
             Request::Resync { request, shard, step } => step.row(request, shard),
             Request::Figures { request, shard } => plain(FIGURES, request, shard),
             Request::Chain { request, shard } => plain(CHAIN, request, shard),
+            Request::Charter { request, shard, change } => change.row(request, shard),
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
@@ -498,6 +506,7 @@ fn decode_request_row<'a>(
         RESYNC => Request::Resync { request, shard, step: ResyncStep::from_row(&row)? },
         FIGURES => Request::Figures { request, shard },
         CHAIN => Request::Chain { request, shard },
+        CHARTER => Request::Charter { request, shard, change: CharterChange::from_row(&row)? },
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };

@@ -29,6 +29,8 @@ pub(crate) struct PeerSurvey {
     pub(crate) behind: NodeSet,
     /// Peers whose `compatible_with` holds version 2 of journals back.
     pub(crate) holding: NodeSet,
+    /// 1 if no member is known to run a release before 0.1.3, or to hold the way back to one.
+    pub(crate) is_upgraded: u64,
 }
 
 /// First byte of a message that holds a [`GatewayReport`] and stays on its node. No MessagePack begins with it.

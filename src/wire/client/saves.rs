@@ -44,7 +44,7 @@ pub(crate) struct SaveReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct SaveAdvice {
-    /// Bit 0: a checkpoint has vanished or is damaged.
+    /// Bit 0: a checkpoint has vanished or is damaged. Bit 1: the log drops records until the engine saves one.
     flags: u64,
     /// The last request that waits for an answer, or 0.
     pub(crate) request: u32,
@@ -99,6 +99,15 @@ impl SaveReport {
 }
 
 impl SaveAdvice {
+    pub(crate) fn inviting(self, is_inviting: bool) -> SaveAdvice {
+        SaveAdvice { flags: self.flags | u64::from(is_inviting) << 1, ..self }
+    }
+
+    /// Returns whether the log drops its oldest records until the engine saves a checkpoint.
+    pub(crate) fn is_inviting(&self) -> bool {
+        self.flags & 2 != 0
+    }
+
     /// Creates the advice. The checkpoint for `request` must hold the records up to `through`.
     pub(crate) fn new(is_lost: bool, request: u32, through: Stamp) -> SaveAdvice {
         SaveAdvice { flags: is_lost.into(), request, epoch: through.epoch.0, timestamp: through.timestamp.0 }

@@ -23,7 +23,7 @@ pub(super) fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
     KeyWrite { key, value: Some(value), expected: None }.encode()
 }
 
-fn drop_oldest(config: &mut Config) {
+pub(super) fn drop_oldest(config: &mut Config) {
     relax_timeouts(config);
     config.log.reclaim = Reclaim::Oldest;
 }

@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use crate::charter::name_owner;
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use plimsoll::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
@@ -97,7 +98,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     }
     let mut options = arguments.target.options()?;
     options.strict_order = true;
-    let mut client = Client::connect(options)?;
+    let mut client = Client::connect(options.clone())?;
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
     let (mut number, started) = (0_u64, Instant::now());
@@ -126,6 +127,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         counts.poll(&mut client, Duration::from_millis(100));
     }
     bar.finish_and_clear();
+    if counts.failed == Some(SubmitOutcome::Forbidden) {
+        name_owner(&options, ShardId(arguments.shard), &[]);
+    }
     Ok(counts.report(arguments.acks, number, started.elapsed(), &client, interrupt.is_set()))
 }
 

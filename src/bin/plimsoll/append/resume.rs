@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use crate::charter::name_owner;
 use indicatif::ProgressBar;
 use plimsoll::client::{Client, Reader, SubmitError, Writer, WriterError};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
-use plimsoll::types::{Index, ShardId};
+use plimsoll::types::{Index, Purpose, ShardId};
 
 use super::{Arguments, check_line, is_readable, progress};
 use crate::common::print_error;
@@ -36,11 +37,12 @@ pub(super) fn run(
     let bar = progress(input.len_bytes());
     let mut input = NumberedInput { arguments, input, interrupt, bar, record: Vec::new(), number: 0 };
     let deadline = options.deadline;
-    let mut client = Client::connect(options)?;
+    let mut client = Client::connect(options.clone())?;
     let mut reader = client.reader(shard, Index(1))?;
     // These checks come first, because opening a writer stops the earlier writer and all plain clients.
     let mut check = |input: &mut NumberedInput<'_>| {
-        let last = client.last_number(shard, deadline)?;
+        let last =
+            client.last_number(shard, deadline).inspect_err(|_| name_owner(&options, shard, &[Purpose::Writer]))?;
         reader.confirm(deadline)?;
         input.compare(&mut reader, last).map(|()| last)
     };

@@ -9,7 +9,7 @@ use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
 };
 use crate::limits::REWRITTEN_LOG_VERSION;
-use crate::types::{Index, NodeId, NodeSet, ShardId};
+use crate::types::{Index, NodeId, NodeSet, Purpose, ShardId};
 use crate::wire::client::Symptom;
 use crate::wire::engine::EngineState;
 
@@ -218,12 +218,18 @@ impl Overview {
         let status = node.oldest_shard().filter(|status| status.log_used_permille >= LOG_USED_NOTICE)?;
         let shard = status.shard;
         let holds_state = self.reports.get(&(node.node, shard)).is_some_and(|report| report.has(Symptom::HoldsState));
+        let purpose = self.charter(shard).map(|charter| charter.purpose).unwrap_or_default();
         let advice = if let Some(advice) = self.advise_on_kafka_shard(shard) {
             advice
-        } else if !self.engines().is_empty() {
+        } else if purpose.is_kafka() {
+            format!(
+                "Shard {shard} keeps records of Kafka, and no node serves it: add [kafka] again, or free it with \
+                 `plimsoll charter --shard {shard} --give-up`"
+            )
+        } else if !self.engines().is_empty() && purpose != Purpose::Machine {
             "The log drops only what a checkpoint covers: `plimsoll checkpoint` saves one, or says why it cannot"
                 .to_owned()
-        } else if holds_state {
+        } else if holds_state || purpose == Purpose::Machine {
             format!(
                 "A state machine needs the entries of shard {shard}: let it store its state again, with `plimsoll kv store \
                  --shard {shard}` or `Replicated::store`. The log keeps room for that, so a state fills about a third of it \

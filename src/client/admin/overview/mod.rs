@@ -14,8 +14,9 @@ pub use self::engines::EngineActivity;
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, ShardCharter};
 use crate::health::Verdict;
+use crate::limits::BUNDLED_LOG_VERSION;
 use crate::raft::Role;
 use crate::timing::Histogram;
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId};
@@ -232,6 +233,22 @@ impl Overview {
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         let leads = |node: &&NodeOverview| node.status(shard).is_some_and(|it| it.leader == Some(node.node));
         self.nodes.iter().find(leads).map(|node| node.node)
+    }
+
+    /// Returns the charter of a shard according to its leader, if that node answers and knows charters.
+    pub fn charter(&self, shard: ShardId) -> Option<ShardCharter> {
+        ShardCharter::of(self.reports.get(&(self.leader(shard)?, shard))?)
+    }
+
+    /// Returns one of `nodes` and one of `others` that both answer, and lack a link in some lane. Nodes before 0.1.3
+    /// count as linked.
+    pub fn missing_link(&self, nodes: NodeSet, others: NodeSet) -> Option<(NodeId, NodeId)> {
+        let formats = self.formats.iter().filter(|(_, format)| **format >= BUNDLED_LOG_VERSION);
+        let current: NodeSet = formats.map(|(node, _)| *node).collect();
+        let mut reports = self.reports.iter().filter(|((node, _), _)| nodes.intersection(current).contains(*node));
+        reports.find_map(|(&(node, _), report)| {
+            Some((node, others.intersection(current).without(node).difference(report.connected).iter().next()?))
+        })
     }
 
     fn newest_commit(&self, shard: ShardId) -> Index {

@@ -7,6 +7,7 @@ use crate::lane::shard::Shard;
 use crate::lane::{Observer as _, Platform};
 use crate::limits::CLAIM_TIMESTAMP;
 use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, BundleShape};
+use crate::log::record::STATE_SESSION;
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, ReservedEntry};
 use crate::types::Stamp;
@@ -41,6 +42,8 @@ impl<P: Platform> Context<P> {
         };
         match *request {
             Request::Submit(ref submit) if submit.session == BUNDLE_SESSION => !is_from_takeover(submit.shard),
+            // The timestamp of a state's part is an index.
+            Request::Submit(ref submit) if submit.session == STATE_SESSION => false,
             Request::Declare { shard, .. } => !is_from_takeover(shard),
             Request::Submit(ref submit) | Request::Shrink(ref submit) => {
                 submit.session == BUNDLE_SESSION || (has_bundles && submit.timestamp.0 > 0)

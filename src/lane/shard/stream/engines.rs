@@ -58,6 +58,7 @@ impl Shard {
         report.diverged = self.diverged_engines(cx);
         report.note(Symptom::TablesDiffer, cx.own_note().is_disputed);
         report.note(Symptom::DigestFails, cx.own_note().fails_digests);
+        report.note(Symptom::ShardTaken, cx.engines.lease.is_some_and(|lease| cx.lacks_shard(&lease.terms)));
         report.note(Symptom::EngineHalted, cx.engines.resync.order().number != 0);
         report.note(Symptom::EngineServes, self.serving_engine(cx).is_some_and(|(node, _)| node == cx.options.node));
         report.note(Symptom::EngineCrawls, cx.own_note().is_crawling);

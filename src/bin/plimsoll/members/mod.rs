@@ -1,6 +1,7 @@
 //! `plimsoll members`: shows which nodes hold the shards, and changes them while the cluster runs.
 
-use std::collections::BTreeMap;
+mod list;
+
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
@@ -105,7 +106,7 @@ pub(crate) struct NodeArguments {
 struct WaitArguments {
     #[command(flatten)]
     target: ClusterArgs,
-    /// Time to wait in seconds. The cluster completes the change in any case
+    /// Time to wait in seconds. The cluster completes a change that has begun in any case
     #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = crate::units::any_seconds)]
     within: u64,
     /// Output as JSON
@@ -127,7 +128,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     match command {
-        Command::List(arguments) => list(arguments),
+        Command::List(arguments) => list::run(arguments),
         Command::Set(arguments) => {
             let mut change = Change::connect(&arguments.wait)?;
             let voters = change.known_nodes(&arguments.voters)?;
@@ -160,7 +161,8 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
             let mut change = Change::connect(&arguments.wait)?;
             let nodes: NodeSet = arguments.nodes.iter().copied().map(NodeId).collect();
             let present @ (voters, learners) = change.present_members()?;
-            let (voters, learners) = (voters.difference(nodes), learners.difference(nodes));
+            let voters = voters.difference(nodes);
+            let learners = learners.difference(nodes);
             if voters.is_empty() {
                 return Err(CommandError("no voter would be left; add the new voters first".to_owned()));
             }
@@ -327,8 +329,51 @@ impl Change {
     }
 
     fn set(&mut self, voters: NodeSet, learners: NodeSet) -> Result<CommandResult, CommandError> {
+        let present = self.client.members(ShardId(0), GREETING_TIME).map(|(_, members)| members.voters);
+        let joining = voters.difference(present.unwrap_or(voters));
+        if !self.await_links(joining, voters, "this command has changed nothing") {
+            self.print_json(voters, learners, false);
+            return Ok(CommandResult::Failed);
+        }
         let late = self.complete(MemberChange::Set { voters, learners })?;
-        Ok(self.report(voters, learners, late))
+        let result = self.report(voters, learners, late);
+        // A new voter may have started only during the change.
+        let is_linked = late.is_some() || self.await_links(joining, voters, "one failure may stop the cluster");
+        Ok(if is_linked { result } else { CommandResult::Failed })
+    }
+
+    /// Waits until the running new voters have links to all running voters. Otherwise says which link is missing, and
+    /// with what `effect`, and returns false.
+    fn await_links(&mut self, joining: NodeSet, voters: NodeSet, effect: &str) -> bool {
+        // Shard i belongs to lane i.
+        let shards = 0..u32::from(self.client.lanes());
+        while !joining.is_empty()
+            && let overview = Overview::collect(&mut self.client, shards.clone(), GREETING_TIME)
+            && let Some((node, other)) = overview.missing_link(joining, voters)
+        {
+            let why = format!(
+                "the new voter {node} has no link to node {other}. Their logs name a setting that differs; otherwise \
+                 check the [[member]] tables of both, and the firewall between them"
+            );
+            if Instant::now() >= self.until {
+                print_error(&format!("{effect}: {why}"));
+                return false;
+            }
+            if self.explain_at.take_if(|at| Instant::now() >= *at).is_some() {
+                print_error(&format!("waiting as long as --within allows: {why}"));
+            }
+            std::thread::park_timeout(POLL_PERIOD);
+        }
+        true
+    }
+
+    fn print_json(&self, voters: NodeSet, learners: NodeSet, is_complete: bool) {
+        if self.json {
+            let ids = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+            print_line(
+                &json!({ "voters": ids(voters), "learners": ids(learners), "complete": is_complete }).to_string(),
+            );
+        }
     }
 
     fn replace(&mut self, node: NodeId) -> Result<CommandResult, CommandError> {
@@ -369,11 +414,8 @@ impl Change {
 
     /// Prints the result. `late` is a shard that does not have these members yet.
     fn report(&self, voters: NodeSet, learners: NodeSet, late: Option<ShardId>) -> CommandResult {
-        if self.json {
-            let ids = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
-            let result = json!({ "voters": ids(voters), "learners": ids(learners), "complete": late.is_none() });
-            print_line(&result.to_string());
-        } else if late.is_none() {
+        self.print_json(voters, learners, late.is_none());
+        if !self.json && late.is_none() {
             let copies = if learners.is_empty() { String::new() } else { format!("; copies on {learners}") };
             let unchanged = if self.has_changed { "" } else { "; nothing had to change" };
             print_line(&format!("the voters are {voters}{copies}{unchanged}"));
@@ -497,84 +539,4 @@ enum Progress {
     Unasked,
     Begun,
     Complete,
-}
-
-fn list(arguments: &ListArguments) -> Result<CommandResult, CommandError> {
-    let (mut client, options) = arguments.target.connect()?;
-    let mut roles: BTreeMap<NodeId, BTreeMap<&str, u32>> = BTreeMap::new();
-    let mut behind: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
-    let mut unsettled = 0;
-    let mut strangers = NodeSet::default();
-    for shard in (0..client.shards()).map(ShardId) {
-        let (leader, found) = client.members(shard, options.deadline)?;
-        unsettled += u32::from(!found.is_settled);
-        strangers = strangers.union(client.change_status(shard, options.deadline)?.strangers);
-        let last = client.status(leader, shard, options.deadline)?.last.index.0;
-        for node in found.all().iter() {
-            *roles.entry(node).or_default().entry(role(&found, node)).or_default() += 1;
-            let lag = behind.entry(node).or_insert(Some(0));
-            // A node that does not answer is asked once.
-            *lag = lag.and_then(|lag| {
-                let status = client.status(node, shard, options.deadline).ok()?;
-                Some(lag + last.saturating_sub(status.durable.0))
-            });
-        }
-    }
-    let address = |node: NodeId| client.known_members().iter().find(|(id, _)| *id == node).map(|(_, address)| address);
-    if arguments.json {
-        let rows = roles.iter().map(|(node, roles)| {
-            let address = address(*node).map(ToString::to_string);
-            let versions = client.versions(*node).map(
-                |versions| json!({ "wire": [versions.wire_min, versions.wire_max], "log_format": versions.format_max }),
-            );
-            json!({
-                "node": node.0,
-                "client": address,
-                "shards": roles,
-                "entries_behind": behind[node],
-                "versions": versions,
-                "needs_replace": strangers.contains(*node),
-            })
-        });
-        print_line(&json!({ "members": rows.collect::<Vec<_>>(), "changing_shards": unsettled }).to_string());
-        return Ok(CommandResult::Passed);
-    }
-    let mut table = format!(
-        "{:>6} {:<32} {:>15} {:>4} {:>3} {}",
-        "node", "role", "entries behind", "wire", "log", "client address"
-    );
-    for (node, roles) in &roles {
-        let of = |(role, count): (&&str, &u32)| match *count == client.shards() {
-            true => (*role).to_owned(),
-            false => format!("{role} of {count} shards"),
-        };
-        let roles = roles.iter().map(of).collect::<Vec<_>>().join(", ");
-        let behind = behind[node].map_or("no answer".to_owned(), |entries| entries.to_string());
-        let address = address(*node).map_or("not in this configuration".to_owned(), ToString::to_string);
-        let newest = client.versions(*node).map(|versions| (versions.wire_max, versions.format_max));
-        let (wire, log) = newest.map_or(Default::default(), |(wire, log)| (wire.to_string(), log.to_string()));
-        table += &format!("\n{node:>6} {roles:<32} {behind:>15} {wire:>4} {log:>3} {address}");
-    }
-    if unsettled > 0 {
-        table += &format!("\n{unsettled} shards are changing their members");
-    }
-    for node in strangers.iter() {
-        table += &format!(
-            "\nnode {node} has a new data directory and does not count until `plimsoll members replace {node}`"
-        );
-    }
-    print_line(&table);
-    Ok(CommandResult::Passed)
-}
-
-fn role(members: &ShardMembers, node: NodeId) -> &'static str {
-    if members.voters.contains(node) {
-        "voter"
-    } else if members.target.contains(node) {
-        "joining"
-    } else if members.outgoing.contains(node) {
-        "leaving"
-    } else {
-        "learner"
-    }
 }

@@ -1,0 +1,114 @@
+//! Finds the facts by which [`crate::log::space::room`] decides.
+
+use crate::io::Disk;
+use crate::log::Log;
+use crate::log::shards::ShardLog;
+use crate::log::space::room::{LogFill, RoomFacts, ShardFill, StatesRewrite};
+use crate::types::ShardId;
+
+/// A log, as the entries of one shard see it. Without a shard, they belong to no machine and stay until released.
+pub(super) struct LogView<'a, D>(pub(super) &'a Log<D>, pub(super) Option<ShardId>);
+
+impl<D: Disk> LogView<'_, D> {
+    #[inline]
+    pub(super) fn fill(&self) -> LogFill {
+        let Log { head, needed, rewrites, .. } = self.0;
+        let open_bytes = self.0.open_bytes();
+        LogFill {
+            free: head.allowed_room(open_bytes),
+            existing: head.existing_room(open_bytes),
+            machines: needed.machines as u64,
+            states_bytes: needed.states_bytes - needed.oversized_bytes,
+            is_rewriting: rewrites.is_active,
+            beside_rewrite_bytes: match rewrites.kept_bytes {
+                0 => u64::MAX,
+                kept_bytes => head.rewrite_room_bytes().saturating_sub(open_bytes + kept_bytes),
+            },
+        }
+    }
+
+    fn own(&self) -> Option<&ShardLog> {
+        Some(&self.0.shards.logs[self.0.shards.find(self.1?)?])
+    }
+
+    fn is_other(&self, log: &ShardLog) -> bool {
+        Some(log.shard) != self.1
+    }
+}
+
+impl<D: Disk> RoomFacts for LogView<'_, D> {
+    fn shard(&self) -> ShardFill {
+        let Some(own @ ShardLog { need, retention, .. }) = self.own() else { return ShardFill::default() };
+        let head = &self.0.head;
+        ShardFill {
+            total_bytes: head.total_bytes(),
+            limit_bytes: head.limit_bytes(),
+            segment_bytes: head.segment_bytes,
+            content_bytes: if need.is_counted { need.bytes.saturating_sub(retention.begun.written_bytes) } else { 0 },
+            holds_state: own.holds_state(),
+            is_oversized: need.oversized_bytes > 0,
+            is_beside_engine: self.0.needed.has_engine,
+            drops_oldest: retention.drops_oldest(own.before.index),
+            drawn_bytes: need.drawn_bytes,
+        }
+    }
+
+    fn garbage_bytes(&self) -> u64 {
+        self.0.head.used_bytes() - self.0.held_bytes()
+    }
+
+    fn head_garbage_bytes(&self) -> u64 {
+        let lengths = self.0.head.lengths();
+        let is_freed_later = self.0.rewrites.is_allowed && !lengths.needs_old_segment;
+        if is_freed_later { lengths.used_bytes.saturating_sub(self.0.needed.at_most(&lengths)) } else { 0 }
+    }
+
+    fn missing_before(&self, remaining_bytes: u64) -> u64 {
+        let others = self.0.shards.logs.iter().filter(|log| self.is_other(log));
+        let missing = others.map(|log| (log.retention.begun.missing_bytes, Some(log.shard)));
+        missing.filter(|other| *other < (remaining_bytes, self.1)).fold(0, |sum, (bytes, _)| sum.saturating_add(bytes))
+    }
+
+    fn states_rewrite(&self) -> StatesRewrite {
+        let Log { head, needed, rewrites, .. } = self.0;
+        if rewrites.is_reviewed && !rewrites.is_allowed {
+            return StatesRewrite::Forbidden { states_bytes: needed.states_bytes };
+        }
+        // At least half of the states' length is always kept for the next states.
+        let kept_bytes = self.0.copies_room_bytes(head.segment_bytes.min(2 * needed.states_bytes));
+        let spare_bytes = head.rewrite_room_bytes().saturating_sub(kept_bytes + self.0.open_bytes());
+        let is_needless = needed.states_bytes == 0 || head.needed >= head.next.segment;
+        StatesRewrite::Leaves {
+            spare_bytes: if is_needless { u64::MAX } else { spare_bytes },
+            is_undecided: !rewrites.is_reviewed || !rewrites.has_waited() && needed.is_pressing(&head.lengths()),
+        }
+    }
+
+    /// The shard's entries help if they lead to its own next state, or commit its entries in that segment.
+    fn is_pinned_by_state(&self) -> bool {
+        let segment = self.0.head.needed;
+        let pins = |log: &&ShardLog| log.holds_state() && log.oldest_needed_segment() == Some(segment);
+        let first = self.0.shards.logs.iter().find(pins).filter(|_| segment < self.0.head.next.segment);
+        let awaits_commit =
+            |own: &ShardLog| own.last_through_segment(segment).is_some_and(|it| it.index > own.committed);
+        first.is_some_and(|log| self.is_other(log)) && !self.own().is_some_and(awaits_commit)
+    }
+
+    fn awaits_other_commit(&self) -> bool {
+        let Log { head, needed, rewrites, shards, .. } = self.0;
+        let pins = |log: &ShardLog| log.last_needed_in(head.needed).is_some_and(|last| last > log.committed);
+        rewrites.is_allowed
+            && needed.has_garbage(&head.lengths())
+            && !self.own().is_some_and(pins)
+            && shards.logs.iter().any(pins)
+    }
+
+    fn awaits_garbage(&self) -> bool {
+        let own = self.own().filter(|own| own.retention.drops_oldest(own.before.index) && self.0.rewrites.is_allowed);
+        own.is_some_and(|own| own.retention.applied() < own.last.index || self.0.needed.is_stale)
+    }
+
+    fn is_pinned_by_other(&self) -> bool {
+        self.0.uncommitted_pin().is_some_and(|log| self.is_other(log))
+    }
+}

@@ -1,0 +1,143 @@
+//! The rule for keeping records, under unequal files, commands, restarts and restores.
+
+use plimsoll::client::{Client, Submit, SubmitOutcome};
+use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::log::Reclaim;
+use plimsoll::machine::{KeyWrite, MachineError};
+use plimsoll::types::{Index, NodeId};
+
+use super::stored::{SHARD, drop_oldest, open, put};
+use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
+use crate::health::await_findings;
+use crate::{PATIENCE, cluster, wait_for};
+
+const KEEPS: &str = "open, keeps records until they are released";
+const DROPS: &str = "open, drops the oldest records";
+
+fn append_record(cluster: &Cluster) -> Index {
+    commit(&mut Client::connect(options(cluster)).unwrap(), Submit::new(SHARD, b"promised"))
+}
+
+fn restart_with(cluster: &mut Cluster, id: u32, reclaim: Reclaim) {
+    cluster.kill(NodeId(id)).unwrap();
+    cluster.reconfigure(NodeId(id), |config| config.log.reclaim = reclaim).unwrap();
+    cluster.start(NodeId(id)).unwrap();
+    cluster.await_leaders().unwrap();
+}
+
+#[track_caller]
+fn await_charter(cluster: &Cluster, text: &str) {
+    wait_for(text, || run(cluster, 0, "charter --shard 0").0 == format!("shard 0: {text}\n"));
+}
+
+#[test]
+fn records_stay_until_all_files_say_oldest() {
+    let mut cluster = start("charter-files", &short_log(3));
+    let record = append_record(&cluster);
+    run(&cluster, 0, "charter --shard 1 --reclaim saved");
+    for id in [2, 3] {
+        restart_with(&mut cluster, id, Reclaim::Oldest);
+    }
+    let (_, status) = await_findings(&cluster, &[("reclaim_differs", &[2, 3])]);
+    assert!(status.to_string().contains(r#""keeps":"released""#), "{status}");
+    cluster.kill(NodeId(1)).unwrap();
+    wrap_around(&cluster);
+    assert!([2, 3].iter().all(|id| first_entry(&cluster, NodeId(*id)) <= record));
+
+    cluster.start(NodeId(1)).unwrap();
+    restart_with(&mut cluster, 1, Reclaim::Oldest);
+    await_charter(&cluster, DROPS);
+    wrap_around(&cluster);
+    wait_for("the record goes", || first_entry(&cluster, NodeId(2)) > record);
+    assert_eq!(run(&cluster, 0, "charter --shard 1").0, format!("shard 1: {KEEPS}\n"));
+    restart_with(&mut cluster, 3, Reclaim::Saved);
+    await_charter(&cluster, KEEPS);
+}
+
+#[test]
+fn command_outlasts_a_restart_and_a_restore() {
+    let shape = ClusterOptions { tune: drop_oldest, ..short_log(1) };
+    let mut lost = start("charter-command", &shape);
+    run(&lost, 0, "charter --shard 0 --reclaim saved");
+    let record = append_record(&lost);
+    restart(&mut lost);
+    let expected = format!("shard 0: {KEEPS}\nshard 1: {DROPS}\n");
+    assert_eq!(run(&lost, 0, "charter").0, expected);
+    run(&lost, 0, "backup running");
+    lost.kill(NodeId(1)).unwrap();
+    run(&lost, 0, "backup stopped");
+
+    for backup in ["running", "stopped"] {
+        let mut restored = cluster("charter-restored", &shape);
+        run(&restored, 0, &format!("restore {}/{backup}", lost.directory().display()));
+        restored.start_all().unwrap();
+        restored.await_leaders().unwrap();
+        wrap_around(&restored);
+        assert!(first_entry(&restored, NodeId(1)) <= record, "{backup}");
+        assert!(run(&restored, 2, "charter --shard 0 --reclaim oldest").1.contains("add --force"));
+        assert_eq!(run(&restored, 0, "charter").0, expected);
+        run(&restored, 0, "charter --shard 0 --reclaim oldest --force");
+        restart(&mut restored);
+        await_charter(&restored, DROPS);
+    }
+}
+
+#[test]
+fn refusal_names_the_owner_and_the_way_to_a_free_shard() {
+    let cluster = start("charter-owner", &short_log(1));
+    std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
+    run(&cluster, 0, "kv put door open");
+    let (_, error) = run(&cluster, 2, "append --resume --input lines");
+    assert!(error.contains("shard 0 is for a state machine") && error.contains("--give-up"), "{error}");
+    run(&cluster, 2, "charter --shard 0 --give-up");
+    assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
+    run(&cluster, 0, "charter --shard 0 --give-up --force");
+    run(&cluster, 0, "append --resume --input lines");
+    assert!(run(&cluster, 2, "kv put door shut").1.contains("shard 0 is for writers"));
+}
+
+#[test]
+fn store_in_a_given_up_shard_begins_empty() {
+    let cluster = start("charter-given-up", &short_log(1));
+    for wraps in [false, true] {
+        run(&cluster, 0, &format!("kv put old 1 --state {wraps}"));
+        let mut former = open(&cluster);
+        former.read().unwrap();
+        run(&cluster, 0, "charter --shard 0 --give-up --force");
+        if wraps {
+            wrap_around(&cluster);
+        }
+        assert!(former.store().unwrap_err().to_string().contains("has given it up"));
+        assert!(run(&cluster, 2, &format!("kv list --state {wraps}")).1.contains("has given it up"));
+        assert_eq!(run(&cluster, 0, "kv put new 2").1, "");
+        assert_eq!(run(&cluster, 0, "kv list").0, "new 2\n");
+    }
+}
+
+#[test]
+fn machine_that_outgrows_its_share_is_refused_alone() {
+    let cluster = start("charter-alone", &ClusterOptions { tune: drop_oldest, ..short_log(3) });
+    run(&cluster, 0, "kv put door open");
+    let mut store = open(&cluster);
+    let error = (0..1000_u32).find_map(|key| store.submit(&put(&key.to_le_bytes(), &[7; 100_000])).err());
+    assert!(matches!(error, Some(MachineError::Rejected(SubmitOutcome::LogFull))), "{error:?}");
+    let mut client = Client::connect(options(&cluster)).unwrap();
+    let lines = format!("{}\n", "x".repeat(100_000)).repeat(800);
+    std::fs::write(cluster.directory().join("lines"), lines).unwrap();
+    run(&cluster, 0, "append --shard 1 --input lines");
+    store.execute(&KeyWrite { key: b"door", value: None, expected: None }.encode()).unwrap();
+    assert!(client.releases_state(SHARD, Index(u64::MAX), PATIENCE).unwrap());
+}
+
+/// The manual of release 0.1.1 asks for a log of four times the states.
+#[test]
+fn store_beside_a_small_store_may_fill_a_quarter_of_the_log() {
+    let cluster = start("charter-quarter", &ClusterOptions { capacity_mib: 64, ..short_log(1) });
+    run(&cluster, 0, "kv put door open --shard 1");
+    let mut store = open(&cluster);
+    for write in 0..400_u32 {
+        store.execute(&put(&[(write % 128) as u8], &[7; 128_000])).unwrap();
+        store.store_if_due().unwrap();
+    }
+    run(&cluster, 0, "kv put door shut --shard 1");
+}

@@ -1,0 +1,117 @@
+//! An engine beside a key-value store, and on a log that drops its oldest records.
+
+use plimsoll::engine::TakeoverOptions;
+use plimsoll::log::Reclaim;
+use plimsoll::machine::{KeyValueStore, KeyWrite, Replicated};
+use plimsoll::types::KeepRule;
+
+use super::fixture::{Member, assert_equal_tables, commit, leader};
+use super::saves::{has_problem, overview};
+use super::{LONG_BYTES, small};
+use crate::support::wait_for;
+use crate::*;
+
+also_with_bundles!(
+    store_beside_the_streams_keeps_its_keys_and_frees_its_room,
+    log_that_drops_its_oldest_keeps_records_from_the_first_save_on,
+);
+
+/// Records of [`LONG_BYTES`] that overwrite a whole log.
+const LAP: usize = 150;
+
+fn one_stream(options: &mut TakeoverOptions) {
+    options.streams = 1;
+}
+
+fn dropping_oldest(name: &str) -> Cluster {
+    let mut cluster = with_streams(name, small(1, 2));
+    cluster.reconfigure(NODE, |config| config.log.reclaim = Reclaim::Oldest).unwrap();
+    cluster
+}
+
+fn open(cluster: &Cluster, shard: u32) -> Replicated<KeyValueStore> {
+    let options = client::ClientOptions { deadline: PATIENCE, ..cluster.client_options() };
+    Replicated::open(options, ShardId(shard), KeyValueStore::default(), None).unwrap()
+}
+
+fn put(key: &[u8], value: &[u8]) -> Vec<u8> {
+    KeyWrite { key, value: Some(value), expected: None }.encode()
+}
+
+fn rule(cluster: &Cluster) -> Option<KeepRule> {
+    Some(overview(cluster).charter(SHARD)?.rule)
+}
+
+#[test]
+fn store_beside_the_streams_keeps_its_keys_and_frees_its_room() {
+    let cluster = with_streams("takeover-store", small(1, 2));
+    let members = [Member::start(&cluster, 1, one_stream)];
+    leader(&members);
+    let refusal = open(&cluster, 0).execute(&put(b"door", b"open")).unwrap_err().to_string();
+    assert!(refusal.contains("shard 0 is for the takeover"), "{refusal}");
+    open(&cluster, 1).execute(&put(b"door", b"open")).unwrap();
+    commit(&members, 0, LAP, LONG_BYTES);
+
+    let mut store = open(&cluster, 1);
+    for _ in 0..LAP {
+        wait_for("a write", || store.execute(&put(b"long", &vec![7; LONG_BYTES])).is_ok());
+        store.store_if_due().unwrap();
+    }
+    drop(members);
+    let members = [Member::start(&cluster, 1, one_stream)];
+    commit(&members, 0, 1, 10);
+    assert_equal_tables(&members, LAP as u64 + 1);
+    assert_eq!(open(&cluster, 1).read().unwrap().get(b"door"), Some(&b"open"[..]));
+}
+
+#[test]
+fn status_names_a_store_that_is_in_the_way_or_too_long() {
+    let cluster = with_streams("takeover-store-named", small(1, 3));
+    let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+    let says = |text: &str| overview(&cluster).problems().iter().any(|line| line.contains(text));
+    open(&cluster, 0).execute(&put(b"door", b"open")).unwrap();
+    let mut options = node.takeover_options();
+    one_stream(&mut options);
+    let members = [Member::beside(options)];
+    wait_for("the advice", || has_problem(&cluster, "shard_taken"));
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    client.change_charter(SHARD, client::CharterChange::GiveUp, PATIENCE).unwrap();
+
+    let [mut short, mut long] = [1, 2].map(|shard| open(&cluster, shard));
+    for store in [&mut short, &mut long] {
+        store.execute(&put(b"door", b"open")).unwrap();
+        store.store().unwrap();
+    }
+    assert!((0..100).any(|key| long.execute(&put(&[key], &vec![7; LONG_BYTES])).is_err()));
+    assert!(says("shard 2 has a state machine that fills its share") && !has_problem(&cluster, "log_full"));
+    short.execute(&put(b"door", b"shut")).unwrap();
+    commit(&members, 0, LAP, LONG_BYTES);
+}
+
+#[test]
+fn log_that_drops_its_oldest_keeps_records_from_the_first_save_on() {
+    let cluster = dropping_oldest("takeover-first-save");
+    let members = [Member::start(&cluster, 1, one_stream)];
+    commit(&members, 0, 1, 10);
+    wait_for("the first save", || rule(&cluster) == Some(KeepRule::Checkpointed));
+    commit(&members, 0, LAP, LONG_BYTES);
+    drop(members);
+    let members = [Member::start(&cluster, 1, one_stream)];
+    assert_equal_tables(&members, LAP as u64 + 1);
+}
+
+#[test]
+fn engine_that_cannot_save_runs_on_a_log_that_drops_its_oldest() {
+    for panics in [false, true] {
+        let cluster = dropping_oldest("takeover-no-save");
+        let members = [Member::start(&cluster, 1, one_stream)];
+        leader(&members);
+        members[0].observed().fails_saves = true;
+        members[0].observed().panics_in_save = panics;
+        for records in 1..=LAP as u64 {
+            commit(&members, 0, 1, LONG_BYTES);
+            assert_equal_tables(&members, records);
+        }
+        assert_eq!((rule(&cluster), has_problem(&cluster, "checkpoint_failed")), (Some(KeepRule::Oldest), false));
+    }
+}
