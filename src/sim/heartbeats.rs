@@ -25,6 +25,7 @@ impl Plan {
             && random.below(self.nodes as u64) == node as u64
             && !self.has_bundles()
             && self.lanes == 1
+            && !self.is_charter_run
     }
 
     /// Whether any node is of an older release.

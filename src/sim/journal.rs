@@ -72,7 +72,7 @@ impl Environment {
         let losses_ppm = LOSSES_PPM[mix(self.plan.seed ^ 0x6a6f_7572) as usize % LOSSES_PPM.len()];
         let journal = &mut self.nodes[node].disk.journal;
         let is_mirrored = journal.copies[0] == journal.copies[1];
-        if self.random.chance(losses_ppm) {
+        if self.random.chance(losses_ppm) && !self.plan.is_charter_run {
             *journal = JournalCopies::default();
         } else if self.plan.loses_sectors && is_mirrored && self.random.chance(DAMAGE_PPM) {
             let copy = &mut journal.copies[self.random.below(2) as usize];

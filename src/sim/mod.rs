@@ -13,6 +13,7 @@
 //! - `stores` runs the production copies of key-value stores, beside a reserved shard.
 //! - `writers` runs production writers that compete for a shard.
 //! - `members` and `founding` are an operator who makes mistakes.
+//! - `charters` gives the nodes unequal files, and shards of all purposes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
 //! - `link_drill` checks how fast a datagram link recovers, and `disk_drill` aims hangs and crashes.
 //! - `oracle`, `history` and `proofs` check the results.
@@ -30,6 +31,7 @@ pub mod shrink;
 
 mod age;
 mod bandwidth;
+mod charters;
 mod checkpoints;
 mod client_transport;
 mod clients;
@@ -133,19 +135,32 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
     CURRENT.set(Some((seed, Rc::clone(&simulator.env))));
     simulator.run();
     let mut run = report(seed, &simulator, options);
-    if run.violation.is_none() && simulator.plan.has_lanes() {
-        drop(simulator);
+    let plan = Rc::clone(&simulator.plan);
+    drop(simulator);
+    if run.violation.is_none() && plan.has_lanes() {
         let mut all = LaneSimulators::new(seed, options.verbose);
         CURRENT.set(Some((seed, Rc::clone(&all.lanes[0].env))));
         all.run();
-        for of_lane in all.lanes.iter().map(|lane| report(seed, lane, RunOptions::default())) {
-            run.hash ^= of_lane.hash;
-            run.violation = run.violation.or(of_lane.violation);
-            run.trace.extend(of_lane.trace);
-        }
+        all.lanes.iter().for_each(|lane| run.add(lane));
+    }
+    if run.violation.is_none() && plan.has_charters() {
+        let mut further = charters::CharterRun::new(seed, options.verbose);
+        CURRENT.set(Some((seed, Rc::clone(&further.simulator.env))));
+        further.run();
+        run.add(&further.simulator);
     }
     CURRENT.set(None);
     run
+}
+
+impl Run {
+    /// Adds the result of a further run of the same seed.
+    fn add(&mut self, simulator: &Simulator) {
+        let further = report(self.seed, simulator, RunOptions::default());
+        self.hash ^= further.hash;
+        self.violation = self.violation.take().or(further.violation);
+        self.trace.extend(further.trace);
+    }
 }
 
 fn report(seed: u64, simulator: &Simulator, options: RunOptions) -> Run {

@@ -177,6 +177,8 @@ pub struct Plan {
     /// Whether the disks that rot have flipped bits in their batches.
     pub(super) flips_bits: bool,
     pub(super) age: ClusterAge,
+    /// Whether an operator changes charters. No node then runs an earlier release or loses its journal.
+    pub(super) is_charter_run: bool,
 }
 
 impl Plan {
@@ -231,11 +233,31 @@ impl Plan {
             voters,
             flips_bits: false,
             age: ClusterAge::draw(seed),
+            is_charter_run: false,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);
         }
         plan.draw_further_parts(bounds)
+    }
+
+    /// Returns a plan with short logs, on which a further run builds.
+    pub(super) fn small(seed: u64, bounds: &Bounds) -> Plan {
+        let mut plan = Plan {
+            misconfigured: None,
+            leader_fault_ppm: 0,
+            leader_isolation_ppm: 0,
+            bandwidth: None,
+            age: Default::default(),
+            ..Plan::draw(seed, bounds)
+        };
+        plan.net.datagrams = None;
+        plan.disk.spike_ppm = 0;
+        plan.disk.block_bytes = 512;
+        plan.disk.segment_bytes = 128 << 10;
+        plan.disk.segments_max = Some(5);
+        plan.disk.reclaim = Reclaim::Saved;
+        plan
     }
 
     /// Draws the parts that have their own sequences of random numbers.

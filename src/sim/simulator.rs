@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::charters::NodeFile;
 use super::client_transport::SimClientTransport;
 use super::clients::{ClientMode, SimClients};
 use super::clock::SimClock;
@@ -78,6 +79,7 @@ pub(super) struct Simulator {
     pub(super) watermark_tables: Vec<Option<Arc<WatermarkTable>>>,
     pub(super) lanes: Vec<Option<Lane<SimPlatform>>>,
     pub(super) pools: Vec<BufferPool>,
+    pub(super) files: Vec<NodeFile>,
 }
 
 impl Simulator {
@@ -119,6 +121,7 @@ impl Simulator {
             watermark_tables,
             lanes,
             pools,
+            files: (0..plan.nodes).map(|node| NodeFile::draw(&plan, node)).collect(),
             plan,
         };
         simulator.age_disks();
@@ -380,7 +383,7 @@ impl Simulator {
             shards: plan.lane_shards().collect(),
             segments_max: plan.disk.segments_max.unwrap_or(1 << 20),
             preallocate: false,
-            reclaim: plan.disk.reclaim,
+            reclaim: self.files[node].reclaim,
             base_state_bytes: if plan.engine { StreamBase::bytes_max(plan.shards as usize) * 2 } else { 0 },
             log_id: mix(plan.seed ^ node as u64) as u32,
         }
@@ -419,7 +422,7 @@ impl Simulator {
             SimParker,
             SimObserver { env: env(), node, host: SimHost { env: env(), node } },
         );
-        if let Some(reserved) = plan.reserved_shard() {
+        if let Some(reserved) = self.files[node].first_reserved {
             lane.reserve_shards(reserved.0..plan.shards);
         }
         if let Some(silence_ns) = plan.suspect_after_ns {

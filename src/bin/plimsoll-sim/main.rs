@@ -55,6 +55,9 @@ struct Arguments {
     /// Runs only the seeds that also run a takeover on several lanes
     #[arg(long)]
     lanes: bool,
+    /// Runs only the seeds that also run an operator who changes files and charters
+    #[arg(long)]
+    charters: bool,
     /// Runs only the seeds whose takeover packs bundles
     #[arg(long)]
     bundles: bool,
@@ -389,9 +392,10 @@ type PlanFilter = fn(&Plan) -> bool;
 
 /// Returns the filters that the flags have chosen.
 fn filters(arguments: &Arguments) -> Vec<PlanFilter> {
-    let all: [(bool, PlanFilter); 9] = [
+    let all: [(bool, PlanFilter); 10] = [
         (arguments.takeovers, Plan::has_takeover),
         (arguments.lanes, Plan::has_lanes),
+        (arguments.charters, Plan::has_charters),
         (arguments.bundles, Plan::has_bundles),
         (arguments.stores, |plan| plan.stores.is_some()),
         (arguments.sectors, |plan| plan.loses_sectors),

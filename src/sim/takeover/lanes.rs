@@ -7,7 +7,6 @@
 use std::rc::Rc;
 
 use super::PATIENCE_TIMEOUTS;
-use crate::log::Reclaim;
 use crate::sim::environment::{NodeInput, SimEvent};
 use crate::sim::plan::{Bounds, Fault, Plan};
 use crate::sim::simulator::Simulator;
@@ -62,24 +61,7 @@ impl Plan {
     /// Returns the plan of one lane. It has no load but the engines, and no faults of its own.
     fn of_lane(seed: u64, lane: u16, lanes: u16) -> Plan {
         let bounds = Bounds { nodes: Some(3), calm_network: true, disabled_faults: u32::MAX, ..Bounds::default() };
-        let mut plan = Plan {
-            lane: LaneId(lane),
-            lanes,
-            shards: u32::from(lanes) + (seed % 2) as u32,
-            misconfigured: None,
-            leader_fault_ppm: 0,
-            leader_isolation_ppm: 0,
-            bandwidth: None,
-            age: Default::default(),
-            ..Plan::draw(seed, &bounds)
-        };
-        plan.net.datagrams = None;
-        plan.disk.spike_ppm = 0;
-        plan.disk.block_bytes = 512;
-        plan.disk.segment_bytes = 128 << 10;
-        plan.disk.segments_max = Some(5);
-        plan.disk.reclaim = Reclaim::Saved;
-        plan
+        Plan { lane: LaneId(lane), lanes, shards: u32::from(lanes) + (seed % 2) as u32, ..Plan::small(seed, &bounds) }
     }
 }
 

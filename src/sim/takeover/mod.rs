@@ -127,7 +127,7 @@ impl Plan {
     /// Whether the engine uses the takeover. It fails on a log that drops records without a checkpoint.
     pub fn has_takeover(&self) -> bool {
         let keeps_records = self.disk.segments_max.is_none() || self.disk.reclaim == Reclaim::Saved;
-        self.engine && keeps_records && Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM)
+        self.engine && keeps_records && !self.is_charter_run && Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM)
     }
 
     /// Whether the takeover packs bundles. Half of its runs do.
