@@ -140,14 +140,19 @@ impl<D: Disk> Log<D> {
     }
 
     /// Computes the room for the next state of the shard's machine again, if the shard has a state or had one.
-    #[inline]
+    #[inline(always)]
     pub(in crate::log) fn update_state_room(&mut self, position: usize) {
+        let log = &self.shards.logs[position];
+        if log.need.is_counted || log.holds_state() || log.retention.charter.purpose == Purpose::Machine {
+            self.count_state_room(position);
+        }
+    }
+
+    #[inline(never)]
+    fn count_state_room(&mut self, position: usize) {
         let log = &mut self.shards.logs[position];
         let holds_state = log.holds_state();
         let is_machine = holds_state || log.retention.charter.purpose == Purpose::Machine;
-        if !is_machine && !log.need.is_counted {
-            return;
-        }
         self.needed.machines = self.needed.machines - usize::from(log.need.is_counted) + usize::from(is_machine);
         log.need.is_counted = is_machine;
         let counted_bytes = log.count_needed();
