@@ -26,6 +26,7 @@ impl Shard {
             Request::Submit(submit) | Request::Shrink(submit) => match submit.session {
                 STATE_SESSION => ShardUse::State,
                 _ if submit.timestamp.0 > 0 && is_remote() => ShardUse::Stamp,
+                _ if cx.is_reserved(self.id) => ShardUse::Record,
                 _ if table::accepts(self.charter.in_force.purpose, ShardUse::Record) => return Ok(()),
                 _ => ShardUse::Record,
             },
