@@ -12,7 +12,7 @@
 //!
 //! So whatever one shard sends, every machine can still store its state, and every other shard keeps its allowance.
 
-use crate::limits::ENTRY_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use crate::log::NoRoom;
 
 const RECORD_EIGHTHS: u64 = 8;
@@ -180,6 +180,10 @@ impl LogFill {
                 self.leaves(bytes + kept_bytes, RECORD_EIGHTHS)
             }
             RecordClass::Opening => self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard),
+            // In the shortest logs, a snapshot and the votes need all of the lower eighths.
+            RecordClass::Catalog if self.free.followers_bytes < 2 * BATCH_BYTES_MAX as u64 => {
+                self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard)
+            }
             RecordClass::Catalog => self.leaves_reserves(bytes, CATALOG_EIGHTHS, &shard),
             RecordClass::Shrink => {
                 // Only deletions help a machine whose state does not fit.

@@ -59,7 +59,7 @@ fn each_class_has_room_down_to_its_limit() {
         (RecordClass::Record, 0, 1710, 1710),
         (RecordClass::Opening, 0, 310, 310),
         (RecordClass::Opening, 5000, 1210, 1210),
-        (RecordClass::Catalog, 5000, 1010, 1010),
+        (RecordClass::Catalog, 5000, 1210, 1210),
         (RecordClass::Shrink, 0, 310, 1310),
         (RecordClass::Shrink, 5000, 1210, 1310),
         (RecordClass::StatePart { remaining_bytes: 90 }, 0, 370, 1210),
