@@ -92,6 +92,7 @@ fn refusal_names_the_owner_and_the_way_to_a_free_shard() {
     run(&cluster, 2, "charter --shard 0 --give-up");
     assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
     run(&cluster, 0, "charter --shard 0 --give-up --force");
+    wrap_around(&cluster);
     run(&cluster, 0, "append --resume --input lines");
     assert!(run(&cluster, 2, "kv put door shut").1.contains("shard 0 is for writers"));
 }

@@ -44,7 +44,7 @@ pub(super) fn run(
         let last =
             client.last_number(shard, deadline).inspect_err(|_| name_owner(&options, shard, &[Purpose::Writer]))?;
         reader.confirm(deadline)?;
-        input.compare(&mut reader, last).map(|()| last)
+        input.compare(&mut reader, last).map(|()| last).inspect_err(|_| name_owner(&options, shard, &[Purpose::Writer]))
     };
     check(&mut input)?;
     if input.number == 0 {
