@@ -5,7 +5,7 @@ use plimsoll::log::Reclaim;
 use plimsoll::machine::{KeyValueStore, KeyWrite, Replicated};
 use plimsoll::types::KeepRule;
 
-use super::fixture::{Member, assert_equal_tables, commit, leader};
+use super::fixture::{Member, Observed, assert_equal_tables, commit, leader};
 use super::saves::{has_problem, overview};
 use super::{LONG_BYTES, small};
 use crate::support::wait_for;
@@ -104,10 +104,9 @@ fn log_that_drops_its_oldest_keeps_records_from_the_first_save_on() {
 fn engine_that_cannot_save_runs_on_a_log_that_drops_its_oldest() {
     for panics in [false, true] {
         let cluster = dropping_oldest("takeover-no-save");
-        let members = [Member::start(&cluster, 1, one_stream)];
-        leader(&members);
-        members[0].observed().fails_saves = true;
-        members[0].observed().panics_in_save = panics;
+        let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+        let tables = Observed { lacks_save: true, panics_in_save: panics, ..Observed::default() };
+        let members = [Member::with_tables(node.takeover_options(), tables)];
         for records in 1..=LAP as u64 {
             commit(&members, 0, 1, LONG_BYTES);
             assert_equal_tables(&members, records);

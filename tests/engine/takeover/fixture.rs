@@ -42,6 +42,7 @@ pub(super) struct Observed {
     pub(super) trial_saves: u32,
     pub(super) is_trial_due: bool,
     pub(super) fails_saves: bool,
+    pub(super) lacks_save: bool,
     pub(super) panics_in_save: bool,
     /// The format of the engine's checkpoints. It refuses to load a later format.
     pub(super) format: u8,
@@ -104,6 +105,9 @@ impl Engine for Counter {
     fn save(&mut self, directory: &Path) -> io::Result<()> {
         let panics = self.0.lock().unwrap().panics_in_save;
         assert!(!panics, "the test wants a panic");
+        if self.0.lock().unwrap().lacks_save {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         if std::mem::take(&mut self.0.lock().unwrap().is_trial_due) {
             self.0.lock().unwrap().trial_saves += 1;
             return Ok(());
