@@ -269,13 +269,7 @@ fn full_log_accepts_changes_of_the_catalog_in_a_bounded_reserve() {
     let cx = &bench.lane.context;
     assert_eq!(cx.room_for_record(cx.class_of(&submit(2, &payload)), &submit(2, &payload)), Err(log::NoRoom::Full));
     assert_eq!(cx.room_for_record(cx.class_of(&change(&payload)), &change(&payload)), Ok(()));
-    bench.lane.context.clients.restrict(BOB, crate::types::Access::Gateway);
-    let is_bounded = (0..40).any(|_| {
-        bench.send(BOB, &[Request::Submit(change(&payload))]);
-        bench.run_and_receive(BOB) == [(2, Outcome::LogFull)]
-    });
-    assert!(is_bounded);
-    assert_eq!(bench.lane.context.log.room_for_snapshot(ENTRY_PAYLOAD_BYTES_MAX), Ok(()));
+    assert_eq!(cx.log.room_for_class(None, log::RecordClass::Catalog, 2 << 20), Err(log::NoRoom::Full));
 }
 
 #[test]

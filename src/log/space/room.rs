@@ -12,13 +12,16 @@
 //!
 //! So whatever one shard sends, every machine can still store its state, and every other shard keeps its allowance.
 
-use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
+use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::NoRoom;
 
 const RECORD_EIGHTHS: u64 = 8;
 const COMMON_EIGHTHS: u64 = 6;
 const CATALOG_EIGHTHS: u64 = 4;
 const STATE_EIGHTHS: u64 = 3;
+
+/// With a shorter followers' part, the catalog gets no eighths of its own. The votes and a snapshot need them.
+const CATALOG_FOLLOWERS_BYTES_MIN: u64 = 12 << 20;
 
 /// Eighths of the followers' part that a follower keeps for a shard whose uncommitted entry pins the log.
 const PINNED_EIGHTHS: u64 = 4;
@@ -180,8 +183,7 @@ impl LogFill {
                 self.leaves(bytes + kept_bytes, RECORD_EIGHTHS)
             }
             RecordClass::Opening => self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard),
-            // In the shortest logs, a snapshot and the votes need all of the lower eighths.
-            RecordClass::Catalog if self.free.followers_bytes < 2 * BATCH_BYTES_MAX as u64 => {
+            RecordClass::Catalog if self.free.followers_bytes < CATALOG_FOLLOWERS_BYTES_MIN => {
                 self.leaves_reserves(bytes, COMMON_EIGHTHS, &shard)
             }
             RecordClass::Catalog => self.leaves_reserves(bytes, CATALOG_EIGHTHS, &shard),
