@@ -27,10 +27,6 @@ fn stale_file_of_the_leader_shortens_no_retention() {
         wait_for(&cluster, "the transfer", || client.transfer(shard, stale, CROWDED_PATIENCE).ok());
     }
     produce(&cluster, "orders", 0..LAP + LAP / 4);
-    wait_for(&cluster, "the refusal", || {
-        let altered = leader(&cluster, "orders").alter("orders", "retention.ms", Some("0"));
-        (altered == Err(ResponseError::PolicyViolation)).then_some(())
-    });
     assert!(retry(&cluster, |it| it.fetch("quiet", 0)) == Ok(batch(0..1, LONG)));
 }
 

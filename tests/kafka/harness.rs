@@ -330,3 +330,13 @@ pub(crate) fn fill_log(cluster: &Cluster, topic: &str) {
         while retry(cluster, &mut produce).unwrap() {}
     }
 }
+
+pub(crate) /// Returns the value of a topic's setting.
+fn setting(client: &mut Connection, topic: &str, key: &str) -> Result<String, ResponseError> {
+    let resource = describe_configs_request::DescribeConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(name(topic))
+        .with_configuration_keys(Some(vec![name(key)]));
+    let result = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
+    check(result.error_code).map(|()| result.configs[0].value.as_ref().unwrap().to_string())
+}

@@ -22,15 +22,6 @@ fn grow(client: &mut Connection, topic: &str, count: i32) -> Result<(), Response
     check(client.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic])).results[0].error_code)
 }
 
-/// Returns the value of a topic's setting.
-fn setting(client: &mut Connection, topic: &str, key: &str) -> Result<String, ResponseError> {
-    let resource = describe_configs_request::DescribeConfigsResource::default()
-        .with_resource_type(2)
-        .with_resource_name(name(topic))
-        .with_configuration_keys(Some(vec![name(key)]));
-    let result = client.call(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
-    check(result.error_code).map(|()| result.configs[0].value.as_ref().unwrap().to_string())
-}
 
 /// Deletes the topic `a`, which has records, a producer, offsets and a setting. Creates it again, with one batch.
 fn reuse_shards(cluster: &Cluster) {
@@ -243,6 +234,35 @@ fn await_marked_retention(cluster: &Cluster) {
 
 fn retention_of_orders(cluster: &Cluster) -> u64 {
     retry(cluster, |it| setting(it, "orders", "retention.ms")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn mended_file_of_the_controller_ends_no_retention_of_a_client() {
+    fn fixed_leaders(config: &mut Config) {
+        declare_topics(config);
+        config.raft.balance_leaders = false;
+    }
+    let mut cluster = start(&ClusterOptions { tune: fixed_leaders, ..shape(3) });
+    leader(&cluster, "quiet");
+    let stray = NodeId(3);
+    declare_retention(&mut cluster, "quiet", MARKED_MS + (1 << 56));
+    cluster.reconfigure(stray, |it| it.kafka.topics.get_mut("orders").unwrap().retention_ms = 7000).unwrap();
+    restart(&mut cluster);
+    let mut client = plimsoll::client::Client::connect(cluster.client_options()).unwrap();
+    let catalog = ShardId(cluster.config(stray).shards - 1);
+    wait_for(&cluster, "the transfer", || client.transfer(catalog, stray, CROWDED_PATIENCE).ok());
+    wait_for(&cluster, "the stray value", || (retention_of_orders(&cluster) == 7000).then_some(()));
+    retry(&cluster, |it| it.alter("orders", "retention.ms", Some("9000"))).unwrap();
+
+    declare_retention(&mut cluster, "orders", 0);
+    declare_retention(&mut cluster, "quiet", MARKED_MS);
+    restart(&mut cluster);
+    // Only equal files shorten the retention of `quiet`, so the controller has then adopted them for `orders`.
+    await_marked_retention(&cluster);
+    assert_eq!(retention_of_orders(&cluster), 9000);
+    declare_retention(&mut cluster, "orders", 8000);
+    restart(&mut cluster);
+    wait_for(&cluster, "the files' new value", || (retention_of_orders(&cluster) == 8000).then_some(()));
 }
 
 #[test]

@@ -258,14 +258,6 @@ impl<'a> Controller<'a> {
         let declared_ms = catalog.declared.get(name).map(|declared| declared.retention_ms);
         let mut after = if replaces_all { TopicSettings::default() } else { before.clone() };
         let sets_retention = replaces_all || changes.iter().any(|(key, _)| key == RETENTION);
-        // The setting ends when the file's value changes, which the correction of a stray file would look like.
-        let other = self.broker.cluster.view.borrow().with_other_settings(&self.broker.options, Instant::now());
-        if sets_retention && declared_ms.is_some() && !other.is_empty() {
-            let what = format!(
-                "{RETENTION} is unchanged, because node {other} has other [kafka] settings; make the files equal"
-            );
-            return Err((ResponseError::PolicyViolation, what));
-        }
         if replaces_all {
             topic.retention_ms = declared_ms.unwrap_or(0);
         }
@@ -288,13 +280,23 @@ impl<'a> Controller<'a> {
             return Err((ResponseError::InvalidConfig, what));
         }
         if sets_retention {
-            after.replaced_retention_ms = declared_ms.filter(|declared_ms| *declared_ms != topic.retention_ms);
+            after.replaced_retention_ms = declared_ms.and_then(|it| self.replaced_ms(it, topic.retention_ms));
         }
         let mut changes = vec![set_topic(name, topic)];
         if after != before {
             changes.push((CatalogKey::Settings(name.to_owned()), Some(CatalogValue::Settings(after))));
         }
         Ok(changes)
+    }
+
+    /// Returns the file's value that a client's retention replaces. The setting ends when the files state another
+    /// value, and the correction of this node's stray file must not look like that.
+    fn replaced_ms(&self, declared_ms: u64, retention_ms: u64) -> Option<u64> {
+        let view = self.broker.cluster.view.borrow();
+        if view.is_upgraded() && !view.with_other_settings(&self.broker.options, Instant::now()).is_empty() {
+            return Some(TopicSettings::ANY_RETENTION_MS);
+        }
+        (declared_ms != retention_ms).then_some(declared_ms)
     }
 
     fn delete(&self, name: &str, topic: &Topic, id: Option<TopicId>) -> Result<Vec<CatalogChange>, ExplainedError> {

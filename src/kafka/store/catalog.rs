@@ -73,6 +73,15 @@ pub(in crate::kafka) struct TopicSettings {
     pub(in crate::kafka) replaced_retention_ms: Option<u64>,
 }
 
+impl TopicSettings {
+    /// Stands for the replaced retention until the files agree on it.
+    pub(in crate::kafka) const ANY_RETENTION_MS: u64 = u64::MAX - 1;
+
+    fn replaces(&self, declared_ms: u64) -> bool {
+        self.replaced_retention_ms.is_some_and(|it| it == declared_ms || it == TopicSettings::ANY_RETENTION_MS)
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::kafka) struct Topic {
     /// The shard of each partition.
@@ -294,7 +303,7 @@ impl Catalog {
         // Only a client asks for ever. A declaration without a retention does not end that.
         let declared = self.declared.get(name).map(|declared| declared.retention_ms);
         let declared = declared.filter(|declared| *declared > 0 || topic.retention_ms < u64::MAX);
-        declared.filter(|_| declared != self.settings(name).replaced_retention_ms).unwrap_or(topic.retention_ms)
+        declared.filter(|declared| !self.settings(name).replaces(*declared)).unwrap_or(topic.retention_ms)
     }
 
     /// Returns the name and the retention of a shard's topic.

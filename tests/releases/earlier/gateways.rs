@@ -98,3 +98,25 @@ fn gateways_serve_during_an_upgrade_and_on_the_way_back() {
     }
     delete_topic(&cluster, "of-1");
 }
+
+#[test]
+fn upgrade_revives_no_retention_that_all_files_have_shortened() {
+    if !release_has("wait") {
+        return println!("the release's gateways do not state their settings");
+    }
+    let mut cluster = cluster(&earlier(), &shape(3));
+    for retention_ms in [3_600_000, 1000] {
+        for node in cluster.ids() {
+            let declare = |it: &mut Config| it.kafka.topics.get_mut("orders").unwrap().retention_ms = retention_ms;
+            cluster.reconfigure(node, |it| it.raft.balance_leaders = false).unwrap();
+            cluster.reconfigure(node, declare).unwrap();
+        }
+        restart(&mut cluster);
+        leader(&cluster, "orders");
+    }
+    install(&mut cluster, 1, today());
+    wait_for(&cluster, "the files' retention", || {
+        let retention = setting(&mut Connection::try_open(&cluster, NodeId(1))?, "orders", "retention.ms");
+        retention.ok().filter(|text| text == "1000")
+    });
+}
