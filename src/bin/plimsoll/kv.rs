@@ -160,7 +160,7 @@ fn prepare_write(
     if matches!(store.can_store(), Ok(false)) {
         print_error(&format!(
             "warning: shard {shard} stores no state, so the log may drop the keys or fill up. With engine.streams, choose \
-             an open shard other than 0, after the end of any upgrade; see `plimsoll charter`"
+             an open shard other than 0, which an engine needs, after the end of any upgrade; see `plimsoll charter`"
         ));
     } else if let Some(foreign) = store.foreign_record() {
         print_error(&format!(

@@ -174,11 +174,7 @@ impl LogFill {
         let rewriting_bytes = if self.is_rewriting { self.states_bytes } else { 0 };
         match class {
             RecordClass::Record => {
-                // Records that are garbage at once may borrow room, so that a long machine is refused alone.
-                let may_borrow = shard.drops_oldest
-                    && !self.is_rewriting
-                    && matches!(facts.states_rewrite(), StatesRewrite::Leaves { .. });
-                let borrowed_bytes = if may_borrow { shard.limit_bytes / 4 } else { 0 };
+                let borrowed_bytes = self.borrowed_bytes(&shard, facts);
                 let kept_bytes = self.states_bytes.saturating_sub(facts.head_garbage_bytes() + borrowed_bytes);
                 self.leaves(bytes + kept_bytes, RECORD_EIGHTHS)
             }
@@ -215,11 +211,29 @@ impl LogFill {
         if bytes > self.beside_rewrite_bytes || hinders_states { Err(NoRoom::Busy) } else { Ok(()) }
     }
 
+    /// Returns the part of the room for states that a shard's records may use, so that a long machine is refused alone.
+    fn borrowed_bytes(&self, shard: &ShardFill, facts: &impl RoomFacts) -> u64 {
+        if self.is_rewriting {
+            0
+        } else if shard.drops_oldest && matches!(facts.states_rewrite(), StatesRewrite::Leaves { .. }) {
+            // These records are garbage at once.
+            shard.limit_bytes / 4
+        } else if shard.holds_state && self.is_small(shard) && self.next_states_bytes() > shard.share_bytes() {
+            (self.states_bytes - self.next_states_bytes()) / 2
+        } else {
+            0
+        }
+    }
+
+    /// Returns whether a machine is so short that all such machines together fill an eighth of a share.
+    fn is_small(&self, shard: &ShardFill) -> bool {
+        shard.content_bytes < shard.share_bytes() / 8 / self.machines.max(1)
+    }
+
     /// Returns whether a machine takes only commands that shrink it.
     fn is_too_long(&self, shard: &ShardFill) -> bool {
         let is_over = if shard.is_beside_engine {
-            let is_small = shard.content_bytes < shard.share_bytes() / 8 / self.machines;
-            !is_small && shard.content_bytes.max(self.next_states_bytes()) > shard.share_bytes()
+            !self.is_small(shard) && shard.content_bytes.max(self.next_states_bytes()) > shard.share_bytes()
         } else {
             // That is a state of a quarter of the log, and the commands until the next state is due.
             self.machines > 1 && shard.content_bytes > shard.total_bytes / 3

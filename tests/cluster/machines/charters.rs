@@ -117,15 +117,19 @@ fn store_in_a_given_up_shard_begins_empty() {
 
 #[test]
 fn machine_that_outgrows_its_share_is_refused_alone() {
-    let cluster = start("charter-alone", &ClusterOptions { tune: drop_oldest, ..short_log(3) });
+    let cluster = start("charter-alone", &ClusterOptions { tune: drop_oldest, shards: 3, ..short_log(3) });
     run(&cluster, 0, "kv put door open");
+    run(&cluster, 0, "kv put door open --shard 2");
     let mut store = open(&cluster);
     let error = (0..1000_u32).find_map(|key| store.submit(&put(&key.to_le_bytes(), &[7; 100_000])).err());
     assert!(matches!(error, Some(MachineError::Rejected(SubmitOutcome::LogFull))), "{error:?}");
     let mut client = Client::connect(options(&cluster)).unwrap();
     let lines = format!("{}\n", "x".repeat(100_000)).repeat(800);
     std::fs::write(cluster.directory().join("lines"), lines).unwrap();
-    run(&cluster, 0, "append --shard 1 --input lines");
+    let long_put = format!("kv put --shard 2 door {}", "x".repeat(100_000));
+    for command in [&long_put, &long_put, "append --shard 1 --input lines", &long_put] {
+        run(&cluster, 0, command);
+    }
     store.execute(&KeyWrite { key: b"door", value: None, expected: None }.encode()).unwrap();
     assert!(client.releases_state(SHARD, Index(u64::MAX), PATIENCE).unwrap());
 }

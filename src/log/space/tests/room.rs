@@ -102,13 +102,14 @@ const RELIEF: [RecordClass; 4] = [RecordClass::Shrink, RecordClass::Shrink, Reco
 #[derive(Clone, Copy, Debug)]
 struct SmallLog {
     total_bytes: u64,
+    is_beside_engine: bool,
     needed_bytes: [u64; 4],
     drawn_bytes: [u64; 4],
 }
 
 impl SmallLog {
     fn admits(&self, shard: usize, class: RecordClass, bytes: u64) -> bool {
-        let SmallLog { total_bytes, needed_bytes, drawn_bytes } = *self;
+        let SmallLog { total_bytes, is_beside_engine, needed_bytes, drawn_bytes } = *self;
         let room_of = |machine: usize| ShardRetention::default().state_room_bytes(needed_bytes[machine], total_bytes);
         let free =
             FreeRoom { left_bytes: total_bytes - needed_bytes.iter().sum::<u64>(), followers_bytes: total_bytes / 8 };
@@ -120,6 +121,7 @@ impl SmallLog {
             segment_bytes: SEGMENT_BYTES,
             content_bytes: if holds_state { needed_bytes[shard] } else { 0 },
             holds_state,
+            is_beside_engine,
             drawn_bytes: drawn_bytes[shard],
             ..ShardFill::default()
         };
@@ -157,14 +159,17 @@ impl SmallLog {
 fn every_full_log_can_be_freed_whatever_other_shards_send() {
     let mut logs = 0;
     for (segments, bytes) in [(8, 128), (8, 1024), (12, 256), (32, 2048)] {
-        for [first, second] in (0..64).map(|pair| [pair / 8, pair % 8]) {
+        for (is_beside_engine, first, second) in (0..128).map(|case| (case >= 64, case / 8 % 8, case % 8)) {
             let total_bytes = segments * SEGMENT_BYTES;
-            let mut log = SmallLog { total_bytes, needed_bytes: [64; 4], drawn_bytes: [0; 4] };
+            let mut log = SmallLog { total_bytes, is_beside_engine, needed_bytes: [64; 4], drawn_bytes: [0; 4] };
             log.send(MACHINES[0], RecordClass::Record, bytes, total_bytes * first / 16);
             log.send(MACHINES[1], RecordClass::Record, bytes, total_bytes * second / 16);
-            log.send(WRITER, RecordClass::Record, bytes, u64::MAX);
+            assert!(second > 0 || log.admits(MACHINES[1], RecordClass::Record, bytes), "refused too: {log:?}");
+            for shard in [WRITER, MACHINES[0], MACHINES[1]] {
+                log.send(shard, RecordClass::Record, bytes, u64::MAX);
+            }
             logs += log.check_all_orders(0b1111, bytes);
         }
     }
-    assert_eq!(logs, 4 * 64 * 65);
+    assert_eq!(logs, 4 * 128 * 65);
 }
