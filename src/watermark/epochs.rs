@@ -287,6 +287,11 @@ impl EpochState {
     /// # Panics
     /// If the watermark would go back, which no correct log causes.
     pub fn apply(&mut self, stream: ShardId, control: &ControlRecord) -> bool {
+        if let ControlRecord::Data(stamp) | ControlRecord::Advance(stamp) = *control
+            && self.advance_in_order(stream, stamp)
+        {
+            return true;
+        }
         let moved = if let ControlRecord::Register { stream: registered } = *control { registered } else { stream };
         let (before, watermark_before) = (self.progress_of(moved), self.watermark);
         let position = self.positions.entry(stream).or_default();
@@ -318,6 +323,21 @@ impl EpochState {
             "the watermark would go back from {watermark_before} to {watermark}: {control:?} in stream {stream}"
         );
         counts
+    }
+
+    /// Moves a stream whose position is its last stamp, as it is for most records. Returns false for any other stream,
+    /// and changes nothing then.
+    fn advance_in_order(&mut self, stream: ShardId, stamp: Stamp) -> bool {
+        let open = self.registry.open_epoch;
+        let Some(position) = self.positions.get_mut(&stream) else { return false };
+        let is_plain = stamp > position.last && !position.has_ended_epoch(open);
+        if !is_plain || !self.order.remove(&(position.last, stream)) {
+            return false;
+        }
+        position.last = stamp;
+        self.order.insert((stamp, stream));
+        self.watermark = self.order.first().map_or(stamp, |(lowest, _)| *lowest);
+        true
     }
 
     /// Notes a committed declaration of bundles with this number of streams.
