@@ -18,7 +18,7 @@ pub(in crate::sim) struct ProducerChecker {
     election_ns: u64,
     deadline_ns: u64,
     refresh_after_ns: u64,
-    strict_order: bool,
+    pub(super) strict_order: bool,
     shards: Vec<ShardService>,
     /// Indexed by serial.
     submits: Vec<CheckedSubmit>,

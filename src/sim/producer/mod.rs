@@ -26,6 +26,7 @@ use crate::types::{Acks, Epoch, ShardId, Time};
 const RUNS_PPM: u32 = 500_000;
 
 const SHORT_RECORD_BYTES: usize = 24;
+const LONGER_RECORD_BYTES: usize = 2000;
 
 /// Number of bursts after the other clients have stopped.
 const LAST_BURSTS: u32 = 3;
@@ -193,7 +194,10 @@ impl SimProducer {
 
     fn submit(&mut self, env: &mut Environment, shard: ShardId) {
         let is_large = env.random.chance(env.plan.load.large_ppm);
-        self.submit_bytes(env, shard, SHORT_RECORD_BYTES + if is_large { ENTRY_PAYLOAD_BYTES_MAX } else { 0 });
+        // A leader that is short of room rejects a longer record, and may accept the next record.
+        let is_longer = self.checker.strict_order && env.oracle.submits[self.client].len().is_multiple_of(3);
+        let short_bytes = if is_longer { LONGER_RECORD_BYTES } else { SHORT_RECORD_BYTES };
+        self.submit_bytes(env, shard, short_bytes + if is_large { ENTRY_PAYLOAD_BYTES_MAX } else { 0 });
     }
 
     fn submit_bytes(&mut self, env: &mut Environment, shard: ShardId, len_bytes: usize) {
