@@ -331,8 +331,8 @@ pub(crate) fn fill_log(cluster: &Cluster, topic: &str) {
     }
 }
 
-pub(crate) /// Returns the value of a topic's setting.
-fn setting(client: &mut Connection, topic: &str, key: &str) -> Result<String, ResponseError> {
+/// Returns the value of a topic's setting.
+pub(crate) fn setting(client: &mut Connection, topic: &str, key: &str) -> Result<String, ResponseError> {
     let resource = describe_configs_request::DescribeConfigsResource::default()
         .with_resource_type(2)
         .with_resource_name(name(topic))

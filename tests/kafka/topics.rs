@@ -22,7 +22,6 @@ fn grow(client: &mut Connection, topic: &str, count: i32) -> Result<(), Response
     check(client.call(3, &CreatePartitionsRequest::default().with_topics(vec![topic])).results[0].error_code)
 }
 
-
 /// Deletes the topic `a`, which has records, a producer, offsets and a setting. Creates it again, with one batch.
 fn reuse_shards(cluster: &Cluster) {
     retry(cluster, |it| it.create_topic("a", 3, ("max.message.bytes", "9000"))).unwrap();
