@@ -119,7 +119,6 @@ fn store_in_a_given_up_shard_begins_empty() {
 fn machine_that_outgrows_its_share_is_refused_alone() {
     let cluster = start("charter-alone", &ClusterOptions { tune: drop_oldest, shards: 3, ..short_log(3) });
     run(&cluster, 0, "kv put door open");
-    run(&cluster, 0, "kv put door open --shard 2");
     let mut store = open(&cluster);
     let error = (0..1000_u32).find_map(|key| store.submit(&put(&key.to_le_bytes(), &[7; 100_000])).err());
     assert!(matches!(error, Some(MachineError::Rejected(SubmitOutcome::LogFull))), "{error:?}");
