@@ -52,7 +52,7 @@ fn services_are_confined() {
     if !support::has_program("systemd-analyze") {
         return;
     }
-    for name in ["plimsoll", "plimsoll@", "plimsoll-engine", "plimsoll-engine@"] {
+    for name in ["plimsoll", "plimsoll@", "plimsoll-engine", "plimsoll-engine@", "plimsoll-backup"] {
         let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("deploy/{name}.service"));
         let arguments = ["security", "--offline=true", "--threshold=15", "--no-pager"];
         let rated = Command::new("systemd-analyze").args(arguments).arg(unit).output().unwrap();
@@ -93,6 +93,9 @@ fn dashboard_and_alerts_use_existing_metrics() {
         "plimsoll_engine_checkpoint_age_seconds",
         "plimsoll_engine_checkpoint_duration_seconds",
         "plimsoll_client_certificate_validity_seconds",
+        "plimsoll_backup_lag_seconds",
+        "plimsoll_backup_gaps_total",
+        "plimsoll_backup_full_failures",
     ];
     let names: BTreeSet<&str> = Family::ALL.iter().map(|family| family.name()).chain(verdicts).collect();
     let metrics = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/metrics");

@@ -22,3 +22,7 @@ scrape_configs:
     #  ca_file: /etc/prometheus/plimsoll/ca.pem
     #  cert_file: /etc/prometheus/plimsoll/prometheus.pem
     #  key_file: /etc/prometheus/plimsoll/prometheus.key
+  # For `plimsoll backup --follow --metrics ADDRESS`. The name must begin with "backup-plimsoll".
+  #- job_name: backup-plimsoll
+  #  static_configs:
+  #    - targets: ["10.0.0.1:9465"]

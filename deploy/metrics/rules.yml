@@ -130,3 +130,22 @@ groups:
         expr: increase(plimsoll_log_lines_dropped_total[5m]) > 0
         labels: { severity: warning }
         annotations: { summary: "Log lines of {{ $labels.instance }} are lost: its standard error is blocked, or there were too many." }
+      - alert: PlimsollBackupLags
+        expr: plimsoll_backup_lag_seconds > 60
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "The backup at {{ $labels.instance }} lacks the commits of over a minute. Its log has the cause." }
+      - alert: PlimsollBackupDown
+        expr: up{job=~"backup-plimsoll.*"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The backup at {{ $labels.instance }} does not answer. Start it before the log overtakes it." }
+      - alert: PlimsollBackupGap
+        expr: increase(plimsoll_backup_gaps_total[1d]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The backup at {{ $labels.instance }} has missed entries. `plimsoll backup --moments` shows the gap." }
+      - alert: PlimsollFullBackupFails
+        expr: plimsoll_backup_full_failures > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The backup at {{ $labels.instance }} cannot add a full backup. Its log has the cause." }

@@ -11,11 +11,18 @@
 //! [`survivor::back_up`](crate::node::survivor::back_up) makes one from a stopped node. [`verify()`] checks a
 //! backup.
 //! [`Node::restore`](crate::node::Node::restore) makes data directories from it.
+//!
+//! [`follow`](crate::node::follow::follow) keeps a *series* of such backups current. [`moments()`] lists the moments of
+//! either kind, and a [`RestorePlan`](crate::node::restore::RestorePlan) restores one of them.
 
 pub(crate) mod charters;
+mod content;
 mod database;
-mod epochs;
+mod image;
+mod moments;
 mod output;
+mod read;
+pub(crate) mod series;
 mod stopped;
 #[cfg(test)]
 mod tests;
@@ -30,12 +37,16 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::content::copied_base;
 pub(crate) use self::database::complete_checkpoint;
-pub(crate) use self::epochs::EpochCut;
+pub use self::image::BackupImage;
+pub use self::moments::{BackupMoments, Moment, MomentRange, is_series, moments};
 pub(crate) use self::output::BackupOutput;
+pub use self::read::{read_records, read_transactions};
 use self::stopped::STOPPED;
 pub use self::stopped::{StoppedNode, StoppedShard};
 pub use self::verify::{VerifiedBackup, verify};
+pub(crate) use self::write::write_for_series;
 pub use self::write::{BackupSource, write};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::log::record::{self, RecordKind};
@@ -50,7 +61,8 @@ const FORMAT_WITH_LOSSES: u32 = 2;
 /// Format of a backup with a writer. Earlier releases would restore its shard as open to every client.
 const FORMAT_WITH_WRITERS: u32 = 3;
 
-/// Format of every backup of a cluster with bundles. Earlier releases would restore it as a cluster without them.
+/// Format of every backup of a cluster with bundles. Earlier releases would restore it as a cluster without them. The
+/// steps of a series have this format, too.
 const FORMAT_WITH_BUNDLES: u32 = 4;
 
 /// Directory of the engine's checkpoint.
@@ -60,6 +72,32 @@ const MANIFEST: &str = "manifest.toml";
 
 /// The beginning of the manifest's line with its date. It is a comment, because earlier releases refuse further keys.
 const MADE_AT: &str = "# made at ";
+
+/// The reason why a backup cannot be followed, read or restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// A file is missing or damaged, or cannot be read or written.
+    #[error("{0}")]
+    Files(String),
+    /// The configuration or an option does not suit the backup.
+    #[error("{0}")]
+    Unsuitable(String),
+    /// The backup cannot restore a moment.
+    #[error("the backup cannot restore {moment}: {why}; `plimsoll backup --moments` lists the moments")]
+    NoSuchMoment {
+        /// The moment that was asked for.
+        moment: Moment,
+        /// The moments that the backup has instead, or the file that it lacks.
+        why: String,
+    },
+}
+
+impl From<String> for BackupError {
+    fn from(what: String) -> BackupError {
+        BackupError::Files(what)
+    }
+}
 
 /// Content of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,7 +197,7 @@ fn shard_path(directory: &Path, shard: ShardId) -> PathBuf {
 
 /// Checks whole records: entries of `shard` with valid checksums that follow `last`, which it updates. Returns how many
 /// bytes of them have an index up to `end`.
-fn check_entries(records: &[u8], shard: ShardId, last: &mut EntryId, end: u64) -> Result<usize, String> {
+pub(crate) fn check_entries(records: &[u8], shard: ShardId, last: &mut EntryId, end: u64) -> Result<usize, String> {
     let mut bytes = 0;
     for found in record::records(records) {
         let header = found.map_err(|error| format!("after entry {last}: {error:?}"))?.header;
@@ -183,6 +221,8 @@ pub(crate) struct BackupReader {
     shard: ShardId,
     content: ShardContent,
     last: EntryId,
+    /// The length of the pieces so far.
+    read_bytes: u64,
 }
 
 impl BackupReader {
@@ -199,7 +239,8 @@ impl BackupReader {
         if len_bytes != content.bytes || content.last.checked_add(1).is_none_or(|next| next < content.first) {
             return Err(format!("{} has {len_bytes} bytes, which is not what {MANIFEST} says", path.display()));
         }
-        let mut reader = BackupReader { path, file: BufReader::new(file), shard, content, last: EntryId::default() };
+        let mut reader =
+            BackupReader { path, file: BufReader::new(file), shard, content, last: EntryId::default(), read_bytes: 0 };
         let mut base = Vec::new();
         reader.read_piece(&mut base)?;
         let (before, state) = decode_base(&base, shard).map_err(|what| reader.damaged(&what))?;
@@ -238,6 +279,7 @@ impl BackupReader {
                 return Err(io::Error::other(format!("a piece of {len_bytes} bytes")));
             }
             piece.resize(len_bytes as usize, 0);
+            self.read_bytes += 8 + len_bytes;
             self.file.read_exact(piece)
         });
         read.map_err(|error| self.damaged(&error.to_string()))

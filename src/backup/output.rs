@@ -57,18 +57,7 @@ struct ShardFile {
 impl BackupOutput {
     /// Starts a backup in `directory`, which must be empty or missing.
     pub(crate) fn create(directory: &Path) -> Result<BackupOutput, String> {
-        let failed = |error| file_error(directory, &error);
-        fs::create_dir_all(directory).map_err(failed)?;
-        let lock = File::open(directory).map_err(failed)?;
-        // Some network filesystems lock no directories.
-        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(format!("another backup is writing to {}; give a new directory", directory.display()));
-        }
-        if fs::read_dir(directory).map_err(failed)?.next().is_some() {
-            return Err(format!("{} is not empty; give a new directory", directory.display()));
-        }
-        // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
-        let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
+        let lock = lock_directory(directory, true)?;
         let directory = directory.to_owned();
         let alignment = CatalogAlignment::default();
         Ok(BackupOutput {
@@ -77,7 +66,7 @@ impl BackupOutput {
             pending_bytes: 0,
             format: FORMAT,
             is_finished: false,
-            _lock: LockedFile::new(lock),
+            _lock: lock,
             alignment,
             has_bundles: false,
             charters: Vec::new(),
@@ -152,7 +141,7 @@ impl BackupOutput {
         if let Some(stopped) = stopped {
             write_text(&self.directory.join(STOPPED), &to_toml(stopped)?)?;
         }
-        verify::check_content(&self.directory, &backup)
+        verify::check_content(&self.directory, &backup, &mut |_, _| Ok(()))
             .map_err(|what| format!("the backup would not restore: {what}"))?;
         let unfinished = self.directory.join(UNFINISHED_MANIFEST);
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH));
@@ -198,11 +187,30 @@ impl ShardFile {
     }
 }
 
-fn open_private(path: &Path) -> io::Result<File> {
+/// Creates the directory of a backup if it is missing, and keeps other backups and other users out.
+pub(crate) fn lock_directory(directory: &Path, must_be_empty: bool) -> Result<LockedFile, String> {
+    let failed = |error| file_error(directory, &error);
+    fs::create_dir_all(directory).map_err(failed)?;
+    let lock = File::open(directory).map_err(failed)?;
+    // Some network filesystems lock no directories.
+    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        return Err(format!("another backup is writing to {}; give a new directory", directory.display()));
+    }
+    if must_be_empty
+        && fs::read_dir(directory).map_err(failed)?.any(|it| !it.is_ok_and(|it| it.file_name() == "lost+found"))
+    {
+        return Err(format!("{} is not empty; give a new directory", directory.display()));
+    }
+    // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
+    let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
+    Ok(LockedFile::new(lock))
+}
+
+pub(super) fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
 }
 
-fn to_toml(value: &impl Serialize) -> Result<String, String> {
+pub(super) fn to_toml(value: &impl Serialize) -> Result<String, String> {
     toml::to_string(value).map_err(|error| format!("cannot describe the backup: {error}"))
 }
 
@@ -224,10 +232,10 @@ fn copy_checkpoint(checkpoint: &Checkpoint, to: &Path) -> Result<(), String> {
     sync(to)
 }
 
-fn sync(path: &Path) -> Result<(), String> {
+pub(super) fn sync(path: &Path) -> Result<(), String> {
     File::open(path).and_then(|file| file.sync_all()).map_err(|error| file_error(path, &error))
 }
 
-fn file_error(path: &Path, error: &io::Error) -> String {
+pub(super) fn file_error(path: &Path, error: &io::Error) -> String {
     format!("{}: {error}", path.display())
 }

@@ -5,11 +5,13 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::*;
 use crate::checkpoint::CheckpointStore;
-use crate::log::record::RecordHeader;
+use crate::log::record::{RecordHeader, RecordRef};
 use crate::log::tests::records;
 use crate::support::{TempDir, temp_dir};
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
+use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
+use crate::watermark::replay::ReplayQueue;
 
 const CLUSTER: ClusterId = ClusterId(7);
 
@@ -114,27 +116,41 @@ fn backup_that_would_not_restore_fails_and_leaves_nothing() {
     assert_eq!(fs::read_dir(scratch.0.path().join("backup")).unwrap().count(), 0);
 }
 
-/// Returns the ends that [`EpochCut`] finds for streams with these entries.
+/// Returns the last entries that a cut keeps of streams with these entries.
 fn ends_of(streams: [&[ControlRecord]; 2]) -> Vec<Option<Index>> {
-    let mut cut = EpochCut::default();
+    let whole = copied_base(EntryId::default(), &[], &Default::default());
+    let mut cut = StreamCut::new(&[whole.clone(), whole], &CutOrigin::empty(), None);
     for (shard, records) in (0..).zip(streams) {
-        cut.add_stream(&[]).unwrap();
-        for (index, control) in (1..).zip(records) {
-            let (stamp, session, serial) = control.encode();
-            let (kind, epoch, timestamp) = (RecordKind::Control as u8, stamp.epoch.0, stamp.timestamp.0);
-            cut.apply(&RecordHeader {
-                shard,
-                index,
-                kind,
-                epoch,
-                timestamp,
-                session,
-                serial,
-                ..RecordHeader::default()
-            });
-        }
+        (1..).zip(records).for_each(|(index, control)| cut.apply(&entry(shard, index, control)));
     }
-    cut.ends().collect()
+    cut.finish().unwrap().iter().map(|shard| shard.last).collect()
+}
+
+fn entry(shard: u32, index: u64, control: &ControlRecord) -> RecordRef<'static> {
+    let (stamp, session, serial) = control.encode();
+    let (kind, epoch, timestamp) = (RecordKind::Control as u8, stamp.epoch.0, stamp.timestamp.0);
+    let header = RecordHeader { shard, index, kind, epoch, timestamp, session, serial, ..RecordHeader::default() };
+    RecordRef { header, payload: &[] }
+}
+
+#[test]
+fn stream_ends_before_a_loss_that_its_base_has_passed() {
+    let [saved, before, after] = [5, 6, 9].map(|timestamp| Stamp::new(Epoch(0), Timestamp(timestamp)));
+    let mut replica = ReplayQueue::new(0);
+    for control in [ControlRecord::Register { stream: ShardId(0) }, ControlRecord::Advance(saved)] {
+        replica.push(ShardId(0), &control, &[]).unwrap();
+    }
+    let origin = CutOrigin { covered: vec![Index(2)], replica: Some(replica) };
+    let mut state = StreamBase { scanned: Index(5), last_used: Index(5), ..origin.state(ShardId(0)).unwrap() };
+    state.position.apply(&ControlRecord::Advance(after));
+    let mut cut = StreamCut::new(&[CopiedBase { before: Index(2), state, is_read: false }], &origin, None);
+    let lost = EntryId { index: Index(4), ..EntryId::default() };
+    cut.apply(&entry(0, 3, &ControlRecord::Advance(before)));
+    cut.apply(&RecordRef { header: RecordHeader::stand_in(ShardId(0), lost, lost.index), payload: &[] });
+    cut.apply(&entry(0, 5, &ControlRecord::Advance(after)));
+    let shard = cut.finish().unwrap().remove(0);
+    assert_eq!((cut.stamps(), shard.last), (Some(saved..=before), Some(Index(3))));
+    assert_eq!(StreamBase::decode(&shard.state.unwrap()), origin.state(ShardId(0)));
 }
 
 #[test]
@@ -149,6 +165,7 @@ fn streams_end_within_the_first_epoch_whose_end_one_of_them_lacks() {
     assert_eq!(ends_of([&registry, &second[..2]]), [None, None], "a stream may be behind within an epoch");
     assert_eq!(ends_of([&registry, &second[..1]]), [Some(Index(4)), None]);
     assert_eq!(ends_of([&registry[..3], &second]), [None, Some(Index(2))]);
+    assert_eq!(ends_of([&registry[..1], &second]), [None, Some(Index(0))], "the stream is not registered yet");
 }
 
 #[test]

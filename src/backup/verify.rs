@@ -5,11 +5,14 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
-use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, StoppedNode, shard_path};
+use super::content::BackupContent;
+use super::{Backup, BackupImage, BackupReader, CHECKPOINT, MANIFEST, StoppedNode, shard_path};
 use crate::checkpoint::{self, Manifest};
 use crate::log::record;
-use crate::types::ShardId;
+use crate::types::{EntryId, ShardId, crc32c};
 use crate::watermark::choice::{base_shows_bundles, entry_shows_bundles};
+use crate::watermark::cut::CutOrigin;
+use crate::watermark::replay::ReplayQueue;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 
 /// A backup that was read from end to end, and restores.
@@ -22,6 +25,10 @@ pub struct VerifiedBackup {
     pub digest: u64,
     /// The state of the node, if the backup is of a stopped node.
     pub stopped: Option<StoppedNode>,
+    /// Sentences on the entries that a restore leaves out, so that an engine's streams end at one moment.
+    pub omissions: Vec<String>,
+    /// The reason why no engine will lead after a restore, if the streams cannot end at one moment.
+    pub flaw: Option<String>,
 }
 
 /// Reads the whole backup in `directory`, and compares all its checksums. Changes nothing.
@@ -29,31 +36,66 @@ pub struct VerifiedBackup {
 /// # Errors
 /// If the backup is incomplete or damaged, or cannot be read. The error names the file.
 pub fn verify(directory: &Path) -> Result<VerifiedBackup, String> {
-    let backup = Backup::load(directory)?;
-    let digest = check_content(directory, &backup)?;
-    Ok(VerifiedBackup { backup, digest, stopped: StoppedNode::load(directory)? })
+    let content = BackupContent::open(directory, None)?.scanned()?;
+    let backup = content.backup.clone();
+    let BackupImage { digest, omissions, flaw, .. } = BackupImage::new(content, None)?;
+    Ok(VerifiedBackup { backup, digest, stopped: StoppedNode::load(directory)?, omissions, flaw })
 }
 
+/// A SHA-256 of the shards and of the checkpoint's manifest.
+pub(super) struct ContentDigest(Context);
+
+impl ContentDigest {
+    pub(super) fn new(backup: &Backup) -> ContentDigest {
+        let mut digest = ContentDigest(Context::new(&SHA256));
+        digest.add(format!("{} {} {}", backup.cluster, backup.streams, backup.shard.len()).as_bytes());
+        digest
+    }
+
+    pub(super) fn add_base(&mut self, shard: ShardId, before: EntryId, last: u64, state: &[u8]) {
+        self.add(format!("{shard} {before} {last} {}", state.len()).as_bytes());
+        self.add(state);
+    }
+
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    pub(super) fn finish(mut self, checkpoint: Option<&Path>) -> Result<u64, String> {
+        if let Some(directory) = checkpoint {
+            self.add(read_manifest(directory)?.encode().as_bytes());
+        }
+        Ok(u64::from_be_bytes(*self.0.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes")))
+    }
+}
+
+/// Gets each piece of entries, and its offset in its file.
+type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
+
 /// Checks the files that a manifest describes. Returns the digest of their content.
-pub(super) fn check_content(directory: &Path, backup: &Backup) -> Result<u64, String> {
+pub(super) fn check_content(directory: &Path, backup: &Backup, visit: PieceVisitor<'_>) -> Result<u64, String> {
     let shards = backup.shard.len() as u32;
     let has_more =
         shard_path(directory, ShardId(shards)).exists() || !backup.checkpoint && directory.join(CHECKPOINT).exists();
     if shards == 0 || has_more {
         return Err(format!("{} is damaged: it does not list all files", directory.join(MANIFEST).display()));
     }
-    let mut digest = Context::new(&SHA256);
-    digest.update(format!("{} {} {shards}", backup.cluster, backup.streams).as_bytes());
+    let mut digest = ContentDigest::new(backup);
     for shard in (0..shards).map(ShardId) {
-        check_shard(directory, backup, shard, &mut digest)?;
+        check_shard(directory, backup, shard, &mut digest, visit)?;
     }
-    if backup.checkpoint {
-        digest.update(check_checkpoint(&directory.join(CHECKPOINT), backup)?.encode().as_bytes());
-    }
-    Ok(u64::from_be_bytes(*digest.finish().as_ref().first_chunk().expect("a SHA-256 has 32 bytes")))
+    let checkpoint = backup.checkpoint.then(|| directory.join(CHECKPOINT));
+    checkpoint.iter().try_for_each(|path| check_checkpoint(path, backup))?;
+    digest.finish(checkpoint.as_deref())
 }
 
-fn check_shard(directory: &Path, backup: &Backup, shard: ShardId, digest: &mut Context) -> Result<(), String> {
+fn check_shard(
+    directory: &Path,
+    backup: &Backup,
+    shard: ShardId,
+    digest: &mut ContentDigest,
+    visit: PieceVisitor<'_>,
+) -> Result<(), String> {
     let (mut reader, before, state) = BackupReader::open(directory, backup, shard)?;
     let last = backup.shard[shard.0 as usize].last;
     if backup.streams && before.index.0 > 0 {
@@ -65,8 +107,7 @@ fn check_shard(directory: &Path, backup: &Backup, shard: ShardId, digest: &mut C
             ));
         }
     }
-    digest.update(format!("{shard} {before} {last} {}", state.len()).as_bytes());
-    digest.update(&state);
+    digest.add_base(shard, before, last, &state);
     check_choice(backup, base_shows_bundles(&state))?;
     let mut records = Vec::new();
     loop {
@@ -74,7 +115,8 @@ fn check_shard(directory: &Path, backup: &Backup, shard: ShardId, digest: &mut C
         if records.is_empty() {
             return Ok(());
         }
-        digest.update(&records);
+        digest.add(&records);
+        visit(reader.read_bytes - records.len() as u64, &records)?;
         if shard == REGISTRY_SHARD {
             let mut entries = record::records(&records).flatten();
             check_choice(backup, entries.find_map(|entry| entry_shows_bundles(&entry.header)))?;
@@ -93,11 +135,29 @@ fn check_choice(backup: &Backup, shown: Option<bool>) -> Result<(), String> {
     }
 }
 
-fn check_checkpoint(directory: &Path, backup: &Backup) -> Result<Manifest, String> {
-    let damaged = |what: &str| format!("the checkpoint {} is damaged: {what}", directory.display());
-    let path = directory.join(checkpoint::MANIFEST);
+pub(super) fn read_manifest(checkpoint: &Path) -> Result<Manifest, String> {
+    let path = checkpoint.join(checkpoint::MANIFEST);
     let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let manifest = Manifest::decode(&text).map_err(|what| damaged(&what))?;
+    Manifest::decode(&text).map_err(|what| format!("the checkpoint {} is damaged: {what}", checkpoint.display()))
+}
+
+/// Reads how far a checkpoint has come in the streams.
+pub(super) fn read_origin(checkpoint: &Path) -> Result<CutOrigin, String> {
+    let Manifest { covered, files, .. } = read_manifest(checkpoint)?;
+    let Some(file) = files.iter().find(|file| file.name == checkpoint::REPLICA) else {
+        return Ok(CutOrigin { covered, replica: None });
+    };
+    let damaged = |what: String| format!("the checkpoint {} is damaged: {}{what}", checkpoint.display(), file.name);
+    let state = fs::read(checkpoint.join(&file.name)).map_err(|error| damaged(format!(": {error}")))?;
+    if crc32c(&state) != file.crc {
+        return Err(damaged(" does not match its checksum".to_owned()));
+    }
+    Ok(CutOrigin { covered, replica: ReplayQueue::decode(&state, usize::MAX) })
+}
+
+fn check_checkpoint(directory: &Path, backup: &Backup) -> Result<(), String> {
+    let damaged = |what: &str| format!("the checkpoint {} is damaged: {what}", directory.display());
+    let manifest = read_manifest(directory)?;
     if let Some(what) = manifest.find_damage(directory, |_| true, &mut |_| true).map_err(|error| error.to_string())? {
         return Err(damaged(&what));
     }
@@ -108,6 +168,6 @@ fn check_checkpoint(directory: &Path, backup: &Backup) -> Result<Manifest, Strin
     let mut shards = (0..).map(ShardId).zip(&backup.shard);
     match shards.find(|(shard, content)| manifest.covered_of(*shard).0 > content.last) {
         Some((shard, _)) => Err(damaged(&format!("it covers entries of shard {shard} that the backup lacks"))),
-        None => Ok(manifest),
+        None => Ok(()),
     }
 }

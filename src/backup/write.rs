@@ -3,13 +3,15 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{Backup, BackupOutput, charters, check_entries, decode_base, last_dropped};
+use super::verify::read_origin;
+use super::{Backup, BackupOutput, charters, check_entries, copied_base, decode_base, last_dropped};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::kafka::CatalogAlignment;
-use crate::log::record::{self, RecordHeader, WriterState, encode_base};
-use crate::types::{Charter, ClusterId, Index, NodeId, ShardId};
+use crate::log::record::{self, RecordHeader, RecordRef, WriterState, encode_base};
+use crate::types::{Charter, ClusterId, EntryId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
+use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
 
 /// Attempts to copy entries that the log drops meanwhile.
 const ATTEMPTS: u32 = 10;
@@ -56,9 +58,19 @@ impl From<String> for Failure {
 /// If a shard has no leader, the node cannot be reached or lacks committed entries for a deadline, its checkpoint is
 /// damaged, or a file cannot be written. The error says which. The directory is then empty.
 pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
+    write_attempts(source, directory, false)
+}
+
+/// Like [`write()`], for a backup that steps continue. Its streams begin after the checkpoint, and it has only the
+/// cluster's own entries.
+pub(crate) fn write_for_series(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
+    write_attempts(source, directory, true)
+}
+
+fn write_attempts(source: &BackupSource, directory: &Path, is_continued: bool) -> Result<Backup, String> {
     let mut bases = Vec::new();
     for attempt in 0..ATTEMPTS {
-        match write_once(source, attempt, &mut bases, BackupOutput::create(directory)?) {
+        match write_once(source, attempt, is_continued, &mut bases, BackupOutput::create(directory)?) {
             Ok(backup) => return Ok(backup),
             Err(Failure::Other(what)) => return Err(what),
             Err(Failure::Dropped) => {}
@@ -74,12 +86,12 @@ pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> 
 pub(super) fn write_once(
     source: &BackupSource,
     attempt: u32,
+    is_continued: bool,
     bases: &mut Vec<Index>,
     mut output: BackupOutput,
 ) -> Result<Backup, Failure> {
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
-    // The checkpoint comes first: it must cover no entry that the backup lacks. Shard 0 is the next, because it says
-    // which epochs are closed, and the ends of these epochs are in the other shards.
+    // The checkpoint comes first: it must cover no entry that the backup lacks.
     let newest =
         source.checkpoints.as_ref().map(|store| store.check_standing().and_then(|()| store.newest())).transpose();
     let checkpoint = newest.map_err(|error| error.to_string())?.flatten();
@@ -89,7 +101,10 @@ pub(super) fn write_once(
     let deadline = source.cluster.deadline;
     output.charters = read_charters(client, source)?;
     let first_of_kafka = charters::first_of_kafka(&output.charters, source.first_reserved.0);
-    output.alignment = CatalogAlignment::new(first_of_kafka..client.shards());
+    if !is_continued {
+        output.alignment = CatalogAlignment::new(first_of_kafka..client.shards());
+    }
+    let origin = checkpoint.as_ref().map_or_else(|| Ok(CutOrigin::empty()), |it| read_origin(it.path()))?;
     let shards = (0..client.shards()).map(ShardId);
     for shard in shards.clone().skip(bases.len()) {
         let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
@@ -97,12 +112,25 @@ pub(super) fn write_once(
     }
     output.has_bundles = client.has_bundles(source.node);
     let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
-    let mut copy =
-        Copy { client, cluster, has_streams, node, attempt, bases, deadline, begun: Instant::now(), bytes: 0 };
+    let mut copy = Copy {
+        client,
+        cluster,
+        has_streams,
+        node,
+        attempt,
+        bases,
+        deadline,
+        begun: Instant::now(),
+        bytes: 0,
+        begins_at: is_continued.then_some(&origin),
+        copied: Vec::new(),
+    };
     for shard in shards {
-        let covered = checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
-        copy.copy_shard(&mut output, shard, needs_checkpoint.then_some(covered))?;
+        copy.copy_shard(&mut output, shard, needs_checkpoint.then_some(origin.covered(shard)))?;
+    }
+    if source.streams {
+        copy.even_out(&mut output, &origin)?;
     }
     // A shard may have got its owner meanwhile.
     output.charters = read_charters(client, source)?;
@@ -128,6 +156,15 @@ struct Copy<'a> {
     deadline: Duration,
     begun: Instant,
     bytes: u64,
+    /// The checkpoint after which the streams begin, unless they begin with the log.
+    begins_at: Option<&'a CutOrigin>,
+    copied: Vec<CopiedShard>,
+}
+
+struct CopiedShard {
+    base: CopiedBase,
+    last: EntryId,
+    landmarks: Vec<RecordHeader>,
 }
 
 impl Copy<'_> {
@@ -165,22 +202,63 @@ impl Copy<'_> {
         // The state in the base of a stream holds for every later base up to the entries that it includes.
         let scanned = StreamBase::decode(state).map_or(Index::ZERO, |stream| stream.scanned);
         let unneeded = if self.has_streams { unneeded.min(scanned) } else { unneeded };
-        if unneeded > last.index {
-            let state =
-                if self.has_streams { state.to_vec() } else { self.state_at(shard, unneeded, (last.index, state))? };
-            last = self.header_at(shard, unneeded)?.id();
+        let saved = self.begins_at.and_then(|origin| origin.state(shard));
+        let mut state = state.to_vec();
+        let mut before = unneeded.max(last.index);
+        if let Some(saved) = saved.filter(|saved| saved.position.is_open() && saved.scanned > before) {
+            before = saved.scanned;
+            state.clear();
+            saved.encode(&mut state);
+        } else if before > last.index && !self.has_streams {
+            state = self.state_at(shard, before, (last.index, &state))?;
+        }
+        if before > last.index {
+            last = self.header_at(shard, before)?.id();
             output.add_shard(last.index, &encode_base(self.cluster, shard, last, &state))?;
         } else {
             output.add_shard(last.index, &base.bytes)?;
         }
-        while last.index < end {
-            let records = self.read(shard, last.index.next(), READ_BYTES)?;
-            let len_bytes = check_entries(&records, shard, &mut last, end.0)
+        self.copied.push(CopiedShard { base: copied_base(last, &state, &charter), last, landmarks: Vec::new() });
+        self.copy_entries(output, shard, end)
+    }
+
+    fn copy_entries(&mut self, output: &mut BackupOutput, shard: ShardId, end: Index) -> Result<(), Failure> {
+        let at = shard.0 as usize;
+        while self.copied[at].last.index < end {
+            let records = self.read(shard, self.copied[at].last.index.next(), READ_BYTES)?;
+            let CopiedShard { last, landmarks, .. } = &mut self.copied[at];
+            let len_bytes = check_entries(&records, shard, last, end.0)
                 .map_err(|what| format!("node {} sends damaged entries: {what}", self.node))?;
             output.append(shard, &records[..len_bytes], last.index)?;
+            for RecordRef { header, .. } in
+                record::records(&records[..len_bytes]).flatten().filter(|_| self.has_streams)
+            {
+                if StreamCut::is_landmark(&header, landmarks.last()) {
+                    landmarks.push(header);
+                }
+            }
             self.pace(len_bytes);
         }
         Ok(())
+    }
+
+    /// Adds the newest entries to all shards, until a restore need not leave out any. An epoch may have ended while
+    /// they were copied one after another.
+    fn even_out(&mut self, output: &mut BackupOutput, origin: &CutOrigin) -> Result<(), Failure> {
+        let bases = Vec::from_iter(self.copied.iter().map(|shard| shard.base.clone()));
+        let mut rounds = 0..ATTEMPTS;
+        loop {
+            let mut cut = StreamCut::new(&bases, origin, None);
+            let landmarks = self.copied.iter().flat_map(|shard| &shard.landmarks);
+            landmarks.for_each(|&header| cut.apply(&RecordRef { header, payload: &[] }));
+            if cut.is_needless() || rounds.next().is_none() {
+                return Ok(cut.finish().map(drop).map_err(|error| format!("{error}; back up again"))?);
+            }
+            for shard in (0..bases.len() as u32).map(ShardId) {
+                let (_, end) = self.client.read_index(shard, self.deadline).map_err(|error| error.to_string())?;
+                self.copy_entries(output, shard, end)?;
+            }
+        }
     }
 
     /// Returns the state for a base after the entry `index`, in a log that begins after `before` with `base_state`.

@@ -52,7 +52,7 @@ fn further_attempt_keeps_all_entries_after_the_checkpoint() {
     let source = BackupSource { cluster: options, node: NODE, streams: false, checkpoints, first_reserved: ShardId(1) };
     let output = BackupOutput::create(&cluster.directory().join("backup")).unwrap();
     // Without a checkpoint, the third attempt keeps a quarter of the entries.
-    match write_once(&source, 2, &mut vec![Index::ZERO], output) {
+    match write_once(&source, 2, false, &mut vec![Index::ZERO], output) {
         Ok(backup) => assert_eq!(backup.shard[0].first, covered.next().0),
         Err(Failure::Other(what)) => panic!("{what}"),
         Err(Failure::Dropped) => panic!("the idle log has dropped entries"),

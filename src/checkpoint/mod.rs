@@ -50,7 +50,7 @@ use crate::types::{ClusterId, Index, ShardId, crc32c_append};
 use crate::watermark::replay::ReplayQueue;
 
 /// Name of the file with the state of the replica.
-const REPLICA: &str = "replica";
+pub(crate) const REPLICA: &str = "replica";
 
 /// Name of the file that lists the others.
 pub(crate) const MANIFEST: &str = "manifest";

@@ -31,6 +31,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Carriers", &["carrier_"]),
     ("Kafka", &["kafka_"]),
     ("Engines", &["engine_", "engines_", "streams_", "epoch_", "watermark_"]),
+    ("Backups", &["backup_"]),
 ];
 
 #[test]
@@ -67,6 +68,7 @@ fn text_with_every_metric() -> String {
     });
     let expiries = || vec![(String::new(), std::time::Duration::ZERO)];
     MetricRegistry::new(vec![lane], || (), put_every_family, String::new).with_expiries(expiries).metrics()
+        + &super::BackupFigures { current_at: std::time::UNIX_EPOCH, gaps: 0, failed_fulls: 0 }.render()
 }
 
 fn put_every_family(sink: &mut dyn MetricSink) {

@@ -26,6 +26,7 @@
 //! # The server
 //! One thread outside the lanes' cores runs hyper, within the bounds of [`ServerLimits`].
 
+mod backup;
 mod engine;
 mod families;
 mod health;
@@ -37,6 +38,7 @@ mod registry;
 mod server;
 mod text;
 
+pub(crate) use self::backup::BackupFigures;
 pub use self::families::{Family, MetricSink};
 pub(crate) use self::health::LaneVerdict;
 pub use self::lane_metrics::{LaneMetrics, LaneMetricsWriter};

@@ -57,6 +57,13 @@ pub(super) fn route<B>(request: &Request<B>, is_allowed: bool) -> Result<Endpoin
 }
 
 pub(super) fn render(registry: &MetricRegistry, page: Endpoint) -> PageResponse {
+    if let Some(figures) = &registry.backup {
+        let text = figures.lock().unwrap_or_else(std::sync::PoisonError::into_inner).render();
+        return match page {
+            Endpoint::Metrics => response(StatusCode::OK, text::CONTENT_TYPE, text),
+            _ => refusal(StatusCode::NOT_FOUND, "a backup has only the page /metrics\n"),
+        };
+    }
     let health = match page {
         Endpoint::Metrics => return response(StatusCode::OK, text::CONTENT_TYPE, registry.metrics()),
         Endpoint::Page => return response(StatusCode::OK, "text/html; charset=utf-8", include_str!("overview.html")),

@@ -1,9 +1,10 @@
 //! Requests the metrics of all lanes, and derives the node's health from them.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use super::BackupFigures;
 use super::families::{Family, MetricSink};
 use super::lane_metrics::LaneMetrics;
 use super::text::{Sample, render};
@@ -33,6 +34,8 @@ pub struct MetricRegistry {
     overview: Box<dyn Fn() -> String + Send>,
     /// Returns the time until the certificate of each client expires.
     client_expiries: Box<dyn Fn() -> Vec<(String, Duration)> + Send>,
+    /// Replaces all other metrics in the process of a backup.
+    pub(super) backup: Option<Arc<Mutex<BackupFigures>>>,
 }
 
 #[derive(Debug)]
@@ -61,7 +64,11 @@ impl MetricRegistry {
     ) -> MetricRegistry {
         let lanes = lanes.into_iter().map(|metrics| MonitoredLane { metrics, requested_at: None }).collect();
         let (wake, node_metrics, overview) = (Box::new(wake), Box::new(node_metrics), Box::new(overview));
-        MetricRegistry { lanes, wake, node_metrics, overview, client_expiries: Box::new(Vec::new) }
+        MetricRegistry { lanes, wake, node_metrics, overview, client_expiries: Box::new(Vec::new), backup: None }
+    }
+
+    pub(crate) fn of_backup(figures: Arc<Mutex<BackupFigures>>) -> MetricRegistry {
+        MetricRegistry { backup: Some(figures), ..MetricRegistry::new(Vec::new(), || (), |_| (), String::new) }
     }
 
     /// Adds the times until the certificates of clients expire.

@@ -4,6 +4,8 @@ use super::environment::{ClientInput, Environment, NodeInput, NodeState, SharedE
 use super::plan::US;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::types::{Access, Time};
+use crate::wire::client::Request;
+use crate::wire::frame::{FrameBuilder, FrameKind};
 
 const DELAY_NS_MAX: u64 = 400 * US;
 
@@ -123,5 +125,21 @@ impl Environment {
                 self.send_to_client(node, client, event);
             }
         }
+    }
+}
+
+impl Environment {
+    /// Sends a request for a client that keeps no state. Opens its connection to the node if it has none.
+    pub(super) fn send_request(&mut self, client: usize, node: usize, request: &Request<'_>, payload: &[u8]) {
+        let open = self.nodes[node].connections.iter().find(|(_, owner)| *owner == client).map(|(id, _)| *id);
+        let connection = open.unwrap_or(ClientId(self.next_connection));
+        if open.is_none() {
+            self.next_connection += 1;
+            self.nodes[node].connections.push((connection, client));
+            self.send_to_node(client, node, NodeInput::Opened(connection));
+        }
+        let mut frame = FrameBuilder::new(FrameKind::Request);
+        frame.push(&request.encode(), payload.len());
+        self.send_to_node(client, node, NodeInput::Frame(connection, [frame.finish(), payload].concat()));
     }
 }

@@ -149,6 +149,13 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
         further.run();
         run.add(&further.simulator);
     }
+    if run.violation.is_none() && plan.has_backups() {
+        let mut further = takeover::BackupRun::new(seed, options.verbose);
+        CURRENT.set(Some((seed, Rc::clone(&further.simulator.env))));
+        further.run();
+        run.add(&further.simulator);
+        run.counts.restores += further.simulator.env.borrow().oracle.counts.restores;
+    }
     CURRENT.set(None);
     run
 }

@@ -69,6 +69,8 @@
 #[cfg(feature = "node")]
 pub(crate) mod choice;
 pub mod control;
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) mod cut;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod encoding;
 pub mod epochs;

@@ -215,6 +215,11 @@ impl ReplayQueue {
         self.counters
     }
 
+    /// The highest stamp of a deferred entry.
+    pub(super) fn last_deferred(&self) -> Stamp {
+        self.queues.values().filter_map(|queue| Some(queue.entries.back()?.0)).max().unwrap_or_default()
+    }
+
     /// The size of all queues in bytes, with [`ENTRY_OVERHEAD_BYTES`] for each entry.
     pub fn deferred_bytes(&self) -> usize {
         self.queues.values().map(|queue| queue.bytes).sum()

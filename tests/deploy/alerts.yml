@@ -188,3 +188,31 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: plimsoll, instance: b, lane: "0", shard: "0" }
             exp_annotations: { summary: "b lacks 36000 entries of shard 0." }
+  # A backup has each of its problems.
+  - interval: 5s
+    input_series:
+      - { series: 'plimsoll_backup_lag_seconds{job="backup-plimsoll", instance="a"}', values: "0+5x72" }
+      - { series: 'up{job="backup-plimsoll", instance="a"}', values: "0x72" }
+      - { series: 'plimsoll_backup_gaps_total{job="backup-plimsoll", instance="a"}', values: "0x10 1x60" }
+      - { series: 'plimsoll_backup_full_failures{job="backup-plimsoll", instance="a"}', values: "3x72" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: PlimsollBackupLags
+        exp_alerts:
+          - exp_labels: { severity: warning, job: backup-plimsoll, instance: a }
+            exp_annotations: { summary: "The backup at a lacks the commits of over a minute. Its log has the cause." }
+      - eval_time: 3m
+        alertname: PlimsollBackupDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: backup-plimsoll, instance: a }
+            exp_annotations: { summary: "The backup at a does not answer. Start it before the log overtakes it." }
+      - eval_time: 3m
+        alertname: PlimsollBackupGap
+        exp_alerts:
+          - exp_labels: { severity: warning, job: backup-plimsoll, instance: a }
+            exp_annotations: { summary: "The backup at a has missed entries. `plimsoll backup --moments` shows the gap." }
+      - eval_time: 3m
+        alertname: PlimsollFullBackupFails
+        exp_alerts:
+          - exp_labels: { severity: warning, job: backup-plimsoll, instance: a }
+            exp_annotations: { summary: "The backup at a cannot add a full backup. Its log has the cause." }

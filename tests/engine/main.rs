@@ -15,6 +15,7 @@ mod processes;
 mod replicas;
 mod restart;
 mod seccomp;
+mod series;
 mod streams;
 mod strict;
 #[path = "../support/mod.rs"]

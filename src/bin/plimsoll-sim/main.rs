@@ -58,6 +58,9 @@ struct Arguments {
     /// Runs only the seeds that also run an operator who changes files and charters
     #[arg(long)]
     charters: bool,
+    /// Runs only the seeds that also restore a backup of an engine's cluster
+    #[arg(long)]
+    backups: bool,
     /// Runs only the seeds whose takeover packs bundles
     #[arg(long)]
     bundles: bool,
@@ -392,10 +395,11 @@ type PlanFilter = fn(&Plan) -> bool;
 
 /// Returns the filters that the flags have chosen.
 fn filters(arguments: &Arguments) -> Vec<PlanFilter> {
-    let all: [(bool, PlanFilter); 10] = [
+    let all: [(bool, PlanFilter); 11] = [
         (arguments.takeovers, Plan::has_takeover),
         (arguments.lanes, Plan::has_lanes),
         (arguments.charters, Plan::has_charters),
+        (arguments.backups, Plan::has_backups),
         (arguments.bundles, Plan::has_bundles),
         (arguments.stores, |plan| plan.stores.is_some()),
         (arguments.sectors, |plan| plan.loses_sectors),

@@ -1,4 +1,8 @@
-//! `plimsoll backup` and `plimsoll restore`.
+//! `plimsoll backup`.
+
+mod progress;
+mod restore;
+mod series;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,10 +13,12 @@ use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::client::Client;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::log::Reclaim;
+use plimsoll::node::Config;
 use plimsoll::node::survivor::{self, SurvivorOptions};
-use plimsoll::node::{Config, Node};
 use plimsoll::types::{KeepRule, ShardId};
 
+use self::progress::with_progress;
+pub(crate) use self::restore::{RestoreArguments, restore};
 use crate::common::{counted, print_error};
 
 #[derive(Args, Debug)]
@@ -31,21 +37,14 @@ pub(crate) struct BackupArguments {
     /// Check every byte of the existing backup in the directory, and write nothing
     #[arg(long, conflicts_with_all = ["config", "from", "committed_only"])]
     verify: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct RestoreArguments {
-    /// Directory with the backup
-    directory: PathBuf,
-    /// Configuration of the new node. Its cluster needs a new name
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Overwrite the block devices for the log, whatever they hold
-    #[arg(long)]
-    format: bool,
-    /// Check that the configuration suits the backup, say how much capacity that needs, and write nothing
-    #[arg(long)]
-    dry_run: bool,
+    /// List the times and stamps that `restore --through` accepts for the backup in the directory
+    #[arg(long, conflicts_with_all = ["config", "from", "committed_only", "verify"])]
+    moments: bool,
+    /// List the moments as JSON
+    #[arg(long, requires = "moments", conflicts_with_all = ["config", "from", "verify", "follow"])]
+    json: bool,
+    #[command(flatten)]
+    following: series::FollowArguments,
 }
 
 /// Deadline of each request. A node that is behind may need some time.
@@ -55,10 +54,16 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const LEADER_DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, CommandError> {
+    if arguments.moments || arguments.verify && backup::is_series(&arguments.directory) {
+        return series::list(&arguments.directory, arguments.verify, arguments.json);
+    }
     if arguments.verify {
         return verify(&arguments.directory);
     }
     let config = crate::places::load_node(arguments.config.as_deref())?;
+    if arguments.following.follow {
+        return series::follow(&arguments.following, &config, &arguments.directory);
+    }
     if !arguments.from.is_empty() {
         return back_up_stopped(arguments, &config);
     }
@@ -74,6 +79,10 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
             config.data_dir.display()
         )));
     }
+    print_error(&format!(
+        "warning: the backup may be stale: node {} is stopped, and no leader confirms that it has all commits",
+        config.node
+    ));
     back_up_stopped(arguments, &config)
 }
 
@@ -100,12 +109,13 @@ fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, C
         Some(CheckpointStore::new(config.checkpoints())).filter(|it| needs_checkpoints || has_checkpoint(it));
     let first_reserved = config.first_reserved_shard();
     let source = BackupSource { cluster, node: config.node_id(), streams, checkpoints, first_reserved };
-    let written = backup::write(&source, directory).or_else(|why| {
+    let write = |source: &BackupSource| with_progress("backing up", || backup::write(source, directory));
+    let written = write(&source).or_else(|why| {
         if needs_checkpoints || source.checkpoints.is_none() {
             return Err(why);
         }
         // This log also drops entries that no checkpoint covers.
-        let backup = backup::write(&BackupSource { checkpoints: None, ..source.clone() }, directory)?;
+        let backup = write(&BackupSource { checkpoints: None, ..source.clone() })?;
         print_error(&format!("warning: the backup has no checkpoint, so an engine may not start from it: {why}"));
         Ok(backup)
     });
@@ -124,9 +134,16 @@ fn back_up_stopped(arguments: &BackupArguments, config: &Config) -> Result<Comma
     let mut options = SurvivorOptions::default();
     options.places.clone_from(&arguments.from);
     options.committed_only = arguments.committed_only;
-    let (backup, stopped) = survivor::back_up(config, &options, &arguments.directory).map_err(CommandError)?;
+    let (backup, stopped) = with_progress("backing up", || survivor::back_up(config, &options, &arguments.directory))
+        .map_err(CommandError)?;
     print_line(&format!("backed up {} in {:.1?}", describe(&backup), begun.elapsed()));
     print_stopped(&backup, &stopped);
+    if backup.streams
+        && let Some(flaw) = backup::verify(&arguments.directory).map_err(CommandError)?.flaw
+    {
+        print_error(&format!("{flaw}; back up another disk, or import the backup's checkpoint"));
+        return Ok(CommandResult::Failed);
+    }
     if stopped.damage.is_empty() {
         return Ok(CommandResult::Passed);
     }
@@ -136,8 +153,10 @@ fn back_up_stopped(arguments: &BackupArguments, config: &Config) -> Result<Comma
 
 fn verify(directory: &Path) -> Result<CommandResult, CommandError> {
     std::fs::read_dir(directory).map_err(CommandError::context(directory.display()))?;
-    match backup::verify(directory) {
+    let verified = with_progress("checking the backup", || backup::verify(directory));
+    match verified.and_then(|verified| verified.flaw.clone().map_or(Ok(verified), Err)) {
         Ok(verified) => {
+            verified.omissions.iter().for_each(|what| print_error(&format!("warning: in a restore, {what}")));
             let made = made_at(directory);
             print_line(&format!("backup {:016x} is sound: {}{made}", verified.digest, describe(&verified.backup)));
             if let Some(stopped) = &verified.stopped {
@@ -150,35 +169,6 @@ fn verify(directory: &Path) -> Result<CommandResult, CommandError> {
             Ok(CommandResult::Failed)
         }
     }
-}
-
-pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, CommandError> {
-    let begun = Instant::now();
-    let config = crate::places::load_node(arguments.config.as_deref())?;
-    let stopped = StoppedNode::load(&arguments.directory).map_err(CommandError)?;
-    let enough_mib = Node::plan_restore(&arguments.directory, &config).map_err(CommandError)?;
-    let capacity_mib = config.log.segments_max().map(|segments| segments * config.log.segment_mib);
-    let is_enough = capacity_mib.is_none_or(|capacity_mib| capacity_mib >= enough_mib);
-    let made = made_at(&arguments.directory);
-    if arguments.dry_run || !is_enough {
-        let has = capacity_mib.map_or("that of its device".to_owned(), |mib| format!("{mib} MiB"));
-        print_line(&format!("the backup{made} needs a log.capacity_mib of up to {enough_mib}; this node has {has}"));
-    }
-    if arguments.dry_run {
-        return Ok(if is_enough { CommandResult::Passed } else { CommandResult::Failed });
-    }
-    let backup = Node::restore(&arguments.directory, &config, arguments.format).map_err(CommandError)?;
-    print_line(&format!(
-        "restored {}{made} in {:.1?} to {}. Start node {} when all nodes of the cluster are restored",
-        describe(&backup),
-        begun.elapsed(),
-        config.data_dir.display(),
-        config.node
-    ));
-    if let Some(stopped) = &stopped {
-        print_stopped(&backup, stopped);
-    }
-    Ok(CommandResult::Passed)
 }
 
 fn made_at(directory: &Path) -> String {

@@ -3,13 +3,17 @@
 mod transactions;
 
 use std::io::{self, BufWriter, Write};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use plimsoll::backup;
 use plimsoll::client::{Client, ClientError, ClientOptions, CommittedRecord, Reader};
 use plimsoll::types::{Index, NodeId, ShardId, Stamp};
 use serde_json::json;
 
+pub(crate) use self::transactions::parse_stamp;
 use crate::common::{ClusterArgs, insert_bytes, print_error};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt};
 
@@ -33,8 +37,11 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["shard", "from"])]
     transactions: bool,
     /// First stamp to read with --transactions [default: the first from which the log has all transactions]
-    #[arg(long, value_name = "EPOCH/TIMESTAMP", requires = "transactions", value_parser = transactions::parse_stamp)]
+    #[arg(long, value_name = "EPOCH/TIMESTAMP", requires = "transactions", value_parser = parse_stamp)]
     from_stamp: Option<Stamp>,
+    /// Read the backup in this directory instead of a cluster
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["node", "follow", "stale", "config", "members"])]
+    backup: Option<PathBuf>,
     /// Continue with records that are committed later
     #[arg(long)]
     follow: bool,
@@ -70,11 +77,14 @@ enum OutputFormat {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    let options = arguments.target.options_with(arguments.node.as_slice())?;
+    let options = || arguments.target.options_with(arguments.node.as_slice());
     let mut out = BufWriter::with_capacity(256 << 10, io::stdout().lock());
-    let copied = if arguments.transactions {
-        transactions::copy(arguments, &options, &interrupt, &mut out)
+    let copied = if let Some(directory) = &arguments.backup {
+        copy_backup(arguments, directory, &interrupt, &mut out)
+    } else if arguments.transactions {
+        transactions::copy(arguments, &options()?, &interrupt, &mut out)
     } else {
+        let options = options()?;
         let mut next = Index(arguments.from.unwrap_or(1));
         copy(arguments, &mut open(arguments, &options, next)?, &mut next, &options, &interrupt, &mut out)
     };
@@ -87,6 +97,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         Ok(()) if interrupt.is_set() && !arguments.follow => Ok(CommandResult::Failed),
         Ok(()) => Ok(CommandResult::Passed),
     }
+}
+
+/// Copies the records or the transactions of a backup to `out`. The inner result is the error of a write.
+fn copy_backup(
+    arguments: &Arguments,
+    directory: &Path,
+    interrupt: &Interrupt,
+    out: &mut impl Write,
+) -> Result<io::Result<()>, CommandError> {
+    let mut written = Ok(());
+    let mut go_on = |result: io::Result<()>| {
+        written = result;
+        if written.is_err() || interrupt.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    let format = arguments.format();
+    let read = if arguments.transactions {
+        backup::read_transactions(directory, arguments.from_stamp, |it| go_on(transactions::write(out, format, it)))
+    } else {
+        backup::read_records(directory, ShardId(arguments.shard), arguments.from.map(Index), |it| {
+            go_on(write(out, format, it))
+        })
+    };
+    read.map(|()| written).map_err(CommandError::new)
 }
 
 /// Opens the reader of the shard, and warns if its records are an engine's.

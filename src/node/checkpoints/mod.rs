@@ -31,6 +31,7 @@ use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
 use super::tls::credentials::SharedSecurity;
+use crate::address::Address;
 use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, MANIFEST};
 use crate::config::Config;
 use crate::identity::Identity;
@@ -128,6 +129,23 @@ impl CheckpointThreads {
         self.threads.push(thread);
         Ok(())
     }
+}
+
+/// Fetches the newest checkpoint of a peer into an empty store, for a node that need not run. Returns that peer.
+pub(super) fn fetch_newest(
+    config: &Config,
+    peers: Vec<(NodeId, Address)>,
+    store: CheckpointStore,
+) -> Result<NodeId, String> {
+    let security = SharedSecurity::load(config).map_err(|error| error.to_string())?;
+    std::fs::create_dir_all(store.directory()).at("create", store.directory()).map_err(|error| error.to_string())?;
+    let need = CheckpointNeed::replacing(vec![Index::ZERO; config.shards as usize]);
+    let fetched =
+        Fetcher::new(super::store::identity::of_visitor(config), peers, store, security).fetch(&need, &mut |pause| {
+            std::thread::park_timeout(pause);
+            true
+        });
+    fetched.map(|(_, peer)| peer).map_err(|error| error.to_string())
 }
 
 /// Creates the directory of the checkpoints. With `engine.socket`, opens it to the users who may attach.

@@ -5,20 +5,22 @@ mod import;
 mod log_writer;
 
 use std::fs::{self, File};
+use std::io;
 use std::path::Path;
-use std::{io, iter};
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
 use self::log_writer::write_log;
 use super::Node;
 use super::store::devices::ClaimedDevices;
-use crate::backup::{self, Backup, BackupReader, CHECKPOINT, VerifiedBackup};
+use crate::backup::series::BackupSeries;
+use crate::backup::{Backup, BackupError, BackupImage, Moment};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::compat::charter::derive_purpose;
 use crate::config::Config;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
-use crate::types::{EntryId, LaneId, Purpose, ShardId, StoreId};
+use crate::logging::{Level, log};
+use crate::types::{LaneId, Purpose, ShardId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -32,14 +34,14 @@ impl Node {
     /// has no room for it, or a file cannot be read or written. No node starts on an incomplete directory, and the next
     /// restore accepts it.
     pub fn restore(directory: &Path, config: &Config, may_format: bool) -> Result<Backup, String> {
-        Node::plan_restore(directory, config)?;
-        let restored = RestoredDirectory::begin(config).map_err(|error| error.to_string())?;
-        let verified = fill(directory, config, restored.store, may_format).inspect_err(|_| {
-            // The next restore tries again, and reports a failure.
-            let _ = restored.clear(Some(config.cluster_id()));
-        })?;
-        restored.finish(config, verified.digest, verified.backup.checksum()).map_err(|error| error.to_string())?;
-        Ok(verified.backup)
+        let plan = RestorePlan::new(directory, None, config).map_err(|error| error.to_string())?;
+        plan.image
+            .omissions
+            .iter()
+            .chain(&plan.image.flaw)
+            .for_each(|what| log(Level::Warning, format_args!("{what}")));
+        plan.write(may_format).map_err(|error| error.to_string())?;
+        Ok(plan.image.backup)
     }
 
     /// Checks that a configuration suits the backup in `directory`, and changes nothing. Returns a `log.capacity_mib`
@@ -48,11 +50,54 @@ impl Node {
     /// # Errors
     /// If the configuration does not fit the backup, or the backup cannot be read.
     pub fn plan_restore(directory: &Path, config: &Config) -> Result<u64, String> {
-        config.check().map_err(|error| error.to_string())?;
-        let backup = Backup::load(directory)?;
-        check_config(&backup, config)?;
-        check_kafka_shards(directory, &backup, config)?;
-        Ok(capacity_mib(&backup, config))
+        RestorePlan::new(directory, None, config).map(|plan| plan.enough_mib).map_err(|error| error.to_string())
+    }
+}
+
+/// A moment of a backup that suits a node's configuration.
+#[derive(Debug)]
+pub struct RestorePlan {
+    /// The content of the moment.
+    pub image: BackupImage,
+    /// A `log.capacity_mib` that is enough. A smaller one may do if the backup has released entries.
+    pub enough_mib: u64,
+    config: Config,
+}
+
+impl RestorePlan {
+    /// Finds and checks a moment of the backup in `directory`, or its last moment. Changes nothing.
+    ///
+    /// # Errors
+    /// If the configuration does not suit the backup, or the backup lacks the moment or is damaged.
+    pub fn new(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
+        config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
+        // A wrong configuration need not wait until every byte is read.
+        let manifest = match BackupSeries::find(directory) {
+            Some(series) => series.fulls()?.into_iter().find_map(|full| Backup::load(&series.full_path(full)).ok()),
+            None => Some(Backup::load(directory)?),
+        };
+        manifest.map_or(Ok(()), |backup| check_config(&backup, config)).map_err(BackupError::Unsuitable)?;
+        let image = BackupImage::open(directory, through).map_err(|error| match error {
+            BackupError::Files(what) => BackupError::Files(format!("{what}; restore another copy, or another backup")),
+            error => error,
+        })?;
+        let checked = check_config(&image.backup, config).and_then(|()| check_kafka_shards(&image, config));
+        checked.map_err(BackupError::Unsuitable)?;
+        Ok(RestorePlan { enough_mib: capacity_mib(&image.backup, config), image, config: config.clone() })
+    }
+
+    /// Makes the node's data directory, like [`Node::restore`].
+    ///
+    /// # Errors
+    /// If the data directory is not empty, the log has no room, or a file cannot be read or written.
+    pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
+        let RestorePlan { image, config, .. } = self;
+        let restored = RestoredDirectory::begin(config).map_err(|error| error.to_string())?;
+        fill(image, config, restored.store, may_format).inspect_err(|_| {
+            // The next restore tries again, and reports a failure.
+            let _ = restored.clear(Some(config.cluster_id()));
+        })?;
+        Ok(restored.finish(config, image.digest, image.backup.checksum()).map_err(|error| error.to_string())?)
     }
 }
 
@@ -70,13 +115,13 @@ fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
 
 /// Refuses more shards after Kafka's catalog, which the gateway looks for only in the last shard. Refuses to reserve a
 /// shard for Kafka that other clients use, because the node would not start.
-fn check_kafka_shards(directory: &Path, backup: &Backup, config: &Config) -> Result<(), String> {
-    let charters = backup::charters::load(directory, backup)?;
+fn check_kafka_shards(image: &BackupImage, config: &Config) -> Result<(), String> {
+    let charters = image.charters();
     let is_kafka = |shard: u32| match charters[shard as usize].purpose {
         purpose if purpose.is_kafka() => Ok(Some(true)),
-        _ => find_purpose(directory, backup, ShardId(shard)).map(|found| found.map(Purpose::is_kafka)),
+        _ => find_purpose(image, ShardId(shard)).map(|found| found.map(Purpose::is_kafka)),
     };
-    let shards = backup.shard.len() as u32;
+    let shards = image.backup.shard.len() as u32;
     if (1..config.shards).contains(&shards) && is_kafka(shards - 1)? == Some(true) {
         return Err(format!(
             "the backup has Kafka's catalog in its last shard, and with shards = {} the gateway would lose all topics \
@@ -97,8 +142,8 @@ fn check_kafka_shards(directory: &Path, backup: &Backup, config: &Config) -> Res
 }
 
 /// Returns the purpose that a shard's entries show, or `None` if nobody uses it.
-fn find_purpose(directory: &Path, backup: &Backup, shard: ShardId) -> Result<Option<Purpose>, String> {
-    let copy = open_shard(directory, backup, shard)?;
+fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, String> {
+    let copy = open_shard(image, shard);
     let mut writer = WriterState::of_base(&copy.state);
     let mut last = None;
     for piece in copy.pieces {
@@ -112,48 +157,31 @@ fn find_purpose(directory: &Path, backup: &Backup, shard: ShardId) -> Result<Opt
         }
     }
     let last = last.map(|(_, payload)| payload);
-    Ok(derive_purpose(shard, backup.shard.len() as u32, writer != WriterState::Plain, last.as_deref()))
+    Ok(derive_purpose(shard, image.backup.shard.len() as u32, writer != WriterState::Plain, last.as_deref()))
 }
 
-/// Writes the logs and the checkpoint. Formats no device before the whole backup has been verified.
-fn fill(directory: &Path, config: &Config, store: StoreId, may_format: bool) -> Result<VerifiedBackup, String> {
+/// Writes the logs and the checkpoint.
+fn fill(image: &BackupImage, config: &Config, store: StoreId, may_format: bool) -> Result<(), String> {
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
-    let verified =
-        backup::verify(directory).map_err(|what| format!("{what}; restore another copy, or another backup"))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        let written = write_log(config, lane, &devices, |shard| open_shard(directory, &verified.backup, shard));
-        written.map_err(|failure| match failure {
+        write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard))).map_err(|failure| match failure {
             RestoreFailure::Full { .. } => {
-                format!("{} to {}", String::from(failure), capacity_mib(&verified.backup, config))
+                format!("{} to {}", String::from(failure), capacity_mib(&image.backup, config))
             }
             RestoreFailure::Other(what) => what,
         })?;
     }
-    super::store::charters::write_restored(config, &backup::charters::load(directory, &verified.backup)?)
+    super::store::charters::write_restored(config, &image.charters())
         .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
-    if verified.backup.checkpoint {
-        restore_checkpoint(&directory.join(CHECKPOINT), config)?;
-    }
-    Ok(verified)
+    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))
 }
 
-fn open_shard(
-    directory: &Path,
-    backup: &Backup,
-    shard: ShardId,
-) -> Result<ShardCopy<impl Iterator<Item = Result<Vec<u8>, String>> + use<>>, String> {
-    let is_new = shard.0 as usize >= backup.shard.len();
-    let opened = (!is_new).then(|| BackupReader::open(directory, backup, shard)).transpose()?;
-    let (mut reader, before, state) = match opened {
-        Some((reader, before, state)) => (Some(reader), before, state),
-        None => (None, EntryId::default(), Vec::new()),
-    };
-    let pieces = iter::from_fn(move || {
-        let mut records = Vec::new();
-        reader.as_mut()?.next_entries(&mut records).map(|()| (!records.is_empty()).then_some(records)).transpose()
-    });
-    Ok(ShardCopy { before, state, pieces })
+/// Opens a shard of the backup, or a further shard.
+fn open_shard(image: &BackupImage, shard: ShardId) -> ShardCopy<impl Iterator<Item = Result<Vec<u8>, String>>> {
+    let held = ((shard.0 as usize) < image.backup.shard.len()).then_some(shard);
+    let (before, state) = held.map(|shard| image.base(shard)).unwrap_or_default();
+    ShardCopy { before, state: state.to_vec(), pieces: held.into_iter().flat_map(|shard| image.pieces(shard)) }
 }
 
 fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {

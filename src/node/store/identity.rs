@@ -293,6 +293,19 @@ fn cluster_settings(config: &Config, first_voters: &[NodeId]) -> ClusterSettings
     settings.with_bundles(config.engine.bundles)
 }
 
+/// Returns the identity with which a node's configuration alone fetches a checkpoint.
+pub(crate) fn of_visitor(config: &Config) -> Identity {
+    Identity {
+        cluster: config.cluster_id(),
+        node: config.node_id(),
+        store: new_store(true),
+        incarnation: Incarnation::UNKNOWN,
+        lane: LaneId(0),
+        lanes: config.lanes,
+        settings: cluster_settings(config, &[]),
+    }
+}
+
 /// File that marks a directory that is being made from a backup.
 pub(crate) const RESTORING: &str = "restoring";
 

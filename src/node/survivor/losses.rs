@@ -156,8 +156,7 @@ impl ShardPlan {
             .collect();
         if self.is_stream && self.lost.iter().any(|lost| lost.end > unneeded.next().0 && lost.start <= self.end.0) {
             losses.push(format!(
-                "shard {shard} cannot end before its loss, so no engine will start from this backup; begin a new cluster \
-                 from the engine's files in the checkpoint, with `plimsoll import`"
+                "a restore ends shard {shard} before its loss; `plimsoll read --backup` shows the later records"
             ));
         }
         for entries in self.found.uncertain.iter().filter(|entries| entries.end > unneeded.next().0) {
@@ -226,7 +225,7 @@ mod tests {
             plan.add_loss(Term(1), 5..6);
             plan.end_stream_at_loss(Index(covered));
             let losses = plan.describe_losses(Index(covered));
-            assert_eq!(losses.iter().any(|it| it.contains("no engine will start")), is_reported, "{losses:?}");
+            assert_eq!(losses.iter().any(|it| it.contains("a restore ends")), is_reported, "{losses:?}");
         }
     }
 }

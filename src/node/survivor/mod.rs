@@ -10,15 +10,17 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use self::losses::ShardPlan;
-use crate::backup::{self, Backup, BackupOutput, EpochCut, StoppedNode, StoppedShard, charters};
+use crate::backup::{self, Backup, BackupOutput, StoppedNode, StoppedShard, charters};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::config::Config;
 use crate::io::pool::BufferPool;
 use crate::kafka::CatalogAlignment;
+use crate::log::record::RecordRef;
 use crate::log::salvage::{SalvagedEntry, SalvagedLog};
 use crate::log::{LogOptions, Reclaim};
 use crate::node::store::verify::{self, ReadOnlyDisk, ReadOnlyLog, StoppedDirectory};
 use crate::types::{Charter, Index, KeepRule, LaneId, ShardId};
+use crate::watermark::cut::{CutOrigin, StreamCut};
 
 /// Options of [`back_up`].
 #[derive(Clone, Debug, Default)]
@@ -209,22 +211,23 @@ fn cut_epochs(logs: &mut [SalvagedLog<ReadOnlyDisk>], streams: &mut [ShardPlan])
     if streams.len() < 2 {
         return Ok(());
     }
-    let mut cut = EpochCut::default();
-    for stream in &*streams {
-        cut.add_stream(&stream.base())?;
-    }
+    let bases =
+        Vec::from_iter(streams.iter().map(|it| backup::copied_base(it.before, &it.found.state, &it.found.charter)));
+    let mut cut = StreamCut::new(&bases, &CutOrigin { covered: Vec::new(), replica: None }, None);
     for log in logs {
         log.each_entry(|shard, entry| {
             if let SalvagedEntry::Whole(header, _) = entry
                 && streams.get(shard.0 as usize).is_some_and(|stream| stream.has(header.index))
             {
-                cut.apply(header);
+                cut.apply(&RecordRef { header: *header, payload: &[] });
             }
             Ok(())
         })?;
     }
-    for (stream, limit) in streams.iter_mut().zip(cut.ends()) {
-        stream.end = limit.unwrap_or(stream.end);
+    for ((stream, base), omitted) in streams.iter_mut().zip(&bases).zip(cut.first_omitted()) {
+        // Only a restore can end a stream before the state in its base.
+        stream.end =
+            omitted.map_or(stream.end, |omitted| omitted.max(base.state.scanned.next()).previous().min(stream.end));
     }
     Ok(())
 }

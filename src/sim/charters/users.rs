@@ -4,12 +4,9 @@
 use core::sync::atomic::Ordering;
 
 use super::CharterRun;
-use crate::io::ClientId;
 use crate::log::record::{STATE_SESSION, payload_crc};
-use crate::sim::environment::NodeInput;
 use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp};
 use crate::wire::client::{CharterChange, Outcome, Request, StreamRequest, SubmitRequest};
-use crate::wire::frame::{FrameBuilder, FrameKind};
 
 /// A stream beside an engine, and otherwise an open shard.
 const STREAM: ShardId = ShardId(0);
@@ -153,15 +150,6 @@ impl CharterRun {
             _ => &[],
         };
         let client = if shard >= PARTITION && !payload.is_empty() { GATEWAY_CLIENT } else { USER_CLIENT };
-        let open = env.nodes[node].connections.iter().find(|(_, owner)| *owner == client).map(|(id, _)| *id);
-        let connection = open.unwrap_or(ClientId(env.next_connection));
-        if open.is_none() {
-            env.next_connection += 1;
-            env.nodes[node].connections.push((connection, client));
-            env.send_to_node(client, node, NodeInput::Opened(connection));
-        }
-        let mut frame = FrameBuilder::new(FrameKind::Request);
-        frame.push(&request.encode(), payload.len());
-        env.send_to_node(client, node, NodeInput::Frame(connection, [frame.finish(), payload].concat()));
+        env.send_request(client, node, &request, payload);
     }
 }

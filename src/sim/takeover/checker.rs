@@ -130,6 +130,13 @@ impl SimTables {
 }
 
 impl TakeoverChecker {
+    /// Returns the checker of a restored cluster, which must have the applied records up to a stamp, and no others.
+    pub(super) fn restored_through(&self, last: Stamp) -> TakeoverChecker {
+        let history = Vec::from_iter(self.history.iter().copied().take_while(|stamp| *stamp <= last));
+        let issued = history.iter().map(|stamp| (*stamp, self.issued[stamp])).collect();
+        TakeoverChecker { issued, history, ..TakeoverChecker::default() }
+    }
+
     pub(super) fn on_submit(
         &mut self,
         process: u64,

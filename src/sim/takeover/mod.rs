@@ -5,6 +5,7 @@
 //! record, and all engines must apply it. That engine then fails beside its running node, and the same must happen
 //! again, without the help of an election.
 
+mod backups;
 mod checker;
 mod connection;
 mod divergence;
@@ -23,6 +24,7 @@ mod transcripts;
 use std::ops::Range;
 use std::time::Duration;
 
+pub(super) use self::backups::BackupRun;
 use self::checker::TakeoverChecker;
 use self::divergence::TableFlaws;
 pub(super) use self::lanes::LaneSimulators;

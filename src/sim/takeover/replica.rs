@@ -52,7 +52,7 @@ impl SavedTables {
         SavedTables { applied, replay: bytes }
     }
 
-    fn replay(&self, bytes_max: usize) -> ReplayQueue {
+    pub(super) fn replay(&self, bytes_max: usize) -> ReplayQueue {
         ReplayQueue::decode(&self.replay, bytes_max).expect("the state was encoded here")
     }
 }

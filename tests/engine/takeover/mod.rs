@@ -29,6 +29,7 @@ mod fixture;
 mod host;
 mod import;
 mod many_streams;
+mod moments;
 mod origins;
 mod owned;
 mod process;

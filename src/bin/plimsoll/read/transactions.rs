@@ -12,7 +12,7 @@ use super::{Arguments, OutputFormat, write_payload};
 use crate::common::{insert_bytes, print_error};
 
 /// Parses a stamp as messages show it.
-pub(super) fn parse_stamp(text: &str) -> Result<Stamp, &'static str> {
+pub(crate) fn parse_stamp(text: &str) -> Result<Stamp, &'static str> {
     let parse = |(epoch, timestamp): (&str, &str)| {
         Some(Stamp::new(Epoch(epoch.parse().ok()?), Timestamp(timestamp.parse().ok()?)))
     };
@@ -98,7 +98,7 @@ fn advise(error: &TransactionReadError, next: Option<Stamp>) -> CommandError {
     }
 }
 
-fn write(out: &mut impl Write, output: OutputFormat, transaction: &SafeTransaction<'_>) -> io::Result<()> {
+pub(super) fn write(out: &mut impl Write, output: OutputFormat, transaction: &SafeTransaction<'_>) -> io::Result<()> {
     let SafeTransaction { stream, stamp: Stamp { epoch, timestamp }, bytes, .. } = *transaction;
     match output {
         OutputFormat::Raw | OutputFormat::Lines => {}

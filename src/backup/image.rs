@@ -1,0 +1,136 @@
+//! The logs with which the nodes of a restored cluster begin.
+
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use super::content::BackupContent;
+use super::verify::ContentDigest;
+use super::{Backup, CHECKPOINT, charters};
+use crate::kafka::CatalogAlignment;
+use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
+use crate::watermark::cut::ShardCut;
+
+/// One moment of a backup, of which every byte was checked.
+#[derive(Debug)]
+pub struct BackupImage {
+    /// The entries of each shard.
+    pub backup: Backup,
+    /// Identifies the content. Only nodes with the same digest form a cluster.
+    pub digest: u64,
+    /// A time at which all entries were committed. A backup of an earlier release may have none.
+    pub time: Option<SystemTime>,
+    /// The stamp up to which the engines get all safe transactions.
+    pub stamp: Option<Stamp>,
+    /// Sentences on the parts of the backup that are left out, although no moment has asked for that.
+    pub omissions: Vec<String>,
+    /// The reason why no engine will lead, if the streams cannot end at one moment. They are then whole.
+    pub flaw: Option<String>,
+    content: BackupContent,
+    cuts: Vec<ShardCut>,
+}
+
+impl BackupImage {
+    /// Cuts the content. `through` is the stamp with which it was opened.
+    pub(super) fn new(content: BackupContent, through: Option<Stamp>) -> Result<BackupImage, String> {
+        let cuts = content.cut.finish().map_err(|error| error.to_string());
+        let flaw = cuts.as_ref().err().map(|what| format!("no engine will lead after a restore, because {what}"));
+        let mut cuts = if through.is_some() { cuts? } else { cuts.unwrap_or_default() };
+        cuts.resize(content.shards.len(), ShardCut::default());
+        let last = content.stamps().map(|stamps| *stamps.end()).filter(|last| *last > Stamp::ZERO && flaw.is_none());
+        let mut image = BackupImage {
+            backup: Backup { checkpoint: content.has_checkpoint, ..content.backup.clone() },
+            digest: content.digest,
+            time: content.time(),
+            stamp: through.or(last),
+            omissions: Vec::new(),
+            flaw,
+            content,
+            cuts,
+        };
+        if through.is_none() {
+            image.describe_cuts();
+        }
+        image.align_catalog()?;
+        if through.is_some() || image.content.step.is_some() || image.cuts.iter().any(|it| *it != ShardCut::default()) {
+            image.measure()?;
+        }
+        Ok(image)
+    }
+
+    fn describe_cuts(&mut self) {
+        for (shard, (cut, held)) in self.cuts.iter().zip(&self.content.shards).enumerate() {
+            self.omissions.extend(cut.last.map(|last| {
+                format!(
+                    "entries {} to {} of shard {shard} are left out, because they follow entries that the backup lacks",
+                    last.next(),
+                    held.last.index
+                )
+            }));
+        }
+    }
+
+    fn align_catalog(&mut self) -> Result<(), String> {
+        let count = self.cuts.len() as u32;
+        let reserved = self.content.step.as_ref().map_or(count, |step| step.first_reserved);
+        let shards = charters::first_of_kafka(&self.content.charters, reserved)..count;
+        let mut alignment = CatalogAlignment::new(shards.clone());
+        for shard in shards.map(ShardId) {
+            for piece in self.pieces(shard) {
+                alignment.add(shard, &piece?);
+            }
+        }
+        for (shard, _, entry) in alignment.finish() {
+            self.cuts[shard.0 as usize].added = entry;
+        }
+        Ok(())
+    }
+
+    /// Computes the manifest and the digest. Neither depends on how the entries are divided into files.
+    fn measure(&mut self) -> Result<(), String> {
+        let mut backup = self.backup.clone();
+        let mut digest = ContentDigest::new(&backup);
+        for (shard, content) in (0..).map(ShardId).zip(&mut backup.shard) {
+            let (before, state) = self.base(shard);
+            content.last = self.last_kept(shard).0 + u64::from(!self.cuts[shard.0 as usize].added.is_empty());
+            content.bytes = 0;
+            digest.add_base(shard, before, content.last, state);
+            for piece in self.pieces(shard) {
+                let piece = piece?;
+                digest.add(&piece);
+                content.bytes += piece.len() as u64;
+            }
+        }
+        self.digest = digest.finish(self.checkpoint().as_deref())?;
+        self.backup = backup;
+        Ok(())
+    }
+
+    fn last_kept(&self, shard: ShardId) -> Index {
+        self.cuts[shard.0 as usize].last.unwrap_or(self.content.shards[shard.0 as usize].last.index)
+    }
+
+    /// Returns the entry before a shard's first entry, and the state in its base.
+    pub(crate) fn base(&self, shard: ShardId) -> (EntryId, &[u8]) {
+        let held = &self.content.shards[shard.0 as usize];
+        (held.before, self.cuts[shard.0 as usize].state.as_ref().unwrap_or(&held.state))
+    }
+
+    /// Reads a shard's entries, in pieces of whole entries.
+    pub(crate) fn pieces(&self, shard: ShardId) -> impl Iterator<Item = Result<Vec<u8>, String>> {
+        let last = self.last_kept(shard);
+        let places = self.content.shards[shard.0 as usize].pieces.iter().take_while(move |it| it.before.index < last);
+        let added = Some(&self.cuts[shard.0 as usize].added).filter(|added| !added.is_empty());
+        places.map(move |place| self.content.read(shard, *place, last)).chain(added.cloned().map(Ok))
+    }
+
+    pub(crate) fn checkpoint(&self) -> Option<PathBuf> {
+        self.backup.checkpoint.then(|| self.content.directory.join(CHECKPOINT))
+    }
+
+    /// Returns the charter of each shard. None names an index that the restored cluster gives to another entry.
+    pub(crate) fn charters(&self) -> Vec<Charter> {
+        let all = self.content.charters.iter().zip(&self.backup.shard);
+        all.map(|(charter, content)| Charter { given_up: charter.given_up.min(Index(content.last)), ..*charter })
+            .collect()
+    }
+}

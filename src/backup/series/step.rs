@@ -1,0 +1,181 @@
+//! The file of one step of a series.
+//! ```text
+//! pieces    as in a shard's file: a length u64, and consecutive entries of one shard
+//! summary   TOML, with the charters as comments
+//! end       the length of the summary u32, and its CRC32C u32
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use super::BackupSeries;
+use crate::backup::output::{file_error, open_private, to_toml};
+use crate::backup::{FORMAT_WITH_BUNDLES, Moment, charters};
+use crate::limits::FRAME_BYTES_MAX;
+use crate::types::{Charter, crc32c, crc32c_append};
+
+/// Longer than the summary of the most shards.
+const SUMMARY_BYTES_MAX: u32 = 16 << 20;
+
+/// The state of a series after a step. A follower that restarts needs nothing else.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StepSummary {
+    pub(crate) format: u32,
+    /// The ids of the cluster and of its founding, as hex digits.
+    pub(crate) cluster: String,
+    pub(crate) founding: Option<String>,
+    pub(crate) number: u64,
+    /// A time at which all entries were committed, since 1970.
+    pub(crate) time_ms: u64,
+    /// The step without entries that ends the last gap, and the number of gaps so far.
+    pub(crate) unbroken_from: u64,
+    pub(crate) gaps: u64,
+    /// The last full backup that was adopted since that gap, and the number of all adoptions.
+    pub(crate) full: Option<u64>,
+    pub(crate) adoptions: u64,
+    /// The first shard that the node's file reserves for Kafka.
+    pub(crate) first_reserved: u32,
+    /// The last index of each shard.
+    pub(crate) last: Vec<u64>,
+    /// The number of this step's pieces, and their CRC32C.
+    pub(crate) pieces: u64,
+    pub(crate) crc: u32,
+    #[serde(skip)]
+    pub(crate) charters: Vec<Charter>,
+}
+
+/// A step with a sound summary.
+#[derive(Debug)]
+pub(crate) struct StepFile {
+    pub(crate) summary: StepSummary,
+    pub(crate) pieces_bytes: u64,
+    path: PathBuf,
+    file: File,
+}
+
+/// An unfinished step. Dropping it deletes its file.
+pub(crate) struct StepWriter {
+    path: PathBuf,
+    file: File,
+    pieces: u64,
+    pub(crate) pieces_bytes: u64,
+    crc: u32,
+}
+
+impl StepSummary {
+    pub(crate) fn time(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.time_ms)
+    }
+
+    pub(crate) fn describe_gap(&self) -> String {
+        format!("the backup has missed entries before {}", Moment::Time(self.time()))
+    }
+}
+
+impl StepFile {
+    pub(crate) fn open(series: &BackupSeries, number: u64) -> Result<StepFile, String> {
+        let path = series.step_path(number);
+        let file = File::open(&path).map_err(|error| file_error(&path, &error))?;
+        let (pieces_bytes, summary) = read_summary(&file, number).map_err(|error| file_error(&path, &error))?;
+        Ok(StepFile { summary, pieces_bytes, path, file })
+    }
+
+    /// Reads the whole file, and compares its checksum.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let mut crc = 0;
+        self.each_piece(|_, piece| {
+            crc = crc32c_append(crc, piece);
+            Ok(())
+        })?;
+        if crc == self.summary.crc { Ok(()) } else { Err(file_error(&self.path, &partial())) }
+    }
+
+    /// Passes each piece and its offset to `visit`, unchecked.
+    pub(crate) fn each_piece(&self, mut visit: impl FnMut(u64, &[u8]) -> Result<(), String>) -> Result<(), String> {
+        let mut offset = 0;
+        let mut piece = Vec::new();
+        while offset < self.pieces_bytes {
+            self.read_piece(offset, &mut piece).map_err(|error| file_error(&self.path, &error))?;
+            visit(offset + 8, &piece).map_err(|what| format!("{}: {what}", self.path.display()))?;
+            offset += 8 + piece.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn read_piece(&self, offset: u64, piece: &mut Vec<u8>) -> io::Result<()> {
+        let mut len_bytes = 0_u64;
+        self.file.read_exact_at(bytemuck::bytes_of_mut(&mut len_bytes), offset)?;
+        if !(1..=FRAME_BYTES_MAX as u64).contains(&len_bytes) || offset + 8 + len_bytes > self.pieces_bytes {
+            return Err(partial());
+        }
+        piece.resize(len_bytes as usize, 0);
+        self.file.read_exact_at(piece, offset + 8)
+    }
+}
+
+fn partial() -> io::Error {
+    io::Error::other("the file is partial or damaged")
+}
+
+/// Returns the summary and its offset.
+fn read_summary(file: &File, number: u64) -> io::Result<(u64, StepSummary)> {
+    let end = file.metadata()?.len().checked_sub(8).ok_or_else(partial)?;
+    let mut words = [0_u32; 2];
+    file.read_exact_at(bytemuck::bytes_of_mut(&mut words), end)?;
+    let [len_bytes, crc] = words;
+    let offset = end.checked_sub(len_bytes.into()).filter(|_| (1..SUMMARY_BYTES_MAX).contains(&len_bytes));
+    let offset = offset.ok_or_else(partial)?;
+    let mut text = vec![0; len_bytes as usize];
+    file.read_exact_at(&mut text, offset)?;
+    let text = str::from_utf8(&text).ok().filter(|_| crc32c(&text) == crc).ok_or_else(partial)?;
+    let summary = toml::from_str::<StepSummary>(text).ok().filter(|summary| summary.format == FORMAT_WITH_BUNDLES);
+    let mut summary = summary.ok_or_else(|| io::Error::other("its format is unknown; use a later release"))?;
+    if summary.number != number {
+        return Err(io::Error::other(format!("the file holds step {}", summary.number)));
+    }
+    summary.charters = charters::decode(text, summary.last.len()).map_err(io::Error::other)?;
+    Ok((offset, summary))
+}
+
+impl StepWriter {
+    pub(crate) fn create(series: &BackupSeries) -> Result<StepWriter, String> {
+        let path = series.unfinished().join("step");
+        let file = open_private(&path).and_then(|file| file.set_len(0).map(|()| file));
+        let file = file.map_err(|error| file_error(&path, &error))?;
+        Ok(StepWriter { path, file, pieces: 0, pieces_bytes: 0, crc: 0 })
+    }
+
+    /// Appends consecutive entries of one shard.
+    pub(crate) fn append(&mut self, piece: &[u8]) -> Result<(), String> {
+        self.pieces += 1;
+        self.pieces_bytes += 8 + piece.len() as u64;
+        self.crc = crc32c_append(self.crc, piece);
+        self.write([&(piece.len() as u64).to_le_bytes(), piece])
+    }
+
+    /// Completes the summary, and makes the step durable under its final name.
+    pub(crate) fn finish(mut self, series: &BackupSeries, summary: &mut StepSummary) -> Result<(), String> {
+        summary.format = FORMAT_WITH_BUNDLES;
+        summary.pieces = self.pieces;
+        summary.crc = self.crc;
+        let text = charters::encode(&summary.charters) + &to_toml(summary)?;
+        self.write([text.as_bytes(), bytemuck::bytes_of(&[text.len() as u32, crc32c(text.as_bytes())])])?;
+        self.file.sync_all().map_err(|error| file_error(&self.path, &error))?;
+        series.publish(&self.path, &series.step_path(summary.number))
+    }
+
+    fn write(&mut self, parts: [&[u8]; 2]) -> Result<(), String> {
+        parts.iter().try_for_each(|part| self.file.write_all(part)).map_err(|error| file_error(&self.path, &error))
+    }
+}
+
+impl Drop for StepWriter {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}

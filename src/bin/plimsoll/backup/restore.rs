@@ -1,0 +1,81 @@
+//! `plimsoll restore`.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::Args;
+use plimsoll::backup::{self, BackupImage, Moment, StoppedNode};
+use plimsoll::local::program::{CommandError, CommandResult, print_line};
+use plimsoll::node::restore::RestorePlan;
+
+use super::progress::with_progress;
+use super::{describe, made_at, print_stopped};
+use crate::common::print_error;
+use crate::read::parse_stamp;
+
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArguments {
+    /// Directory with the backup
+    directory: PathBuf,
+    /// Configuration of the new node. Its cluster needs a new name
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Last stamp or time to restore, as in 3/1500 or 2027-03-01T12:00:00Z [default: all that the backup has]
+    #[arg(long, value_name = "MOMENT", value_parser = parse_moment)]
+    through: Option<Moment>,
+    /// Overwrite the block devices for the log, whatever they hold
+    #[arg(long)]
+    format: bool,
+    /// Check that the configuration suits the backup, say how much capacity that needs, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// A time must name UTC, because an operator may mean the local time otherwise.
+fn parse_moment(text: &str) -> Result<Moment, &'static str> {
+    let time = || humantime::parse_rfc3339(text).ok().map(Moment::Time);
+    let moment = parse_stamp(text).ok().map(Moment::Stamp).or_else(time);
+    moment.ok_or("give a stamp, as in 3/1500, or a time in UTC, as in 2027-03-01T12:00:00Z")
+}
+
+pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, CommandError> {
+    let begun = Instant::now();
+    let RestoreArguments { directory, through, .. } = arguments;
+    let config = crate::places::load_node(arguments.config.as_deref())?;
+    let stopped = StoppedNode::load(directory).map_err(CommandError)?;
+    let plan = with_progress("checking the backup", || RestorePlan::new(directory, *through, &config));
+    let plan = plan.map_err(CommandError::new)?;
+    let RestorePlan { image, enough_mib, .. } = &plan;
+    image.omissions.iter().chain(&image.flaw).for_each(|what| print_error(&format!("warning: {what}")));
+    let capacity_mib = config.log.segments_max().map(|segments| segments * config.log.segment_mib);
+    let is_enough = capacity_mib.is_none_or(|capacity_mib| capacity_mib >= *enough_mib);
+    let made = made_at(directory);
+    if through.is_some() || backup::is_series(directory) || !image.omissions.is_empty() {
+        print_line(&describe_moment(image));
+    }
+    if arguments.dry_run || !is_enough {
+        let has = capacity_mib.map_or("that of its device".to_owned(), |mib| format!("{mib} MiB"));
+        print_line(&format!("the backup{made} needs a log.capacity_mib of up to {enough_mib}; this node has {has}"));
+    }
+    if arguments.dry_run {
+        return Ok(if is_enough { CommandResult::Passed } else { CommandResult::Failed });
+    }
+    let content = describe(&image.backup);
+    with_progress(&format!("restoring {content}"), || plan.write(arguments.format)).map_err(CommandError::new)?;
+    print_line(&format!(
+        "restored {content}{made} in {:.1?} to {}. Start node {} when all nodes of the cluster are restored",
+        begun.elapsed(),
+        config.data_dir.display(),
+        config.node
+    ));
+    if let Some(stopped) = &stopped {
+        print_stopped(&image.backup, stopped);
+    }
+    Ok(CommandResult::Passed)
+}
+
+fn describe_moment(image: &BackupImage) -> String {
+    let stamp = image.stamp.map(|stamp| format!(", with the transactions through {stamp}")).unwrap_or_default();
+    let time = image.time.map(|time| format!(", as seen at {}", Moment::Time(time))).unwrap_or_default();
+    format!("the moment has the id {:016x}{stamp}{time}", image.digest)
+}

@@ -1,0 +1,93 @@
+//! `plimsoll backup --follow` and `--moments`.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use plimsoll::backup::{self, Moment, MomentRange};
+use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
+use plimsoll::node::Config;
+use plimsoll::node::follow::{self, FollowOptions};
+use serde_json::json;
+
+use super::progress::with_progress;
+use crate::common::print_error;
+
+#[derive(Args, Debug)]
+pub(super) struct FollowArguments {
+    /// Keep the backup current until interrupted. The directory may hold the files of an earlier run
+    #[arg(long, conflicts_with_all = ["from", "committed_only", "verify", "moments"])]
+    pub(super) follow: bool,
+    /// Delete the files that only moments older than this need, as in 7d [default: delete nothing]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_time)]
+    window: Option<Duration>,
+    /// Time between two files with new entries [default: 500ms]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_time)]
+    every: Option<Duration>,
+    /// Serve the lag as /metrics at this address, as in 127.0.0.1:9465
+    #[arg(long, value_name = "ADDRESS", requires = "follow")]
+    metrics: Option<SocketAddr>,
+}
+
+fn parse_time(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text)
+        .ok()
+        .filter(|time| !time.is_zero())
+        .ok_or("give a time with a unit, as in 500ms or 7d")
+}
+
+pub(super) fn follow(
+    arguments: &FollowArguments,
+    config: &Config,
+    directory: &Path,
+) -> Result<CommandResult, CommandError> {
+    let interrupt = Interrupt::listen()?;
+    let device =
+        |path: &Path| Some(std::path::absolute(path).ok()?.ancestors().find_map(|it| it.metadata().ok())?.dev());
+    if config.data_dir.exists() && device(directory) == device(&config.data_dir) {
+        print_error(
+            "warning: the backup is on the filesystem of the node's data, and can fill it; give it another disk",
+        );
+    }
+    let mut options = FollowOptions::default();
+    options.period = arguments.every.unwrap_or(options.period);
+    options.window = arguments.window;
+    options.metrics = arguments.metrics;
+    follow::follow(config, &options, directory, || interrupt.is_set()).map_err(CommandError::new)?;
+    Ok(CommandResult::Passed)
+}
+
+/// Returns the first and the last time of a range, and its first and last stamp.
+fn ends(range: &MomentRange) -> [Option<[String; 2]>; 2] {
+    let times = range.times.as_ref().map(|it| [it.start(), it.end()].map(|time| Moment::Time(*time).to_string()));
+    [times, range.stamps.as_ref().map(|it| [it.start(), it.end()].map(ToString::to_string))]
+}
+
+/// Prints the moments that can be restored. Fails if there is none, or if it `verifies` and finds damage.
+pub(super) fn list(directory: &Path, verifies: bool, as_json: bool) -> Result<CommandResult, CommandError> {
+    let list =
+        with_progress("reading the backup", || backup::moments(directory, verifies)).map_err(CommandError::new)?;
+    let ranges = list.ranges.iter().map(ends);
+    if as_json {
+        let ranges = Vec::from_iter(ranges.map(|[times, stamps]| json!({ "times": times, "stamps": stamps })));
+        print_line(&json!({ "ranges": ranges, "gaps": list.gaps, "damage": list.damage }).to_string());
+    } else {
+        for range in ranges {
+            let named = ["times", "stamps"].into_iter().zip(range);
+            let parts = named.filter_map(|(name, ends)| Some(format!("{name} from {}", ends?.join(" to "))));
+            print_line(&Vec::from_iter(parts).join(", "));
+        }
+        list.gaps.iter().for_each(|what| print_line(&format!("GAP: {what}")));
+        list.damage.iter().for_each(|what| print_line(&format!("DAMAGED: {what}")));
+    }
+    if list.ranges.is_empty() {
+        print_error("the backup has no moments to choose from; `plimsoll restore --dry-run` shows whether it restores");
+    } else if verifies && !list.damage.is_empty() {
+        print_error("the backup is incomplete or damaged, and restores only these moments; copy the named files again");
+    } else {
+        return Ok(CommandResult::Passed);
+    }
+    Ok(CommandResult::Failed)
+}

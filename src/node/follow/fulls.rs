@@ -1,0 +1,220 @@
+//! Decides when a series gets its next full backup, and writes that beside the steps.
+//!
+//! A restored log must hold one full backup and the steps after it. So the next full backup is due after a quarter of
+//! the log, once the engine has a new checkpoint. It also waits until the steps are as long as the last one's entries.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use crate::backup::series::{LockedSeries, StepFile, StepSummary};
+use crate::backup::{self, Backup, BackupSource};
+use crate::checkpoint::CheckpointStore;
+use crate::client::{Client, ClientOptions};
+use crate::config::Config;
+use crate::logging::{Level, log, log_info};
+use crate::node::checkpoints::fetch_newest;
+use crate::types::{FoundingId, KeepRule, NodeId};
+
+/// The deadline of each request. A node that is behind may need some time.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// A restore keeps the place of each piece in memory.
+const PIECES_MAX: u64 = 1 << 20;
+
+/// The assumed length of a log whose capacity is that of its device.
+const DEVICE_BYTES: u64 = 64 << 30;
+
+/// The pause after a failure begins at a second, and doubles at most this often: without any moment, and with moments.
+const DOUBLINGS_MAX: [u32; 2] = [3, 9];
+
+pub(super) struct FullBackups {
+    config: Arc<Config>,
+    target: Arc<LockedSeries>,
+    window: Option<Duration>,
+    /// The number of the full backup that is being written.
+    writing: Option<(u64, JoinHandle<Result<Backup, String>>)>,
+    /// A full backup that waits for its adoption.
+    written: Option<(u64, Backup)>,
+    /// The time of the last adoption, and the length of that backup's entries.
+    adopted_ms: u64,
+    adopted_bytes: u64,
+    /// The steps since then.
+    steps_bytes: u64,
+    pieces: u64,
+    /// The node's newest checkpoint when the last full backup began.
+    checkpoint: Option<PathBuf>,
+    /// The attempts that have failed in a row, and the end of the last attempt.
+    pub(super) failures: u32,
+    failed_at: Instant,
+}
+
+impl FullBackups {
+    pub(super) fn new(config: &Config, target: &Arc<LockedSeries>, window: Option<Duration>) -> FullBackups {
+        FullBackups {
+            config: Arc::new(config.clone()),
+            target: Arc::clone(target),
+            window,
+            writing: None,
+            written: None,
+            adopted_ms: 0,
+            adopted_bytes: 0,
+            steps_bytes: 0,
+            pieces: 0,
+            checkpoint: None,
+            failures: 0,
+            failed_at: Instant::now(),
+        }
+    }
+
+    /// Continues after an earlier run. Fails if the last step lacks a file that its restore needs.
+    pub(super) fn resume(&mut self, last: &StepSummary) -> Result<(), String> {
+        let series = &self.target.series;
+        StepFile::open(series, last.number)?.check()?;
+        let Some(full) = last.full else { return Ok(()) };
+        self.adopted_bytes = series.check_lengths(full)?.bytes();
+        self.adopted_ms = series.adoption(full)?.map_or(0, |step| step.time_ms);
+        for step in series.steps_after(full)? {
+            let step = step?;
+            self.steps_bytes += step.pieces_bytes;
+            self.pieces += step.summary.pieces;
+        }
+        Ok(())
+    }
+
+    /// Takes the result of a full backup that has ended.
+    pub(super) fn collect(&mut self) {
+        let Some((number, thread)) = self.writing.take_if(|(_, thread)| thread.is_finished()) else { return };
+        match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            Ok(backup) => {
+                log_info(format_args!("{} is complete", self.target.series.full_path(number).display()));
+                self.written = Some((number, backup));
+                self.failures = 0;
+            }
+            Err(what) => self.fail(&what),
+        }
+    }
+
+    fn fail(&mut self, what: &str) {
+        log(Level::Warning, format_args!("a full backup has failed, and will be repeated: {what}"));
+        self.failures += 1;
+        self.failed_at = Instant::now();
+        self.checkpoint = None;
+    }
+
+    /// Returns whether a full backup needs a step to begin after, or to be adopted by.
+    pub(super) fn wants_step(&self, last: &StepSummary) -> bool {
+        self.written.is_some() || self.is_due(last)
+    }
+
+    /// Returns the full backup that this step continues without a gap, and whose entries it has passed.
+    pub(super) fn adoptable(&self, step: &StepSummary) -> Option<u64> {
+        let (number, backup) = self.written.as_ref()?;
+        let has_passed = backup.shard.iter().zip(&step.last).all(|(content, last)| content.last <= *last);
+        (has_passed && step.unbroken_from < *number).then_some(*number)
+    }
+
+    /// Notes a new step, and begins a full backup after it if one is due.
+    pub(super) fn on_step(&mut self, step: &StepSummary, len_bytes: u64) {
+        self.steps_bytes += len_bytes;
+        self.pieces += step.pieces;
+        if let Some((_, backup)) = self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it) {
+            self.adopted_ms = step.time_ms;
+            self.adopted_bytes = backup.bytes();
+            self.steps_bytes = len_bytes;
+            self.pieces = step.pieces;
+        }
+        if self.is_due(step) {
+            self.checkpoint = self.newest_checkpoint();
+            let config = Arc::clone(&self.config);
+            let target = Arc::clone(&self.target);
+            let after = step.clone();
+            match crate::os::thread::spawn("backup-full", move || write_full(&config, &target, &after)) {
+                Ok(thread) => self.writing = Some((step.number + 1, thread)),
+                Err(error) => self.fail(&error.to_string()),
+            }
+        }
+    }
+
+    fn is_due(&self, last: &StepSummary) -> bool {
+        let doublings = self.failures.checked_sub(1).map(|it| it.min(DOUBLINGS_MAX[usize::from(last.full.is_some())]));
+        let is_paused = doublings.is_some_and(|doublings| self.failed_at.elapsed().as_secs() < 1 << doublings);
+        if self.writing.is_some() || self.written.is_some() || is_paused {
+            return false;
+        }
+        let log = &self.config.log;
+        let log_bytes = log.segments_max().map_or(DEVICE_BYTES, |segments| segments * log.segment_bytes());
+        let is_long = self.steps_bytes >= self.adopted_bytes.max(log_bytes / 4)
+            && (!self.config.engine.streams
+                || self.steps_bytes >= log_bytes
+                || self.newest_checkpoint() != self.checkpoint);
+        let age = (UNIX_EPOCH + Duration::from_millis(self.adopted_ms)).elapsed().unwrap_or_default();
+        last.full.is_none() || is_long || self.pieces >= PIECES_MAX || self.window.is_some_and(|window| age >= window)
+    }
+
+    fn newest_checkpoint(&self) -> Option<PathBuf> {
+        CheckpointStore::new(self.config.checkpoints()).finished().ok()?.pop()
+    }
+}
+
+/// Writes the full backup after a step, from the own node if that can serve.
+fn write_full(config: &Config, target: &LockedSeries, after: &StepSummary) -> Result<Backup, String> {
+    let series = &target.series;
+    let [directory, fetched] = ["full", "checkpoints"].map(|name| series.unfinished().join(name));
+    let _ = fs::remove_dir_all(&directory);
+    let founding = after.founding.as_ref().and_then(|text| FoundingId::new(u64::from_str_radix(text, 16).ok()?));
+    let source = BackupSource {
+        cluster: ClientOptions { deadline: DEADLINE, founding, ..config.client_options() },
+        node: config.node_id(),
+        streams: config.engine.streams,
+        checkpoints: config.engine.streams.then(|| CheckpointStore::new(config.checkpoints())),
+        first_reserved: config.first_reserved_shard(),
+    };
+    let drops_oldest = after.charters[0].is_declared() && after.charters[0].rule() == KeepRule::Oldest;
+    let write = |source: &BackupSource| match backup::write_for_series(source, &directory) {
+        Err(why) if source.streams && drops_oldest => {
+            let backup = backup::write_for_series(&BackupSource { checkpoints: None, ..source.clone() }, &directory)?;
+            log(
+                Level::Warning,
+                format_args!("the backup has no checkpoint, so an engine may not start from it: {why}"),
+            );
+            Ok(backup)
+        }
+        written => written,
+    };
+    let written = write(&source).or_else(|why| {
+        write_from_peer(config, &source, &fetched, write).map_err(|other| format!("{why}; from another node: {other}"))
+    });
+    let _ = fs::remove_dir_all(&fetched);
+    let backup = written?;
+    series.publish(&directory, &series.full_path(after.number + 1))?;
+    Ok(backup)
+}
+
+/// Fetches a peer's checkpoint into `fetched`, and writes the backup from the first peer that can serve.
+fn write_from_peer(
+    config: &Config,
+    own: &BackupSource,
+    fetched: &Path,
+    write: impl Fn(&BackupSource) -> Result<Backup, String>,
+) -> Result<Backup, String> {
+    let options = own.cluster.clone().with_reported_members().and_then(Client::connect);
+    let mut peers = options.map_err(|error| error.to_string())?.known_members().to_vec();
+    let cluster = ClientOptions { members: peers.clone(), ..own.cluster.clone() };
+    peers.retain(|(node, _)| *node != own.node);
+    let checkpoints = own.streams.then(|| CheckpointStore::new(fetched.to_owned()));
+    // A whole log needs no checkpoint.
+    let giver: Option<Result<NodeId, String>> = checkpoints.clone().map(|it| fetch_newest(config, peers.clone(), it));
+    peers.sort_by_key(|(node, _)| giver != Some(Ok(*node)));
+    let mut problems = Vec::from_iter(giver.and_then(Result::err).map(|why| format!("there is no checkpoint: {why}")));
+    for (node, _) in peers {
+        match write(&BackupSource { cluster: cluster.clone(), node, checkpoints: checkpoints.clone(), ..own.clone() }) {
+            Ok(backup) => return Ok(backup),
+            Err(what) => problems.push(what),
+        }
+    }
+    problems.dedup();
+    Err(if problems.is_empty() { "there is none".to_owned() } else { problems.join("; ") })
+}

@@ -1,0 +1,182 @@
+//! Reads the entries of a step from any node.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use crate::backup::check_entries;
+use crate::backup::series::{StepSummary, StepWriter};
+use crate::client::{Client, ClientError, ClientOptions, after};
+use crate::config::Config;
+use crate::types::{EntryId, Index, NodeId, ShardId};
+
+/// The time after which a silent or lagging node is left for the next node.
+const DEADLINE: Duration = Duration::from_secs(2);
+
+const REVIEW_PERIOD: Duration = Duration::from_secs(60);
+
+const READ_BYTES: u32 = 1 << 20;
+
+/// A follower that catches up ends a step at this length.
+const STEP_BYTES_MAX: u64 = 256 << 20;
+
+pub(super) enum StepFailure {
+    /// A later attempt may succeed.
+    Passing(String),
+    /// No node that answers still has the next entries.
+    Dropped(String),
+    OtherCluster(String),
+}
+
+impl From<String> for StepFailure {
+    fn from(what: String) -> StepFailure {
+        StepFailure::Passing(what)
+    }
+}
+
+/// The last committed entry of each shard.
+pub(super) struct CommittedEnds {
+    pub(super) last: Vec<u64>,
+    /// The reason why later entries may have committed.
+    pub(super) doubt: Option<String>,
+}
+
+impl CommittedEnds {
+    pub(super) fn are_after(&self, copied: &[u64]) -> bool {
+        self.last.iter().zip(copied).any(|(end, copied)| end > copied)
+    }
+}
+
+pub(super) struct StepCopier {
+    options: ClientOptions,
+    client: Option<Client>,
+    own: NodeId,
+    /// The node that is asked first.
+    node: NodeId,
+    /// When the own node gets its next chance, and all charters are read again.
+    review_at: Instant,
+}
+
+impl StepCopier {
+    pub(super) fn new(config: &Config) -> StepCopier {
+        let options = ClientOptions { deadline: DEADLINE, ..config.client_options() };
+        StepCopier { options, client: None, own: config.node_id(), node: config.node_id(), review_at: Instant::now() }
+    }
+
+    fn client(&mut self) -> Result<&mut Client, String> {
+        let client = self.client.take().map_or_else(|| Client::connect(self.options.clone()), Ok);
+        Ok(self.client.insert(client.map_err(|error| error.to_string())?))
+    }
+
+    /// Asks one node after another, until one has an answer.
+    fn ask_any<T>(
+        &mut self,
+        mut ask: impl FnMut(&mut Client, NodeId) -> Result<T, ClientError>,
+    ) -> Result<T, StepFailure> {
+        let mut nodes = Vec::from_iter(self.client()?.known_members().iter().map(|(node, _)| *node));
+        nodes.sort_by_key(|node| *node != self.node);
+        let mut errors = Vec::new();
+        for node in nodes {
+            match ask(self.client()?, node) {
+                Ok(answer) => {
+                    self.node = node;
+                    return Ok(answer);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(match errors.iter().find_map(ClientError::first_index) {
+            Some(_) => StepFailure::Dropped("the log has dropped entries before they were copied".to_owned()),
+            None => Vec::from_iter(errors.iter().map(ClientError::to_string)).join("; ").into(),
+        })
+    }
+
+    /// Asks the leaders how far the shards are committed. Checks that the cluster continues the series.
+    pub(super) fn ask_ends(&mut self, summary: &mut StepSummary) -> Result<CommittedEnds, StepFailure> {
+        let mut ends = CommittedEnds { last: Vec::new(), doubt: None };
+        for shard in (0..self.client()?.shards()).map(ShardId) {
+            let client = self.client()?;
+            let (node, end) = match ends.doubt.is_none().then(|| client.read_index(shard, DEADLINE)) {
+                Some(Ok(confirmed)) => confirmed,
+                failed => {
+                    let error = failed.and_then(Result::err);
+                    ends.doubt = ends.doubt.or(error.map(|it| format!("no leader of shard {shard} answers: {it}")));
+                    self.ask_any(|client, node| Ok((node, client.status(node, shard, DEADLINE)?.commit)))?
+                }
+            };
+            if let Some(found) = self.client()?.founding(node).map(|founding| founding.to_string())
+                && *summary.founding.get_or_insert_with(|| found.clone()) != found
+            {
+                return Err(StepFailure::OtherCluster(format!("the name now belongs to founding {found}")));
+            }
+            let copied = summary.last.get(shard.0 as usize).copied().unwrap_or(0);
+            if end.0 < copied && ends.doubt.is_none() {
+                let what = format!("it has entry {copied} of shard {shard}, which ends with entry {end}");
+                return Err(StepFailure::OtherCluster(what));
+            }
+            ends.last.push(end.0.max(copied));
+        }
+        if ![0, ends.last.len()].contains(&summary.last.len()) {
+            return Err(StepFailure::OtherCluster(format!("it has {} shards", summary.last.len())));
+        }
+        Ok(ends)
+    }
+
+    /// Copies entries of all shards in turn, and notes them and their charters in the summary. Returns the failure at
+    /// which a shard has stopped. The other entries count all the same.
+    pub(super) fn copy(
+        &mut self,
+        ends: &CommittedEnds,
+        writer: &mut StepWriter,
+        summary: &mut StepSummary,
+        reads_all_charters: bool,
+    ) -> Result<Option<StepFailure>, StepFailure> {
+        let is_review = Instant::now() >= self.review_at;
+        if is_review {
+            self.node = self.own;
+            self.review_at = Instant::now() + REVIEW_PERIOD;
+        }
+        let before = summary.last.clone();
+        let mut waiting = VecDeque::from_iter(0..before.len());
+        // A step that reaches its length must not always leave out the same shards.
+        waiting.rotate_left(summary.number as usize % before.len());
+        let mut failure = None;
+        while let Some(at) = waiting.pop_front().filter(|_| writer.pieces_bytes < STEP_BYTES_MAX) {
+            if summary.last[at] < ends.last[at] {
+                match self.read(ShardId(at as u32), Index(summary.last[at]), ends.last[at]) {
+                    Ok((piece, last)) => {
+                        writer.append(&piece)?;
+                        summary.last[at] = last.0;
+                        waiting.push_back(at);
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
+        }
+        summary.charters.resize(before.len(), Default::default());
+        for at in (0..before.len()).filter(|at| is_review || reads_all_charters || summary.last[*at] > before[*at]) {
+            let found = self.ask_any(|client, node| client.retention(node, ShardId(at as u32), after(DEADLINE)))?;
+            // The owner of these entries may have left the shard after them.
+            if found.charter.is_declared() && found.charter.given_up.0 < summary.last[at] {
+                summary.charters[at] = found.charter;
+            }
+        }
+        Ok(failure)
+    }
+
+    /// Returns checked entries after `copied` and up to `end`, and the last of them.
+    fn read(&mut self, shard: ShardId, copied: Index, end: u64) -> Result<(Vec<u8>, Index), StepFailure> {
+        self.ask_any(|client, node| {
+            let malformed = |what| ClientError::Malformed { node, what };
+            let mut piece = match client.read(node, shard, copied.next(), READ_BYTES, Some(DEADLINE))? {
+                Some(records) if !records.bytes.is_empty() => records.bytes,
+                Some(records) if records.next > copied.next() => {
+                    return Err(ClientError::Compacted { node, first: records.next });
+                }
+                _ => return Err(malformed(format!("it lacks committed entries of shard {shard}"))),
+            };
+            let mut last = EntryId { index: copied, ..EntryId::default() };
+            piece.truncate(check_entries(&piece, shard, &mut last, end).map_err(malformed)?);
+            Ok((piece, last.index))
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! `plimsoll backup --follow` with plain records: times, partial copies, gaps and the window.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use plimsoll::backup::{self, BackupImage, BackupMoments, Moment};
+use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
+use plimsoll::log::Reclaim;
+
+use crate::support::{KillOnDrop, temp_dir, wait_for, wait_for_some};
+use crate::{NODE, SHARD, cluster};
+
+fn command(arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
+    command.args(arguments.split_whitespace());
+    command
+}
+
+/// Runs the command, and checks its exit code. Returns all that it has printed.
+#[track_caller]
+pub(crate) fn plimsoll(code: i32, arguments: &str) -> String {
+    let output = command(arguments).output().unwrap();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{arguments}: {printed}");
+    printed
+}
+
+/// Follows a cluster with the configuration of node 1. The messages go to a file beside the series.
+pub(crate) fn follow(cluster: &Cluster, series: &Path, arguments: &str) -> KillOnDrop {
+    let mut command = command(&format!("backup --follow --every 50ms {arguments}"));
+    command.arg(series).arg("--config").arg(cluster.config_path(NODE));
+    KillOnDrop(command.stderr(File::create(series.with_extension("log")).unwrap()).spawn().unwrap())
+}
+
+fn messages(series: &Path) -> String {
+    fs::read_to_string(series.with_extension("log")).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn await_moments(series: &Path, is_enough: impl Fn(&BackupMoments) -> bool) -> BackupMoments {
+    let what =
+        std::fmt::from_fn(|f| write!(f, "moments in {:?}: {}", backup::moments(series, false), messages(series)));
+    wait_for_some(what, || backup::moments(series, false).ok().filter(&is_enough))
+}
+
+pub(crate) fn copy_series(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+}
+
+fn plain(name: &str) -> Cluster {
+    let shape = ClusterOptions { nodes: 1, shards: 2, segment_mib: 8, capacity_mib: 24, ..ClusterOptions::default() };
+    cluster(name, &ClusterOptions { chunks: 8, tune: relax_timeouts, ..shape })
+}
+
+fn start(cluster: &mut Cluster) {
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+}
+
+#[track_caller]
+fn on(cluster: &Cluster, code: i32, arguments: &str) -> String {
+    plimsoll(code, &format!("{arguments} --config {}", cluster.config_path(NODE).display()))
+}
+
+fn append(cluster: &Cluster, lines: &str) {
+    let input = cluster.directory().join("lines");
+    fs::write(&input, lines).unwrap();
+    on(cluster, 0, &format!("append --timeout 60 --input {}", input.display()));
+}
+
+/// Appends a record, and returns a time at which the backup had it.
+fn append_followed(cluster: &Cluster, series: &Path, record: &str) -> SystemTime {
+    await_moments(series, |list| !list.ranges.is_empty());
+    append(cluster, &format!("{record}\n"));
+    wait_for(record, || {
+        let mut has_record = false;
+        let _ = backup::read_records(series, SHARD, None, |found| {
+            has_record = found.payload == record.as_bytes();
+            ControlFlow::Continue(())
+        });
+        has_record
+    });
+    *await_moments(series, |list| !list.ranges.is_empty()).ranges.pop().unwrap().times.unwrap().end()
+}
+
+fn restore(series: &Path, arguments: &str) -> Cluster {
+    let mut restored = plain("series-restored");
+    on(&restored, 0, &format!("restore {} {arguments}", series.display()));
+    start(&mut restored);
+    restored
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn time_restores_the_records_that_the_backup_had_seen() {
+    let mut lost = plain("series-times");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    let times = ["one", "two", "three"].map(|record| append_followed(&lost, &series, record));
+    let again = format!("backup --follow {}", series.display());
+    assert!(on(&lost, 2, &again).contains("another backup is writing"));
+    drop(follower);
+    let restored = restore(&series, &format!("--through {}", Moment::Time(times[1])));
+    assert_eq!(on(&restored, 0, "read"), "one\ntwo\n");
+    for (time, why) in
+        [("2001-01-01T00:00:00Z", "before its first moment"), ("2999-01-01T00:00:00Z", "its last moment")]
+    {
+        assert!(on(&restored, 2, &format!("restore {} --through {time}", series.display())).contains(why));
+    }
+
+    assert!(on(&restored, 2, &again).contains("follows another cluster"));
+    lost.kill(NODE).unwrap();
+    fs::remove_dir_all(&lost.config(NODE).data_dir).unwrap();
+    start(&mut lost);
+    append(&lost, &"of another founding\n".repeat(20));
+    assert!(on(&lost, 2, &again).contains("now belongs to founding"));
+}
+
+/// Unpacks a series of format 4. It has the records 1 to 6 in shard 0, each in a step of its own, and two full backups.
+fn unpack_fixture(into: &Path) -> PathBuf {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/series-format-4.tar.gz");
+    assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(into).status().unwrap().success());
+    into.join("series")
+}
+
+#[test]
+fn series_of_format_4_restores() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    assert_eq!(plimsoll(0, &format!("backup --verify {}", series.display())).lines().count(), 1);
+    assert_eq!(on(&restore(&series, ""), 0, "read"), "1\n2\n3\n4\n5\n6\n");
+}
+
+#[test]
+fn copy_with_any_missing_or_partial_file_restores_its_listed_moments_unchanged() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    let (first, last) = backup::moments(&series, true).unwrap().ranges.remove(0).times.unwrap().into_inner();
+    let times = Vec::from_iter((0..=24).map(|part| first + last.duration_since(first).unwrap() * part / 24));
+    let digest = |time: &SystemTime| BackupImage::open(&series, Some(Moment::Time(*time))).ok().map(|it| it.digest);
+    let digests = Vec::from_iter(times.iter().map(|time| digest(time).unwrap()));
+    let mut refusals = 0;
+    for path in files(&series) {
+        let whole = fs::read(&path).unwrap();
+        let mut holed = whole.clone();
+        holed[..whole.len() / 4].fill(0);
+        for partial in [None, Some(&whole[..whole.len() / 2]), Some(&holed[..])] {
+            partial.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
+            let ranges = backup::moments(&series, true).unwrap().ranges;
+            for (time, expected) in times.iter().zip(&digests) {
+                let is_listed = ranges.iter().flat_map(|range| &range.times).any(|it| it.contains(time));
+                assert!(
+                    digest(time).map_or(!is_listed, |found| found == *expected),
+                    "{path:?} at {time:?}: {ranges:?}"
+                );
+                refusals += u32::from(!is_listed);
+            }
+            assert!(!ranges.is_empty() && BackupImage::open(&series, None).is_ok(), "{path:?}");
+        }
+        fs::write(&path, whole).unwrap();
+    }
+    assert!(refusals > 100, "{refusals}");
+}
+
+#[test]
+fn overtaken_backup_names_its_gap_and_goes_on() {
+    let mut lost = plain("series-gap");
+    lost.reconfigure(NODE, |config| config.log.reclaim = Reclaim::Oldest).unwrap();
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    let before = append_followed(&lost, &series, "before");
+    drop(follower);
+    append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(400));
+    let within = SystemTime::now();
+    let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
+    assert_eq!(await_moments(&series, |list| list.ranges.len() == 2).gaps.len(), 1);
+    let open = |time| BackupImage::open(&series, Some(Moment::Time(time))).map_err(|error| error.to_string());
+    assert!(open(before).is_ok() && open(within).unwrap_err().contains("has missed entries"));
+    assert!(plimsoll(2, &format!("read --backup {}", series.display())).starts_with("before\n"));
+
+    let logged = messages(&series);
+    assert!(logged.contains("the backup has a gap after"), "{logged}");
+    let address = logged.lines().find_map(|line| line.split_once("the metrics are at ")).unwrap().1;
+    let mut socket = std::net::TcpStream::connect(address).unwrap();
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut page = String::new();
+    socket.read_to_string(&mut page).unwrap();
+    assert!(
+        page.contains("\nplimsoll_backup_gaps_total 1\n") && page.contains("\nplimsoll_backup_lag_seconds "),
+        "{page}"
+    );
+}
+
+#[test]
+fn window_drops_moments_and_no_content() {
+    let mut lost = plain("series-window");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "--window 1s");
+    on(&lost, 0, "kv put door open --shard 1");
+    let old = append_followed(&lost, &series, "old");
+    await_moments(&series, |list| list.ranges.first().is_some_and(|it| *it.times.as_ref().unwrap().start() > old));
+    append_followed(&lost, &series, "new");
+    drop(follower);
+    let restored = restore(&series, "");
+    assert_eq!([on(&restored, 0, "read"), on(&restored, 0, "kv list --shard 1")], ["old\nnew\n", "door open\n"]);
+}

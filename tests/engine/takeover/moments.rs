@@ -1,0 +1,163 @@
+//! Backups that follow an engine's cluster, and restores to their moments.
+
+use std::fs;
+use std::path::Path;
+
+use plimsoll::backup::{self, BackupError, BackupImage, Moment};
+use plimsoll::types::{Stamp, Timestamp};
+
+use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
+use super::{LONG_BYTES, small};
+use crate::series::{await_moments, copy_series, follow, plimsoll};
+use crate::support::{temp_dir, wait_for};
+use crate::*;
+
+also_with_bundles!(
+    drill_of_the_manual_returns_to_the_moment_before_a_transaction,
+    series_outlasts_its_node_and_all_copies_agree_on_a_stamp,
+    single_backup_restores_a_stamp_before_its_checkpoint,
+);
+
+fn start_all(cluster: &Cluster) -> Vec<Member> {
+    cluster.ids().into_iter().map(|id| Member::start(cluster, id.0, |_| ())).collect()
+}
+
+/// Commits records, and notes the digest of the tables after each.
+fn commit_noted(members: &[Member], history: &mut Vec<(Stamp, Digest)>, stream: u32, count: usize, len_bytes: usize) {
+    for (serial, stamp) in commit(members, stream, count, len_bytes).into_iter().enumerate() {
+        let mut bytes = vec![stream as u8; len_bytes];
+        bytes[0] = serial as u8;
+        let Digest { records, crc } = history.last().map(|(_, digest)| *digest).unwrap_or_default();
+        history.push((stamp, Digest { records: records + 1, crc: crc32c::crc32c_append(crc, &bytes) }));
+    }
+}
+
+fn await_stamp(series: &Path, stamp: Stamp) {
+    await_moments(series, |list| list.ranges.iter().flat_map(|range| &range.stamps).any(|it| *it.end() >= stamp));
+}
+
+/// Starts a restored cluster. Checks that its engines have these tables, and commit.
+#[track_caller]
+fn assert_serves(cluster: &Cluster, expected: Digest) {
+    let members = start_all(cluster);
+    assert_eq!(members[leader(&members).0].digest(), expected);
+    commit(&members, 1, 1, 10);
+    assert_equal_tables(&members, expected.records + 1);
+}
+
+/// Restores a node of a new cluster from each copy.
+fn restored(copies: &[&Path], arguments: &str) -> Cluster {
+    let cluster = with_streams("moment", ClusterOptions { capacity_mib: 128, ..small(copies.len() as u32, 2) });
+    for (id, copy) in cluster.ids().into_iter().zip(copies) {
+        plimsoll(0, &format!("restore {} --config {} {arguments}", copy.display(), cluster.config_path(id).display()));
+    }
+    cluster
+}
+
+#[test]
+fn drill_of_the_manual_returns_to_the_moment_before_a_transaction() {
+    let lost = with_streams("drill", small(1, 2));
+    let members = start_all(&lost);
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    let mut history = Vec::new();
+    commit_noted(&members, &mut history, 1, 50, 10);
+    let wrong = members[0].takeover.submit(SHARD, leader(&members).1, b"DROP TABLE accounts").unwrap();
+    await_stamp(&series, commit(&members, 1, 5, 10)[4]);
+
+    let new = with_streams("drill-new", small(1, 2));
+    let before = Stamp::new(wrong.epoch, Timestamp(wrong.timestamp.0 - 1));
+    let (_, drill) =
+        include_str!("../../../docs/restore-a-moment.md").split_once("## Undo a wrong transaction").unwrap();
+    let commands =
+        drill.split("\n## ").next().unwrap().lines().filter_map(|line| line.trim().strip_prefix("plimsoll "));
+    let outputs = Vec::from_iter(commands.map(|command| {
+        let command = command.replace("3/1400", &history[40].0.to_string()).replace("3/1499", &before.to_string());
+        let command = command.replace("/etc/plimsoll/node.toml", new.config_path(NODE).to_str().unwrap());
+        plimsoll(0, &command.replace("/var/backups/plimsoll", series.to_str().unwrap()))
+    }));
+    let lines = Vec::from_iter(outputs[1].lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()));
+    assert_eq!(lines.len(), 16);
+    assert!(lines[10]["payload"] == "DROP TABLE accounts" && lines[10]["timestamp"] == wrong.timestamp.0, "{lines:?}");
+    assert_serves(&new, history[49].1);
+}
+
+#[test]
+fn series_outlasts_its_node_and_all_copies_agree_on_a_stamp() {
+    let lost = with_streams("series", small(3, 2));
+    let mut members = start_all(&lost);
+    let [series, early] = ["series", "early"].map(|name| lost.directory().join(name));
+    let mut history = Vec::new();
+    commit_noted(&members, &mut history, 0, 150, LONG_BYTES);
+    drop(members.remove(0));
+    let follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    commit_noted(&members, &mut history, 1, 200, 10);
+    await_stamp(&series, history[349].0);
+    drop(follower);
+    copy_series(&series, &early);
+
+    members.push(Member::start(&lost, 1, |_| ()));
+    commit_noted(&members, &mut history, 0, 10, 10);
+    let _follower = follow(&lost, &series, "");
+    let fulls = || fs::read_dir(&series).unwrap().count() - 2;
+    while fulls() < 2 {
+        commit_noted(&members, &mut history, 1, 15, LONG_BYTES);
+        await_stamp(&series, history.last().unwrap().0);
+    }
+    commit_noted(&members, &mut history, 0, 20, 10);
+    await_stamp(&series, history.last().unwrap().0);
+    drop(members);
+
+    let [(first, at_first), (last, at_last)] = [history[300], history[history.len() - 7]];
+    assert_serves(&restored(&[&series, &early], &format!("--through {first}")), at_first);
+    assert_serves(&restored(&[&series], &format!("--through {last}")), at_last);
+    let digest = |stamp| BackupImage::open(&early, Some(Moment::Stamp(stamp))).map(|image| image.digest);
+    assert_ne!(digest(first).unwrap(), digest(history[301].0).unwrap());
+    assert!([history[0].0, last].map(digest).iter().all(|it| matches!(it, Err(BackupError::NoSuchMoment { .. }))));
+}
+
+#[test]
+fn single_backup_restores_a_stamp_before_its_checkpoint() {
+    let lost = with_streams("single", small(1, 2));
+    let members = start_all(&lost);
+    let mut history = Vec::new();
+    for stream in [0, 1, 0] {
+        commit_noted(&members, &mut history, stream, 40, 10);
+    }
+    members[0].takeover.request_checkpoint();
+    let store = plimsoll::checkpoint::CheckpointStore::new(lost.config(NODE).checkpoints());
+    wait_for("the checkpoint", || store.newest().unwrap().is_some());
+    let single = lost.directory().join("single");
+    plimsoll(0, &format!("backup {} --config {}", single.display(), lost.config_path(NODE).display()));
+    assert_serves(&restored(&[&single], &format!("--through {}", history[60].0)), history[60].1);
+
+    let new = with_streams("refused", small(1, 2));
+    let command = format!("restore {} --config {} --through 99/5", single.display(), new.config_path(NODE).display());
+    assert!(plimsoll(2, &command).contains("it has the stamps from 0/0 to"));
+    assert!(!new.config(NODE).data_dir.exists());
+}
+
+/// Gives an early backup the second stream of a later backup, as release 0.1.2 could when the lead moved meanwhile.
+#[test]
+fn backup_with_a_stream_of_a_later_epoch_restores_its_consistent_part() {
+    let lost = with_streams("mixed", small(1, 2));
+    let scratch = temp_dir();
+    let mut history = Vec::new();
+    let [early, late] = ["early", "late"].map(|name| {
+        let members = start_all(&lost);
+        for stream in [0, 1] {
+            commit_noted(&members, &mut history, stream, 5, 10);
+        }
+        let path = scratch.path().join(name);
+        plimsoll(0, &format!("backup {} --config {}", path.display(), lost.config_path(NODE).display()));
+        path
+    });
+    let mut mixed = backup::Backup::load(&early).unwrap();
+    mixed.shard[1] = backup::Backup::load(&late).unwrap().shard[1];
+    fs::write(early.join("manifest.toml"), toml::to_string(&mixed).unwrap()).unwrap();
+    fs::copy(late.join("shard-00001"), early.join("shard-00001")).unwrap();
+    assert!(plimsoll(0, &format!("backup {} --verify", early.display())).contains("of shard 1 are left out"));
+    assert_serves(&restored(&[&early], ""), history[9].1);
+}
