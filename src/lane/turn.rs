@@ -390,11 +390,11 @@ impl<P: Platform> Lane<P> {
     /// step is due at once.
     fn reclaim_segment(&mut self) -> bool {
         let Lane { shards, context: Context { log, streams, .. }, log_events, .. } = self;
-        let mut state_of = |id, into: &mut Vec<u8>| match streams {
-            Some(streams) => streams.encode_base(find(shards, id), into),
+        let mut state_of = |id, through, into: &mut Vec<u8>| match streams {
+            Some(streams) => streams.encode_base(find(shards, id), through, into),
             None => find(shards, id).writer.encode_base(into),
         };
-        log.reclaim_segment(&mut state_of, &mut |event| log_events.push(event));
+        log.reclaim_covered(&mut state_of, &mut |event| log_events.push(event));
         log.rewrite_needed(&mut state_of, &mut |event| log_events.push(event))
     }
 

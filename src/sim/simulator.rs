@@ -31,6 +31,7 @@ use crate::raft::COMMIT_NOTICE;
 use crate::types::random::mix;
 use crate::types::{ClusterId, EntryId, Incarnation, Index, Members, ShardId};
 use crate::watermark::StreamBase;
+use crate::watermark::encoding::Decoder;
 use crate::watermark::table::WatermarkTable;
 use crate::wire;
 
@@ -249,6 +250,10 @@ impl Simulator {
             let (from, to) = env.oracle.on_turn(node, &status, (before, members), |index| lane.term_at(shard, index));
             env.nodes[node].was_only_voter |= lane.members(shard).is_some_and(|it| it.is_only_elector(node_id(node)));
             self.producer.checker.on_turn(env.now_ns, &status, before);
+            let scanned = Decoder(lane.log().base_state(shard)).u64().filter(|_| self.plan.engine);
+            if scanned.is_some_and(|scanned| scanned < lane.log().first(shard).previous().0) {
+                env.oracle.fail(format!("shard {shard}: the base of node {} lacks dropped entries", node + 1));
+            }
             let named_by = (members > before).then(|| lane.peek(shard, members)).flatten();
             if named_by.is_some_and(|header| header.kind() != Some(RecordKind::Members)) {
                 env.oracle.fail(format!("shard {shard}: node {} has members that its log does not name", node + 1));

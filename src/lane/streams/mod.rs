@@ -104,15 +104,15 @@ impl LaneStreams {
     }
 
     /// Lets the log drop the scanned entries that nobody needs.
-    fn release<D: Disk>(&self, shard: &mut Shard, log: &mut Log<D>) {
+    fn release<D: Disk>(&self, shard: &Shard, log: &mut Log<D>) {
         let reported = shard.stream.reported;
         log.set_saved(shard.id, self.table.saved(shard.id).min(reported));
         log.set_committed(shard.id, reported);
-        shard.stream.idle.take_if(|idle| idle.scanned < log.last_droppable(shard.id));
     }
 
-    /// Appends the state of a shard's stream, for the base of its log.
-    pub(crate) fn encode_base(&self, shard: &Shard, into: &mut Vec<u8>) {
+    /// Appends the state of a shard's stream, for a base of its log after any entry up to `through`.
+    pub(crate) fn encode_base(&self, shard: &mut Shard, through: Index, into: &mut Vec<u8>) {
+        shard.stream.idle.take_if(|idle| idle.scanned < through);
         match &shard.stream.idle {
             Some(idle) => into.extend_from_slice(&idle.encoded),
             None => self.encode_state(shard, into),
@@ -147,7 +147,7 @@ impl LaneStreams {
         let checkpoints = self.table.checkpoints();
         if self.checkpoints != checkpoints {
             self.checkpoints = checkpoints;
-            for shard in &mut *shards {
+            for shard in &*shards {
                 self.release(shard, log);
                 // The newest checkpoint may have been deleted.
                 self.covers(log, shard.id, last_dropped(log, shard.id));

@@ -305,7 +305,7 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(in crate::log) fn drop_unreadable(
         &mut self,
-        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) {
         if !core::mem::take(&mut self.repairs.patching.has_overdue) {
@@ -320,7 +320,7 @@ impl<D: Disk> Log<D> {
             };
             let Some(through) = read.held(log).take_while(|index| *index <= unneeded.0).last() else { continue };
             let mut state = Vec::new();
-            state_of(log.shard, &mut state);
+            state_of(log.shard, log.last_droppable(), &mut state);
             if read.ticks < OVERDUE_TICKS || self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
                 continue;
             }

@@ -216,8 +216,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns the last entry that the shard's log may drop, or has dropped.
     pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        log.retention.droppable().max(log.before.index)
+        self.shards.logs[self.shards.position_of(shard)].last_droppable()
     }
 
     /// Returns whether the shard needs an entry after which about a quarter of the log was written.

@@ -100,6 +100,15 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) {
+        self.reclaim_covered(&mut |shard, _, into| state_of(shard, into), sink);
+    }
+
+    /// Like [`Log::reclaim_segment`]. `state_of` also gets the last entry that its state must cover.
+    pub(crate) fn reclaim_covered(
+        &mut self,
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
+        sink: &mut impl FnMut(LogEvent),
+    ) {
         // A shard that is not linked yet may need any segment.
         if !matches!(self.health, Health::Good) || self.doubts.has_unlinked() {
             return;
@@ -178,7 +187,7 @@ impl<D: Disk> Log<D> {
     fn copy_bases(
         &mut self,
         oldest: u32,
-        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) {
         let mut copies = 0;
@@ -192,7 +201,7 @@ impl<D: Disk> Log<D> {
             let needs_base = has_lost_base || log.has_void_entries() || log.last_through_segment(oldest).is_some();
             state.clear();
             if needs_base {
-                state_of(log.shard, &mut state);
+                state_of(log.shard, log.last_droppable(), &mut state);
             }
             if copies == COPIES_PER_TURN || !self.has_room_for_copies(COPY_BYTES + state.len()) {
                 return;

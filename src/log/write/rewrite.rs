@@ -136,7 +136,7 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(crate) fn rewrite_needed(
         &mut self,
-        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
         let rewrites = &self.rewrites;
@@ -147,7 +147,7 @@ impl<D: Disk> Log<D> {
     #[cold]
     fn advance_rewrite(
         &mut self,
-        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
         if !matches!(self.health, Health::Good) || !self.rewrites.written.is_empty() || self.doubts.has_unlinked() {
@@ -263,7 +263,7 @@ impl<D: Disk> Log<D> {
     fn drop_unneeded(
         &mut self,
         job: &mut SegmentRewrite,
-        state_of: &mut impl FnMut(ShardId, &mut Vec<u8>),
+        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> Step {
         if !self.recent.evict_through(job.segment, self.head.durable, &mut self.shards) {
@@ -278,7 +278,7 @@ impl<D: Disk> Log<D> {
                     return Step::Continue;
                 }
                 state.clear();
-                state_of(log.shard, &mut state);
+                state_of(log.shard, log.last_droppable(), &mut state);
                 if let Err(no_room) = self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite) {
                     return Step::of(no_room);
                 }
