@@ -19,6 +19,7 @@ pub(in crate::sim) struct ProducerChecker {
     deadline_ns: u64,
     refresh_after_ns: u64,
     pub(super) strict_order: bool,
+    sends_invalid: bool,
     shards: Vec<ShardService>,
     /// Indexed by serial.
     submits: Vec<CheckedSubmit>,
@@ -54,6 +55,7 @@ impl ProducerChecker {
             deadline_ns: options.deadline.as_nanos() as u64,
             refresh_after_ns: options.refresh_after.as_nanos() as u64,
             strict_order: options.strict_order,
+            sends_invalid: options.strict_order && plan.engine && !plan.has_takeover() && plan.seed % 2 == 1,
             shards: vec![ShardService::default(); plan.shards as usize],
             submits: Vec::new(),
         }
@@ -78,6 +80,11 @@ impl ProducerChecker {
             service.awaited = status.last.index;
             service.awaited_since_ns = now_ns;
         }
+    }
+
+    /// Whether a submit has a stamp that every leader rejects, while it could accept the next submit.
+    pub(super) fn is_invalid(&self, serial: u64) -> bool {
+        self.sends_invalid && serial % 7 == 6
     }
 
     pub(super) fn on_submit(&mut self, acks: Acks) {
@@ -105,6 +112,7 @@ impl ProducerChecker {
             | SubmitOutcome::Busy(_)
             | SubmitOutcome::LogFull
             | SubmitOutcome::Withdrawn => ReportedOutcome::Rejected,
+            SubmitOutcome::Invalid if self.is_invalid(serial) => ReportedOutcome::Rejected,
             _ => return env.oracle.fail(format!("{name} is valid, but ends as {outcome:?}")),
         };
         if latency.as_nanos() as u64 > 3 * self.deadline_ns {

@@ -20,7 +20,7 @@ use crate::client::submit::Submit;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record;
 use crate::types::random::Random;
-use crate::types::{Acks, Epoch, ShardId, Time};
+use crate::types::{Acks, Epoch, ShardId, Time, Timestamp};
 
 /// The share of runs with this client, in parts per million.
 const RUNS_PPM: u32 = 500_000;
@@ -207,7 +207,10 @@ impl SimProducer {
         let key = env.random.below(KEYS);
         let submits = &mut env.oracle.submits[self.client];
         let (session, serial) = (self.client as u64 + 1, submits.len() as u64);
-        let submit = Submit { acks, session, serial, epoch: Epoch(key as u32), ..Submit::new(shard, &payload) };
+        let mut submit = Submit { acks, session, serial, epoch: Epoch(key as u32), ..Submit::new(shard, &payload) };
+        if self.checker.is_invalid(serial) {
+            submit = Submit { epoch: Epoch(u32::MAX), timestamp: Timestamp(1), ..submit };
+        }
         let request =
             self.shell.submitter.submit(submit, Time(env.now_ns)).expect("the client has room for a valid record");
         assert_eq!(request.0, serial + 1, "the checker takes the serial from the request");
