@@ -12,6 +12,8 @@
 //   go                       starts the threads
 //   halt                     ends the threads; prints their commits and reads, their time, and the stamp that is applied
 //   audit EPOCH TIMESTAMP    waits until that stamp is applied; prints sums and a digest of all rows
+//
+// With BANK_DIGEST_EVERY=N, a bank beside a node logs these figures at every Nth timestamp, for the check of a restore.
 
 #include "replicated_db.hpp"
 
@@ -107,8 +109,8 @@ int64_t balance_in(const char *row) {
     return balance;
 }
 
-/// Prints the rows, the receipts, the money that is missing or surplus, and a digest of all keys and values.
-void print_rows(rocksdb::DB &db) {
+/// Returns the rows, the receipts, the money that is missing or surplus, and a digest of all keys and values.
+std::string describe_rows(rocksdb::DB &db) {
     uint64_t rows = 0;
     uint64_t receipts = 0;
     int64_t surplus = 0;
@@ -123,7 +125,8 @@ void print_rows(rocksdb::DB &db) {
         }
     }
     check(row->status());
-    std::cout << " rows=" << rows << " receipts=" << receipts << " surplus=" << surplus << " digest=" << digest;
+    return " rows=" + std::to_string(rows) + " receipts=" + std::to_string(receipts) + " surplus=" + std::to_string(surplus) +
+           " digest=" + std::to_string(digest);
 }
 
 /// Prints the numbers of answers, and of answers that the receipts in the database contradict.
@@ -216,8 +219,7 @@ class Bank {
             db_.begin(std::chrono::microseconds(0));
             std::this_thread::sleep_for(std::chrono::milliseconds(10));
         }
-        std::cout << "audit";
-        db_.read(print_rows);
+        std::cout << "audit" << db_.read(describe_rows);
         db_.read([&](rocksdb::DB &db) { print_answers(db, settings_.answers); });
         std::cout << std::endl;
     }
@@ -316,6 +318,15 @@ uint64_t number(const char *name, const char *text, uint64_t least, uint64_t mos
     throw std::runtime_error(std::string(name) + " is " + text + "; use " + std::to_string(least) + " to " + std::to_string(most));
 }
 
+ReplicatedDb::Watcher digest_logger() {
+    const char *text = secure_getenv("BANK_DIGEST_EVERY");
+    if (text == nullptr) return {};
+    return [every = number("BANK_DIGEST_EVERY", text, 1, UINT64_MAX)](plimsoll_stamp stamp, rocksdb::DB &db) {
+        if (stamp.timestamp % every != 0) return;
+        std::clog << "bank: at " + std::to_string(stamp.epoch) + "/" + std::to_string(stamp.timestamp) + ":" + describe_rows(db) + "\n";
+    };
+}
+
 }  // namespace
 
 int main(int argc, char **argv) try {
@@ -339,7 +350,7 @@ int main(int argc, char **argv) try {
     plimsoll_takeover_options replication = plimsoll::takeover_options();
     replication.streams = static_cast<uint32_t>(settings.streams);
     if (is_beside) {
-        ReplicatedDb db(argv[7], argv[1], rocksdb::Options(), replication);
+        ReplicatedDb db(argv[7], argv[1], rocksdb::Options(), replication, digest_logger());
         Bank(db, settings).serve();
         return 0;
     }

@@ -11,6 +11,7 @@
 #include <rocksdb/write_batch.h>
 
 #include <filesystem>
+#include <functional>
 #include <iostream>
 #include <memory>
 #include <mutex>
@@ -33,12 +34,15 @@ inline std::unique_ptr<rocksdb::DB> open_db(const rocksdb::Options &options, con
 /// A database with one column family. Any number of threads may use it at once.
 class ReplicatedDb : private plimsoll::Engine {
   public:
+    /// Sees the database after each batch.
+    using Watcher = std::function<void(plimsoll_stamp, rocksdb::DB &)>;
+
     /// `path` is the working copy of the database. Each start replaces it. `node` is a `plimsoll::Node` in this process, or
     /// the configuration file of a node in another process.
     template <typename Node>
     ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options,
-                 const plimsoll_takeover_options &replication = plimsoll::takeover_options())
-        : path_(std::move(path)), options_(std::move(options)), takeover_(node, replication) {
+                 const plimsoll_takeover_options &replication = plimsoll::takeover_options(), Watcher watcher = {})
+        : path_(std::move(path)), options_(std::move(options)), watcher_(std::move(watcher)), takeover_(node, replication) {
         options_.create_if_missing = true;
         options_.avoid_flush_during_shutdown = true;
         takeover_.start(*this);
@@ -90,6 +94,7 @@ class ReplicatedDb : private plimsoll::Engine {
         rocksdb::WriteOptions options;
         options.disableWAL = true;
         check(db_->Write(options, &batch));
+        if (watcher_) watcher_(record.stamp, *db_);
     }
 
     /// Returns the FNV-1a hash of the first rows, in the order of their keys.
@@ -158,6 +163,7 @@ class ReplicatedDb : private plimsoll::Engine {
 
     const std::filesystem::path path_;
     rocksdb::Options options_;
+    const Watcher watcher_;
     /// Keeps readers out while `load` replaces the database.
     mutable std::shared_mutex replacing_;
     std::unique_ptr<rocksdb::DB> db_;
