@@ -108,7 +108,7 @@ impl ShardPlan {
     ) -> Result<(), String> {
         let through = self.lost.iter().find(|joined| joined.end >= lost.end).map_or(lost.end, |joined| joined.end) - 1;
         let held = lost.start.max(self.before.index.next().0)..lost.end.min(self.end.next().0);
-        self.append_stand_ins(term, held, Index(through), output)
+        self.append_stand_ins(term, held, Index(through).min(self.end), output)
     }
 
     /// Appends stand-ins for the lost entries after the last entry.
