@@ -271,7 +271,7 @@ impl Reader {
         self.current = self.nodes.iter().position(|known| *known == node).unwrap_or(self.current);
     }
 
-    /// Makes the parts of stored states count as records: see [`CommittedRecord::is_state_part`].
+    /// Makes the parts of stored states, and stand-ins, count as records: see [`CommittedRecord::is_state_part`].
     pub(crate) fn with_state_parts(mut self) -> Reader {
         self.cursor.has_state_parts = true;
         self.cursor.seek(self.position());

@@ -85,7 +85,7 @@ pub(super) struct Cursor {
     bytes: Vec<u8>,
     at: usize,
     parts: Assembler,
-    /// Whether the parts of stored states count as records.
+    /// Whether the parts of stored states, and the stand-ins for lost entries, count as records.
     pub(super) has_state_parts: bool,
     /// The end of the entries at which the cursor has stopped, because a restore has lost them.
     pub(super) lost_through: Option<Index>,
@@ -223,6 +223,10 @@ impl Cursor {
                 self.parts = Assembler::default();
                 return Ok(Some(ItemLocation { header, location: PayloadLocation::Entry(payload) }));
             }
+            if self.has_state_parts && header.lost_through().is_some() {
+                self.parts = Assembler::default();
+                return Ok(Some(ItemLocation { header, location: PayloadLocation::Parts { first: Index::ZERO } }));
+            }
             let assembled = self.parts.push(&record::RecordRef { header, payload: &self.bytes[payload.clone()] });
             let too_long = |RecordTooLong { first }| format!("the record at {first} exceeds the maximum length");
             let location = match assembled.map_err(too_long)? {
@@ -282,7 +286,9 @@ impl Cursor {
                 header.index, header.shard, self.next, self.shard
             ));
         }
-        if let Some(last) = header.lost_through() {
+        if let Some(last) = header.lost_through()
+            && !self.has_state_parts
+        {
             self.lost_through = Some(last);
             return Err(format!(
                 "entries {} to {last} of shard {} were lost with the disk from which the cluster was restored; read on \

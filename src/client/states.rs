@@ -34,6 +34,12 @@ impl CommittedRecord<'_> {
     pub(crate) fn is_state_part(&self) -> bool {
         self.session == STATE_SESSION
     }
+
+    /// Returns whether this stands in for a lost entry, from a reader of stored states. Only a stand-in has no first
+    /// entry. Its `serial` is the end of its gap.
+    pub(crate) fn is_stand_in(&self) -> bool {
+        self.first == Index::ZERO
+    }
 }
 
 impl Client {

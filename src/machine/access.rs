@@ -17,6 +17,12 @@ pub(crate) enum CopyError<E> {
     Dropped {
         first: Index,
     },
+    /// A restore has lost the entry at `index`, in a gap that ends at `through` at the latest. The read has passed it.
+    #[cfg_attr(not(feature = "client"), allow(dead_code, reason = "only a real cluster has stand-ins"))]
+    Lost {
+        index: Index,
+        through: Index,
+    },
     /// The stored state cannot be used or renewed. The text completes a sentence about the state.
     State(String),
     /// The state that the copy has begun with belongs to another history. The text completes a sentence about its file.

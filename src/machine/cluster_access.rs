@@ -148,6 +148,9 @@ impl ShardAccess for ClusterAccess {
 
     async fn next_entry(&mut self, wait: Duration) -> CopyResult<Option<ShardEntry<'_>>, Self> {
         match self.reader.next_record(wait) {
+            Ok(Some(record)) if record.is_stand_in() => {
+                Err(CopyError::Lost { index: record.id.index, through: Index(record.serial) })
+            }
             Ok(record) => Ok(record.map(|record| ShardEntry {
                 index: record.id.index,
                 session: record.session,

@@ -91,6 +91,11 @@ impl History {
         }
     }
 
+    /// Adds a lost entry. It may have been a command.
+    pub(super) fn note_lost(&mut self, index: Index) {
+        self.last_record = self.last_record.max(index);
+    }
+
     fn note_part(&mut self, index: Index, part: &Part<'_>) {
         let Some(marker) = part.marker() else {
             let state = StateProgress { marker: index, record_bytes: self.record_bytes, ..StateProgress::default() };

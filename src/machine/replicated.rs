@@ -1,5 +1,6 @@
 //! Copy of a machine in this process.
 
+use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
@@ -69,6 +70,18 @@ impl<M: StateMachine> Replicated<M> {
         Ok(Replicated { copy, file: file.map(Path::to_owned), cluster, shard })
     }
 
+    /// Lets this copy continue past the entries that a restore from a damaged disk has lost. Its state then lacks their
+    /// commands. Once it has [stored](Replicated::store) that state, no other copy needs this call.
+    pub fn accept_gaps(&mut self) {
+        self.copy.gaps.are_accepted = true;
+    }
+
+    /// Returns the ranges of lost entries that this copy has [passed](Replicated::accept_gaps), ascending. A copy that
+    /// begins with a stored state after a gap has not passed that gap.
+    pub fn passed_gaps(&self) -> &[RangeInclusive<Index>] {
+        &self.copy.gaps.passed
+    }
+
     /// Submits a command, applies everything up to it, and returns its answer. If a leader is lost meanwhile, the
     /// command is submitted again, and still applied only once.
     ///
@@ -125,7 +138,14 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Writes the state to a file, durably. [`Replicated::open`] continues from there.
+    ///
+    /// # Errors
+    /// If the file cannot be written, or this copy has passed a gap after which no state is stored.
     pub fn save(&self, path: &Path) -> Result<(), MachineError> {
+        if self.copy.has_open_gap() {
+            let why = format!("it is not written, because it would hide a gap; first {}", advise_store(self.shard));
+            return Err(MachineError::File { path: path.to_owned(), why });
+        }
         let MachineCopy { state, access, .. } = &self.copy;
         // A node of an earlier release cannot pass over dropped entries that were no records.
         let applied = access.reader.last_read().map_or(state.applied, |last| last.max(state.applied));
@@ -193,15 +213,23 @@ impl<M: StateMachine> Replicated<M> {
         self.explain(result)
     }
 
+    fn state_error(&self, why: String) -> MachineError {
+        MachineError::File { path: format!("the state in shard {}", self.shard).into(), why }
+    }
+
     fn explain<T>(&self, result: CopyResult<T, ClusterAccess>) -> Result<T, MachineError> {
         result.map_err(|error| match error {
             CopyError::Access(error) => error,
             CopyError::Rejected(outcome) => MachineError::Rejected(outcome),
             CopyError::Unknown => MachineError::Unknown,
             CopyError::Dropped { first } => MachineError::Missing { applied: self.copy.state.applied, first },
-            CopyError::State(why) => {
-                MachineError::File { path: format!("the state in shard {}", self.shard).into(), why }
-            }
+            CopyError::Lost { index, through } => self.state_error(format!(
+                "it lacks entries {index} to {through}, which were lost with the disk from which the cluster was \
+                 restored. To go on without their commands, give `plimsoll kv` the option --accept-gaps, or call \
+                 `Replicated::accept_gaps`. To accept that for all processes, {}",
+                advise_store(self.shard)
+            )),
+            CopyError::State(why) => self.state_error(why),
             CopyError::File(why) => MachineError::File { path: self.file.clone().unwrap_or_default(), why },
         })
     }
@@ -210,6 +238,10 @@ impl<M: StateMachine> Replicated<M> {
 fn load<M: StateMachine>(path: &Path, cluster: ClusterId, shard: ShardId) -> Result<MachineState<M>, String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
     MachineState::decode(cluster, shard, &bytes)?.ok_or_else(|| "it holds the state of another machine".to_owned())
+}
+
+fn advise_store(shard: ShardId) -> String {
+    format!("store the state with `plimsoll kv store --shard {shard} --accept-gaps` or `Replicated::store`")
 }
 
 fn describe_rejection(outcome: SubmitOutcome) -> String {

@@ -230,6 +230,39 @@ fn backup_goes_on_after_bad_files_and_no_shard_passes_for_empty() {
 }
 
 #[test]
+fn restored_store_opens_past_an_accepted_gap() {
+    // The first write stores a state. The first gap takes a part of that state, and the second gap a later write.
+    for (name, damaged, keys) in
+        [("gap-state", "PLMS", "a one\nb precious\nc three\n"), ("gap-write", "precious", "a one\nc three\n")]
+    {
+        let mut cluster = started(name, &shape(1));
+        for (key, value) in [("a", "one"), ("b", "precious"), ("c", "three")] {
+            assert_done(&run(&cluster, ONE, &["kv", "put", key, value, "--timeout", "60"], ""));
+        }
+        stop_cleanly(&mut cluster, ONE);
+        erase(&cluster, ONE, damaged, 0, 4);
+        let backup = cluster.directory().join("backup");
+        printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
+        assert_gap_is_accepted(&restored_from(&backup, &format!("after-{name}")), keys);
+    }
+}
+
+fn assert_gap_is_accepted(restored: &Cluster, keys: &str) {
+    let file = restored.directory().join("state");
+    let said = |words: &[&str], code| printed(&run(restored, ONE, &[words, &["--timeout", "60"]].concat(), ""), code);
+    let listed = said(&["kv", "list", "--accept-gaps", "--state", text(&file)], 0);
+    assert!(listed.starts_with(keys) && listed.contains("of shard 0 are lost") && !file.exists(), "{listed}");
+    for words in [&["kv", "list"][..], &["kv", "put", "d", "four"], &["release", "--shard", "0", "--through", "7"]] {
+        let refusal = said(words, 2);
+        assert!(refusal.contains("`plimsoll kv store --shard 0 --accept-gaps`"), "{refusal}");
+    }
+    assert!(said(&["kv", "store", "--accept-gaps", "--state", text(&file)], 0).contains("are lost") && file.exists());
+    assert_eq!(said(&["kv", "list"], 0), keys);
+    assert_eq!(said(&["kv", "list", "--state", text(&file)], 0), keys);
+    said(&["kv", "store", "--state", text(&file)], 0);
+}
+
+#[test]
 fn backup_of_format_2_is_restored() {
     assert_third_entry_is_lost(Path::new(BACKUP_WITH_A_LOSS), "from-format-2");
 }

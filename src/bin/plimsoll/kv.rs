@@ -87,6 +87,9 @@ pub(crate) struct StoreArgs {
     /// File that keeps a copy of the state [default: none; the shard keeps the state]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
+    /// Go on without the writes that a restore from a damaged disk has lost; `kv store` makes that final
+    #[arg(long)]
+    accept_gaps: bool,
 }
 
 #[derive(Args, Debug)]
@@ -115,13 +118,24 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     | Command::Store { store }) = command;
     let (options, file) = (store.target.options()?, store.state.as_deref());
     let shard = ShardId(store.shard);
+    let accepts_gaps = store.accept_gaps;
     let mut store =
         Replicated::open(options.clone(), shard, KeyValueStore::default(), file).map_err(CommandError::new)?;
+    if accepts_gaps {
+        store.accept_gaps();
+    }
     // Everything that can fail with exit code 2 comes before a write.
     let name_owner = |_: &CommandError| name_owner(&options, shard, &[Purpose::Machine, Purpose::Takeover]);
     store.read().map_err(CommandError::new).inspect_err(name_owner)?;
+    for gap in store.passed_gaps() {
+        print_error(&format!(
+            "warning: entries {} to {} of shard {shard} are lost, so keys may be missing or have other values",
+            gap.start(),
+            gap.end()
+        ));
+    }
     let is_write = matches!(command, Command::Put { .. } | Command::Delete { .. });
-    if let Some(path) = file.filter(|path| !path.exists()) {
+    if let Some(path) = file.filter(|path| !path.exists() && store.passed_gaps().is_empty()) {
         store.save(path).map_err(CommandError::new)?;
     }
     let stored_before = if is_write { prepare_write(&mut store, shard)? } else { Ok(()) };

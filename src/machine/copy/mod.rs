@@ -2,7 +2,9 @@
 //!
 //! This file applies and commits commands. `search` finds a stored state, `store` writes a new state, `origin` checks
 //! a state that came from a file, and `release` keeps an operator's release from destroying a state.
+//! `gaps` passes lost entries.
 
+mod gaps;
 mod origin;
 mod release;
 mod search;
@@ -10,6 +12,7 @@ mod store;
 
 use core::time::Duration;
 
+use self::gaps::ShardGaps;
 use self::origin::StateOrigin;
 use super::StateMachine;
 use super::access::{CopyError, CopyResult, ShardAccess, ShardEntry};
@@ -72,6 +75,7 @@ struct Applied<A> {
 pub(crate) struct MachineCopy<M, A> {
     pub(crate) state: MachineState<M>,
     pub(crate) access: A,
+    pub(crate) gaps: ShardGaps,
     shard: ShardId,
     history: History,
     origin: StateOrigin,
@@ -111,6 +115,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         access.seek(state.applied.next());
         MachineCopy {
             access,
+            gaps: ShardGaps::default(),
             shard,
             history: History::new(state.applied.next()),
             origin: if state.applied > Index::ZERO { StateOrigin::UncheckedFile } else { StateOrigin::Shard },
@@ -236,6 +241,9 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         loop {
             match self.apply_record(wait).await {
                 Err(CopyError::Dropped { first }) if self.skip_to_stored(Some(first)).await? => {}
+                Err(CopyError::Dropped { first }) if self.gaps.may_hide_state && self.first_input.is_none() => {
+                    self.pass_lost_state(first)?;
+                }
                 applied => return applied,
             }
         }
@@ -246,7 +254,14 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         let until = self.access.now().saturating_add(wait);
         loop {
             let wait = until.saturating_sub(self.access.now());
-            let Some(entry) = self.access.next_entry(wait).await? else { return Ok(None) };
+            let entry = match self.access.next_entry(wait).await {
+                Err(CopyError::Lost { index, through }) => {
+                    self.pass_lost(index, through).await?;
+                    continue;
+                }
+                entry => entry?,
+            };
+            let Some(entry) = entry else { return Ok(None) };
             self.history.note::<M>(&entry);
             if self.first_input.is_none() && !entry.is_state_part && M::is_command(entry.payload) {
                 self.first_input = Some(entry.index);

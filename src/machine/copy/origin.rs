@@ -84,7 +84,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 Ok(Some(entry)) => {
                     return Err(other_history(&format!("it lacks the command in entry {}", entry.index)));
                 }
-                Ok(None) | Err(CopyError::Dropped { .. }) => return Ok(false),
+                Ok(None) | Err(CopyError::Dropped { .. } | CopyError::Lost { .. }) => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
@@ -99,7 +99,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             Ok(Some(entry)) if entry.index == index => {
                 Err(other_history(&format!("the shard has another command as entry {index}")))
             }
-            Ok(_) | Err(CopyError::Dropped { .. }) => Ok(false),
+            Ok(_) | Err(CopyError::Dropped { .. } | CopyError::Lost { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }

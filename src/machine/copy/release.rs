@@ -20,7 +20,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         self.check_file().await?;
         let kept = self.access.kept_by_leader().await?;
         self.pass_given_up(kept.given_up)?;
-        if kept.holds_state && through > kept.released {
+        if (kept.holds_state || self.has_open_gap()) && through > kept.released {
             return self.store_and_release(through).await;
         }
         self.access.release(through).await
@@ -71,6 +71,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                     is_confirmed = true;
                 }
                 Err(CopyError::Dropped { first }) => self.access.seek(first),
+                Err(CopyError::Lost { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

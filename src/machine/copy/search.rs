@@ -11,7 +11,7 @@ use crate::machine::parts::{Part, StateAssembler};
 use crate::types::Index;
 
 /// A complete state in the shard.
-struct FoundState<M> {
+pub(super) struct FoundState<M> {
     state: MachineState<M>,
     /// The entries up to the state's last part.
     history: History,
@@ -22,7 +22,7 @@ pub(super) enum Rebuilt<S> {
     State(S),
     /// The shard's stored state is after that entry.
     Passed,
-    /// The log has dropped commands, and has no state for them.
+    /// The log has dropped or lost commands, and has no state for them.
     Impossible,
 }
 
@@ -107,7 +107,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             match self.access.next_entry(Duration::ZERO).await {
                 Ok(Some(entry)) if entry.index <= through => drop(state.apply(&entry)),
                 Ok(_) => break,
-                Err(CopyError::Dropped { .. }) => {
+                Err(CopyError::Lost { index, .. }) if index > through => break,
+                Err(CopyError::Dropped { .. } | CopyError::Lost { .. }) => {
                     let is_replaced = self.access.kept_by_leader().await?.released > kept.released;
                     return Ok(if is_replaced { Rebuilt::Passed } else { Rebuilt::Impossible });
                 }
@@ -122,7 +123,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// The release that let the log drop an entry follows a complete state. That state may end after every index that
     /// this copy knows, and after the commit index of a lagging node. So the search gives up only at an index that the
     /// leader has confirmed after the last dropped entry was noticed.
-    async fn find_state(&mut self, from: Index) -> CopyResult<Option<FoundState<M>>, A> {
+    pub(super) async fn find_state(&mut self, from: Index) -> CopyResult<Option<FoundState<M>>, A> {
         let mut history = History::new(from);
         let mut states = StateAssembler::new(from);
         let mut confirmed_after = None;
@@ -155,6 +156,12 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let entry = match self.access.next_entry(Duration::ZERO).await {
                 Ok(Some(entry)) => entry,
                 Ok(None) => break,
+                // A state that lacks a part never becomes complete.
+                Err(CopyError::Lost { index, .. }) => {
+                    history.note_lost(index);
+                    self.gaps.may_hide_state = true;
+                    continue;
+                }
                 // Another process has stored a later state meanwhile, and released this state.
                 Err(CopyError::Dropped { first }) => {
                     *history = History::new(first);
@@ -197,6 +204,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 Ok(Some(entry)) if entry.index <= applied => history.note::<M>(&entry),
                 Ok(_) => break,
                 Err(CopyError::Dropped { first }) => self.access.seek(first),
+                Err(CopyError::Lost { index, .. }) => history.note_lost(index),
                 Err(error) => return Err(error),
             }
         }

@@ -1,6 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod dropped;
+#[cfg(feature = "node")]
+mod gaps;
 mod scripted_node;
 
 use std::collections::BTreeMap;

@@ -55,6 +55,13 @@ impl ScriptedLog {
         self.last_command
     }
 
+    /// Replaces an entry by a stand-in.
+    #[cfg(feature = "node")]
+    pub(super) fn lose(&mut self, index: Index) {
+        let header = RecordHeader::stand_in(SHARD, EntryId { term: Term(1), index }, index);
+        self.entries[index.0 as usize - 1] = encode_record(header, &[]);
+    }
+
     /// Drops all entries.
     pub(super) fn drop_entries(&mut self) {
         self.last_dropped = self.last();
@@ -64,6 +71,11 @@ impl ScriptedLog {
     /// Drops all entries, and appends a marker and a state. Returns the marker's index.
     pub(super) fn replace_by_state(&mut self) -> Index {
         self.drop_entries();
+        self.append_state()
+    }
+
+    /// Appends a marker and a state. Returns the marker's index.
+    pub(super) fn append_state(&mut self) -> Index {
         let name = KeyValueStore::kind_name();
         let header = RecordHeader { session: STATE_SESSION, flags: FLAG_MORE, ..RecordHeader::default() };
         let marker = self.append(header, &parts::marker(name));
