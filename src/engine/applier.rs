@@ -17,6 +17,7 @@ use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
 use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::Bundle;
+use crate::ring::trace::ApplyTrace;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
@@ -93,6 +94,7 @@ pub(crate) struct Applier<E> {
     /// The safe records of all streams, while they are sorted and applied.
     merged: Vec<(Stamp, ShardId, Box<[u8]>)>,
     batch: BatchMemory,
+    pub(super) trace: ApplyTrace,
     pub(crate) saves: SaveSchedule,
     /// Whether the engine keeps bookmarks.
     is_durable: bool,
@@ -122,6 +124,7 @@ impl<E: Engine> Applier<E> {
             announced: None,
             merged: Vec::new(),
             batch: BatchMemory::new(options.batch_records),
+            trace: ApplyTrace::default(),
             saves: SaveSchedule::new(options),
             is_durable: false,
             flushed: Bookmark::default(),
@@ -316,7 +319,7 @@ impl<E: Engine> Applier<E> {
         if let Some(round) = round {
             self.take_digest(round, safe, own_epoch, state)?;
         }
-        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &mut self.batch);
+        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &self.trace, &mut self.batch);
         safe.pass(through, own_epoch, &mut batch)?;
         let has_applied = batch.finish(&mut self.batch)?;
         // A bookmark must keep up with the checkpoints of other engines, also over epochs without records. After a
@@ -339,7 +342,7 @@ impl<E: Engine> Applier<E> {
         own_epoch: Option<Epoch>,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), ApplyHalt> {
-        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &mut self.batch);
+        let mut batch = BatchCollector::new(&mut self.engine, &state.progress, &self.trace, &mut self.batch);
         safe.pass(round.stamp(), own_epoch, &mut batch)?;
         if batch.finish(&mut self.batch)? {
             // The round's stamp may lie within the next bundle.

@@ -8,6 +8,7 @@ use std::io;
 
 use super::{Engine, SafeRecord, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::{Bundle, BundledTransaction};
+use crate::ring::trace::ApplyTrace;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// Consecutive safe records of one epoch, in the order of their stamps. It dereferences to a slice, which is never
@@ -17,6 +18,7 @@ use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 pub struct SafeBatch<'a> {
     records: &'a [SafeRecord<'a>],
     progress: &'a ApplyProgress,
+    trace: &'a ApplyTrace,
 }
 
 /// The signs of life of the applier, and the order to give up.
@@ -62,6 +64,7 @@ pub(super) struct SafeRecords<'a, B: Iterator> {
 pub(super) struct BatchCollector<'a, 'e, E> {
     engine: &'e mut E,
     progress: &'e ApplyProgress,
+    trace: &'e ApplyTrace,
     records: Vec<SafeRecord<'a>>,
     records_max: usize,
     has_passed: bool,
@@ -120,7 +123,9 @@ impl<'a> SafeBatch<'a> {
     /// Passes the records to `apply`. Each call has the takeover's whole timeout, and an error names its record.
     #[inline]
     pub(crate) fn apply_each(self, mut apply: impl FnMut(SafeRecord<'a>) -> io::Result<()>) -> io::Result<()> {
+        let enter = self.trace.by_record();
         for (at, record) in self.records.iter().enumerate() {
+            enter(record.stamp.timestamp);
             apply(*record).inspect_err(|_| self.progress.failed_record.store(at + 1, Ordering::Relaxed))?;
             self.progress.note_applied(self.progress.records() + 1, record.stamp.timestamp);
             if self.progress.is_cut_off.load(Ordering::Relaxed) && at + 1 < self.records.len() {
@@ -134,6 +139,10 @@ impl<'a> SafeBatch<'a> {
     /// Returns the reason why the engine has not applied this whole batch.
     #[cold]
     fn halt(&self, error: &io::Error) -> ApplyHalt {
+        // A takeover that is ending for another reason blames no record.
+        if self.progress.is_cut_off.load(Ordering::Relaxed) {
+            self.trace.leave();
+        }
         match self.progress.passed_records.load(Ordering::Relaxed).checked_sub(1) {
             Some(at) => ApplyHalt::CutOff(self.records[at].stamp),
             None => TakeoverErrorKind::Engine.error(self.explain(error)).into(),
@@ -210,9 +219,14 @@ impl BatchMemory {
 }
 
 impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
-    pub(super) fn new(engine: &'e mut E, progress: &'e ApplyProgress, memory: &mut BatchMemory) -> Self {
+    pub(super) fn new(
+        engine: &'e mut E,
+        progress: &'e ApplyProgress,
+        trace: &'e ApplyTrace,
+        memory: &mut BatchMemory,
+    ) -> Self {
         let records = core::mem::take(&mut memory.records);
-        BatchCollector { engine, progress, records, records_max: memory.records_max, has_passed: false }
+        BatchCollector { engine, progress, trace, records, records_max: memory.records_max, has_passed: false }
     }
 
     #[inline]
@@ -232,11 +246,13 @@ impl<'a, 'e, E: Engine> BatchCollector<'a, 'e, E> {
 
     fn pass(&mut self) -> Result<(), ApplyHalt> {
         debug_assert!(self.records.is_sorted_by(|one, next| one.stamp <= next.stamp), "stamps ascend in a batch");
-        let batch = SafeBatch { records: &self.records, progress: self.progress };
+        let batch = SafeBatch { records: &self.records, progress: self.progress, trace: self.trace };
         let last = self.records[self.records.len() - 1].stamp;
         let before = self.progress.records();
         self.progress.begin_batch(last.epoch);
+        self.trace.enter_batch(self.records[0].stamp.timestamp, last);
         self.engine.apply_batch(batch).map_err(|error| batch.halt(&error))?;
+        self.trace.leave();
         self.progress.note_applied(before + self.records.len() as u64, last.timestamp);
         if self.progress.is_cut_off.load(Ordering::Relaxed) {
             return Err(ApplyHalt::CutOff(last));

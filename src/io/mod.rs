@@ -359,6 +359,12 @@ pub trait ClientTransport {
         false
     }
 
+    /// Returns, once, the words that an engine has left in shared memory if it has ended while it applied records.
+    #[doc(hidden)]
+    fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
+        None
+    }
+
     /// Disconnects a client that broke the protocol, and logs the reason.
     fn close(&mut self, client: ClientId, why: &str);
 

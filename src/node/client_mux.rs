@@ -65,6 +65,10 @@ impl ClientTransport for ClientMux {
         }
     }
 
+    fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
+        self.rings.take_unfinished_apply()
+    }
+
     fn before_park(&mut self) -> bool {
         self.rings.before_park()
     }

@@ -47,9 +47,11 @@ mod word {
     pub(super) const DOORBELL: usize = 512;
     /// Position up to which an engine that retains its submits has released them. The lane never uses it.
     pub(super) const SUBMITS_RELEASED: usize = 640;
+    /// The four words of an [`ApplyTrace`](crate::ring::trace::ApplyTrace). Only the engine writes them.
+    pub(super) const APPLY_TRACE: usize = 768;
 }
 
-const _: () = assert!(word::SUBMITS_RELEASED + 128 <= CONTROL_BYTES);
+const _: () = assert!(word::APPLY_TRACE + 128 <= CONTROL_BYTES);
 
 /// The memory of one attachment. It is released when its last user drops it.
 pub struct RingRegion {
@@ -128,6 +130,13 @@ impl RingRegion {
         unsafe { self.word_u64(word::DOORBELL) }
     }
 
+    #[inline]
+    pub(super) fn trace_word(&self, number: usize) -> &AtomicU64 {
+        assert!(number < 4, "a trace has four words");
+        // SAFETY: the offset of a 64-bit control word, which is accessed only as an atomic.
+        unsafe { self.word_u64(word::APPLY_TRACE + 8 * number) }
+    }
+
     /// Returns the 32-bit word at `at`.
     ///
     /// # Safety
@@ -142,10 +151,11 @@ impl RingRegion {
         }
     }
 
-    /// Returns the 64-bit word at `at`, a multiple of a line.
+    /// Returns the 64-bit word at `at`, a multiple of 8.
     ///
     /// # Safety
     /// The word is inside the region, and is accessed only as an atomic while the reference lives.
+    #[inline]
     unsafe fn word_u64(&self, at: usize) -> &AtomicU64 {
         #[cfg(all(loom, test))]
         return &self.shadow.lines[at / LINE_BYTES].0;

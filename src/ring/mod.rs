@@ -39,6 +39,8 @@ pub(crate) mod retained;
 pub mod shared;
 #[cfg(all(test, not(loom)))]
 mod tests;
+#[cfg_attr(not(feature = "client"), allow(dead_code, reason = "no transport is built"))]
+pub(crate) mod trace;
 #[cfg(feature = "client")]
 pub mod transport;
 pub mod wake;

@@ -24,7 +24,7 @@ use bytemuck::{Pod, Zeroable};
 pub(crate) use self::digests::{DigestRound, DigestTally, RoundDigest};
 #[cfg(feature = "client")]
 pub(crate) use self::figures::ADDRESS_BYTES_MAX;
-pub(crate) use self::figures::{AdvertisedAddress, EngineDetails, EngineFigures, ReportedTime};
+pub(crate) use self::figures::{AdvertisedAddress, EngineDetails, EngineFigures, ReportedTime, UnfinishedApply};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};

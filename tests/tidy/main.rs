@@ -59,7 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("backup",          &["checkpoint", "client", "kafka::CatalogAlignment", "log::assemble", "log::bundle", "log::record", "os::durable_file", "os::flock", "watermark"]),
     ("kafka",           &["address", "client::RequestId", "client::ring", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),
-    ("engine",          &["log::bundle", "raft::Role", "watermark", "wire::client", "wire::engine"]),
+    ("engine",          &["log::bundle", "raft::Role", "ring::trace", "watermark", "wire::client", "wire::engine"]),
     ("engine::shell",   &["checkpoint", "client", "log::bundle", "logging", "os::affinity", "ring", "watermark", "wire"]),
     ("config",          &["address", "client::ClientOptions", "kafka", "link", "log::Reclaim", "logging", "os", "security", "wire::ethernet"]),
     ("config::reader",  &[]),

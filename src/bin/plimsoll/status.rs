@@ -103,6 +103,12 @@ fn as_json(overview: &Overview, shards: usize) -> String {
     if !engines.is_empty() {
         all["engines"] = engines.iter().map(engine_as_json).collect();
     }
+    if let Some(failure) = overview.apply_failure() {
+        all["apply_failure"] = json!({
+            "first_stamp": failure.first.to_string(), "last_stamp": failure.last.to_string(),
+            "nodes": failure.nodes.iter().map(|node| node.0).collect::<Vec<_>>(),
+        });
+    }
     all.to_string()
 }
 

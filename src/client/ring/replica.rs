@@ -11,6 +11,7 @@ use crate::client::RequestId;
 use crate::client::tail::{ReadError, ShardReader};
 use crate::log::bundle::Bundle;
 use crate::ring::attach::AttachError;
+use crate::ring::trace::ApplyTrace;
 use crate::types::{Index, ShardId, Stamp};
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::attach::history_of;
@@ -205,6 +206,11 @@ impl Replica {
                 Some(true)
             }
         }
+    }
+
+    /// Returns the trace in the present attachment to the lane of shard 0.
+    pub(crate) fn trace(&self) -> ApplyTrace {
+        ApplyTrace::of(&self.rings[0].end)
     }
 
     pub(crate) fn checkpoints(&self) -> io::Result<CheckpointStore> {

@@ -2,6 +2,7 @@
 
 use core::task::Waker;
 use core::time::Duration;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::SharedTakeover;
 use super::divergence::DivergenceHandler;
@@ -78,7 +79,13 @@ impl<E: Engine> ApplyThread<'_, E> {
             return Ok(());
         }
         self.begin(may_lack_save)?;
-        self.follow()?;
+        self.applier.trace = self.replica.trace();
+        let followed = catch_unwind(AssertUnwindSafe(|| self.follow()));
+        // The program may exit as soon as it learns of the failure.
+        if !matches!(followed, Ok(Ok(()))) {
+            self.applier.trace.fail();
+        }
+        followed.unwrap_or_else(|panic| resume_unwind(panic))?;
         self.divergence.update_mark(shared, &self.replica);
         if shared.failure.get().is_none() {
             self.applier.announce(&shared.state)?;
@@ -234,6 +241,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             self.retries.report_attach(&error)?;
             std::thread::sleep(ATTACH_PAUSE);
         }
+        self.applier.trace = self.replica.trace();
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use crate::watermark::hints::{PublishedHints, TableStanding};
 use crate::wire::client::{LeaseReport, LeaseRequest, Reply, SpareTable};
 use crate::wire::engine::{
     DigestTally, EngineCard, EngineDetails, EngineMessage, EngineNote, EngineProgress, EngineState, ReportedTime,
+    UnfinishedApply,
 };
 
 /// The pauses between moves double at most this many times.
@@ -28,6 +29,7 @@ pub(crate) struct EngineWatch {
     pub(crate) lease: Option<HeldLease>,
     /// The body of the lease's last renewal, or zeros.
     pub(crate) report: LeaseReport,
+    pub(crate) unfinished: UnfinishedApply,
     pub(crate) lifelines: Vec<ClientRef>,
     /// The client of the last lease that has ended with a lifeline. Its last renewals may still arrive.
     pub(crate) ended: Option<ClientRef>,
@@ -73,6 +75,7 @@ impl Default for EngineWatch {
             has_takeover: false,
             lease: None,
             report: LeaseReport::default(),
+            unfinished: UnfinishedApply::default(),
             lifelines: Vec::new(),
             ended: None,
             owes_cut: false,
@@ -189,7 +192,12 @@ impl<P: Platform> Context<P> {
         let streams = self.streams.as_ref().filter(|_| self.engines.has_takeover);
         let age = streams.map_or(0, |streams| streams.table.hints.checkpoint_age.load(Ordering::Relaxed));
         let report = &self.engines.report;
-        EngineDetails { checkpoint_age: ReportedTime(age), address: report.card.address, figures: report.figures }
+        EngineDetails {
+            checkpoint_age: ReportedTime(age),
+            address: report.card.address,
+            figures: report.figures,
+            unfinished: self.engines.unfinished,
+        }
     }
 
     /// Returns the nodes whose note satisfies a condition, among this node and its peers.

@@ -8,6 +8,7 @@
 //! Nothing here runs in a cluster whose engines have never held a lease.
 
 use super::confirm;
+use crate::io::ClientTransport as _;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::{HeldLease, PeerNote};
@@ -108,6 +109,7 @@ pub(crate) fn on_message<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>,
     match message {
         EngineMessage::Note { note, checkpoint, progress, card } => {
             let watch = &mut cx.engines;
+            watch.unfinished.on_progress(progress.stamp());
             let known = watch.notes.iter().position(|it| it.peer == from).map(|at| watch.notes.swap_remove(at));
             watch.notes.push(PeerNote { peer: from, note, checkpoint, progress, card, heard_at: cx.now });
             if known.is_none_or(|known| known.checkpoint != checkpoint) {
@@ -163,7 +165,10 @@ pub(crate) fn report_figures<P: Platform>(cx: &mut Context<P>, client: ClientRef
 
 /// Ends a silent lease, tells the peers about the own engine, and moves the leaderships.
 #[cold]
-pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
+pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, clients: &mut P::ClientTransport) {
+    if let Some(words) = clients.take_unfinished_apply() {
+        cx.engines.unfinished.on_end(bytemuck::cast(words));
+    }
     confirm::expire(shards, cx);
     if cx.engines.has_takeover {
         let first = &mut shards[0];
@@ -261,6 +266,7 @@ impl Shard {
         } else if watch.ended != Some(client) {
             let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
             let card = core::mem::replace(&mut watch.report, padded(report)).card;
+            watch.unfinished.on_progress(watch.report.pace.progress.stamp());
             if before.is_none_or(|before| before.terms.note != terms.note) || card != watch.report.card {
                 watch.wake();
             }

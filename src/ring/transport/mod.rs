@@ -214,6 +214,8 @@ pub struct RingClientTransport {
     /// The gateway, until its access is reported.
     new_gateway: Option<ClientId>,
     closed: VecDeque<ClientId>,
+    /// The trace of the last engine that has detached within `apply`, until the lane takes it.
+    unfinished_apply: Option<[u64; 4]>,
     now: Time,
     reporter: Reporter,
     reaper: Reaper,
@@ -239,6 +241,7 @@ impl RingClientTransport {
             opened: VecDeque::new(),
             new_gateway: None,
             closed: VecDeque::new(),
+            unfinished_apply: None,
             now: Time(0),
             reporter: Reporter::default(),
             reaper: Reaper::start(),
@@ -270,6 +273,7 @@ impl RingClientTransport {
                 self.shared.has_changes.store(true, Ordering::Relaxed);
                 self.watch(slot);
             } else {
+                self.unfinished_apply = engine.end.unfinished_apply().or(self.unfinished_apply);
                 self.remove(slot);
             }
         }
@@ -533,6 +537,10 @@ impl ClientTransport for RingClientTransport {
         if let Some(slot) = self.slot_of(client) {
             self.disconnect(slot, format_args!("{why}"));
         }
+    }
+
+    fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
+        self.unfinished_apply.take()
     }
 
     fn before_park(&mut self) -> bool {

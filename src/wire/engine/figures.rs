@@ -6,6 +6,8 @@ use core::time::Duration;
 
 use bytemuck::{Pod, Zeroable};
 
+use crate::types::{Epoch, Stamp, Timestamp};
+
 /// The length of the longest address that an engine can advertise.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 255;
 
@@ -48,6 +50,51 @@ pub(crate) struct EngineDetails {
     pub(crate) checkpoint_age: ReportedTime,
     pub(crate) address: AdvertisedAddress,
     pub(crate) figures: EngineFigures,
+    pub(crate) unfinished: UnfinishedApply,
+}
+
+/// The records that a node's engine was applying when it ended. Zeros if there are none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct UnfinishedApply {
+    epoch: u64,
+    first: u64,
+    last: u64,
+    has_failed: u64,
+}
+
+impl UnfinishedApply {
+    pub(crate) fn first(&self) -> Stamp {
+        Stamp::new(Epoch(self.epoch as u32), Timestamp(self.first))
+    }
+
+    pub(crate) fn last(&self) -> Stamp {
+        Stamp::new(Epoch(self.epoch as u32), Timestamp(self.last))
+    }
+
+    /// Whether the engine has returned an error, has panicked, or has ended here twice. One end may be a kill.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed != 0
+    }
+
+    pub(crate) fn overlaps(&self, other: &UnfinishedApply) -> bool {
+        self.first() <= other.last() && other.first() <= self.last()
+    }
+
+    /// Notes the end of the node's next engine. A kill on the way to a known failure changes nothing.
+    pub(crate) fn on_end(&mut self, mut next: UnfinishedApply) {
+        next.has_failed |= u64::from(self.overlaps(&next));
+        if next.has_failed() || !self.has_failed() || next.first() > self.last() {
+            *self = next;
+        }
+    }
+
+    /// Forgets the records once a running engine has applied them.
+    pub(crate) fn on_progress(&mut self, applied: Stamp) {
+        if applied >= self.last() {
+            *self = UnfinishedApply::default();
+        }
+    }
 }
 
 impl Default for AdvertisedAddress {

@@ -27,26 +27,26 @@ also_with_bundles!(
 /// A timeout that no test waits for.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
 
-fn running(name: &str, nodes: u32) -> Cluster {
+pub(super) fn running(name: &str, nodes: u32) -> Cluster {
     let mut cluster = with_streams(name, small(nodes, 2));
     start_with_sockets(&mut cluster);
     cluster
 }
 
-fn overview(cluster: &Cluster) -> Overview {
+pub(super) fn overview(cluster: &Cluster) -> Overview {
     let options = cluster.client_options();
     let mut client = wait_for_some("a node", || Client::connect(options.clone()).ok());
     Overview::collect(&mut client, 0..2, options.deadline)
 }
 
 /// Waits until `plimsoll status` would name exactly these problems.
-fn await_problems(cluster: &Cluster, expected: &[&str]) {
+pub(super) fn await_problems(cluster: &Cluster, expected: &[&str]) {
     wait_for(format!("the problems {expected:?}"), || {
         overview(cluster).findings().iter().map(|problem| problem.name).eq(expected.iter().copied())
     });
 }
 
-fn await_state(cluster: &Cluster, node: u32, state: EngineState) {
+pub(super) fn await_state(cluster: &Cluster, node: u32, state: EngineState) {
     wait_for(format!("engine {node} to be {state:?}"), || {
         overview(cluster).engines().get(&NodeId(node)) == Some(&state)
     });

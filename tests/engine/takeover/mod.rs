@@ -38,6 +38,7 @@ mod saves;
 mod succession;
 mod transactions;
 mod users;
+mod wrong_transactions;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverErrorKind, TakeoverOptions};
 use plimsoll::limits::RECORD_BYTES_MAX;

@@ -1,9 +1,11 @@
 //! The figures of the engines in an overview.
 
+use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::Overview;
-use crate::types::{NodeId, ShardId};
+use crate::health::Problem;
+use crate::types::{NodeId, NodeSet, ShardId, Stamp};
 use crate::wire::client::Symptom;
 use crate::wire::engine::{EngineDetails, EngineState, ReportedTime};
 
@@ -43,14 +45,62 @@ impl EngineActivity {
     }
 }
 
+/// The transactions at which all engines fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ApplyFailure {
+    /// The stamp at which `apply` fails, or the first stamp of the batch at which `apply_batch` fails.
+    pub first: Stamp,
+    /// The last stamp of the failed batch. It equals `first` for a single transaction.
+    pub last: Stamp,
+    /// The nodes whose engine has ended at these transactions.
+    pub nodes: NodeSet,
+}
+
+impl ApplyFailure {
+    pub(super) fn describe(self) -> String {
+        let ApplyFailure { first, last, nodes } = self;
+        let place = if first == last {
+            format!("at stamp {first}")
+        } else {
+            format!("in the batch of stamps {first} to {last}")
+        };
+        let plural = if nodes.len() > 1 { "s" } else { "" };
+        format!(
+            "the cluster has no leading engine: the engines fail {place} (node{plural} {nodes}). See their logs, and \
+             `plimsoll read --transactions --from-stamp {first}`. Mend the engine, or return to the moment before the \
+             wrong transaction with `plimsoll restore --through`; docs/restore-a-moment.md has the steps"
+        )
+    }
+}
+
 impl Overview {
+    /// Returns the transactions at which all engines fail. `None` if an engine leads, has got past them, or runs and
+    /// has not tried them yet.
+    pub fn apply_failure(&self) -> Option<ApplyFailure> {
+        self.verdict.problems().find(|(problem, _)| *problem == Problem::NoEngine)?;
+        let ends = self.details.values().map(|details| details.unfinished);
+        let failed = ends.filter(|end| end.has_failed()).max_by_key(|end| (end.first(), Reverse(end.last())))?;
+        let mut nodes = NodeSet::default();
+        for (node, state) in self.engines() {
+            let end = self.details.get(&node).map(|details| details.unfinished).unwrap_or_default();
+            if end.overlaps(&failed) {
+                nodes.insert(node);
+            } else if state != EngineState::Absent || end.first() > failed.last() {
+                return None;
+            }
+        }
+        Some(ApplyFailure { first: failed.first(), last: failed.last(), nodes })
+    }
+
     /// Returns the figures of each engine in [`Overview::engines`], ascending by node.
     pub fn engine_activities(&self) -> Vec<EngineActivity> {
         self.engines().into_iter().map(|(node, state)| self.engine_activity(node, state)).collect()
     }
 
     fn engine_activity(&self, node: NodeId, state: EngineState) -> EngineActivity {
-        let EngineDetails { checkpoint_age, address, figures } = self.details.get(&node).copied().unwrap_or_default();
+        let EngineDetails { checkpoint_age, address, figures, .. } =
+            self.details.get(&node).copied().unwrap_or_default();
         let report = self.reports.get(&(node, ShardId(0))).copied().unwrap_or_default();
         EngineActivity {
             node,

@@ -3,7 +3,7 @@
 use core::fmt;
 use std::collections::BTreeMap;
 
-use super::{EngineActivity, NodeOverview, Overview};
+use super::{ApplyFailure, EngineActivity, NodeOverview, Overview};
 use crate::client::ClientError;
 use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
@@ -154,6 +154,7 @@ impl Overview {
                     Problem::FallbackLink => node.map(|node| self.describe_fallback(node.node)),
                     Problem::Awaited => id.map(|awaited| self.describe_wait(awaited)),
                     Problem::CertificateExpires => node.map(NodeOverview::describe_expiry),
+                    Problem::NoEngine => Some(self.apply_failure().map_or(general, ApplyFailure::describe)),
                     _ => Some(general),
                 };
                 lines.extend(line.map(|line| (kind, id, line)));

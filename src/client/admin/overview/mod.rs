@@ -10,7 +10,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-pub use self::engines::EngineActivity;
+pub use self::engines::{ApplyFailure, EngineActivity};
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
