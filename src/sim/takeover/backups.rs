@@ -101,6 +101,7 @@ impl BackupRun {
     }
 
     /// Lets the engines work for a while, mostly after a fault of the leading engine's node or a change of members.
+    /// Sometimes that lasts until a log drops entries.
     fn disturb(&mut self) {
         match (self.random.below(6), self.simulator.leading_engine()) {
             (0..=1, Some(node)) => self.simulator.inject_fault(*self.random.pick(&FAULTS), node),
@@ -111,11 +112,15 @@ impl BackupRun {
         let timeouts = self.random.skewed(1, 30);
         self.run_for(timeouts, |_| false);
         self.heal();
+        if self.random.chance(250_000) {
+            let drops = |run: &BackupRun| run.simulator.env.borrow().oracle.counts.drops;
+            let before = drops(self);
+            self.run_for(SETTLE_TIMEOUTS, |run| drops(run) > before);
+        }
     }
 
     fn heal(&mut self) {
         let nodes = Vec::from_iter(0..self.simulator.plan.nodes);
-        nodes.iter().for_each(|node| self.simulator.start(*node));
         self.simulator.heal(&nodes);
         self.simulator.takeovers.end_mishaps();
     }
@@ -151,7 +156,8 @@ impl BackupRun {
             copy.state = base.base_content().ok()?.state.to_vec();
             StreamBase::decode(&copy.state).filter(|state| state.last_used.min(copy.before.index) <= covered)?;
         }
-        let end = self.simulator.env.borrow().oracle.committed_index(shard);
+        // A leader confirms no index before its first entry has committed.
+        let end = self.simulator.env.borrow().oracle.committed_index(shard).max(Index(1));
         while last_of(&copy) < end {
             self.copy_more(node, shard, &mut copy)?;
         }
