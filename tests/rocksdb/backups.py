@@ -81,8 +81,9 @@ def check_restore(copies, stamp, digest):
         subprocess.run([arguments.plimsoll, *restore], check=True, stdout=subprocess.DEVNULL)
     for node in example.NODES:
         cluster.start(node)
-    # An engine has claimed the next epoch, so no further transaction of the backup can follow.
-    audits = cluster.ask(example.NODES, f"audit {stamp[0] + 1} 1")
+    cluster.wait("a leader", lambda: any("rocksdb: leads" in it.log.read_text() for it in cluster.running.values()))
+    # In the next epoch, no further transaction of the backup can follow.
+    audits = cluster.ask(example.NODES, f"audit {stamp[0] + 1} 0")
     assert [audit["digest"] for audit in audits] == [digest] * 3, (stamp, digest, audits)
     print(f"stamp {stamp} from {len(copies)} copies: all engines have its {audits[0]['rows']} rows")
     kill_all()
