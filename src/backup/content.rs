@@ -9,11 +9,11 @@ use std::time::SystemTime;
 
 use super::output::file_error;
 use super::series::{BackupSeries, StepFile, StepSummary};
-use super::{Backup, BackupReader, CHECKPOINT, charters, check_entries, shard_path, verify};
+use super::{Backup, BackupReader, CHECKPOINT, charters, check_entries, decode_base, shard_path, verify};
 use crate::log::record;
-use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
-use crate::watermark::StreamBase;
+use crate::types::{Charter, EntryId, Epoch, Index, ShardId, Stamp};
 use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
+use crate::watermark::{REGISTRY_SHARD, StreamBase};
 
 #[derive(Debug)]
 pub(super) struct BackupContent {
@@ -39,6 +39,8 @@ pub(super) struct ShardPieces {
     pub(super) state: Vec<u8>,
     pub(super) pieces: VecDeque<PiecePlace>,
     pub(super) last: EntryId,
+    /// The last base in a step: the cluster had dropped the entries up to it.
+    later_base: Option<(EntryId, Vec<u8>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +65,7 @@ impl BackupContent {
         let mut shards = Vec::new();
         for shard in (0..backup.shard.len() as u32).map(ShardId) {
             let (_, before, state) = BackupReader::open(directory, &backup, shard)?;
-            shards.push(ShardPieces { before, state, pieces: VecDeque::new(), last: before });
+            shards.push(ShardPieces { before, state, pieces: VecDeque::new(), last: before, later_base: None });
         }
         let streams = shards.iter().zip(&charters).filter(|_| backup.streams);
         let bases = Vec::from_iter(streams.map(|(shard, charter)| copied_base(shard.before, &shard.state, charter)));
@@ -104,6 +106,7 @@ impl BackupContent {
         if summary.cluster != self.backup.cluster || summary.last.len() != self.shards.len() {
             return Err(foreign);
         }
+        self.step.iter().try_for_each(|previous| summary.check_follows(previous))?;
         step.each_piece(|offset, piece| self.add_piece(summary.number, offset, piece))?;
         for ((shard, charter), (last, stated)) in
             self.shards.iter().zip(&mut self.charters).zip(summary.last.iter().zip(&summary.charters))
@@ -121,6 +124,11 @@ impl BackupContent {
     fn add_piece(&mut self, step: u64, offset: u64, piece: &[u8]) -> Result<(), String> {
         let (first, _) = record::decode_header(piece).map_err(|error| error.to_string())?;
         let shard = self.shards.get_mut(first.shard as usize).ok_or("it has an unknown shard")?;
+        if !first.is_entry() {
+            let (before, state) = decode_base(piece, ShardId(first.shard))?;
+            shard.later_base = Some((before, state.to_vec())).filter(|_| before.index > shard.before.index);
+            return Ok(());
+        }
         let known = record::records(piece).flatten().take_while(|entry| entry.header.index <= shard.last.index.0);
         let known_bytes: usize = known.map(|entry| record::span_bytes(entry.payload.len())).sum();
         let new = &piece[known_bytes..];
@@ -128,9 +136,40 @@ impl BackupContent {
             let offset = offset + known_bytes as u64;
             shard.pieces.push_back(PiecePlace { step, offset, len_bytes: new.len() as u32, before: shard.last });
             check_entries(new, ShardId(first.shard), &mut shard.last, u64::MAX)?;
-            record::records(new).flatten().for_each(|entry| self.cut.apply(&entry));
+            for entry in record::records(new).flatten() {
+                self.cut.apply(&entry);
+                if entry.header.lost_through().is_some() {
+                    // Empty tables may not reach the checkpoint.
+                    self.first = self.first.and(self.cut.stamps()).map(|stamps| *stamps.start());
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Lets a shard that no engine reads begin where it began in the cluster, so that it fits the same log. Returns
+    /// whether it has a new base.
+    pub(super) fn drop_as_cluster(&mut self, shard: ShardId) -> Result<bool, String> {
+        let at = shard.0 as usize;
+        let Some((before, mut state)) = self.shards[at].later_base.take() else { return Ok(false) };
+        if self.backup.streams {
+            let is_foreign = shard != REGISTRY_SHARD && self.charters[at].purpose.releases_by_itself();
+            let Some(base) = StreamBase::decode(&state).filter(|_| is_foreign) else { return Ok(false) };
+            state.clear();
+            StreamBase { open_epoch: Epoch(0), ..base }.encode(&mut state);
+        }
+        let pieces = &mut self.shards[at].pieces;
+        let dropped = pieces.partition_point(|place| place.before.index < before.index);
+        let place = pieces.drain(..dropped).next_back().ok_or("a step has a base beyond its entries")?;
+        let dropped_bytes = self.read(shard, place, before.index)?.len() as u32;
+        let held = &mut self.shards[at];
+        if dropped_bytes < place.len_bytes {
+            let offset = place.offset + u64::from(dropped_bytes);
+            held.pieces.push_front(PiecePlace { offset, len_bytes: place.len_bytes - dropped_bytes, before, ..place });
+        }
+        held.before = before;
+        held.state = state;
+        Ok(true)
     }
 
     /// Reads and checks the entries of a piece, up to `last`.

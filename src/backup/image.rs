@@ -51,6 +51,11 @@ impl BackupImage {
             image.describe_cuts();
         }
         image.align_catalog()?;
+        for (shard, cut) in (0..).map(ShardId).zip(&mut image.cuts) {
+            if cut.last.is_none() && image.content.drop_as_cluster(shard)? {
+                cut.state = None;
+            }
+        }
         if through.is_some() || image.content.step.is_some() || image.cuts.iter().any(|it| *it != ShardCut::default()) {
             image.measure()?;
         }
@@ -92,6 +97,7 @@ impl BackupImage {
         for (shard, content) in (0..).map(ShardId).zip(&mut backup.shard) {
             let (before, state) = self.base(shard);
             content.last = self.last_kept(shard).0 + u64::from(!self.cuts[shard.0 as usize].added.is_empty());
+            content.first = before.index.next().0;
             content.bytes = 0;
             digest.add_base(shard, before, content.last, state);
             for piece in self.pieces(shard) {

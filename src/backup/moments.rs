@@ -3,6 +3,7 @@
 //! In a series, a moment belongs to the newest full backup that was adopted before it, and ends with the first step
 //! that has it. Later files change neither choice, so copies of different ages give the same content.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -12,6 +13,8 @@ use super::content::BackupContent;
 use super::series::{BackupSeries, StepFile, StepSummary};
 use super::{BackupError, BackupImage};
 use crate::types::{Stamp, Timestamp};
+
+const LISTINGS_MAX: u32 = 3;
 
 /// The end of a restored history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,16 +77,33 @@ pub fn moments(directory: &Path, reads_all: bool) -> Result<BackupMoments, Backu
         list.ranges.extend(stamps.is_some().then_some(MomentRange { times: None, stamps }));
         return Ok(list);
     };
+    // A window may delete files while they are read.
+    for _ in 0..LISTINGS_MAX {
+        let oldest = series.first_step()?;
+        list = list_series(&series, oldest, reads_all)?;
+        if list.damage.is_empty() || series.first_step()? == oldest && !series.trash().exists() {
+            break;
+        }
+    }
+    Ok(list)
+}
+
+fn list_series(series: &BackupSeries, oldest: u64, reads_all: bool) -> Result<BackupMoments, String> {
+    let mut list = BackupMoments::default();
+    let mut fulls = BTreeSet::from_iter(series.fulls()?);
+    let steps = (oldest..=series.last_step()?).filter_map(|number| StepFile::open(series, number).ok());
+    fulls.extend(steps.filter_map(|step| step.summary.full).filter(|full| *full >= oldest));
     let mut listed = 0;
-    for full in series.fulls()? {
+    for full in fulls {
         if full > listed {
-            match list.add_range(&series, full, reads_all) {
+            match list.add_range(series, full, reads_all) {
                 Ok(last) => listed = last,
                 Err(what) => list.damage.push(what),
             }
         }
     }
     list.damage.dedup();
+    list.gaps.dedup();
     Ok(list)
 }
 
@@ -102,6 +122,7 @@ impl BackupMoments {
         let mut full = first;
         for number in adoption.number + 1..=series.last_step()? {
             let step = StepFile::open(series, number).and_then(|step| {
+                step.summary.check_follows(&last)?;
                 match step.summary.full.filter(|next| *next != full) {
                     Some(next) if reads_all => content = load(series, next, number, None)?,
                     Some(next) => drop(series.check_lengths(next)?),
@@ -133,7 +154,12 @@ impl BackupMoments {
 }
 
 /// Reads a full backup, and its steps up to `last`.
-fn load(series: &BackupSeries, full: u64, last: u64, through: Option<Stamp>) -> Result<BackupContent, String> {
+pub(super) fn load(
+    series: &BackupSeries,
+    full: u64,
+    last: u64,
+    through: Option<Stamp>,
+) -> Result<BackupContent, String> {
     load_rest(series, BackupContent::open(&series.full_path(full), through)?.scanned()?, full, last)
 }
 
@@ -154,7 +180,7 @@ fn load_rest(series: &BackupSeries, mut content: BackupContent, full: u64, last:
 fn first_stamp(content: &BackupContent, adoption: &StepSummary) -> Option<Stamp> {
     let (first, reached) = content.stamps()?.into_inner();
     let next = reached.timestamp.0.checked_add(1).map(|next| Stamp::new(reached.epoch, Timestamp(next)));
-    Some(if adoption.adoptions == 1 {
+    Some(if adoption.is_first_full {
         first
     } else {
         first.max(next.unwrap_or(Stamp::epoch_start(reached.epoch.next())))
@@ -220,14 +246,18 @@ fn find_moment(series: &BackupSeries, moment: Moment) -> Result<BackupContent, S
     let mut why = "that is before its first moment".to_owned();
     // The full backups that begin after the moment. An earlier one serves no moment past any other full backup.
     let mut later = Vec::new();
+    let mut after_gap = None;
+    let has_stamp = |content: &BackupContent| matches!(moment, Moment::Stamp(stamp) if content.stamps().is_some_and(|stamps| stamps.contains(&stamp)));
     for full in series.fulls()?.into_iter().rev() {
         match begin_before(series, full, moment) {
-            Ok(Some(content)) => return advance(series, content, moment, &later),
+            // A copy from before the gap may have the stamp, too.
+            Ok(Some(content)) if has_stamp(&content) => after_gap = Some(content),
+            Ok(Some(content)) => return advance(series, content, moment, &later).or_else(|why| after_gap.ok_or(why)),
             Ok(None) => later.push(full),
             Err(what) => why = what,
         }
     }
-    Err(why)
+    after_gap.ok_or(why)
 }
 
 /// Returns the content at the adoption of a full backup, unless the moment is before that.
@@ -271,6 +301,7 @@ fn advance(
             return Err(ends(format!("{} is incomplete or damaged", series.full_path(full).display())));
         }
         let step = StepFile::open(series, last.number + 1).map_err(ends)?;
+        step.summary.check_follows(&last).map_err(ends)?;
         last = step.summary.clone();
         match moment {
             _ if last.unbroken_from != adoption.unbroken_from => return Err(ends(last.describe_gap())),

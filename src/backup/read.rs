@@ -65,7 +65,8 @@ pub fn read_transactions(
     let has_from = |content: &BackupContent| {
         content.stamps().is_some_and(|it| from.is_some_and(|from| *it.start() < from || !content.has_checkpoint))
     };
-    let mut walk = BackupWalk::open(directory, Some(Stamp::ZERO), has_from)?;
+    let before = from.map_or(Stamp::ZERO, |from| Stamp::new(from.epoch, Timestamp(from.timestamp.0.saturating_sub(1))));
+    let mut walk = BackupWalk::open(directory, Some(before), has_from)?;
     let (Some(stamps), Some(replica)) = (walk.content.stamps(), walk.content.origin.replica.take()) else {
         return Err("the backup has no transactions that an engine can reach; read a shard's records"
             .to_owned()

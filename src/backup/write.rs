@@ -61,8 +61,8 @@ pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> 
     write_attempts(source, directory, false)
 }
 
-/// Like [`write()`], for a backup that steps continue. Its streams begin after the checkpoint, and it has only the
-/// cluster's own entries.
+/// Like [`write()`], for a backup that steps continue. It has only the cluster's own entries. Streams that no topic
+/// can serve begin after the checkpoint.
 pub(crate) fn write_for_series(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
     write_attempts(source, directory, true)
 }
@@ -111,6 +111,8 @@ pub(super) fn write_once(
         bases.push(decode_base(&base.bytes, shard)?.0.index);
     }
     output.has_bundles = client.has_bundles(source.node);
+    // The consumers of a topic of streams may be behind the checkpoint.
+    let may_serve_streams = first_of_kafka < client.shards() && !output.has_bundles;
     let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
     let mut copy = Copy {
         client,
@@ -122,7 +124,7 @@ pub(super) fn write_once(
         deadline,
         begun: Instant::now(),
         bytes: 0,
-        begins_at: is_continued.then_some(&origin),
+        begins_at: (is_continued && !may_serve_streams).then_some(&origin),
         copied: Vec::new(),
     };
     for shard in shards {

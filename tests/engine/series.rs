@@ -215,3 +215,66 @@ fn window_drops_moments_and_no_content() {
     let restored = restore(&series, "");
     assert_eq!([on(&restored, 0, "read"), on(&restored, 0, "kv list --shard 1")], ["old\nnew\n", "door open\n"]);
 }
+
+#[test]
+fn copy_without_a_whole_full_backup_does_not_verify() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    fs::remove_dir_all(series.join("full-0000000002")).unwrap();
+    assert!(plimsoll(1, &format!("backup --verify {}", series.display())).contains("full-0000000002"));
+}
+
+fn step_with(series: &Path, record: &str) -> PathBuf {
+    let has_record = |path: &PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(record);
+    files(&series.join("steps")).into_iter().find(has_record).unwrap()
+}
+
+#[test]
+fn damaged_step_is_followed_by_a_full_backup() {
+    let mut lost = plain("series-damage");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    for record in ["rotten", "later"] {
+        append_followed(&lost, &series, record);
+    }
+    drop(follower);
+    let step = File::options().write(true).open(step_with(&series, "rotten")).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&step, &[0xff; 8], 16).unwrap();
+    let _follower = follow(&lost, &series, "");
+    wait_for("new moments", || messages(&series).contains("can restore the moments from"));
+    assert_eq!(on(&restore(&series, ""), 0, "read"), "rotten\nlater\n");
+}
+
+#[test]
+fn steps_from_two_copies_do_not_pass_for_one_history() {
+    let mut lost = plain("series-fork");
+    start(&mut lost);
+    let [series, fork] = ["series", "fork"].map(|name| lost.directory().join(name));
+    let run = |directory: &Path, records: &[&str]| {
+        let _follower = follow(&lost, directory, "");
+        records.iter().map(|record| append_followed(&lost, directory, record)).max().unwrap()
+    };
+    run(&series, &["one"]);
+    copy_series(&series, &fork);
+    run(&series, &["two", "three", "four", "five"]);
+    run(&fork, &["six"]);
+    copy_series(&fork.join("steps"), &series);
+    assert!(plimsoll(1, &format!("backup --verify {}", series.display())).contains("from different copies"));
+}
+
+#[test]
+fn moment_begins_where_the_wrapped_log_began() {
+    let mut lost = plain("series-wrapped");
+    lost.reconfigure(NODE, |config| config.log.reclaim = Reclaim::Oldest).unwrap();
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    for round in 0..12 {
+        append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(40));
+        append_followed(&lost, &series, &round.to_string());
+        let len_bytes = BackupImage::open(&series, None).unwrap().backup.bytes();
+        assert!(len_bytes < 24 << 20, "round {round}: {len_bytes}");
+    }
+    assert!(on(&restore(&series, ""), 0, "read").ends_with("x\n11\n"));
+}

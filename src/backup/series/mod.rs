@@ -56,6 +56,11 @@ impl BackupSeries {
         self.0.join(UNFINISHED)
     }
 
+    /// The place of a full backup while it is deleted.
+    pub(super) fn trash(&self) -> PathBuf {
+        self.unfinished().join("deleted")
+    }
+
     pub(crate) fn full_path(&self, number: u64) -> PathBuf {
         self.0.join(format!("{FULL}{number:010}"))
     }
@@ -73,6 +78,16 @@ impl BackupSeries {
         numbers(&self.0, FULL)
     }
 
+    /// Returns the lowest number of a step; 1 if there is none.
+    pub(crate) fn first_step(&self) -> Result<u64, String> {
+        for group in numbers(&self.steps(), "")? {
+            if let Some(first) = numbers(&self.group_path(group), "")?.first() {
+                return Ok(*first);
+            }
+        }
+        Ok(1)
+    }
+
     /// Returns the highest number of a step; 0 if there is none.
     pub(crate) fn last_step(&self) -> Result<u64, String> {
         for group in numbers(&self.steps(), "")?.into_iter().rev() {
@@ -86,8 +101,12 @@ impl BackupSeries {
     /// Returns the steps that continue a full backup. An error tells why they end before the series does.
     pub(crate) fn steps_after(&self, full: u64) -> Result<impl Iterator<Item = Result<StepFile, String>>, String> {
         let mut has_ended = false;
+        let mut previous = None;
         Ok((full..=self.last_step()?).map_while(move |number| {
             let step = (!has_ended).then(|| StepFile::open(self, number))?.and_then(|step| {
+                previous
+                    .replace(step.summary.clone())
+                    .map_or(Ok(()), |previous| step.summary.check_follows(&previous))?;
                 if step.summary.unbroken_from >= full { Err(step.summary.describe_gap()) } else { Ok(step) }
             });
             has_ended = step.is_err();
@@ -126,6 +145,11 @@ impl BackupSeries {
         Ok(backup)
     }
 
+    /// Checks every byte of a full backup, and of its steps up to `last`.
+    pub(crate) fn check_through(&self, full: u64, last: u64) -> Result<(), String> {
+        super::moments::load(self, full, last, None).map(drop)
+    }
+
     /// Gives a durable file or directory its final name.
     pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
         let parent = to.parent().expect("the path is in the series");
@@ -141,12 +165,13 @@ impl BackupSeries {
     pub(crate) fn drop_before(&self, time_ms: u64) -> Result<(), String> {
         let fulls = self.fulls()?;
         let is_enough = |full: u64| {
-            matches!(self.adoption(full), Ok(Some(step)) if step.time_ms <= time_ms) && self.check_lengths(full).is_ok()
+            let adoption = self.adoption(full).ok().flatten().filter(|step| step.time_ms <= time_ms);
+            adoption.is_some_and(|step| full == fulls[0] || self.check_through(full, step.number).is_ok())
         };
         let is_old = |full: &u64| StepFile::open(self, *full).map_or(true, |step| step.summary.time_ms <= time_ms);
         let candidates = Vec::from_iter(fulls.iter().copied().take_while(is_old));
         let Some(kept) = candidates.into_iter().rfind(|full| is_enough(*full)) else { return Ok(()) };
-        let trash = self.unfinished().join("deleted");
+        let trash = self.trash();
         for full in fulls.into_iter().filter(|full| *full < kept) {
             let _ = fs::remove_dir_all(&trash);
             let deleted = fs::rename(self.full_path(full), &trash).and_then(|()| fs::remove_dir_all(&trash));

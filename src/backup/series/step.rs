@@ -1,6 +1,6 @@
 //! The file of one step of a series.
 //! ```text
-//! pieces    as in a shard's file: a length u64, and consecutive entries of one shard
+//! pieces    as in a shard's file: a length u64, and consecutive entries of one shard, or a newer base
 //! summary   TOML, with the charters as comments
 //! end       the length of the summary u32, and its CRC32C u32
 //! ```
@@ -30,14 +30,15 @@ pub(crate) struct StepSummary {
     pub(crate) cluster: String,
     pub(crate) founding: Option<String>,
     pub(crate) number: u64,
-    /// A time at which all entries were committed, since 1970.
+    /// A time at which all entries were committed, since 1970, and that time of the previous step.
     pub(crate) time_ms: u64,
+    pub(crate) previous_ms: u64,
     /// The step without entries that ends the last gap, and the number of gaps so far.
     pub(crate) unbroken_from: u64,
     pub(crate) gaps: u64,
-    /// The last full backup that was adopted since that gap, and the number of all adoptions.
+    /// The last full backup that was adopted since that gap, and whether it follows no sound full backup.
     pub(crate) full: Option<u64>,
-    pub(crate) adoptions: u64,
+    pub(crate) is_first_full: bool,
     /// The first shard that the node's file reserves for Kafka.
     pub(crate) first_reserved: u32,
     /// The last index of each shard.
@@ -70,6 +71,14 @@ pub(crate) struct StepWriter {
 impl StepSummary {
     pub(crate) fn time(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.time_ms)
+    }
+
+    /// Fails if another run has written the previous step, in another copy of the series.
+    pub(crate) fn check_follows(&self, previous: &StepSummary) -> Result<(), String> {
+        if self.previous_ms == previous.time_ms || self.unbroken_from == self.number {
+            return Ok(());
+        }
+        Err(format!("steps {} and {} are from different copies of the backup", previous.number, self.number))
     }
 
     pub(crate) fn describe_gap(&self) -> String {

@@ -21,6 +21,8 @@ use crate::types::{FoundingId, KeepRule, NodeId};
 /// The deadline of each request. A node that is behind may need some time.
 const DEADLINE: Duration = Duration::from_secs(10);
 
+const AUDIT_PERIOD: Duration = Duration::from_hours(24);
+
 /// A restore keeps the place of each piece in memory.
 const PIECES_MAX: u64 = 1 << 20;
 
@@ -49,6 +51,10 @@ pub(super) struct FullBackups {
     /// The attempts that have failed in a row, and the end of the last attempt.
     pub(super) failures: u32,
     failed_at: Instant,
+    /// The check of a full backup and its steps, the time of the next check, and the last full backup that has failed.
+    auditing: Option<(u64, JoinHandle<Result<(), String>>)>,
+    audit_at: Instant,
+    damaged: Option<u64>,
 }
 
 impl FullBackups {
@@ -66,6 +72,9 @@ impl FullBackups {
             checkpoint: None,
             failures: 0,
             failed_at: Instant::now(),
+            auditing: None,
+            audit_at: Instant::now(),
+            damaged: None,
         }
     }
 
@@ -97,6 +106,29 @@ impl FullBackups {
         }
     }
 
+    /// Reads all files that the last step needs, after a start and once a day. Damage makes a full backup due.
+    pub(super) fn audit(&mut self, last: &StepSummary) {
+        if let Some((full, thread)) = self.auditing.take_if(|(_, thread)| thread.is_finished())
+            && let Ok(Err(what)) = thread.join()
+            && last.full == Some(full)
+        {
+            log(Level::Error, format_args!("the newest moments are lost, so a full backup follows: {what}"));
+            self.damaged = Some(full);
+        }
+        if let Some(full) = last.full.filter(|_| self.auditing.is_none() && Instant::now() >= self.audit_at) {
+            let series = self.target.series.clone();
+            let number = last.number;
+            let thread = crate::os::thread::spawn("backup-audit", move || series.check_through(full, number));
+            self.auditing = thread.ok().map(|thread| (full, thread));
+            self.audit_at = Instant::now() + AUDIT_PERIOD;
+        }
+    }
+
+    /// Returns whether a step can be restored, as far as is known.
+    pub(super) fn is_sound(&self, step: &StepSummary) -> bool {
+        step.full.is_some() && step.full != self.damaged
+    }
+
     fn fail(&mut self, what: &str) {
         log(Level::Warning, format_args!("a full backup has failed, and will be repeated: {what}"));
         self.failures += 1;
@@ -122,6 +154,7 @@ impl FullBackups {
         self.pieces += step.pieces;
         if let Some((_, backup)) = self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it) {
             self.adopted_ms = step.time_ms;
+            self.audit_at = Instant::now() + AUDIT_PERIOD;
             self.adopted_bytes = backup.bytes();
             self.steps_bytes = len_bytes;
             self.pieces = step.pieces;
@@ -139,7 +172,7 @@ impl FullBackups {
     }
 
     fn is_due(&self, last: &StepSummary) -> bool {
-        let doublings = self.failures.checked_sub(1).map(|it| it.min(DOUBLINGS_MAX[usize::from(last.full.is_some())]));
+        let doublings = self.failures.checked_sub(1).map(|it| it.min(DOUBLINGS_MAX[usize::from(self.is_sound(last))]));
         let is_paused = doublings.is_some_and(|doublings| self.failed_at.elapsed().as_secs() < 1 << doublings);
         if self.writing.is_some() || self.written.is_some() || is_paused {
             return false;
@@ -151,7 +184,7 @@ impl FullBackups {
                 || self.steps_bytes >= log_bytes
                 || self.newest_checkpoint() != self.checkpoint);
         let age = (UNIX_EPOCH + Duration::from_millis(self.adopted_ms)).elapsed().unwrap_or_default();
-        last.full.is_none() || is_long || self.pieces >= PIECES_MAX || self.window.is_some_and(|window| age >= window)
+        !self.is_sound(last) || is_long || self.pieces >= PIECES_MAX || self.window.is_some_and(|window| age >= window)
     }
 
     fn newest_checkpoint(&self) -> Option<PathBuf> {

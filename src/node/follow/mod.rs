@@ -8,7 +8,7 @@ mod steps;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -144,10 +144,17 @@ impl BackupFollower {
         Ok(follower)
     }
 
+    fn figures(&self) -> MutexGuard<'_, BackupFigures> {
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Adds a step if there is any news. Returns whether more entries wait.
     fn step(&mut self) -> Result<bool, StepFailure> {
-        let mut next = StepSummary { number: self.last.number + 1, ..self.last.clone() };
+        let mut next =
+            StepSummary { number: self.last.number + 1, previous_ms: self.last.time_ms, ..self.last.clone() };
         self.fulls.collect();
+        self.fulls.audit(&self.last);
+        self.figures().failed_fulls = self.fulls.failures;
         let asked_at = SystemTime::now();
         let ends = self.copier.ask_ends(&mut next)?;
         // Rounded up, so that no entry has committed after this time.
@@ -170,10 +177,8 @@ impl BackupFollower {
         }
         let has_more = ends.are_after(&self.last.last);
         ends.doubt.map_or(Ok(()), Err)?;
-        let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
-        figures.failed_fulls = self.fulls.failures;
-        if !has_more && self.last.full.is_some() {
-            figures.current_at = asked_at;
+        if !has_more && self.fulls.is_sound(&self.last) {
+            self.figures().current_at = asked_at;
             self.problem.take().inspect(|_| log_info(format_args!("the backup is current again")));
         }
         Ok(has_more)
@@ -181,15 +186,15 @@ impl BackupFollower {
 
     fn finish_step(&mut self, writer: StepWriter, mut next: StepSummary) -> Result<(), String> {
         if let Some(full) = self.fulls.adoptable(&next) {
+            next.is_first_full = !self.fulls.is_sound(&next);
             next.full = Some(full);
-            next.adoptions += 1;
         }
         let series = &self.target.series;
         let len_bytes = writer.pieces_bytes;
         let result = writer.finish(series, &mut next);
         // A file that has got its name must not be replaced.
         if result.is_ok() || series.step_path(next.number).exists() {
-            if next.full.is_some() && self.last.full.is_none() {
+            if self.fulls.is_sound(&next) && !self.fulls.is_sound(&self.last) {
                 log_info(format_args!("the backup can restore the moments from {} on", Moment::Time(next.time())));
             }
             self.is_broken = false;
@@ -205,7 +210,7 @@ impl BackupFollower {
         log(Level::Error, format_args!("the backup has a gap after {since}, and goes on with a full backup: {why}"));
         self.is_broken = true;
         self.last.gaps += 1;
-        self.figures.lock().unwrap_or_else(PoisonError::into_inner).gaps = self.last.gaps;
+        self.figures().gaps = self.last.gaps;
         true
     }
 

@@ -1,6 +1,6 @@
 //! Reads the entries of a step from any node.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::backup::check_entries;
@@ -54,12 +54,21 @@ pub(super) struct StepCopier {
     node: NodeId,
     /// When the own node gets its next chance, and all charters are read again.
     review_at: Instant,
+    /// The newest base of each shard: its first index, and its record until a step has it.
+    bases: BTreeMap<usize, (Index, Vec<u8>)>,
 }
 
 impl StepCopier {
     pub(super) fn new(config: &Config) -> StepCopier {
         let options = ClientOptions { deadline: DEADLINE, ..config.client_options() };
-        StepCopier { options, client: None, own: config.node_id(), node: config.node_id(), review_at: Instant::now() }
+        StepCopier {
+            options,
+            client: None,
+            own: config.node_id(),
+            node: config.node_id(),
+            review_at: Instant::now(),
+            bases: BTreeMap::new(),
+        }
     }
 
     fn client(&mut self) -> Result<&mut Client, String> {
@@ -90,8 +99,23 @@ impl StepCopier {
         })
     }
 
+    /// Asks where the shards begin that no engine reads.
+    fn ask_bases(&mut self, summary: &StepSummary) -> Result<(), StepFailure> {
+        let has_streams = self.client()?.has_streams() != Some(false);
+        for (at, _) in
+            summary.charters.iter().enumerate().filter(|(_, it)| !has_streams || it.purpose.releases_by_itself())
+        {
+            let base = self.ask_any(|client, node| client.base(node, ShardId(at as u32)))?;
+            if self.bases.get(&at).is_none_or(|(first, _)| *first < base.next) {
+                self.bases.insert(at, (base.next, base.bytes));
+            }
+        }
+        Ok(())
+    }
+
     /// Asks the leaders how far the shards are committed. Checks that the cluster continues the series.
     pub(super) fn ask_ends(&mut self, summary: &mut StepSummary) -> Result<CommittedEnds, StepFailure> {
+        self.ask_bases(summary)?;
         let mut ends = CommittedEnds { last: Vec::new(), doubt: None };
         for shard in (0..self.client()?.shards()).map(ShardId) {
             let client = self.client()?;
@@ -150,6 +174,12 @@ impl StepCopier {
                     }
                     Err(error) => failure = Some(error),
                 }
+            }
+        }
+        // A base must follow the entries that have let the log drop others. The confirmed ends include them.
+        if ends.doubt.is_none() && !ends.are_after(&summary.last) {
+            for (_, base) in self.bases.values_mut().filter(|(_, base)| !base.is_empty()) {
+                writer.append(&std::mem::take(base))?;
             }
         }
         summary.charters.resize(before.len(), Default::default());

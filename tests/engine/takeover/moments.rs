@@ -161,3 +161,31 @@ fn backup_with_a_stream_of_a_later_epoch_restores_its_consistent_part() {
     assert!(plimsoll(0, &format!("backup {} --verify", early.display())).contains("of shard 1 are left out"));
     assert_serves(&restored(&[&early], ""), history[9].1);
 }
+
+#[test]
+fn stamps_after_a_gap_begin_with_the_checkpoint() {
+    let lost = with_streams("after-gap", small(1, 2));
+    let members = start_all(&lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    drop(follower);
+    let mut history = Vec::new();
+    commit_noted(&members, &mut history, 0, 150, LONG_BYTES);
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| list.ranges.len() == 2);
+    assert_serves(&restored(&[&series], &format!("--through {}", history[149].0)), history[149].1);
+}
+
+#[test]
+fn series_keeps_the_records_that_a_topic_of_streams_can_serve() {
+    let lost = with_streams("stream-topic", ClusterOptions { kafka_shards: 2, ..small(1, 4) });
+    let members = start_all(&lost);
+    commit(&members, 0, 20, 10);
+    plimsoll(0, &format!("checkpoint --config {}", lost.config_path(NODE).display()));
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    let restored = BackupImage::open(&series, None).unwrap().backup;
+    assert!(restored.checkpoint && restored.shard[0].first == 1, "{restored:?}");
+}
