@@ -22,6 +22,13 @@ fn same_seed_gives_same_run() {
 }
 
 #[test]
+fn node_with_oldest_joins_an_earlier_release_without_a_checkpoint() {
+    let plan = Plan::draw(255_055_924_796_358, &Bounds::default());
+    assert!(plan.engine && !plan.needs_checkpoints() && plan.has_older_release());
+    assert!(clean(plan.seed, &Bounds::default()).counts.restarts > 0);
+}
+
+#[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());
     let recorded = run(7, &Bounds::default(), RunOptions { history: true, ..RunOptions::default() });

@@ -207,7 +207,10 @@ impl Shard {
     }
 
     fn members_without<P: Platform>(&self, cx: &Context<P>, feature: Feature) -> NodeSet {
-        self.raft.members().all().intersection(cx.connected_peers.features.without(feature))
+        let members = self.raft.members().all();
+        let peers = cx.connected_peers.features.without(feature);
+        // A node that joins learns the members only from the base that it is about to accept.
+        if members.is_empty() { peers } else { members.intersection(peers) }
     }
 
     fn has_heard_majority(&self) -> bool {
