@@ -121,12 +121,12 @@ fn ends_of(streams: [&[ControlRecord]; 2]) -> Vec<Option<Index>> {
     let whole = copied_base(EntryId::default(), &[], &Default::default());
     let mut cut = StreamCut::new(&[whole.clone(), whole], &CutOrigin::empty(), None);
     for (shard, records) in (0..).zip(streams) {
-        (1..).zip(records).for_each(|(index, control)| cut.apply(&entry(shard, index, control)));
+        (1..).zip(records).for_each(|(index, control)| cut.apply(&control_entry(shard, index, control)));
     }
     cut.finish().unwrap().iter().map(|shard| shard.last).collect()
 }
 
-fn entry(shard: u32, index: u64, control: &ControlRecord) -> RecordRef<'static> {
+fn control_entry(shard: u32, index: u64, control: &ControlRecord) -> RecordRef<'static> {
     let (stamp, session, serial) = control.encode();
     let (kind, epoch, timestamp) = (RecordKind::Control as u8, stamp.epoch.0, stamp.timestamp.0);
     let header = RecordHeader { shard, index, kind, epoch, timestamp, session, serial, ..RecordHeader::default() };
@@ -145,9 +145,9 @@ fn stream_ends_before_a_loss_that_its_base_has_passed() {
     state.position.apply(&ControlRecord::Advance(after));
     let mut cut = StreamCut::new(&[CopiedBase { before: Index(2), state, is_read: false }], &origin, None);
     let lost = EntryId { index: Index(4), ..EntryId::default() };
-    cut.apply(&entry(0, 3, &ControlRecord::Advance(before)));
+    cut.apply(&control_entry(0, 3, &ControlRecord::Advance(before)));
     cut.apply(&RecordRef { header: RecordHeader::stand_in(ShardId(0), lost, lost.index), payload: &[] });
-    cut.apply(&entry(0, 5, &ControlRecord::Advance(after)));
+    cut.apply(&control_entry(0, 5, &ControlRecord::Advance(after)));
     let shard = cut.finish().unwrap().remove(0);
     assert_eq!((cut.stamps(), shard.last), (Some(saved..=before), Some(Index(3))));
     assert_eq!(StreamBase::decode(&shard.state.unwrap()), origin.state(ShardId(0)));

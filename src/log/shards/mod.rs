@@ -425,11 +425,6 @@ impl ShardLog {
         Term(on_disk.or_else(in_memory).expect("an entry is on the disk or in memory"))
     }
 
-    /// Returns the last entry that the log may drop, or has dropped.
-    pub(in crate::log) fn last_droppable(&self) -> Index {
-        self.retention.droppable().max(self.before.index)
-    }
-
     fn assert_has(&self, index: Index) {
         let (before, last) = (self.before.index, self.last.index);
         assert!(

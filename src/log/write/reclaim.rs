@@ -52,6 +52,13 @@ impl ReclaimProgress {
     }
 }
 
+impl ShardLog {
+    /// Returns the last entry that the log may drop, or has dropped.
+    pub(in crate::log) fn last_droppable(&self) -> Index {
+        self.retention.droppable().max(self.before.index)
+    }
+}
+
 impl<D: Disk> Log<D> {
     /// Overwrites the segments up to this one as soon as none of their entries is needed, because it is damaged.
     pub fn overwrite_damaged(&mut self, segment: SegmentId) {

@@ -34,7 +34,7 @@ impl Node {
     /// has no room for it, or a file cannot be read or written. No node starts on an incomplete directory, and the next
     /// restore accepts it.
     pub fn restore(directory: &Path, config: &Config, may_format: bool) -> Result<Backup, String> {
-        let plan = RestorePlan::new(directory, None, config).map_err(|error| error.to_string())?;
+        let plan = RestorePlan::begin(directory, None, config).map_err(|error| error.to_string())?;
         plan.image
             .omissions
             .iter()
@@ -70,6 +70,24 @@ impl RestorePlan {
     /// # Errors
     /// If the configuration does not suit the backup, or the backup lacks the moment or is damaged.
     pub fn new(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
+        RestorePlan::find(directory, through, config, || ())
+    }
+
+    /// Like [`RestorePlan::new`], for a restore that is to follow. If the backup is damaged, no node starts on the
+    /// empty data directory until a restore succeeds.
+    ///
+    /// # Errors
+    /// Like [`RestorePlan::new`].
+    pub fn begin(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
+        RestorePlan::find(directory, through, config, || drop(RestoredDirectory::begin(config)))
+    }
+
+    fn find(
+        directory: &Path,
+        through: Option<Moment>,
+        config: &Config,
+        on_damage: impl FnOnce(),
+    ) -> Result<RestorePlan, BackupError> {
         config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
         // A wrong configuration need not wait until every byte is read.
         let manifest = match BackupSeries::find(directory) {
@@ -78,7 +96,10 @@ impl RestorePlan {
         };
         manifest.map_or(Ok(()), |backup| check_config(&backup, config)).map_err(BackupError::Unsuitable)?;
         let image = BackupImage::open(directory, through).map_err(|error| match error {
-            BackupError::Files(what) => BackupError::Files(format!("{what}; restore another copy, or another backup")),
+            BackupError::Files(what) => {
+                on_damage();
+                BackupError::Files(format!("{what}; restore another copy, or another backup"))
+            }
             error => error,
         })?;
         let checked = check_config(&image.backup, config).and_then(|()| check_kafka_shards(&image, config));

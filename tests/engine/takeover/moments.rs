@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use plimsoll::backup::{self, BackupError, BackupImage, Moment};
+use plimsoll::engine::SubmitFate;
 use plimsoll::types::{Stamp, Timestamp};
 
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
@@ -24,11 +25,20 @@ fn start_all(cluster: &Cluster) -> Vec<Member> {
 
 /// Commits records, and notes the digest of the tables after each.
 fn commit_noted(members: &[Member], history: &mut Vec<(Stamp, Digest)>, stream: u32, count: usize, len_bytes: usize) {
-    for (serial, stamp) in commit(members, stream, count, len_bytes).into_iter().enumerate() {
-        let mut bytes = vec![stream as u8; len_bytes];
-        bytes[0] = serial as u8;
-        let Digest { records, crc } = history.last().map(|(_, digest)| *digest).unwrap_or_default();
-        history.push((stamp, Digest { records: records + 1, crc: crc32c::crc32c_append(crc, &bytes) }));
+    let bytes = vec![history.len() as u8; len_bytes];
+    let end = history.len() + count;
+    while history.len() < end {
+        let (at, epoch) = leader(members);
+        let takeover = &members[at].takeover;
+        let submitted = (history.len()..end).map_while(|_| takeover.submit(ShardId(stream), epoch, &bytes).ok());
+        for stamp in Vec::from_iter(submitted) {
+            let Digest { records, crc } = history.last().map(|(_, digest)| *digest).unwrap_or_default();
+            let next = Digest { records: records + 1, crc: crc32c::crc32c_append(crc, &bytes) };
+            match takeover.wait(stamp, PATIENCE) {
+                SubmitFate::Safe => history.push((stamp, next)),
+                fate => assert_eq!(fate, SubmitFate::Dead, "{stamp}"),
+            }
+        }
     }
 }
 
@@ -59,12 +69,16 @@ fn drill_of_the_manual_returns_to_the_moment_before_a_transaction() {
     let lost = with_streams("drill", small(1, 2));
     let members = start_all(&lost);
     let series = lost.directory().join("series");
-    let _follower = follow(&lost, &series, "");
+    let follower = follow(&lost, &series, "");
     await_moments(&series, |list| !list.ranges.is_empty());
+    // All transactions are to be in one step.
+    drop(follower);
     let mut history = Vec::new();
     commit_noted(&members, &mut history, 1, 50, 10);
     let wrong = members[0].takeover.submit(SHARD, leader(&members).1, b"DROP TABLE accounts").unwrap();
-    await_stamp(&series, commit(&members, 1, 5, 10)[4]);
+    let last = commit(&members, 1, 5, 10)[4];
+    let _follower = follow(&lost, &series, "");
+    await_stamp(&series, last);
 
     let new = with_streams("drill-new", small(1, 2));
     let before = Stamp::new(wrong.epoch, Timestamp(wrong.timestamp.0 - 1));
@@ -101,7 +115,8 @@ fn series_outlasts_its_node_and_all_copies_agree_on_a_stamp() {
     members.push(Member::start(&lost, 1, |_| ()));
     commit_noted(&members, &mut history, 0, 10, 10);
     let _follower = follow(&lost, &series, "");
-    let fulls = || fs::read_dir(&series).unwrap().count() - 2;
+    let names = || fs::read_dir(&series).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let fulls = || names().filter(|name| name.starts_with("full-")).count();
     while fulls() < 2 {
         commit_noted(&members, &mut history, 1, 15, LONG_BYTES);
         await_stamp(&series, history.last().unwrap().0);

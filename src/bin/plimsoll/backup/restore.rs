@@ -43,7 +43,8 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let RestoreArguments { directory, through, .. } = arguments;
     let config = crate::places::load_node(arguments.config.as_deref())?;
     let stopped = StoppedNode::load(directory).map_err(CommandError)?;
-    let plan = with_progress("checking the backup", || RestorePlan::new(directory, *through, &config));
+    let find = if arguments.dry_run { RestorePlan::new } else { RestorePlan::begin };
+    let plan = with_progress("checking the backup", || find(directory, *through, &config));
     let plan = plan.map_err(CommandError::new)?;
     let RestorePlan { image, enough_mib, .. } = &plan;
     image.omissions.iter().chain(&image.flaw).for_each(|what| print_error(&format!("warning: {what}")));
