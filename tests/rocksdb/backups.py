@@ -34,8 +34,8 @@ def new_cluster(load):
 
 
 def stamp_ranges(series):
-    listed = subprocess.run([arguments.plimsoll, "backup", series, "--moments", "--json"], stdout=subprocess.PIPE)
-    ranges = [it["stamps"] for it in json.loads(listed.stdout)["ranges"] if it["stamps"]]
+    listed = subprocess.check_output([arguments.plimsoll, "backup", series, "--moments", "--json"])
+    ranges = [it["stamps"] for it in json.loads(listed)["ranges"] if it["stamps"]]
     return [[tuple(map(int, stamp.split("/"))) for stamp in ends] for ends in ranges]
 
 
