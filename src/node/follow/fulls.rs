@@ -26,7 +26,7 @@ const AUDIT_PERIOD: Duration = Duration::from_hours(24);
 /// A restore keeps the place of each piece in memory.
 const PIECES_MAX: u64 = 1 << 20;
 
-/// The assumed length of a log whose capacity is that of its device.
+/// The assumed length of a log that fills its device.
 const DEVICE_BYTES: u64 = 64 << 30;
 
 /// The pause after a failure begins at a second, and doubles at most this often: without any moment, and with moments.

@@ -60,7 +60,7 @@ struct BackupFollower {
 }
 
 /// Keeps the backup in `directory` current until `must_stop` returns true. The directory must be empty or missing, or
-/// hold an earlier run's files. `config` is that of the node on this machine; if that node fails, the others serve.
+/// hold an earlier run's files. `config` describes the node on this machine; if that node fails, the others serve.
 ///
 /// Problems that may pass, such as a full disk or a silent cluster, go to the log, and the follower tries again.
 ///
