@@ -20,7 +20,7 @@ use crate::types::{FoundingId, KeepRule, NodeId};
 
 /// The deadline of each request. A node that is behind may need some time.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The assumed length of a log that fills its device.
+
 const AUDIT_PERIOD: Duration = Duration::from_hours(24);
 
 /// A restore keeps the place of each piece in memory.
