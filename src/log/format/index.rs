@@ -42,6 +42,8 @@ pub(in crate::log) const INDEX_WRITE: WriteSequence = WriteSequence(u64::MAX);
 /// Bits in [`ExtentRow::bytes_and_flags`].
 const HAS_STATE: u32 = 1;
 const IS_REWRITTEN: u32 = 2;
+/// The extent has entries up to [`ShardRow::released`], and none of them is a record. Earlier releases ignore this.
+const RELEASES_NO_RECORD: u32 = 4;
 const FLAGS: u32 = 7;
 
 /// Part of a segment that is kept for its index: room for 13,000 extents in 64 MiB.
@@ -94,7 +96,7 @@ struct ExtentRow {
     batch_bytes: u32,
     next_batch: u32,
     /// Length of the entries, a multiple of 8; 0 if it is unknown. Plus [`HAS_STATE`] if an entry of this extent or a
-    /// later one is a part of a stored state that is not released, and [`IS_REWRITTEN`].
+    /// later one is a part of a stored state that is not released, [`IS_REWRITTEN`], and [`RELEASES_NO_RECORD`].
     bytes_and_flags: u32,
 }
 
@@ -255,6 +257,7 @@ fn encode(span: &SegmentSpan, shards: &Shards, is_earlier: bool, into: &mut [u8]
         let kept = log.last_through_segment(segment).unwrap_or_default().index.max(log.rewritten_through());
         let named = extents.iter().flat_map(|extent| log.members.between(Index(extent.first), extent.last().index));
         let members: Vec<NamedMembers> = named.copied().collect();
+        let released = log.retention.released.min(kept);
         put(bytemuck::bytes_of(&ShardRow {
             shard: log.shard.0,
             extents: extents.len() as u32,
@@ -265,14 +268,17 @@ fn encode(span: &SegmentSpan, shards: &Shards, is_earlier: bool, into: &mut [u8]
             has_base: u16::from(has_base) + u16::from(base_has_members),
             base_term: log.before.term.0,
             base_index: log.before.index.0,
-            released: log.retention.released.min(kept).0,
+            released: released.0,
             last_data: log.last_data_through(kept).0,
             base_bytes: base_payload.len() as u32,
             committed: log.committed.min(kept).0.saturating_sub(log.before.index.0).try_into().unwrap_or(u32::MAX),
         }))?;
         for extent in extents {
             let has_state = log.holds_state() && extent.first <= log.retention.last_state.0;
-            let row = ExtentRow::new(extent, has_state);
+            let mut row = ExtentRow::new(extent, has_state);
+            if (log.non_records.last_record(released).next().0..=released.0).contains(&extent.first) {
+                row.bytes_and_flags |= RELEASES_NO_RECORD;
+            }
             put(bytemuck::bytes_of(&if is_earlier { ExtentRow { bytes_and_flags: 0, ..row } } else { row }))?;
         }
         put(bytemuck::cast_slice(&members))?;
@@ -409,6 +415,7 @@ impl SegmentIndex {
             let mut last_copy = Index::ZERO;
             for extent in extents {
                 let has_state = extent.bytes_and_flags & HAS_STATE != 0;
+                let releases_no_record = extent.bytes_and_flags & RELEASES_NO_RECORD != 0;
                 let extent = extent.decode(self.header.segment, mean_bytes);
                 if extent.is_rewritten {
                     last_copy = extent.last().index;
@@ -420,6 +427,9 @@ impl SegmentIndex {
                 shards.replay_entry(position, first, extent.place)?;
                 let log = &mut shards.logs[position];
                 log.push_extent(extent);
+                if releases_no_record {
+                    log.non_records.push(first.index, log.last.index.min(Index(row.released.min(row.last_data))));
+                }
                 log.non_records.push(first.index.max(Index(row.last_data).next()), log.last.index);
                 if has_state {
                     log.retention.last_state = log.last.index;

@@ -80,6 +80,19 @@ fn last_dropped_record_is_exact_although_later_records_exist() {
 }
 
 #[test]
+fn released_no_ops_before_the_first_record_stay_no_records_under_an_index() {
+    let mut log = start(Image::default());
+    append_empty(&mut log, RecordKind::Noop, 0);
+    append_empty(&mut log, RecordKind::Noop, 0);
+    append_empty(&mut log, RecordKind::Release, 2);
+    log.set_released(QUIET, Index(2));
+    append(&mut log, QUIET.0, 1, b"the first command");
+    write_until(&mut log, |log| log.head.next.segment == 3);
+    let log = restart(&log);
+    assert_eq!([2, 4].map(|through| log.last_record_through(QUIET, Index(through)).0), [0, 4]);
+}
+
+#[test]
 fn follower_learns_the_last_dropped_record_from_the_base() {
     let mut leader = start(Image::default());
     append(&mut leader, QUIET.0, 1, b"a record");
