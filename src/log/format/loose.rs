@@ -42,7 +42,10 @@ impl<'a> ReadRegion<'a> {
                 continue;
             }
             let chain = self.chain_from(begin, places.end);
-            let is_plausible = || !self.follows_header(begin) && self.ends_like_batch(identity, &chain, places.end);
+            let is_plausible = || {
+                !self.follows_other_header(identity, begin, incarnation)
+                    && self.ends_like_batch(identity, &chain, places.end)
+            };
             if header.map_or_else(is_plausible, |header| header.incarnation >= incarnation) {
                 for (at, entry) in chain.entries {
                     visit(at, entry);
@@ -67,10 +70,14 @@ impl<'a> ReadRegion<'a> {
         RecordChain { entries, end: place, is_cut_off }
     }
 
-    /// Returns whether the header of any batch stands right before this position.
-    fn follows_header(&self, place: LogPosition) -> bool {
+    /// Returns whether the header of a batch that may not count stands right before this position. A misplaced batch of
+    /// this very log counts: its last record may end like the record that it has overwritten, and whole entries follow.
+    fn follows_other_header(&self, identity: &LogIdentity, place: LogPosition, incarnation: u32) -> bool {
         let before = place.offset.checked_sub(HEADER_BYTES as u32).map(|offset| LogPosition { offset, ..place });
-        before.is_some_and(|before| BatchHeader::sealed(self.bytes_from(before)).is_some())
+        before.and_then(|before| BatchHeader::sealed(self.bytes_from(before))).is_some_and(|header| {
+            let is_own = identity.owns(&header) && identity.log_id.is_some() && header.log_id() == identity.log_id;
+            !is_own || header.incarnation < incarnation
+        })
     }
 
     /// Returns whether padding follows the records, and then no header of another log.
