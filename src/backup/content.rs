@@ -7,9 +7,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::output::file_error;
+use super::files::file_error;
 use super::series::{BackupSeries, StepFile, StepSummary};
-use super::{Backup, BackupReader, CHECKPOINT, charters, check_entries, decode_base, shard_path, verify};
+use super::{
+    Backup, BackupReader, CHECKPOINT, charters, check_entries, decode_base, shard_path, verify, visit_entries,
+};
 use crate::log::record;
 use crate::types::{Charter, EntryId, Epoch, Index, ShardId, Stamp};
 use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
@@ -135,14 +137,13 @@ impl BackupContent {
         if !new.is_empty() {
             let offset = offset + known_bytes as u64;
             shard.pieces.push_back(PiecePlace { step, offset, len_bytes: new.len() as u32, before: shard.last });
-            check_entries(new, ShardId(first.shard), &mut shard.last, u64::MAX)?;
-            for entry in record::records(new).flatten() {
-                self.cut.apply(&entry);
+            visit_entries(new, ShardId(first.shard), &mut shard.last, u64::MAX, |entry| {
+                self.cut.apply(entry);
                 if entry.header.lost_through().is_some() {
                     // Empty tables may not reach the checkpoint.
                     self.first = self.first.and(self.cut.stamps()).map(|stamps| *stamps.start());
                 }
-            }
+            })?;
         }
         Ok(())
     }

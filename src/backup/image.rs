@@ -1,11 +1,11 @@
 //! The logs with which the nodes of a restored cluster begin.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::content::BackupContent;
 use super::verify::ContentDigest;
-use super::{Backup, CHECKPOINT, charters};
+use super::{Backup, CHECKPOINT, StoppedNode, charters};
 use crate::kafka::CatalogAlignment;
 use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
 use crate::watermark::cut::ShardCut;
@@ -27,6 +27,33 @@ pub struct BackupImage {
     pub flaw: Option<String>,
     content: BackupContent,
     cuts: Vec<ShardCut>,
+}
+
+/// A backup that was read from end to end, and restores.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct VerifiedBackup {
+    /// The manifest.
+    pub backup: Backup,
+    /// Identifies the content: the beginning of a SHA-256 of all entries, and of the checkpoint's manifest.
+    pub digest: u64,
+    /// The state of the node, if the backup is of a stopped node.
+    pub stopped: Option<StoppedNode>,
+    /// Sentences on the entries that a restore leaves out, so that an engine's streams end at one moment.
+    pub omissions: Vec<String>,
+    /// The reason why no engine will lead after a restore, if the streams cannot end at one moment.
+    pub flaw: Option<String>,
+}
+
+/// Reads the whole backup in `directory`, and compares all its checksums. Changes nothing.
+///
+/// # Errors
+/// If the backup is incomplete or damaged, or cannot be read. The error names the file.
+pub fn verify(directory: &Path) -> Result<VerifiedBackup, String> {
+    let content = BackupContent::open(directory, None)?.scanned()?;
+    let backup = content.backup.clone();
+    let BackupImage { digest, omissions, flaw, .. } = BackupImage::new(content, None)?;
+    Ok(VerifiedBackup { backup, digest, stopped: StoppedNode::load(directory)?, omissions, flaw })
 }
 
 impl BackupImage {

@@ -18,7 +18,9 @@
 pub(crate) mod charters;
 mod content;
 mod database;
+mod files;
 mod image;
+mod moment;
 mod moments;
 mod output;
 mod read;
@@ -27,6 +29,7 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod window;
 mod write;
 #[cfg(test)]
 mod write_tests;
@@ -39,17 +42,17 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::content::copied_base;
 pub(crate) use self::database::complete_checkpoint;
-pub use self::image::BackupImage;
-pub use self::moments::{BackupMoments, Moment, MomentRange, is_series, moments};
+pub use self::image::{BackupImage, VerifiedBackup, verify};
+pub use self::moment::Moment;
+pub use self::moments::{BackupMoments, MomentRange, is_series, moments};
 pub(crate) use self::output::BackupOutput;
 pub use self::read::{read_records, read_transactions};
 use self::stopped::STOPPED;
 pub use self::stopped::{StoppedNode, StoppedShard};
-pub use self::verify::{VerifiedBackup, verify};
 pub(crate) use self::write::write_for_series;
 pub use self::write::{BackupSource, write};
 use crate::limits::FRAME_BYTES_MAX;
-use crate::log::record::{self, RecordKind};
+use crate::log::record::{self, RecordKind, RecordRef};
 use crate::types::{ClusterId, EntryId, Index, ShardId, crc32c_append};
 use crate::watermark::StreamBase;
 
@@ -83,6 +86,9 @@ pub enum BackupError {
     /// The configuration or an option does not suit the backup.
     #[error("{0}")]
     Unsuitable(String),
+    /// A follower has stopped without all commits.
+    #[error("the backup may lack the last commits: {0}; run it again, or look at `plimsoll backup --moments`")]
+    Behind(String),
     /// The backup cannot restore a moment.
     #[error("the backup cannot restore {moment}: {why}; `plimsoll backup --moments` lists the moments")]
     NoSuchMoment {
@@ -198,9 +204,21 @@ fn shard_path(directory: &Path, shard: ShardId) -> PathBuf {
 /// Checks whole records: entries of `shard` with valid checksums that follow `last`, which it updates. Returns how many
 /// bytes of them have an index up to `end`.
 pub(crate) fn check_entries(records: &[u8], shard: ShardId, last: &mut EntryId, end: u64) -> Result<usize, String> {
+    visit_entries(records, shard, last, end, |_| ())
+}
+
+/// Like [`check_entries`], and passes each entry up to `end` to `visit`.
+fn visit_entries(
+    records: &[u8],
+    shard: ShardId,
+    last: &mut EntryId,
+    end: u64,
+    mut visit: impl FnMut(&RecordRef<'_>),
+) -> Result<usize, String> {
     let mut bytes = 0;
     for found in record::records(records) {
-        let header = found.map_err(|error| format!("after entry {last}: {error:?}"))?.header;
+        let entry = found.map_err(|error| format!("after entry {last}: {error:?}"))?;
+        let header = entry.header;
         let id = header.id();
         if header.shard != shard.0 || !header.is_entry() || id.index != last.index.next() || id.term < last.term {
             return Err(format!("{id} of shard {} does not follow entry {last}", header.shard));
@@ -209,6 +227,7 @@ pub(crate) fn check_entries(records: &[u8], shard: ShardId, last: &mut EntryId, 
             break;
         }
         *last = id;
+        visit(&entry);
         bytes += record::span_bytes(header.len_bytes as usize);
     }
     Ok(bytes)

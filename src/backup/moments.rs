@@ -4,28 +4,16 @@
 //! that has it. Later files change neither choice, so copies of different ages give the same content.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::content::BackupContent;
 use super::series::{BackupSeries, StepFile, StepSummary};
-use super::{BackupError, BackupImage};
+use super::{BackupError, BackupImage, Moment};
 use crate::types::{Stamp, Timestamp};
 
 const LISTINGS_MAX: u32 = 3;
-
-/// The end of a restored history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Moment {
-    /// Engines get exactly the safe transactions up to this stamp. Other shards get the entries that the backup had
-    /// when it first had all these transactions.
-    Stamp(Stamp),
-    /// All shards get the entries that the backup had seen at this time.
-    Time(SystemTime),
-}
 
 /// Consecutive moments that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,17 +35,6 @@ pub struct BackupMoments {
     pub gaps: Vec<String>,
     /// A sentence for each missing, partial or damaged file at which a range ends, or cannot begin.
     pub damage: Vec<String>,
-}
-
-impl fmt::Display for Moment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // RFC 3339 has no other years.
-        let [first, last] = [0, 253_402_300_799].map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        match *self {
-            Moment::Stamp(stamp) => stamp.fmt(f),
-            Moment::Time(time) => humantime::format_rfc3339_millis(time.clamp(first, last)).fmt(f),
-        }
-    }
 }
 
 /// Returns whether `plimsoll backup --follow` has written a directory.

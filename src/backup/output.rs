@@ -1,13 +1,12 @@
 //! The directory of a backup that is being written. Only its owner may read it.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use serde::Serialize;
-
+use super::files::{DIRECTORY_MODE, file_error, lock_directory, open_private, sync, to_toml};
 use super::stopped::STOPPED;
 use super::{
     Backup, CHECKPOINT, FORMAT, FORMAT_WITH_BUNDLES, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MADE_AT, MANIFEST,
@@ -24,9 +23,6 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// Maximum length of the entries of all shards that wait for their piece to fill.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
 
 const UNFINISHED_MANIFEST: &str = "manifest.toml.new";
 
@@ -187,33 +183,6 @@ impl ShardFile {
     }
 }
 
-/// Creates the directory of a backup if it is missing, and keeps other backups and other users out.
-pub(crate) fn lock_directory(directory: &Path, must_be_empty: bool) -> Result<LockedFile, String> {
-    let failed = |error| file_error(directory, &error);
-    fs::create_dir_all(directory).map_err(failed)?;
-    let lock = File::open(directory).map_err(failed)?;
-    // Some network filesystems lock no directories.
-    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-        return Err(format!("another backup is writing to {}; give a new directory", directory.display()));
-    }
-    if must_be_empty
-        && fs::read_dir(directory).map_err(failed)?.any(|it| !it.is_ok_and(|it| it.file_name() == "lost+found"))
-    {
-        return Err(format!("{} is not empty; give a new directory", directory.display()));
-    }
-    // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
-    let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
-    Ok(LockedFile::new(lock))
-}
-
-pub(super) fn open_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
-}
-
-pub(super) fn to_toml(value: &impl Serialize) -> Result<String, String> {
-    toml::to_string(value).map_err(|error| format!("cannot describe the backup: {error}"))
-}
-
 fn write_text(path: &Path, text: &str) -> Result<(), String> {
     let written = open_private(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| file_error(path, &error))?;
@@ -230,12 +199,4 @@ fn copy_checkpoint(checkpoint: &Checkpoint, to: &Path) -> Result<(), String> {
         sync(&to)?;
     }
     sync(to)
-}
-
-pub(super) fn sync(path: &Path) -> Result<(), String> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(|error| file_error(path, &error))
-}
-
-pub(super) fn file_error(path: &Path, error: &io::Error) -> String {
-    format!("{}: {error}", path.display())
 }

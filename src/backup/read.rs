@@ -11,7 +11,7 @@ use crate::client::{CommittedRecord, SafeTransaction};
 use crate::log::assemble::{AssembledRecord, Assembler};
 use crate::log::bundle::{Bundle, BundleHead, BundledTransaction};
 use crate::log::record::{self, RecordRef};
-use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
+use crate::types::{Index, ShardId, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 use crate::watermark::replay::ReplayQueue;
 
@@ -203,13 +203,5 @@ fn assemble<'a>(parts: &'a mut Assembler, entry: &RecordRef<'a>) -> Result<Optio
         AssembledRecord::Entry => (Index(header.index), entry.payload),
         AssembledRecord::Parts { first } => (first, parts.bytes()),
     };
-    Ok(Some(CommittedRecord {
-        id: header.id(),
-        first,
-        timestamp: Timestamp(header.timestamp),
-        epoch: Epoch(header.epoch),
-        session: header.session,
-        serial: header.serial,
-        payload,
-    }))
+    Ok(Some(CommittedRecord::new(&header, first, payload)))
 }

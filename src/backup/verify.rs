@@ -5,8 +5,7 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
-use super::content::BackupContent;
-use super::{Backup, BackupImage, BackupReader, CHECKPOINT, MANIFEST, StoppedNode, shard_path};
+use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, shard_path};
 use crate::checkpoint::{self, Manifest};
 use crate::log::record;
 use crate::types::{EntryId, ShardId, crc32c};
@@ -14,33 +13,6 @@ use crate::watermark::choice::{base_shows_bundles, entry_shows_bundles};
 use crate::watermark::cut::CutOrigin;
 use crate::watermark::replay::ReplayQueue;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
-
-/// A backup that was read from end to end, and restores.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct VerifiedBackup {
-    /// The manifest.
-    pub backup: Backup,
-    /// Identifies the content: the beginning of a SHA-256 of all entries, and of the checkpoint's manifest.
-    pub digest: u64,
-    /// The state of the node, if the backup is of a stopped node.
-    pub stopped: Option<StoppedNode>,
-    /// Sentences on the entries that a restore leaves out, so that an engine's streams end at one moment.
-    pub omissions: Vec<String>,
-    /// The reason why no engine will lead after a restore, if the streams cannot end at one moment.
-    pub flaw: Option<String>,
-}
-
-/// Reads the whole backup in `directory`, and compares all its checksums. Changes nothing.
-///
-/// # Errors
-/// If the backup is incomplete or damaged, or cannot be read. The error names the file.
-pub fn verify(directory: &Path) -> Result<VerifiedBackup, String> {
-    let content = BackupContent::open(directory, None)?.scanned()?;
-    let backup = content.backup.clone();
-    let BackupImage { digest, omissions, flaw, .. } = BackupImage::new(content, None)?;
-    Ok(VerifiedBackup { backup, digest, stopped: StoppedNode::load(directory)?, omissions, flaw })
-}
 
 /// A SHA-256 of the shards and of the checkpoint's manifest.
 pub(super) struct ContentDigest(Context);

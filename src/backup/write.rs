@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::verify::read_origin;
-use super::{Backup, BackupOutput, charters, check_entries, copied_base, decode_base, last_dropped};
+use super::{Backup, BackupOutput, charters, copied_base, decode_base, last_dropped, visit_entries};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::kafka::CatalogAlignment;
@@ -229,16 +229,14 @@ impl Copy<'_> {
         while self.copied[at].last.index < end {
             let records = self.read(shard, self.copied[at].last.index.next(), READ_BYTES)?;
             let CopiedShard { last, landmarks, .. } = &mut self.copied[at];
-            let len_bytes = check_entries(&records, shard, last, end.0)
+            let note_landmark = |entry: &RecordRef<'_>| {
+                if self.has_streams && StreamCut::is_landmark(&entry.header, landmarks.last()) {
+                    landmarks.push(entry.header);
+                }
+            };
+            let len_bytes = visit_entries(&records, shard, last, end.0, note_landmark)
                 .map_err(|what| format!("node {} sends damaged entries: {what}", self.node))?;
             output.append(shard, &records[..len_bytes], last.index)?;
-            for RecordRef { header, .. } in
-                record::records(&records[..len_bytes]).flatten().filter(|_| self.has_streams)
-            {
-                if StreamCut::is_landmark(&header, landmarks.last()) {
-                    landmarks.push(header);
-                }
-            }
             self.pace(len_bytes);
         }
         Ok(())

@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use crate::log::assemble::{AssembledRecord, Assembler, RecordTooLong};
 use crate::log::record::{self, FLAG_CONTINUES, RecordHeader, RecordKind};
-use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Term, Timestamp};
+use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 
 /// A committed record, whole and with verified checksums.
@@ -26,7 +26,21 @@ pub struct CommittedRecord<'a> {
     pub payload: &'a [u8],
 }
 
-impl CommittedRecord<'_> {
+impl<'a> CommittedRecord<'a> {
+    /// `header` is that of the record's last entry.
+    pub(crate) fn new(header: &RecordHeader, first: Index, payload: &'a [u8]) -> CommittedRecord<'a> {
+        let &RecordHeader { timestamp, epoch, session, serial, .. } = header;
+        CommittedRecord {
+            id: header.id(),
+            first,
+            timestamp: Timestamp(timestamp),
+            epoch: Epoch(epoch),
+            session,
+            serial,
+            payload,
+        }
+    }
+
     /// The record's number, if a [`Writer`](super::Writer) has appended it. The number is also its timestamp.
     pub fn number(&self) -> Option<u64> {
         (self.session == record::WRITER_SESSION).then_some(self.timestamp.0)
@@ -254,15 +268,7 @@ impl Cursor {
             PayloadLocation::Entry(bytes) => (index, &self.bytes[bytes]),
             PayloadLocation::Parts { first } => (first, self.parts.bytes()),
         };
-        CommittedItem::Record(CommittedRecord {
-            id: EntryId { term: Term(header.term), index },
-            first,
-            timestamp: Timestamp(header.timestamp),
-            epoch: Epoch(header.epoch),
-            session: header.session,
-            serial: header.serial,
-            payload,
-        })
+        CommittedItem::Record(CommittedRecord::new(&header, first, payload))
     }
 
     /// Returns the payload of an item that [`Cursor::advance`] has found.

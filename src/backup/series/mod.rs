@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub(crate) use self::step::{StepFile, StepSummary, StepWriter};
-use super::output::{file_error, lock_directory, sync};
+use super::files::{file_error, lock_directory, sync};
 use super::{Backup, CHECKPOINT, shard_path, verify};
 use crate::os::flock::LockedFile;
 use crate::types::ShardId;
@@ -145,11 +145,6 @@ impl BackupSeries {
         Ok(backup)
     }
 
-    /// Checks every byte of a full backup, and of its steps up to `last`.
-    pub(crate) fn check_through(&self, full: u64, last: u64) -> Result<(), String> {
-        super::moments::load(self, full, last, None).map(drop)
-    }
-
     /// Gives a durable file or directory its final name.
     pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
         let parent = to.parent().expect("the path is in the series");
@@ -161,18 +156,10 @@ impl BackupSeries {
         sync(parent)
     }
 
-    /// Deletes the files that only moments before a time need. The newest whole full backup before that time stays.
-    pub(crate) fn drop_before(&self, time_ms: u64) -> Result<(), String> {
-        let fulls = self.fulls()?;
-        let is_enough = |full: u64| {
-            let adoption = self.adoption(full).ok().flatten().filter(|step| step.time_ms <= time_ms);
-            adoption.is_some_and(|step| full == fulls[0] || self.check_through(full, step.number).is_ok())
-        };
-        let is_old = |full: &u64| StepFile::open(self, *full).map_or(true, |step| step.summary.time_ms <= time_ms);
-        let candidates = Vec::from_iter(fulls.iter().copied().take_while(is_old));
-        let Some(kept) = candidates.into_iter().rfind(|full| is_enough(*full)) else { return Ok(()) };
+    /// Deletes all files before a full backup.
+    pub(super) fn delete_before(&self, kept: u64) -> Result<(), String> {
         let trash = self.trash();
-        for full in fulls.into_iter().filter(|full| *full < kept) {
+        for full in self.fulls()?.into_iter().filter(|full| *full < kept) {
             let _ = fs::remove_dir_all(&trash);
             let deleted = fs::rename(self.full_path(full), &trash).and_then(|()| fs::remove_dir_all(&trash));
             deleted.map_err(|error| file_error(&self.full_path(full), &error))?;

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use super::BackupSeries;
-use crate::backup::output::{file_error, open_private, to_toml};
+use crate::backup::files::{file_error, open_private, to_toml};
 use crate::backup::{FORMAT_WITH_BUNDLES, Moment, charters};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::types::{Charter, crc32c, crc32c_append};
@@ -33,6 +33,9 @@ pub(crate) struct StepSummary {
     /// A time at which all entries were committed, since 1970, and that time of the previous step.
     pub(crate) time_ms: u64,
     pub(crate) previous_ms: u64,
+    /// For how long followers have run in all. A window counts this time, which no change of the clock moves.
+    #[serde(default)]
+    pub(crate) followed_ms: u64,
     /// The step without entries that ends the last gap, and the number of gaps so far.
     pub(crate) unbroken_from: u64,
     pub(crate) gaps: u64,

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use crate::backup::series::{LockedSeries, StepFile, StepSummary};
 use crate::backup::{self, Backup, BackupSource};
@@ -40,7 +40,10 @@ pub(super) struct FullBackups {
     writing: Option<(u64, JoinHandle<Result<Backup, String>>)>,
     /// A full backup that waits for its adoption.
     written: Option<(u64, Backup)>,
-    /// The time of the last adoption, and the length of that backup's entries.
+    /// The [`StepSummary::followed_ms`] of earlier runs, and the beginning of this run.
+    earlier_ms: u64,
+    begun: Instant,
+    /// That time at the last adoption, and the length of that backup's entries.
     adopted_ms: u64,
     adopted_bytes: u64,
     /// The steps since then.
@@ -58,13 +61,20 @@ pub(super) struct FullBackups {
 }
 
 impl FullBackups {
-    pub(super) fn new(config: &Config, target: &Arc<LockedSeries>, window: Option<Duration>) -> FullBackups {
+    pub(super) fn new(
+        config: &Config,
+        target: &Arc<LockedSeries>,
+        window: Option<Duration>,
+        earlier_ms: u64,
+    ) -> FullBackups {
         FullBackups {
             config: Arc::new(config.clone()),
             target: Arc::clone(target),
             window,
             writing: None,
             written: None,
+            earlier_ms,
+            begun: Instant::now(),
             adopted_ms: 0,
             adopted_bytes: 0,
             steps_bytes: 0,
@@ -78,13 +88,17 @@ impl FullBackups {
         }
     }
 
+    pub(super) fn followed_ms(&self) -> u64 {
+        self.earlier_ms + self.begun.elapsed().as_millis() as u64
+    }
+
     /// Continues after an earlier run. Fails if the last step lacks a file that its restore needs.
     pub(super) fn resume(&mut self, last: &StepSummary) -> Result<(), String> {
         let series = &self.target.series;
         StepFile::open(series, last.number)?.check()?;
         let Some(full) = last.full else { return Ok(()) };
         self.adopted_bytes = series.check_lengths(full)?.bytes();
-        self.adopted_ms = series.adoption(full)?.map_or(0, |step| step.time_ms);
+        self.adopted_ms = series.adoption(full)?.map_or(0, |step| step.followed_ms);
         for step in series.steps_after(full)? {
             let step = step?;
             self.steps_bytes += step.pieces_bytes;
@@ -153,7 +167,7 @@ impl FullBackups {
         self.steps_bytes += len_bytes;
         self.pieces += step.pieces;
         if let Some((_, backup)) = self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it) {
-            self.adopted_ms = step.time_ms;
+            self.adopted_ms = step.followed_ms;
             self.audit_at = Instant::now() + AUDIT_PERIOD;
             self.adopted_bytes = backup.bytes();
             self.steps_bytes = len_bytes;
@@ -183,7 +197,7 @@ impl FullBackups {
             && (!self.config.engine.streams
                 || self.steps_bytes >= log_bytes
                 || self.newest_checkpoint() != self.checkpoint);
-        let age = (UNIX_EPOCH + Duration::from_millis(self.adopted_ms)).elapsed().unwrap_or_default();
+        let age = Duration::from_millis(self.followed_ms().saturating_sub(self.adopted_ms));
         !self.is_sound(last) || is_long || self.pieces >= PIECES_MAX || self.window.is_some_and(|window| age >= window)
     }
 

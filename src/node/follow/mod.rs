@@ -27,13 +27,16 @@ const LONG_PERIOD: Duration = Duration::from_secs(60);
 /// The longest time between two looks at the wish to stop.
 const STOP_PERIOD: Duration = Duration::from_millis(50);
 
+/// For how long a follower that must stop still catches up. systemd kills it after 90 s.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
 /// Options of [`follow`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct FollowOptions {
     /// The time from one look for new entries to the next. Each look that finds some adds a file.
     pub period: Duration,
-    /// For how long a moment can at least be restored. `None` deletes nothing.
+    /// For how long a moment can at least be restored, counted while a follower runs. `None` deletes nothing.
     pub window: Option<Duration>,
     /// The address at which `/metrics` shows the lag, over plain HTTP.
     pub metrics: Option<SocketAddr>,
@@ -66,6 +69,7 @@ struct BackupFollower {
 ///
 /// # Errors
 /// If the directory holds anything else, belongs to another cluster, or is in use, or the address for metrics is taken.
+/// [`BackupError::Behind`] if the backup cannot restore all that was committed before the stop.
 pub fn follow(
     config: &Config,
     options: &FollowOptions,
@@ -75,8 +79,7 @@ pub fn follow(
     crate::os::affinity::avoid_cores(&config.cpu.cores);
     let mut follower = BackupFollower::open(config, options, directory)?;
     let _server = options.metrics.map(|address| serve(address, &follower.figures)).transpose()?;
-    loop {
-        let is_last = must_stop();
+    while !must_stop() {
         let began = Instant::now();
         let has_more = match follower.step() {
             Ok(has_more) => has_more,
@@ -84,14 +87,15 @@ pub fn follow(
             Err(StepFailure::Dropped(what)) => follower.break_off(&what),
             Err(StepFailure::Passing(what)) => follower.report(what),
         };
-        if is_last {
-            return Ok(());
-        }
         options.window.inspect(|window| follower.move_window(*window));
         while !has_more && began.elapsed() < options.period && !must_stop() {
             std::thread::park_timeout(options.period.saturating_sub(began.elapsed()).min(STOP_PERIOD));
         }
     }
+    follower.catch_up().map_err(|failure| match failure {
+        StepFailure::OtherCluster(what) => other_cluster(directory, &what),
+        StepFailure::Dropped(what) | StepFailure::Passing(what) => BackupError::Behind(what),
+    })
 }
 
 fn other_cluster(directory: &Path, what: &str) -> BackupError {
@@ -127,7 +131,7 @@ impl BackupFollower {
         let last = StepSummary { number, cluster, first_reserved, ..found.unwrap_or_default() };
         let mut follower = BackupFollower {
             copier: StepCopier::new(config),
-            fulls: FullBackups::new(config, &target, options.window),
+            fulls: FullBackups::new(config, &target, options.window, last.followed_ms),
             is_broken: number == 0,
             figures: Arc::new(Mutex::new(BackupFigures { current_at, gaps: last.gaps, failed_fulls: 0 })),
             problem: None,
@@ -159,6 +163,7 @@ impl BackupFollower {
         let ends = self.copier.ask_ends(&mut next)?;
         // Rounded up, so that no entry has committed after this time.
         next.time_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64 + 1;
+        next.followed_ms = self.fulls.followed_ms();
         if self.is_broken {
             next.last.clone_from(&ends.last);
             next.unbroken_from = next.number;
@@ -182,6 +187,17 @@ impl BackupFollower {
             self.problem.take().inspect(|_| log_info(format_args!("the backup is current again")));
         }
         Ok(has_more)
+    }
+
+    /// Adds the last steps. Succeeds only if they restore all that was committed before.
+    fn catch_up(&mut self) -> Result<(), StepFailure> {
+        let began = Instant::now();
+        while self.step()? {
+            if began.elapsed() >= CATCH_UP {
+                return Err(format!("it has not caught up within {CATCH_UP:?}").into());
+            }
+        }
+        if self.fulls.is_sound(&self.last) { Ok(()) } else { Err("its full backup is not complete".to_owned().into()) }
     }
 
     fn finish_step(&mut self, writer: StepWriter, mut next: StepSummary) -> Result<(), String> {
@@ -232,9 +248,9 @@ impl BackupFollower {
             return;
         }
         let target = Arc::clone(&self.target);
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let Some(edge) = Duration::from_millis(self.fulls.followed_ms()).checked_sub(window) else { return };
         let delete = move || {
-            if let Err(what) = target.series.drop_before(now.saturating_sub(window).as_millis() as u64) {
+            if let Err(what) = target.series.drop_before(edge.as_millis() as u64) {
                 log(Level::Warning, format_args!("the backup cannot delete the files before its window: {what}"));
             }
         };

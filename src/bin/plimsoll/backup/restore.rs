@@ -47,7 +47,11 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let plan = with_progress("checking the backup", || find(directory, *through, &config));
     let plan = plan.map_err(CommandError::new)?;
     let RestorePlan { image, enough_mib, .. } = &plan;
-    image.omissions.iter().chain(&image.flaw).for_each(|what| print_error(&format!("warning: {what}")));
+    image.omissions.iter().for_each(|what| print_error(&format!("warning: {what}")));
+    let result = image.flaw.as_ref().map_or(CommandResult::Passed, |flaw| {
+        print_error(&format!("{flaw}; restore another backup, or import this backup's checkpoint"));
+        CommandResult::Failed
+    });
     let capacity_mib = config.log.segments_max().map(|segments| segments * config.log.segment_mib);
     let is_enough = capacity_mib.is_none_or(|capacity_mib| capacity_mib >= *enough_mib);
     let made = made_at(directory);
@@ -59,7 +63,7 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
         print_line(&format!("the backup{made} needs a log.capacity_mib of up to {enough_mib}; this node has {has}"));
     }
     if arguments.dry_run {
-        return Ok(if is_enough { CommandResult::Passed } else { CommandResult::Failed });
+        return Ok(if is_enough { result } else { CommandResult::Failed });
     }
     let content = describe(&image.backup);
     with_progress(&format!("restoring {content}"), || plan.write(arguments.format)).map_err(CommandError::new)?;
@@ -72,7 +76,7 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     if let Some(stopped) = &stopped {
         print_stopped(&image.backup, stopped);
     }
-    Ok(CommandResult::Passed)
+    Ok(result)
 }
 
 fn describe_moment(image: &BackupImage) -> String {

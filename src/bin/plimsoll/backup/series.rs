@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use plimsoll::backup::{self, Moment, MomentRange};
+use plimsoll::backup::{self, BackupError, Moment, MomentRange};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
 use plimsoll::node::follow::{self, FollowOptions};
@@ -55,8 +55,13 @@ pub(super) fn follow(
     options.period = arguments.every.unwrap_or(options.period);
     options.window = arguments.window;
     options.metrics = arguments.metrics;
-    follow::follow(config, &options, directory, || interrupt.is_set()).map_err(CommandError::new)?;
-    Ok(CommandResult::Passed)
+    match follow::follow(config, &options, directory, || interrupt.is_set()) {
+        Err(behind @ BackupError::Behind(_)) => {
+            print_error(&behind.to_string());
+            Ok(CommandResult::Failed)
+        }
+        result => result.map(|()| CommandResult::Passed).map_err(CommandError::new),
+    }
 }
 
 /// Returns the first and the last time of a range, and its first and last stamp.

@@ -1,0 +1,48 @@
+//! The files and directories of backups. Only their owner may read them.
+
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
+use std::io;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use serde::Serialize;
+
+use crate::os::flock::LockedFile;
+
+pub(super) const DIRECTORY_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+
+/// Creates the directory of a backup if it is missing, and keeps other backups and other users out.
+pub(super) fn lock_directory(directory: &Path, must_be_empty: bool) -> Result<LockedFile, String> {
+    let failed = |error| file_error(directory, &error);
+    fs::create_dir_all(directory).map_err(failed)?;
+    let lock = File::open(directory).map_err(failed)?;
+    // Some network filesystems lock no directories.
+    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        return Err(format!("another backup is writing to {}; give a new directory", directory.display()));
+    }
+    if must_be_empty
+        && fs::read_dir(directory).map_err(failed)?.any(|it| !it.is_ok_and(|it| it.file_name() == "lost+found"))
+    {
+        return Err(format!("{} is not empty; give a new directory", directory.display()));
+    }
+    // Only its owner can change a directory that existed before. The mode of each file protects the content anyway.
+    let _ = fs::set_permissions(directory, Permissions::from_mode(DIRECTORY_MODE));
+    Ok(LockedFile::new(lock))
+}
+
+pub(super) fn open_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
+}
+
+pub(super) fn to_toml(value: &impl Serialize) -> Result<String, String> {
+    toml::to_string(value).map_err(|error| format!("cannot describe the backup: {error}"))
+}
+
+pub(super) fn sync(path: &Path) -> Result<(), String> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(|error| file_error(path, &error))
+}
+
+pub(super) fn file_error(path: &Path, error: &io::Error) -> String {
+    format!("{}: {error}", path.display())
+}
