@@ -1,7 +1,7 @@
 //! The directory of a backup that is being written. Only its owner may read it.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -15,6 +15,7 @@ use super::{
 use crate::checkpoint::{self, Checkpoint};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, WriterState};
+use crate::os::background::write_behind;
 use crate::os::flock::LockedFile;
 use crate::types::{Charter, Index, ShardId};
 
@@ -176,7 +177,7 @@ impl ShardFile {
         let piece = std::mem::take(&mut self.pending);
         let written = open_private(&self.path).and_then(|mut file| {
             file.write_all(&(piece.len() as u64).to_le_bytes())?;
-            file.write_all(&piece)
+            file.write_all(&piece).map(|()| write_behind(&file))
         });
         self.content.bytes += 8 + piece.len() as u64;
         written.map_err(|error| file_error(&self.path, &error))
@@ -194,7 +195,13 @@ fn copy_checkpoint(checkpoint: &Checkpoint, to: &Path) -> Result<(), String> {
     let files = checkpoint.manifest().files.iter().map(|file| file.name.as_str());
     for name in files.chain([checkpoint::MANIFEST]) {
         let (from, to) = (checkpoint.path().join(name), to.join(name));
-        let copied = File::open(&from).and_then(|mut file| io::copy(&mut file, &mut open_private(&to)?));
+        let copied = File::open(&from).and_then(|file| {
+            let mut copy = open_private(&to)?;
+            while io::copy(&mut (&file).take(PIECE_BYTES as u64), &mut copy)? > 0 {
+                write_behind(&copy);
+            }
+            Ok(())
+        });
         copied.map_err(|error| format!("cannot copy {} to {}: {error}", from.display(), to.display()))?;
         sync(&to)?;
     }

@@ -2,6 +2,8 @@
 
 pub(crate) mod affinity;
 #[cfg(feature = "node")]
+pub(crate) mod background;
+#[cfg(feature = "node")]
 pub mod clock;
 pub(crate) mod durable_file;
 pub(crate) mod flock;

@@ -10,11 +10,12 @@ use std::time::SystemTime;
 use plimsoll::backup::{self, BackupImage, BackupMoments, Moment};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{KillOnDrop, temp_dir, wait_for, wait_for_some};
 use crate::{NODE, SHARD, cluster};
 
-fn command(arguments: &str) -> Command {
+pub(crate) fn command(arguments: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
     command.args(arguments.split_whitespace());
     command
@@ -38,6 +39,16 @@ pub(crate) fn follow(cluster: &Cluster, series: &Path, arguments: &str) -> KillO
 
 fn messages(series: &Path) -> String {
     fs::read_to_string(series.with_extension("log")).unwrap()
+}
+
+fn metrics(series: &Path) -> String {
+    let logged = messages(series);
+    let address = logged.lines().find_map(|line| line.split_once("the metrics are at ")).unwrap().1;
+    let mut socket = std::net::TcpStream::connect(address).unwrap();
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut page = String::new();
+    socket.read_to_string(&mut page).unwrap();
+    page
 }
 
 #[track_caller]
@@ -190,11 +201,7 @@ fn overtaken_backup_names_its_gap_and_goes_on() {
 
     let logged = messages(&series);
     assert!(logged.contains("the backup has a gap after"), "{logged}");
-    let address = logged.lines().find_map(|line| line.split_once("the metrics are at ")).unwrap().1;
-    let mut socket = std::net::TcpStream::connect(address).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut page = String::new();
-    socket.read_to_string(&mut page).unwrap();
+    let page = metrics(&series);
     assert!(
         page.contains("\nplimsoll_backup_gaps_total 1\n") && page.contains("\nplimsoll_backup_lag_seconds "),
         "{page}"
@@ -277,4 +284,55 @@ fn moment_begins_where_the_wrapped_log_began() {
         assert!(len_bytes < 24 << 20, "round {round}: {len_bytes}");
     }
     assert!(on(&restore(&series, ""), 0, "read").ends_with("x\n11\n"));
+}
+
+#[test]
+fn stop_succeeds_only_with_all_commits() {
+    let mut lost = plain("series-stop");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let stop = |mut follower: KillOnDrop| {
+        kill_process(Pid::from_child(&follower), Signal::TERM).unwrap();
+        follower.wait().unwrap().code()
+    };
+    let follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "first");
+    append(&lost, "last\n");
+    assert_eq!(stop(follower), Some(0), "{}", messages(&series));
+    assert_eq!(plimsoll(0, &format!("read --backup {}", series.display())), "first\nlast\n");
+
+    append(&lost, "missed\n");
+    lost.kill(NODE).unwrap();
+    let follower = follow(&lost, &series, "");
+    wait_for("the start", || messages(&series).contains("continues after"));
+    assert_eq!(stop(follower), Some(1));
+    assert!(messages(&series).contains("may lack the last commits"));
+}
+
+#[test]
+fn steady_load_is_copied_whole_and_in_order() {
+    let mut lost = plain("series-steady");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    let rounds = Vec::from_iter((0..20).map(|round| format!("{round:10000}\n").repeat(40)));
+    rounds.iter().for_each(|lines| append(&lost, lines));
+    append_followed(&lost, &series, "end");
+    assert!(plimsoll(0, &format!("read --backup {}", series.display())) == rounds.concat() + "end\n");
+    plimsoll(0, &format!("backup --verify {}", series.display()));
+}
+
+#[test]
+fn failed_full_backup_is_counted_until_one_succeeds() {
+    let mut lost = plain("series-failures");
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
+    wait_for("a first attempt", || messages(&series).contains("may be stale"));
+    let obstacle = series.join("unfinished/full");
+    fs::write(&obstacle, "").unwrap();
+    start(&mut lost);
+    wait_for("a failure", || !metrics(&series).contains("_full_failures 0\n"));
+    fs::remove_file(obstacle).unwrap();
+    wait_for("no failure", || metrics(&series).contains("_full_failures 0\n"));
 }

@@ -13,7 +13,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::step::{StepFile, StepSummary, StepWriter};
+pub(crate) use self::step::{PART_BYTES, StepFile, StepSummary, StepWriter};
 use super::files::{file_error, lock_directory, sync};
 use super::{Backup, CHECKPOINT, shard_path, verify};
 use crate::os::flock::LockedFile;

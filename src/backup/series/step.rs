@@ -17,10 +17,14 @@ use super::BackupSeries;
 use crate::backup::files::{file_error, open_private, to_toml};
 use crate::backup::{FORMAT_WITH_BUNDLES, Moment, charters};
 use crate::limits::FRAME_BYTES_MAX;
+use crate::os::background::write_behind;
 use crate::types::{Charter, crc32c, crc32c_append};
 
 /// Longer than the summary of the most shards.
 const SUMMARY_BYTES_MAX: u32 = 16 << 20;
+
+/// A long step is read and written in parts of about this length.
+pub(crate) const PART_BYTES: u64 = 128 << 10;
 
 /// The state of a series after a step. A follower that restarts needs nothing else.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -68,6 +72,8 @@ pub(crate) struct StepWriter {
     file: File,
     pieces: u64,
     pub(crate) pieces_bytes: u64,
+    /// The length at which the file was last sent to its device.
+    sent_bytes: u64,
     crc: u32,
 }
 
@@ -159,7 +165,7 @@ impl StepWriter {
         let path = series.unfinished().join("step");
         let file = open_private(&path).and_then(|file| file.set_len(0).map(|()| file));
         let file = file.map_err(|error| file_error(&path, &error))?;
-        Ok(StepWriter { path, file, pieces: 0, pieces_bytes: 0, crc: 0 })
+        Ok(StepWriter { path, file, pieces: 0, pieces_bytes: 0, sent_bytes: 0, crc: 0 })
     }
 
     /// Appends consecutive entries of one shard.
@@ -167,7 +173,12 @@ impl StepWriter {
         self.pieces += 1;
         self.pieces_bytes += 8 + piece.len() as u64;
         self.crc = crc32c_append(self.crc, piece);
-        self.write([&(piece.len() as u64).to_le_bytes(), piece])
+        self.write([&(piece.len() as u64).to_le_bytes(), piece])?;
+        if self.pieces_bytes - self.sent_bytes >= PART_BYTES / 2 {
+            self.sent_bytes = self.pieces_bytes;
+            write_behind(&self.file);
+        }
+        Ok(())
     }
 
     /// Completes the summary, and makes the step durable under its final name.

@@ -58,6 +58,25 @@ fn log_that_has_lost_its_end_overwrites_no_whole_entry_of_its_last_batch() {
     assert!(offset_of(&close(log), PRECIOUS).is_some());
 }
 
+#[test]
+fn entry_behind_a_misplaced_batch_is_loose_although_that_batch_seems_to_go_on() {
+    let pool = BufferPool::new(12);
+    let mut log = voted_log(&pool);
+    // Only batches from this version on have the log's id.
+    log.head.require_version(crate::log::format::batch::CIRCULAR_LOG);
+    append_durably(&mut log, 1, 1, b"short");
+    let [first, second, ..] = [PRECIOUS, b"later", b"proof", b"last"].map(|payload| {
+        let at = log.head.next.offset as usize;
+        append(&mut log, SHARD.0, 3, &[7; 600]);
+        append_durably(&mut log, SHARD.0, 3, payload);
+        at
+    });
+    let mut image = close(log);
+    image.0.get_mut(&0).unwrap().copy_within(second..second + 512, first);
+    let log = open_with_peers(image, &pool).unwrap().0;
+    assert!(log.shards.logs[1].patches.loose.iter().any(|extent| extent.indexes().contains(&2)));
+}
+
 /// A peer in doubt takes its floor from the sketch. With a shorter log there, it would forget acknowledged entries.
 #[test]
 fn sketch_states_the_whole_log_although_no_peer_sends_a_lost_entry() {

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 use self::fulls::FullBackups;
-use self::steps::{StepCopier, StepFailure};
+use self::steps::{OpenStep, StepCopier, StepFailure};
 use crate::backup::series::{LockedSeries, StepFile, StepSummary, StepWriter};
 use crate::backup::{BackupError, Moment};
 use crate::config::Config;
@@ -54,6 +54,8 @@ struct BackupFollower {
     fulls: FullBackups,
     /// The summary of the last step.
     last: StepSummary,
+    /// The entries after it that were read early.
+    early: Option<OpenStep>,
     /// Whether the next step cannot continue the last step.
     is_broken: bool,
     figures: Arc<Mutex<BackupFigures>>,
@@ -88,8 +90,8 @@ pub fn follow(
             Err(StepFailure::Passing(what)) => follower.report(what),
         };
         options.window.inspect(|window| follower.move_window(*window));
-        while !has_more && began.elapsed() < options.period && !must_stop() {
-            std::thread::park_timeout(options.period.saturating_sub(began.elapsed()).min(STOP_PERIOD));
+        if !has_more {
+            follower.await_next_step(began, options.period, &must_stop);
         }
     }
     follower.catch_up().map_err(|failure| match failure {
@@ -135,6 +137,7 @@ impl BackupFollower {
             is_broken: number == 0,
             figures: Arc::new(Mutex::new(BackupFigures { current_at, gaps: last.gaps, failed_fulls: 0 })),
             problem: None,
+            early: None,
             deletion: None,
             last,
             target,
@@ -156,6 +159,7 @@ impl BackupFollower {
     fn step(&mut self) -> Result<bool, StepFailure> {
         let mut next =
             StepSummary { number: self.last.number + 1, previous_ms: self.last.time_ms, ..self.last.clone() };
+        let early = self.early.take().filter(|_| !self.is_broken);
         self.fulls.collect();
         self.fulls.audit(&self.last);
         self.figures().failed_fulls = self.fulls.failures;
@@ -173,10 +177,10 @@ impl BackupFollower {
             || self.fulls.wants_step(&self.last)
             || ends.doubt.is_none() && next.time_ms.abs_diff(self.last.time_ms) >= LONG_PERIOD.as_millis() as u64;
         if is_due || ends.are_after(&next.last) {
-            let mut writer = StepWriter::create(&self.target.series)?;
-            let failure = self.copier.copy(&ends, &mut writer, &mut next, is_due)?;
-            if is_due || writer.pieces_bytes > 0 {
-                self.finish_step(writer, next)?;
+            let mut step = early.map_or_else(|| OpenStep::after(&self.target.series, &next.last), Ok)?;
+            let failure = self.copier.copy(&ends, &mut step, &mut next, is_due)?;
+            if is_due || step.writer.pieces_bytes > 0 {
+                self.finish_step(step.writer, next)?;
             }
             failure.map_or(Ok(()), Err)?;
         }
@@ -187,6 +191,21 @@ impl BackupFollower {
             self.problem.take().inspect(|_| log_info(format_args!("the backup is current again")));
         }
         Ok(has_more)
+    }
+
+    fn await_next_step(&mut self, began: Instant, period: Duration, must_stop: &impl Fn() -> bool) {
+        let reaches = |time: Duration| {
+            while began.elapsed() < time && !must_stop() {
+                std::thread::park_timeout(time.saturating_sub(began.elapsed()).min(STOP_PERIOD));
+            }
+            !must_stop()
+        };
+        let reads = self.copier.plan_early_reads(period);
+        self.early = reads.first().and_then(|_| OpenStep::after(&self.target.series, &self.last.last).ok());
+        for (_, at) in reads.into_iter().filter(|(time, _)| began.elapsed() < *time && reaches(*time)) {
+            self.early = self.early.take().and_then(|step| self.copier.read_early(step, at));
+        }
+        reaches(period);
     }
 
     /// Adds the last steps. Succeeds only if they restore all that was committed before.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::backup::check_entries;
-use crate::backup::series::{StepSummary, StepWriter};
+use crate::backup::series::{BackupSeries, PART_BYTES, StepSummary, StepWriter};
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::config::Config;
 use crate::types::{EntryId, Index, NodeId, ShardId};
@@ -46,6 +46,27 @@ impl CommittedEnds {
     }
 }
 
+/// The entries of the next step so far.
+pub(super) struct OpenStep {
+    pub(super) writer: StepWriter,
+    /// For each shard, its last index, and the length of its entries.
+    last: Vec<u64>,
+    lengths: Vec<u64>,
+}
+
+impl OpenStep {
+    pub(super) fn after(series: &BackupSeries, last: &[u64]) -> Result<OpenStep, String> {
+        Ok(OpenStep { writer: StepWriter::create(series)?, last: last.to_vec(), lengths: vec![0; last.len()] })
+    }
+
+    fn append(&mut self, at: usize, (piece, last): (Vec<u8>, Index)) -> Result<(), String> {
+        self.writer.append(&piece)?;
+        self.last[at] = last.0;
+        self.lengths[at] += piece.len() as u64;
+        Ok(())
+    }
+}
+
 pub(super) struct StepCopier {
     options: ClientOptions,
     client: Option<Client>,
@@ -56,6 +77,8 @@ pub(super) struct StepCopier {
     review_at: Instant,
     /// The newest base of each shard: its first index, and its record until a step has it.
     bases: BTreeMap<usize, (Index, Vec<u8>)>,
+    /// The length of each shard's entries in the last step.
+    lengths: Vec<u64>,
 }
 
 impl StepCopier {
@@ -68,6 +91,7 @@ impl StepCopier {
             node: config.node_id(),
             review_at: Instant::now(),
             bases: BTreeMap::new(),
+            lengths: Vec::new(),
         }
     }
 
@@ -150,7 +174,7 @@ impl StepCopier {
     pub(super) fn copy(
         &mut self,
         ends: &CommittedEnds,
-        writer: &mut StepWriter,
+        step: &mut OpenStep,
         summary: &mut StepSummary,
         reads_all_charters: bool,
     ) -> Result<Option<StepFailure>, StepFailure> {
@@ -164,22 +188,23 @@ impl StepCopier {
         // A step that reaches its length must not always leave out the same shards.
         waiting.rotate_left(summary.number as usize % before.len());
         let mut failure = None;
-        while let Some(at) = waiting.pop_front().filter(|_| writer.pieces_bytes < STEP_BYTES_MAX) {
-            if summary.last[at] < ends.last[at] {
-                match self.read(ShardId(at as u32), Index(summary.last[at]), ends.last[at]) {
-                    Ok((piece, last)) => {
-                        writer.append(&piece)?;
-                        summary.last[at] = last.0;
+        while let Some(at) = waiting.pop_front().filter(|_| step.writer.pieces_bytes < STEP_BYTES_MAX) {
+            if step.last[at] < ends.last[at] {
+                match self.read(ShardId(at as u32), Index(step.last[at]), ends.last[at]) {
+                    Ok(piece) => {
+                        step.append(at, piece)?;
                         waiting.push_back(at);
                     }
                     Err(error) => failure = Some(error),
                 }
             }
         }
+        summary.last.clone_from(&step.last);
+        self.lengths.clone_from(&step.lengths);
         // A base must follow the entries that have let the log drop others. The confirmed ends include them.
         if ends.doubt.is_none() && !ends.are_after(&summary.last) {
             for (_, base) in self.bases.values_mut().filter(|(_, base)| !base.is_empty()) {
-                writer.append(&std::mem::take(base))?;
+                step.writer.append(&std::mem::take(base))?;
             }
         }
         summary.charters.resize(before.len(), Default::default());
@@ -191,6 +216,33 @@ impl StepCopier {
             }
         }
         Ok(failure)
+    }
+
+    /// Spreads reads over a period, for the shards that were busy in the last step. One burst at its end would delay
+    /// the node's commits. Returns the time and the shard of each read.
+    pub(super) fn plan_early_reads(&mut self, period: Duration) -> Vec<(Duration, usize)> {
+        let mut reads = Vec::new();
+        let shards = self.lengths.len() as u32;
+        for (at, len_bytes) in self.lengths.drain(..).enumerate() {
+            let parts = (len_bytes / PART_BYTES) as u32;
+            reads.extend((1..parts).map(|part| (period / parts / shards * (part * shards + at as u32), at)));
+        }
+        reads.sort_unstable();
+        reads
+    }
+
+    /// Adds the committed entries that a shard has now. After a failure the step is void.
+    pub(super) fn read_early(&mut self, mut step: OpenStep, at: usize) -> Option<OpenStep> {
+        let node = self.node;
+        let shard = ShardId(at as u32);
+        let mut last = EntryId { index: Index(step.last[at]), ..EntryId::default() };
+        if step.writer.pieces_bytes < STEP_BYTES_MAX
+            && let Some(records) = self.client().ok()?.read(node, shard, last.index.next(), READ_BYTES, None).ok()?
+            && check_entries(&records.bytes, shard, &mut last, u64::MAX).ok()? > 0
+        {
+            step.append(at, (records.bytes, last.index)).ok()?;
+        }
+        Some(step)
     }
 
     /// Returns checked entries after `copied` and up to `end`, and the last of them.

@@ -219,6 +219,21 @@ mod tests {
     }
 
     #[test]
+    fn stand_in_names_no_entry_after_the_backup() -> Result<(), String> {
+        let mut plan = ShardPlan { end: Index(2), ..stream(Index::ZERO) };
+        plan.found.shard = ShardId(0);
+        plan.add_loss(Term(1), 1..6);
+        let directory = crate::support::temp_dir();
+        let mut output = BackupOutput::create(directory.path())?;
+        output.add_shard(Index::ZERO, &[])?;
+        plan.write_stand_ins(Term(1), 1..6, &mut output)?;
+        output.finish(crate::backup::Backup::without_shards(plan.cluster, false, false), None, None)?;
+        let read = crate::backup::read_records(directory.path(), ShardId(0), None, |_| unreachable!());
+        assert!(read.is_err_and(|error| error.to_string().contains("entries 1 to 2 of")));
+        Ok(())
+    }
+
+    #[test]
     fn stream_that_cannot_end_before_a_needed_loss_is_reported() {
         for (scanned, covered, is_reported) in [(4, 0, false), (5, 0, true), (5, 5, false)] {
             let mut plan = stream(Index(scanned));

@@ -6,11 +6,12 @@ use std::path::Path;
 use plimsoll::backup::{self, BackupError, BackupImage, Moment};
 use plimsoll::engine::SubmitFate;
 use plimsoll::types::{Stamp, Timestamp};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
 use super::{LONG_BYTES, small};
-use crate::series::{await_moments, copy_series, follow, plimsoll};
-use crate::support::{temp_dir, wait_for};
+use crate::series::{await_moments, command, copy_series, follow, plimsoll};
+use crate::support::{KillOnDrop, temp_dir, wait_for};
 use crate::*;
 
 also_with_bundles!(
@@ -155,6 +156,13 @@ fn single_backup_restores_a_stamp_before_its_checkpoint() {
 }
 
 /// Gives an early backup the second stream of a later backup, as release 0.1.2 could when the lead moved meanwhile.
+fn mix(early: &Path, late: &Path) {
+    let mut mixed = backup::Backup::load(early).unwrap();
+    mixed.shard[1] = backup::Backup::load(late).unwrap().shard[1];
+    fs::write(early.join("manifest.toml"), toml::to_string(&mixed).unwrap()).unwrap();
+    fs::copy(late.join("shard-00001"), early.join("shard-00001")).unwrap();
+}
+
 #[test]
 fn backup_with_a_stream_of_a_later_epoch_restores_its_consistent_part() {
     let lost = with_streams("mixed", small(1, 2));
@@ -169,12 +177,47 @@ fn backup_with_a_stream_of_a_later_epoch_restores_its_consistent_part() {
         plimsoll(0, &format!("backup {} --config {}", path.display(), lost.config_path(NODE).display()));
         path
     });
-    let mut mixed = backup::Backup::load(&early).unwrap();
-    mixed.shard[1] = backup::Backup::load(&late).unwrap().shard[1];
-    fs::write(early.join("manifest.toml"), toml::to_string(&mixed).unwrap()).unwrap();
-    fs::copy(late.join("shard-00001"), early.join("shard-00001")).unwrap();
+    mix(&early, &late);
     assert!(plimsoll(0, &format!("backup {} --verify", early.display())).contains("of shard 1 are left out"));
     assert_serves(&restored(&[&early], ""), history[9].1);
+}
+
+/// The second stream begins in a later epoch than shard 0 reaches.
+#[test]
+fn restore_fails_if_no_engine_can_lead() {
+    let lost = with_streams("flawed", small(1, 2));
+    let scratch = temp_dir();
+    let [early, late] = [("early", 1), ("late", 150)].map(|(name, count)| {
+        let members = start_all(&lost);
+        commit(&members, 1, count, LONG_BYTES);
+        let path = scratch.path().join(name);
+        plimsoll(0, &format!("backup {} --config {}", path.display(), lost.config_path(NODE).display()));
+        path
+    });
+    mix(&early, &late);
+    let new = with_streams("flawed-new", ClusterOptions { capacity_mib: 128, ..small(1, 2) });
+    for option in ["--dry-run", ""] {
+        let command = format!("restore {} --config {} {option}", early.display(), new.config_path(NODE).display());
+        assert!(plimsoll(1, &command).contains("no engine will lead"));
+    }
+}
+
+#[test]
+fn backup_leaves_nothing_out_if_the_lead_moves_between_its_shards() {
+    let lost = with_streams("moving", ClusterOptions { capacity_mib: 128, ..small(3, 2) });
+    let mut members = start_all(&lost);
+    commit(&members, 0, 60, LONG_BYTES);
+    let at = leader(&members).0;
+    let single = lost.directory().join("single");
+    let config = lost.config_path(lost.ids()[(at + 1) % 3]);
+    let mut backup = KillOnDrop(command("backup").arg(&single).arg("--config").arg(config).spawn().unwrap());
+    wait_for("the first shard", || single.join("shard-00000").exists());
+    kill_process(Pid::from_child(&backup), Signal::STOP).unwrap();
+    drop(members.remove(at));
+    commit(&members, 1, 5, 10);
+    kill_process(Pid::from_child(&backup), Signal::CONT).unwrap();
+    assert!(backup.wait().unwrap().success());
+    assert_eq!(backup::verify(&single).unwrap().omissions, [""; 0]);
 }
 
 #[test]
