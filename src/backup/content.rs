@@ -56,7 +56,7 @@ pub(super) struct PiecePlace {
 
 pub(crate) fn copied_base(before: EntryId, state: &[u8], charter: &Charter) -> CopiedBase {
     let is_read = charter.is_declared() && !charter.purpose.releases_by_itself();
-    CopiedBase { before: before.index, state: StreamBase::decode(state).unwrap_or_default(), is_read }
+    CopiedBase { before, state: StreamBase::decode(state).unwrap_or_default(), is_read }
 }
 
 impl BackupContent {

@@ -12,7 +12,7 @@ use crate::log::tests::records;
 use crate::support::{TempDir, temp_dir};
 use crate::types::{Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
-use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
+use crate::watermark::cut::{CopiedBase, CutOrigin, ShardCut, StreamCut};
 use crate::watermark::replay::ReplayQueue;
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -120,12 +120,16 @@ fn backup_that_would_not_restore_fails_and_leaves_nothing() {
 
 /// Returns the last entries that a cut keeps of streams with these entries.
 fn ends_of(streams: [&[ControlRecord]; 2]) -> Vec<Option<Index>> {
+    cuts_of(streams).iter().map(|shard| shard.last).collect()
+}
+
+fn cuts_of(streams: [&[ControlRecord]; 2]) -> Vec<ShardCut> {
     let whole = copied_base(EntryId::default(), &[], &Default::default());
     let mut cut = StreamCut::new(&[whole.clone(), whole], &CutOrigin::empty(), None);
     for (shard, records) in (0..).zip(streams) {
         (1..).zip(records).for_each(|(index, control)| cut.apply(&control_entry(shard, index, control)));
     }
-    cut.finish().unwrap().iter().map(|shard| shard.last).collect()
+    cut.finish().unwrap()
 }
 
 fn control_entry(shard: u32, index: u64, control: &ControlRecord) -> RecordRef<'static> {
@@ -145,7 +149,11 @@ fn stream_ends_before_a_loss_that_its_base_has_passed() {
     let origin = CutOrigin { covered: vec![Index(2)], replica: Some(replica) };
     let mut state = StreamBase { scanned: Index(5), last_used: Index(5), ..origin.state(ShardId(0)).unwrap() };
     state.position.apply(&ControlRecord::Advance(after));
-    let mut cut = StreamCut::new(&[CopiedBase { before: Index(2), state, is_read: false }], &origin, None);
+    let mut cut = StreamCut::new(
+        &[CopiedBase { before: EntryId { index: Index(2), ..EntryId::default() }, state, is_read: false }],
+        &origin,
+        None,
+    );
     let lost = EntryId { index: Index(4), ..EntryId::default() };
     cut.apply(&control_entry(0, 3, &ControlRecord::Advance(before)));
     cut.apply(&RecordRef { header: RecordHeader::stand_in(ShardId(0), lost, lost.index), payload: &[] });
@@ -168,6 +176,18 @@ fn streams_end_within_the_first_epoch_whose_end_one_of_them_lacks() {
     assert_eq!(ends_of([&registry, &second[..1]]), [Some(Index(4)), None]);
     assert_eq!(ends_of([&registry[..3], &second]), [None, Some(Index(2))]);
     assert_eq!(ends_of([&registry[..1], &second]), [None, Some(Index(0))], "the stream is not registered yet");
+}
+
+#[test]
+fn copy_from_before_its_stream_opened_does_not_pass_for_complete() {
+    let [first, second] = [0, 1].map(|stream| ControlRecord::Register { stream: ShardId(stream) });
+    let open = ControlRecord::Open { floor: Stamp::ZERO };
+    let registry = [first, open, second, ControlRecord::Advance(Stamp::new(Epoch(0), Timestamp(5)))];
+    let header = record::decode(&cuts_of([&registry, &[]])[1].added).unwrap().0.header;
+    assert_eq!((header.shard, header.index, ControlRecord::decode(&header)), (1, 1, Ok(Some(open))));
+    for whole in [[&registry[..], &[open]], [&registry[..3], &[]]] {
+        assert!(cuts_of(whole).iter().all(|cut| *cut == ShardCut::default()));
+    }
 }
 
 #[test]

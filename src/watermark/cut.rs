@@ -9,6 +9,9 @@
 //!
 //! A base has its stream's state at the time of a drop, which may lie after the cut. The state in the checkpoint then
 //! replaces it.
+//!
+//! A cluster ends an epoch as complete in a stream that has never opened. But a copy may merely lack the opening, and
+//! the records after it. So the cut adds that opening, and the epoch ends before those records.
 
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -18,12 +21,12 @@ use super::replay::ReplayQueue;
 use super::{ControlRecord, REGISTRY_SHARD, StreamBase};
 use crate::log::bundle::{Bundle, BundleHead, BundleShape, packed_bytes};
 use crate::log::record::{self, RecordHeader, RecordKind, RecordRef};
-use crate::types::{Epoch, Index, ShardId, Stamp};
+use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Term};
 
 /// The beginning of a shard's copy.
 #[derive(Clone, Debug)]
 pub(crate) struct CopiedBase {
-    pub(crate) before: Index,
+    pub(crate) before: EntryId,
     /// The default for a whole log.
     pub(crate) state: StreamBase,
     /// Whether an engine reads the shard even if it is no stream.
@@ -79,6 +82,8 @@ struct FollowedStream {
     /// The first entry beyond the stamp, and the entry that takes its place.
     beyond: Option<(Index, Vec<u8>)>,
     lost_at: Option<Index>,
+    /// The last entry before any loss.
+    last: EntryId,
 }
 
 /// Returns the stamp up to which a stream has all its records.
@@ -114,8 +119,8 @@ impl CutOrigin {
     /// Returns the state at which a copy continues the origin, unless it has dropped a record that the origin lacks.
     fn start_of(&self, shard: ShardId, base: &CopiedBase) -> Option<StreamBase> {
         let state = self.state(shard)?;
-        if state.scanned >= base.state.last_used.min(base.before) {
-            return Some(StreamBase { scanned: state.scanned.max(base.before), ..state });
+        if state.scanned >= base.state.last_used.min(base.before.index) {
+            return Some(StreamBase { scanned: state.scanned.max(base.before.index), ..state });
         }
         (shard != REGISTRY_SHARD && base.state.position == StreamPosition::default()).then(|| base.state.clone())
     }
@@ -140,6 +145,7 @@ impl StreamCut {
                 openings: Vec::from_iter(begins_at.map(|index| (entered_epoch(&start), index))),
                 beyond: None,
                 lost_at: None,
+                last: base.before,
                 start,
             }
         });
@@ -181,6 +187,9 @@ impl StreamCut {
         let Some(stream) = self.streams.get_mut(header.shard as usize) else { return };
         if header.lost_through().is_some() && index > stream.kept {
             stream.lost_at.get_or_insert(index);
+        }
+        if stream.lost_at.is_none() {
+            stream.last = header.id();
         }
         let Ok(Some(control)) = ControlRecord::decode(header) else { return };
         if index <= stream.start.scanned || stream.lost_at.is_some() {
@@ -240,7 +249,22 @@ impl StreamCut {
     pub(crate) fn finish(&self) -> Result<Vec<ShardCut>, UnfitStream> {
         let epoch = self.last_epoch();
         let streams = (0..).map(ShardId).zip(&self.streams).zip(self.first_omitted());
-        streams.map(|((shard, stream), omitted)| stream.cut(epoch, omitted).ok_or(UnfitStream(shard))).collect()
+        let mut cuts: Vec<ShardCut> = Vec::new();
+        for ((shard, stream), omitted) in streams {
+            let mut cut = stream.cut(epoch, omitted).ok_or(UnfitStream(shard))?;
+            let is_registered =
+                cuts.first().and_then(|it| it.last).is_none_or(|last| stream.registered_at <= Some(last));
+            let may_open = is_registered && !stream.position.open && !stream.position.has_ended_epoch(epoch);
+            // A stamp ends the other streams early enough.
+            if let Some(floor) = self.registry.floor(shard).filter(|_| may_open && self.through.is_none())
+                && omitted == stream.lost_at
+                && self.highest() > floor
+            {
+                cut.added = opening(shard, stream.last, floor);
+            }
+            cuts.push(cut);
+        }
+        Ok(cuts)
     }
 
     /// Returns whether the copies end at one moment as they are.
@@ -292,6 +316,13 @@ impl FollowedStream {
         let added = self.beyond.clone().filter(|(index, _)| Some(*index) == omitted).unwrap_or_default().1;
         Some(ShardCut { state, last: omitted.map(Index::previous), added })
     }
+}
+
+/// Returns an entry after `last` that opens a stream.
+fn opening(ShardId(shard): ShardId, last: EntryId, floor: Stamp) -> Vec<u8> {
+    let (_, session, serial) = ControlRecord::Open { floor }.encode();
+    let header = RecordHeader { shard, session, serial, kind: RecordKind::Control as u8, ..RecordHeader::default() };
+    encode(RecordHeader { term: last.term.max(Term(1)).0, index: last.index.next().0, ..header }, floor, &[])
 }
 
 /// Returns an entry in the place of `entry` that moves its stream to a stamp.

@@ -71,7 +71,7 @@ fn last_of(copy: &CopiedEntries) -> Index {
 impl CopiedCluster {
     fn cut(&self, origin: &CutOrigin, through: Option<Stamp>) -> StreamCut {
         let base_of = |copy: &CopiedEntries| CopiedBase {
-            before: copy.before.index,
+            before: copy.before,
             state: StreamBase::decode(&copy.state).unwrap_or_default(),
             is_read: true,
         };
