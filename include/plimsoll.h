@@ -478,6 +478,10 @@ typedef struct plimsoll_takeover_timeouts {
     // With 1, the time until safe is also measured for threads that only poll, or only submit. A few of their submits
     // then read the clock, which is a system call on some machines.
     uint32_t times_all_threads;
+    // With 1, the thread of the callbacks is pinned to `apply_core`. Threads that a callback starts inherit that core.
+    uint32_t pins_applier;
+    // A core that runs no lane. It may be isolated. Only core 0 needs `pins_applier`.
+    uint32_t apply_core;
 } plimsoll_takeover_timeouts;
 
 // A record that is safe: it is part of the tables of every engine, for ever.

@@ -15,6 +15,9 @@ const CPU: &str = "sys/devices/system/cpu";
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
     let cores = config.map(|config| config.cpu.cores.iter().copied().collect()).unwrap_or_default();
     isolation(machine, &cores, config.map_or(1, |config| config.lanes), report);
+    if config.is_some_and(|config| config.engine.streams) && !cores.is_empty() {
+        engine_cores(machine, &cores, report);
+    }
     clock_rate(machine, &cores, report);
     sleep(machine, report);
     clock(machine, &LaneClock::choose().1, report);
@@ -59,6 +62,31 @@ pub(super) fn isolation(machine: &Machine, cores: &BTreeSet<usize>, lanes: u16, 
         return report.ok(topic, format!("{} isolated and without a timer; use them for lanes", spell(&isolated)));
     }
     report.ok(topic, format!("lanes run on {}, isolated and without a timer", spell(cores)));
+}
+
+/// Checks that the lanes' cores leave a core for an engine's applier, and cores for its other threads.
+pub(super) fn engine_cores(machine: &Machine, lanes: &BTreeSet<usize>, report: &mut Report) {
+    let topic = "engine's cores";
+    let list = |name: &str| parse_list(&machine.read(format!("{CPU}/{name}")).unwrap_or_default());
+    let around_lanes =
+        |name: &str| BTreeSet::from_iter(lanes.iter().flat_map(|core| list(&format!("cpu{core}/topology/{name}"))));
+    let free = &(&list("online") - lanes) - &around_lanes("thread_siblings_list");
+    let isolated = list("isolated");
+    let socket = around_lanes("core_siblings_list");
+    let near = Vec::from_iter(free.intersection(&isolated).filter(|core| socket.is_empty() || socket.contains(core)));
+    if free.is_subset(&isolated) {
+        let found = "lanes and isolated cores leave no core for the takeover's threads";
+        report.suboptimal(topic, found, "keep two cores out of cpu.cores and isolcpus=");
+    } else if near.is_empty() {
+        let found = "the lanes' socket has no further isolated core for the applier";
+        report.suboptimal(
+            topic,
+            found,
+            "add a core of that socket to isolcpus=, and give it to the takeover as apply_core",
+        );
+    } else {
+        report.ok(topic, format!("{near:?} are isolated on the lanes' socket; choose the takeover's apply_core there"));
+    }
 }
 
 pub(super) fn clock_rate(machine: &Machine, cores: &BTreeSet<usize>, report: &mut Report) {

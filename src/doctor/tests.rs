@@ -358,3 +358,21 @@ fn examine_covers_this_machine() {
     let advised = |finding: &&Finding| finding.standing != Rating::Ok;
     assert!(report.findings.iter().filter(advised).all(|finding| finding.advice.is_some()));
 }
+
+#[test]
+fn applier_needs_an_isolated_core_near_the_lanes() {
+    for (isolated, rating, found) in [
+        ("2-5", Rating::Ok, "[4, 5] are isolated"),
+        ("2,3,9", Rating::Suboptimal, "no further isolated core"),
+        ("0,1,4-15", Rating::Suboptimal, "leave no core"),
+    ] {
+        let fake = FakeMachine::with(&[
+            ("sys/devices/system/cpu/online", "0-15"),
+            ("sys/devices/system/cpu/isolated", isolated),
+            ("sys/devices/system/cpu/cpu2/topology/thread_siblings_list", "2-3"),
+            ("sys/devices/system/cpu/cpu2/topology/core_siblings_list", "0-7"),
+        ]);
+        let result = finding("engine's cores", |report| processor::engine_cores(&fake.machine(), &[2].into(), report));
+        expect(&result, rating, found, "");
+    }
+}

@@ -59,6 +59,10 @@ pub struct TakeoverTimeouts {
     /// With 1, the time until safe is also measured for threads that only poll, or only submit. A few of their submits
     /// then read the clock, which is a system call on some machines.
     pub times_all_threads: u32,
+    /// With 1, the thread of the callbacks is pinned to `apply_core`. Threads that a callback starts inherit that core.
+    pub pins_applier: u32,
+    /// A core that runs no lane. It may be isolated. Only core 0 needs `pins_applier`.
+    pub apply_core: u32,
 }
 
 impl TakeoverOptions {
@@ -103,6 +107,9 @@ impl TakeoverTimeouts {
         options.yield_after = optional_time(self.yield_after_ms, options.yield_after);
         options.digest_every = optional_time(self.digest_every_ms, options.digest_every);
         options.times_all_threads |= self.times_all_threads != 0;
+        if self.pins_applier != 0 || self.apply_core != 0 {
+            options.apply_core = Some(self.apply_core as usize);
+        }
     }
 }
 

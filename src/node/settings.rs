@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::log::{Reclaim, record_bytes_max};
 use crate::wire::client::encode_addresses;
-use crate::wire::node_settings::NodeSettings;
+use crate::wire::node_settings::{CoreBits, NodeSettings};
 
 pub(super) fn settings_of(config: &Config) -> NodeSettings {
     let keeps_records = config.log.reclaim != Reclaim::Oldest;
@@ -17,6 +17,7 @@ pub(super) fn settings_of(config: &Config) -> NodeSettings {
         has_streams: config.engine.streams.into(),
         has_bundles: config.engine.bundles.into(),
         keeps_records: keeps_records.into(),
+        lane_cores: CoreBits::new(&config.cpu.cores),
     }
 }
 

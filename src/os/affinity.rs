@@ -11,7 +11,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::fork::ProcessMutex;
 
-type Cores = BTreeSet<usize>;
+pub(crate) type Cores = BTreeSet<usize>;
 
 /// The cores of the lanes of all nodes in this process. A core that several nodes share is listed once for each.
 static LANE_CORES: ProcessMutex<Vec<usize>> = ProcessMutex::new();
@@ -116,8 +116,29 @@ fn without_lanes(allowed: Cores) -> Cores {
     if lanes.is_empty() {
         return allowed;
     }
-    let isolated = parse_list(&std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default());
-    choose(allowed, &lanes, &isolated, available_cores)
+    choose(allowed, &lanes, &isolated_cores(), available_cores)
+}
+
+fn isolated_cores() -> Cores {
+    parse_list(&std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default())
+}
+
+/// Returns the cores for the threads that this thread starts. They keep off the `taken` cores, off the lanes' cores, and
+/// off this thread's core if it is pinned. If the process has no further core, the error has the cores that they share.
+pub(crate) fn free_cores(mut taken: Cores) -> Result<Cores, Cores> {
+    taken.extend(lane_cores().iter());
+    let own = affinity(None);
+    choose_free(&own, &cores_of(super::start_affinity::get()), taken, &isolated_cores())
+        .ok_or_else(|| without_lanes(own))
+}
+
+fn choose_free(own: &Cores, at_start: &Cores, mut taken: Cores, isolated: &Cores) -> Option<Cores> {
+    if own.len() == 1 {
+        taken.extend(own);
+    }
+    let wide = at_start - &taken;
+    let narrow = own & &wide;
+    [&narrow - isolated, &wide - isolated, narrow, wide].into_iter().find(|cores| !cores.is_empty())
 }
 
 /// Chooses among the `allowed` cores for a thread that is no lane. Goes beyond them only to leave an isolated lane.
@@ -143,12 +164,15 @@ fn lane_cores() -> MutexGuard<'static, Vec<usize>> {
 
 /// Returns the affinity of a thread, by default of this thread. Empty if the system does not tell it.
 fn affinity(thread: Option<Pid>) -> Cores {
-    let set = sched_getaffinity(thread).unwrap_or_default();
+    cores_of(&sched_getaffinity(thread).unwrap_or_default())
+}
+
+fn cores_of(set: &CpuSet) -> Cores {
     (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
 }
 
 /// Sets the affinity of this thread. Has no effect if `cores` is empty, or where the system does not allow it.
-fn set_affinity(cores: &Cores) {
+pub(crate) fn set_affinity(cores: &Cores) {
     let mut set = CpuSet::new();
     for core in cores {
         set.set(*core);
@@ -169,6 +193,22 @@ mod tests {
         assert_eq!(chosen("0-7", "2,3", ""), parse_list("0,1,4-7"));
         assert_eq!(chosen("0-7", "2,3", "2-5"), parse_list("0,1,6,7"));
         assert_eq!(chosen("2-4", "2,3", "2-5"), parse_list("4"), "the operator has given them this core");
+    }
+
+    #[test]
+    fn free_cores_stay_within_the_affinity_at_the_start() {
+        for (own, at_start, isolated, expected) in [
+            ("0-7", "0-7", "", "0,1,3-7"),
+            ("1-4", "0-7", "", "1,3,4"),
+            ("4", "2-5", "", "3,5"),
+            ("4", "0,1", "2-7", "0,1"),
+            ("4-7", "0-7", "2-7", "0,1"),
+            ("4", "2-4", "2-7", "3"),
+            ("4", "2,4", "", ""),
+        ] {
+            let found = choose_free(&parse_list(own), &parse_list(at_start), [2].into(), &parse_list(isolated));
+            assert_eq!(found.unwrap_or_default(), parse_list(expected), "{own} within {at_start}");
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub(crate) mod random;
 pub mod reactor;
 pub(crate) mod socket_holder;
 pub(crate) mod spin;
+mod start_affinity;
 pub(crate) mod text_file;
 pub(crate) mod thread;
 #[cfg(feature = "node")]

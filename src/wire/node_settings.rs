@@ -26,6 +26,28 @@ pub(crate) struct NodeSettings {
     pub(crate) has_streams: u16,
     pub(crate) has_bundles: u16,
     pub(crate) keeps_records: u16,
+    pub(crate) lane_cores: CoreBits,
+}
+
+/// A bit for each core that an affinity can name.
+#[derive(Clone, Copy, Debug, Pod, Zeroable)]
+#[repr(transparent)]
+pub(crate) struct CoreBits([u64; 16]);
+
+impl CoreBits {
+    pub(crate) fn new(cores: &[usize]) -> CoreBits {
+        let mut words = [0; 16];
+        for core in cores {
+            if let Some(word) = words.get_mut(core / 64) {
+                *word |= 1 << (core % 64);
+            }
+        }
+        CoreBits(words)
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = usize> {
+        (0..64 * self.0.len()).filter(move |core| self.0[core / 64] >> (core % 64) & 1 == 1)
+    }
 }
 
 impl NodeSettings {

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
 use super::retries::RetryLog;
-use super::{SharedTakeover, TakeoverError, TakeoverErrorKind, spawn};
+use super::{SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -162,12 +162,12 @@ impl LeadershipThread<'_> {
             }
             LeadershipRequest::AskIndexes => {
                 let client = options.client.clone();
-                self.asking = Some(spawn("engine-fetch", move || ask_indexes(client, streams, timeout))?);
+                self.asking = Some(self.shared.spawn("engine-fetch", move || ask_indexes(client, streams, timeout))?);
                 Ok(())
             }
             LeadershipRequest::Fetch => {
                 let client = options.client.clone();
-                self.fetching = Some(spawn("engine-fetch", move || fetch(client, streams, node, timeout))?);
+                self.fetching = Some(self.shared.spawn("engine-fetch", move || fetch(client, streams, node, timeout))?);
                 Ok(())
             }
         }

@@ -20,6 +20,7 @@ mod saver;
 mod sealer_thread;
 mod settings;
 mod signals;
+mod threads;
 mod turnstile;
 mod waiters;
 mod watch;
@@ -54,6 +55,7 @@ use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind}
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
 use crate::logging::{Level, log};
+use crate::os::affinity::Cores;
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
 use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
 
@@ -91,6 +93,8 @@ struct SharedTakeover {
     /// The attachments of the threads, until they start.
     unstarted: Mutex<Option<(RingGroup, Replica)>>,
     apply_thread: Mutex<Option<JoinHandle<()>>>,
+    /// The cores of the takeover's threads, once it has started.
+    cores: OnceLock<Cores>,
     /// Whether owned streams get no ring any more. Locked while a stream gets its ring.
     has_dropped_rings: Mutex<bool>,
     /// The time at which the threads end, whatever is left to do.
@@ -110,6 +114,7 @@ impl Takeover {
     /// a takeover.
     pub fn new(options: TakeoverOptions) -> Result<Takeover, TakeoverError> {
         options.check()?;
+        options.check_apply_core()?;
         let submits = options.attach_submits()?;
         let rings = options.attach_leadership()?;
         let replica = options.attach_replica()?;
@@ -148,7 +153,7 @@ impl Takeover {
             );
         };
         let shared = Arc::clone(&self.0);
-        match spawn("engine-apply", move || shared.run(rings, replica, engine, may_lack_save)) {
+        match self.0.spawn("engine-apply", move || shared.run(rings, replica, engine, may_lack_save)) {
             Ok(thread) => *apply_thread = Some(thread),
             Err(why) => {
                 self.0.fail(why.clone());
@@ -355,6 +360,7 @@ impl SharedTakeover {
             apply_waker,
             unstarted: Mutex::new(unstarted),
             apply_thread: Mutex::new(None),
+            cores: OnceLock::new(),
             has_dropped_rings: Mutex::default(),
             deadline: OnceLock::new(),
             final_watermark: OnceLock::new(),
@@ -385,7 +391,7 @@ impl SharedTakeover {
             None
         });
         let shared = Arc::clone(&self);
-        let leadership = spawn("engine-lead", move || {
+        let leadership = self.spawn("engine-lead", move || {
             shared.guard(|| LeadershipThread::new(&shared, rings).run());
             let _ = shared.final_watermark.set(lock(&shared.state.ledger).watermark);
             shared.apply_waker.wake();
@@ -393,7 +399,7 @@ impl SharedTakeover {
         match leadership {
             Ok(leadership) => {
                 let mut applying = ApplyThread::new(&self, replica, engine);
-                self.guard(|| applying.run(may_lack_save));
+                self.guard(|| self.pin_applier().and_then(|()| applying.run(may_lack_save)));
                 // Waits for the writer of a pinned view, so a failure must be reported before.
                 self.guard(|| {
                     drop(applying);
@@ -416,7 +422,7 @@ impl SharedTakeover {
                 Ok(())
             });
         };
-        self.options.has_bundles.then(|| spawn("engine-seal", seal)).transpose()
+        self.options.has_bundles.then(|| self.spawn("engine-seal", seal)).transpose()
     }
 
     /// Runs the loop of a thread. An error or a panic fails the takeover.
@@ -527,17 +533,6 @@ fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T
             result => return result,
         }
     }
-}
-
-fn spawn<T: Send + 'static>(
-    name: &str,
-    run: impl FnOnce() -> T + Send + 'static,
-) -> Result<JoinHandle<T>, TakeoverError> {
-    let spawned = crate::os::thread::spawn_for_callbacks(name, || {
-        crate::os::affinity::avoid_lane_cores();
-        run()
-    });
-    spawned.map_err(|error| TakeoverErrorKind::System.error(format!("cannot start the thread {name}: {error}")))
 }
 
 fn is_current(thread: &JoinHandle<()>) -> bool {

@@ -19,6 +19,7 @@ use crate::engine::submits::SubmitPath;
 use crate::limits::{
     BUNDLE_SESSION, RING_BYTES_MAX, RING_BYTES_MIN, SHARDS_MAX, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION,
 };
+use crate::os::affinity::Cores;
 use crate::os::random::random_u64;
 use crate::ring::attach::{AttachError, AttachPoint};
 use crate::types::{NodeId, ShardId};
@@ -133,6 +134,9 @@ pub struct TakeoverOptions {
     /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
     /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
     pub spin: Duration,
+    /// The core to which the thread that calls the engine is pinned. It may be isolated, but must run no lane. Threads
+    /// and processes that a callback starts inherit it. The default is no core.
+    pub apply_core: Option<usize>,
     /// The most records in one call of [`Engine::apply_batch`](crate::engine::Engine::apply_batch). The default is
     /// 1,024, and the maximum is 1,048,576. A batch has the records that are safe at that moment, and waits for none.
     pub batch_records: usize,
@@ -141,6 +145,8 @@ pub struct TakeoverOptions {
     /// The number of shards that Kafka does not use.
     pub(crate) shards: u32,
     pub(crate) lanes: u32,
+    /// The node's `cpu.cores`.
+    pub(crate) lane_cores: Cores,
     /// Whether the node has `engine.streams`.
     pub(crate) has_streams: bool,
     /// Whether the node has `engine.bundles`.
@@ -169,11 +175,13 @@ impl TakeoverOptions {
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
             spin: Duration::from_micros(20),
+            apply_core: None,
             batch_records: 1024,
             target,
             node,
             shards,
             lanes: 1,
+            lane_cores: Cores::new(),
             has_streams: true,
             has_bundles: false,
             keeps_records: true,

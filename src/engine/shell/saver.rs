@@ -10,9 +10,9 @@ use std::thread::JoinHandle;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
+use super::SharedTakeover;
 use super::options::TICK;
 use super::retries::RetryLog;
-use super::{SharedTakeover, spawn};
 use crate::checkpoint::CheckpointWriter;
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
@@ -83,10 +83,15 @@ fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
 }
 
 impl SavingThread {
-    fn start(writer: CheckpointWriter, view: Option<PinnedView>, store: &Path) -> io::Result<SavingThread> {
+    fn start(
+        shared: &SharedTakeover,
+        writer: CheckpointWriter,
+        view: Option<PinnedView>,
+        store: &Path,
+    ) -> io::Result<SavingThread> {
         let (in_callback, callbacks) = channel();
         let store = store.to_owned();
-        let thread = spawn("engine-save", move || {
+        let thread = shared.spawn("engine-save", move || {
             let written = view.map_or(Ok(()), |view| view.write(writer.path()));
             drop(in_callback);
             match written {
@@ -113,7 +118,7 @@ impl Saver<'_> {
         let Some(due) = applier.due_save(shared.now(), &shared.state) else { return };
         shared.leadership_waker.wake();
         // An engine whose `save` is a stub runs on a log that drops its oldest records.
-        let begun = catch_unwind(AssertUnwindSafe(|| Saver::begin(due, applier, replica))).unwrap_or_else(|panic| {
+        let begun = catch_unwind(AssertUnwindSafe(|| self.begin(due, applier, replica))).unwrap_or_else(|panic| {
             if !applier.saves.is_invited {
                 std::panic::resume_unwind(panic);
             }
@@ -165,7 +170,12 @@ impl Saver<'_> {
     }
 
     #[cold]
-    fn begin(due: DueSave, applier: &mut Applier<impl Engine>, replica: &Replica) -> Result<SavingThread, SaveAttempt> {
+    fn begin(
+        &self,
+        due: DueSave,
+        applier: &mut Applier<impl Engine>,
+        replica: &Replica,
+    ) -> Result<SavingThread, SaveAttempt> {
         // Without its node, the takeover knows no directory.
         let store = replica.checkpoints().map_err(|_| SaveAttempt(SaveEnd::Postponed, String::new()))?;
         let store = store.directory();
@@ -182,7 +192,7 @@ impl Saver<'_> {
             applier.saves.declines = error.kind() == ErrorKind::Unsupported;
             return Err(SaveAttempt::of_engine("`save`", &error, store));
         }
-        SavingThread::start(writer, view, store).map_err(|error| SaveAttempt::of_library(&error, store))
+        SavingThread::start(self.shared, writer, view, store).map_err(|error| SaveAttempt::of_library(&error, store))
     }
 
     #[inline]

@@ -48,6 +48,7 @@ impl TakeoverOptions {
             has_streams: settings.has_streams == 1,
             has_bundles: settings.has_bundles == 1,
             lanes: settings.lanes.into(),
+            lane_cores: settings.lane_cores.iter().collect(),
             keeps_records: settings.keeps_records == 1,
             log_room_bytes: usize::try_from(settings.log_room_bytes).unwrap_or(usize::MAX),
             ..TakeoverOptions::new(target, NodeId(settings.node), settings.shards, client)

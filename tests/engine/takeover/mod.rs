@@ -20,6 +20,7 @@ mod bundled_nodes;
 mod bundles;
 mod charters;
 mod checkpoints;
+mod cores;
 mod digests;
 mod documented;
 mod events;
