@@ -30,6 +30,8 @@ use plimsoll::io::Clock;
 use plimsoll::local::program::CommandError;
 use plimsoll::os::clock::Monotonic;
 use plimsoll::types::{Epoch, Stamp, Time};
+use rustix::process::Pid;
+use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
 use super::rack::{SHARD, SILENCE_MAX};
 
@@ -80,6 +82,18 @@ struct StampingEngine {
 }
 
 impl Engine for StampingEngine {
+    /// Moves the takeover's other threads to the applier's core. The takeover does not know the core of bare lanes.
+    fn start_leading(&mut self, _: Epoch) -> io::Result<()> {
+        for task in std::fs::read_dir("/proc/self/task")?.flatten() {
+            let name = std::fs::read_to_string(task.path().join("comm")).unwrap_or_default();
+            if matches!(name.trim(), "engine-lead" | "engine-seal") {
+                let thread = task.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
+                sched_setaffinity(thread, &sched_getaffinity(None)?)?;
+            }
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, _: SafeRecord<'_>) -> io::Result<()> {
         self.apply_called = Some(Monotonic.now());
         Ok(())
@@ -108,6 +122,7 @@ impl RackTakeover {
     /// Starts the takeover's threads on the second core. The calling thread must not be pinned yet.
     pub(super) fn start(mut options: TakeoverOptions, mode: WaitMode) -> Result<RackTakeover, CommandError> {
         options.checkpoints = false;
+        options.apply_core = core_affinity::get_core_ids().and_then(|cores| Some(cores.get(1)?.id));
         options.patience = SILENCE_MAX;
         options.timeout = SILENCE_MAX;
         if mode == WaitMode::Polling {
@@ -116,11 +131,7 @@ impl RackTakeover {
         let takeover = Takeover::new(options).map_err(CommandError::new)?;
         let gate = Arc::new(FlushGate::default());
         let engine = StampingEngine { gate: Arc::clone(&gate), apply_called: None };
-        let started = super::on_own_thread(|| {
-            crate::pin(1);
-            takeover.start(engine)
-        });
-        started.map_err(CommandError::new)?;
+        takeover.start(engine).map_err(CommandError::new)?;
         Ok(RackTakeover { takeover, mode, gate })
     }
 
