@@ -123,8 +123,8 @@ fn isolated_cores() -> Cores {
     parse_list(&std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default())
 }
 
-/// Returns the cores for the threads that this thread starts. They keep off the `taken` cores, off the lanes' cores, and
-/// off this thread's core if it is pinned. If the process has no further core, the error has the cores that they share.
+/// Returns the cores for the threads that this thread starts. They keep off the `taken` cores, the lanes' cores, and
+/// this thread's core if it is pinned. If the process has no further core, the error has the cores that they share.
 pub(crate) fn free_cores(mut taken: Cores) -> Result<Cores, Cores> {
     taken.extend(lane_cores().iter());
     let own = affinity(None);
