@@ -142,7 +142,8 @@ impl Environment {
         let proven = disk.rot.proven();
         let skipped = if self.random.chance(500_000) { proven.len().saturating_sub(4) } else { 0 };
         let batch = *self.random.pick(proven.get(skipped..).filter(|rest| !rest.is_empty())?);
-        let mut bytes = disk.bytes(batch.segment)[batch.offset..][..batch.len_bytes].to_vec();
+        // A start may continue behind a batch that a crash has kept from the disk, as behind a hole.
+        let mut bytes = disk.bytes(batch.segment).get(batch.offset..batch.offset + batch.len_bytes)?.to_vec();
         for flip in disk.rot.flips.iter().filter(|flip| flip.batch.sequence == batch.sequence) {
             bytes[flip.at] = flip.original;
         }
