@@ -27,7 +27,7 @@ pub struct CommittedRecord<'a> {
 }
 
 impl<'a> CommittedRecord<'a> {
-    /// `header` is that of the record's last entry.
+    /// Creates a record from the header of its last entry.
     pub(crate) fn new(header: &RecordHeader, first: Index, payload: &'a [u8]) -> CommittedRecord<'a> {
         let &RecordHeader { timestamp, epoch, session, serial, .. } = header;
         CommittedRecord {
