@@ -173,6 +173,10 @@ fn cores_of(set: &CpuSet) -> Cores {
 
 /// Sets the affinity of this thread. Has no effect if `cores` is empty, or where the system does not allow it.
 pub(crate) fn set_affinity(cores: &Cores) {
+    // The seccomp filter of a program that pins nothing may forbid the call.
+    if *cores == affinity(None) {
+        return;
+    }
     let mut set = CpuSet::new();
     for core in cores {
         set.set(*core);
