@@ -72,8 +72,8 @@ pub(crate) struct Arguments {
     /// Submit to a stream of an engine, and wait for the watermark too
     #[arg(long)]
     streams: bool,
-    /// Submit through a takeover until the record is safe: first with sleeping threads, then with polling ones. Needs
-    /// two cores
+    /// Submit through a takeover with bundles until the record is safe: first with sleeping threads, then with polling
+    /// ones. Needs two cores
     #[arg(long, conflicts_with_all = ["idle_rings", "idle_shards"])]
     takeover: bool,
     /// Length of each record in bytes, up to 1024

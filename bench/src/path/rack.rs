@@ -141,7 +141,7 @@ impl RackNode {
         let mut lane =
             Lane::new(lane_options(node, options), log, link, clients, clock, reactor, SilentObserver::default());
         if options.streams {
-            lane.serve_engine(Arc::new(WatermarkTable::new(shards)));
+            lane.serve_engine(Arc::new(WatermarkTable::new(shards).with_bundles(options.takeover.is_some())));
         }
         if node == NODES[0] {
             // The election timeout has passed in the node's first turn.
@@ -171,7 +171,7 @@ impl RackNode {
     }
 
     pub(super) fn takeover_options(&self, node: NodeId) -> TakeoverOptions {
-        TakeoverOptions::for_bare_lane(self.attach_point.clone(), node)
+        TakeoverOptions::for_bare_lane(self.attach_point.clone(), node).with_bundles(true)
     }
 
     /// Attaches a ring to [`SHARD`].
