@@ -359,6 +359,7 @@ impl<D: Disk> Log<D> {
 
     /// Processes finished disk operations and reports events to `sink`. Returns the number of disk events. Begins a new
     /// turn: entries that [`Log::span`] reported as ready before may leave memory.
+    #[inline]
     pub fn poll(&mut self, sink: &mut impl FnMut(LogEvent)) -> usize {
         if matches!(self.health, Health::Reported) {
             return 0;
@@ -430,6 +431,7 @@ impl<D: Disk> Log<D> {
         false
     }
 
+    #[inline]
     fn resume_writes(&mut self) {
         let may_start =
             |write: &mut DiskWrite| !self.repairs.is_clearing() && !self.journal.holds_back(write.sequence.0);
@@ -445,6 +447,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Evicts the oldest chunks, so that the next turn finds one for new batches and one for reads.
+    #[inline]
     fn reclaim_chunks(&mut self) {
         let tail_max = (self.pool.chunk_count() / 2).max(2);
         while self.recent.chunks() > tail_max && self.evict_chunk() {}

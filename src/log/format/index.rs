@@ -197,6 +197,7 @@ impl IndexQueue {
 
 impl<D: Disk> Log<D> {
     /// Starts to write the index of the oldest segment that needs one, once all its entries are only on the disk.
+    #[inline]
     pub(in crate::log) fn write_index(&mut self) {
         let Some(span) = self.indexes.full.front() else { return };
         let segment = span.first.segment;

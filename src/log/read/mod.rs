@@ -8,6 +8,7 @@ pub(super) mod search;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::shards::memory_extent::MemoryExtent;
 use crate::log::{Health, Log, record};
 use crate::raft::effects::Span;
@@ -53,12 +54,23 @@ impl<D: Disk> Log<D> {
     ///
     /// # Panics
     /// If the shard has no entry `from`.
+    #[inline]
     pub fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
         if !matches!(self.health, Health::Good) {
             // Entries that were appended after the failure are not in memory.
             return Span::Fetching;
         }
         let position = self.shards.position_of(shard);
+        match self.shards.logs[position].newest_extent(from) {
+            Some(&MemoryExtent { count, len_bytes, .. }) if len_bytes as usize <= bytes_max => {
+                Span::Ready { count: count.into(), bytes: len_bytes as usize }
+            }
+            _ => self.search_span(position, from, bytes_max),
+        }
+    }
+
+    #[inline(never)]
+    fn search_span(&mut self, position: usize, from: Index, bytes_max: usize) -> Span {
         let term = self.shards.logs[position].term_of(from);
         let mut span = GrowingSpan::new(from, bytes_max);
         let missing =
@@ -108,9 +120,10 @@ impl<D: Disk> Log<D> {
         self.each_piece(shard, from, count, |piece| {
             let mut rest = piece;
             while !rest.is_empty() {
-                let (header, span_bytes) = record::decode_header(rest).expect("entries in memory were checked");
+                debug_assert!(record::decode_header(rest).is_ok(), "entries in memory were checked");
+                let header: record::RecordHeader = bytemuck::pod_read_unaligned(&rest[..RECORD_HEADER_BYTES]);
                 give(&header);
-                rest = &rest[span_bytes..];
+                rest = &rest[record::span_bytes(header.len_bytes as usize)..];
             }
         });
     }
@@ -143,6 +156,11 @@ impl<D: Disk> Log<D> {
 
     fn each_piece<'a>(&'a self, shard: ShardId, from: Index, count: u32, mut give: impl FnMut(&'a [u8])) {
         let position = self.shards.position_of(shard);
+        if let Some(extent) = self.shards.logs[position].newest_extent(from)
+            && u32::from(extent.count) == count
+        {
+            return give(self.extent_bytes(extent));
+        }
         let last = self.shards.logs[position].last;
         let end = from.0 + u64::from(count);
         assert!(end <= last.index.0 + 1, "shard {shard} ends with {last}");

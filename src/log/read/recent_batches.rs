@@ -58,6 +58,7 @@ impl RecentBatches {
     }
 
     /// Returns the bytes at `place` if their batch is in memory.
+    #[inline]
     pub(in crate::log) fn get(&self, place: LogPosition, len_bytes: usize) -> Option<&[u8]> {
         let reached = partition_from_back(self.batches.len(), |number| self.batches[number].range.begin <= place);
         let position = reached.checked_sub(1)?;

@@ -466,7 +466,7 @@ pub(in crate::log) fn partition_from_back(len: usize, holds: impl Fn(usize) -> b
     while step <= len && !holds(len - step) {
         step *= 2;
     }
-    let mut low = len.saturating_sub(step);
+    let mut low = (len + 1).saturating_sub(step);
     let mut high = len - step / 2;
     while low < high {
         let middle = low + (high - low) / 2;

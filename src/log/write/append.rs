@@ -377,18 +377,34 @@ impl<D: Disk> Log<D> {
         Some(place)
     }
 
+    #[inline]
     pub(in crate::log) fn find_placement(&self, bytes: usize, priority: Priority) -> Result<Placement, NoRoom> {
         if !matches!(self.health, Health::Good) {
             return Err(NoRoom::Busy);
         }
         let head = &self.head;
-        let mut spare_bytes = self.chunk.as_ref().map_or(0, |chunk| chunk.spare().len());
+        let spare_bytes = self.chunk.as_ref().map_or(0, |chunk| chunk.spare().len());
+        let (place, len_bytes, placement) = match &self.open_batch {
+            Some(open) => (open.place, open.len_bytes, Placement::Open),
+            None => (head.next, HEADER_BYTES, Placement::Fresh { place: head.next, take_chunk: false }),
+        };
+        if head.span_bytes(place, len_bytes + bytes) <= head.capacity(place, spare_bytes, priority) {
+            return Ok(placement);
+        }
+        self.find_later_placement(bytes, spare_bytes, priority)
+    }
+
+    /// Finds room in the next batch, chunk or segment.
+    #[cold]
+    fn find_later_placement(
+        &self,
+        bytes: usize,
+        mut spare_bytes: usize,
+        priority: Priority,
+    ) -> Result<Placement, NoRoom> {
+        let head = &self.head;
         let mut next = head.next;
         if let Some(open) = &self.open_batch {
-            let grown = head.span_bytes(open.place, open.len_bytes + bytes);
-            if grown <= head.capacity(open.place, spare_bytes, priority) {
-                return Ok(Placement::Open);
-            }
             next = head.after(open.place, open.len_bytes);
             spare_bytes -= open.len_bytes.next_multiple_of(BLOCK_BYTES_MAX);
         }
@@ -436,7 +452,7 @@ impl<D: Disk> Log<D> {
         self.is_submit_delayed = false;
         let head = &mut self.head;
         let block = head.block_of(open.place, open.len_bytes);
-        let span_bytes = open.len_bytes.next_multiple_of(block);
+        let span_bytes = head.span_bytes(open.place, open.len_bytes);
         let header = batch::BatchHeader {
             header_crc: 0,
             magic: batch::MAGIC,
@@ -500,12 +516,14 @@ impl<D: Disk> Log<D> {
     }
 
     /// Adds the record at `place` to the batch's digest.
+    #[inline]
     pub(in crate::log) fn digest_record(&mut self, place: LogPosition) {
         let crc: u32 = bytemuck::pod_read_unaligned(&self.batch_bytes_mut(place, size_of::<u32>())[..]);
         let open = self.open_batch.as_mut().expect("a batch is open");
         open.digest = batch::extend_digest(open.digest, crc);
     }
 
+    #[inline]
     fn batch_shard(&mut self, shard: usize) -> &mut BatchShard {
         let open = self.open_batch.as_mut().expect("a batch is open");
         let known = &mut self.shards.logs[shard].open_batch_shard;

@@ -270,10 +270,12 @@ impl WriteHead {
     pub(in crate::log) fn after(&self, place: LogPosition, len_bytes: usize) -> LogPosition {
         let end = place.plus(self.span_bytes(place, len_bytes));
         let block = if len_bytes >= LONG_BATCH_BYTES { BLOCK_BYTES_MAX } else { self.block };
-        LogPosition { offset: end.offset.next_multiple_of(block as u32), ..end }
+        let mask = block as u32 - 1;
+        LogPosition { offset: (end.offset + mask) & !mask, ..end }
     }
 
     /// Returns the maximum length in bytes of a batch at `place`, in a chunk with `spare_bytes` left.
+    #[inline]
     pub(in crate::log) fn capacity(&self, place: LogPosition, spare_bytes: usize, priority: Priority) -> usize {
         let (segment_reserve, chunk_reserve) = match priority {
             Priority::Normal => (self.reserve_bytes(), CHUNK_RESERVE_BYTES),

@@ -79,6 +79,7 @@ impl InFlightWrites {
         self.writes.push_back(InFlightWrite { sequence, len_bytes, shards, done: None });
     }
 
+    #[inline]
     pub(in crate::log) fn complete(&mut self, proof: FlushProof) {
         let position = self.writes.binary_search_by_key(&proof.sequence().0, |write| write.sequence);
         let write = &mut self.writes[position.expect("a disk confirms only writes in flight")];
@@ -88,6 +89,7 @@ impl InFlightWrites {
 
     /// Removes the finished prefix. Reports its votes, and then each shard's last durable entry. Returns the last
     /// sequence of the prefix, or `None` if nothing became durable.
+    #[inline]
     pub(in crate::log) fn pop_durable(&mut self, logs: &[ShardLog], sink: &mut impl FnMut(LogEvent)) -> Option<u64> {
         self.writes.front()?.done.as_ref()?;
         let mut durable = None;

@@ -111,6 +111,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Like [`Log::reclaim_segment`]. `state_of` also gets the last entry that its state must cover.
+    #[inline]
     pub(crate) fn reclaim_covered(
         &mut self,
         state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
