@@ -18,6 +18,7 @@ pub use self::access::Access;
 pub use self::change::{ChangeStatus, MemberChange, Refusal};
 pub(crate) use self::charter::{Charter, StatedFiles};
 pub use self::charter::{KeepRule, Purpose};
+pub(crate) use self::checksum::crc32c_of_parts;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
 pub use self::members::NodeSet;

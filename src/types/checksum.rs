@@ -28,6 +28,25 @@ pub fn crc32c_append(crc: u32, bytes: &(impl AsRef<[u8]> + ?Sized)) -> u32 {
     crc32c::crc32c_append(crc, bytes.as_ref())
 }
 
+/// Returns the CRC32C of a header and the bytes that follow it.
+#[inline]
+pub(crate) fn crc32c_of_parts<const N: usize>(header: &[u8; N], rest: &[u8]) -> u32 {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    if rest.len() < LONG_BYTES && has_sse42() {
+        // SAFETY: the processor supports the only feature that the function needs.
+        return unsafe { sum_parts(header, rest) };
+    }
+    crc32c_append(crc32c(header), rest)
+}
+
+#[cfg(all(target_arch = "x86_64", not(miri)))]
+#[target_feature(enable = "sse4.2")]
+fn sum_parts<const N: usize>(header: &[u8; N], rest: &[u8]) -> u32 {
+    let (lines, rest) = rest.as_chunks::<64>();
+    let crc = lines.iter().fold(append_words(0, header), |crc, line| append_words(crc, line));
+    if rest.is_empty() { crc } else { append_words(crc, rest) }
+}
+
 /// Whether the processor has the instruction for CRC32C. Asks it once, because that takes long.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
@@ -68,6 +87,9 @@ mod tests {
         for len in 0..bytes.len() {
             let (head, tail) = bytes[..len].split_at(len / 3);
             assert_eq!(crc32c_append(crc32c(head), tail), crc32c::crc32c(&bytes[..len]), "{len} bytes");
+            if let Some((header, rest)) = bytes[..len].split_first_chunk::<28>() {
+                assert_eq!(crc32c_of_parts(header, rest), crc32c::crc32c(&bytes[..len]), "{len} bytes");
+            }
         }
     }
 }

@@ -37,7 +37,7 @@
 //! Close and unknown session have no body. Fields that a kind does not use are zero. Frames have checksums of their
 //! own, which the receiver verifies once a frame is complete. All numbers are little-endian.
 
-use crate::types::{crc32c, crc32c_append};
+use crate::types::crc32c_of_parts;
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
@@ -204,6 +204,7 @@ pub enum Body<'a> {
 }
 
 /// Decodes a whole datagram. Verifies everything except the content of frames and fragments.
+#[inline]
 pub fn decode(datagram: &[u8]) -> Result<(SessionHeader, Body<'_>), DecodeError> {
     let Some((head, body)) = datagram.split_first_chunk::<HEADER_BYTES>() else {
         return Err(DecodeError::Truncated);
@@ -237,6 +238,7 @@ pub fn decode(datagram: &[u8]) -> Result<(SessionHeader, Body<'_>), DecodeError>
     Ok((place, read))
 }
 
+#[inline]
 fn decode_body<'a>(header: &DatagramHeader, body: &'a [u8], covered: &'a [u8]) -> Result<Body<'a>, DecodeError> {
     let cut =
         Fragmentation { frame: header.frame, frame_bytes: header.frame_bytes, fragment_bytes: header.fragment_bytes };
@@ -309,6 +311,7 @@ fn decode_greeting<'a>(kind: u8, bytes: &[u8]) -> Result<Body<'a>, DecodeError> 
     }
 }
 
+#[inline]
 fn check_session(header: &DatagramHeader, body: &Body<'_>) -> Result<(), DecodeError> {
     if (header.session == 0) != matches!(body, Body::Hello(..)) {
         return Err(DecodeError::Field("session"));
@@ -341,6 +344,7 @@ pub fn encode_header(place: SessionHeader, body: &Body<'_>) -> [u8; 48] {
 }
 
 /// Returns the header without its checksum.
+#[inline]
 fn header_of(place: SessionHeader, body: &Body<'_>) -> DatagramHeader {
     let SessionHeader { session, number, limit } = place;
     let header = DatagramHeader { magic: MAGIC, version: VERSION, session, number, limit, ..DatagramHeader::default() };
@@ -397,8 +401,9 @@ pub fn encode_body(body: &Body<'_>, into: &mut [u8]) -> usize {
     }
 }
 
+#[inline]
 fn checksum(header: &[u8], covered: &[u8]) -> u32 {
-    crc32c_append(crc32c(&header[..CRC_OFFSET]), covered)
+    crc32c_of_parts(header.first_chunk::<CRC_OFFSET>().expect("the header is whole"), covered)
 }
 
 const _: () =

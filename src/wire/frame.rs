@@ -4,7 +4,7 @@
 //! [`super::client`]. Every row has exactly one encoding. A reader therefore encodes what it decoded and compares,
 //! which also rejects unused bytes that are not zero.
 
-use crate::types::{crc32c, crc32c_append};
+use crate::types::crc32c_of_parts;
 use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
@@ -206,9 +206,10 @@ fn encode_header(kind: FrameKind, len_bytes: usize, count: usize, table: &[u8]) 
     bytemuck::cast(header)
 }
 
+#[inline]
 fn checksum(header: &[u8; FRAME_HEADER_BYTES], table: &[u8]) -> u32 {
     let [before_crc @ .., _, _, _, _] = header;
-    crc32c_append(crc32c(before_crc), table)
+    crc32c_of_parts(before_crc, table)
 }
 
 /// Prepares the header of a frame that is to be sealed.
@@ -277,6 +278,13 @@ pub(super) fn decode_kind(expected: FrameKind, frame: &[u8]) -> Result<(&[[u8; 6
         return Err(DecodeError::Field("kind"));
     }
     Ok((table, body))
+}
+
+/// Compares a row with its encoding in registers. A comparison in memory would wait for the stores of the fields.
+#[inline]
+pub(super) fn is_same_row(row: impl Pod, bytes: &[u8; 64]) -> bool {
+    let [left, right]: [[u64; 8]; 2] = [bytemuck::cast(row), bytemuck::cast(*bytes)];
+    left.iter().zip(right).fold(0, |difference, (left, right)| difference | (left ^ right)) == 0
 }
 
 /// Takes `len_bytes` from the front of the body.

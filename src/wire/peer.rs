@@ -61,6 +61,7 @@ const TIMEOUT_NOW: u8 = 9;
 ///
 /// # Panics
 /// If `body_bytes` does not agree with the number of entries, or exceeds [`APPEND_BYTES_MAX`].
+#[inline]
 pub fn encode(shard: ShardId, message: &Message, body_bytes: usize) -> [u8; 64] {
     let has_records = matches!(message, Message::Append { count, is_beginning, .. } if *count > 0 || *is_beginning);
     assert_eq!(has_records, body_bytes > 0, "an append has records exactly if it has entries or a base");
@@ -115,12 +116,14 @@ fn encode_row(shard: ShardId, message: &Message, body_bytes: u32) -> MessageRow 
 }
 
 /// Decodes the messages of a whole peer frame, all of them checked before the first is returned.
+#[inline]
 pub fn decode(frame: &[u8]) -> Result<Messages<'_>, DecodeError> {
-    let (table, body) = frame::decode_kind(FrameKind::Peer, frame)?;
-    let (notes, table) = table.split_at(table.iter().take_while(|row| row[0] == NOTE_KIND).count());
+    let (table, mut body) = frame::decode_kind(FrameKind::Peer, frame)?;
+    let (notes, mut table) = table.split_at(table.iter().take_while(|row| row[0] == NOTE_KIND).count());
     for row in notes {
         CharterNote::decode(row)?;
     }
+    let first = table.split_off_first().map(|row| decode_row(row, &mut body)).transpose()?;
     let mut rest = body;
     for bytes in table {
         decode_row(bytes, &mut rest)?;
@@ -128,13 +131,15 @@ pub fn decode(frame: &[u8]) -> Result<Messages<'_>, DecodeError> {
     if !rest.is_empty() {
         return Err(DecodeError::Truncated);
     }
-    Ok(Messages { notes, table, body })
+    Ok(Messages { notes, first, table, body })
 }
 
 /// Messages of a peer frame, each with its shard and an append's records. The records' checksums are not yet verified.
 #[derive(Clone, Debug)]
 pub struct Messages<'a> {
     notes: &'a [[u8; 64]],
+    /// Most frames have one message, which is thus decoded only once.
+    first: Option<(ShardId, Message, &'a [u8])>,
     table: &'a [[u8; 64]],
     body: &'a [u8],
 }
@@ -150,14 +155,19 @@ impl Messages<'_> {
 impl<'a> Iterator for Messages<'a> {
     type Item = (ShardId, Message, &'a [u8]);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
+        if self.first.is_some() {
+            return self.first.take();
+        }
         let (row, rest) = self.table.split_first()?;
         self.table = rest;
         Some(decode_row(row, &mut self.body).expect("decode() has checked all rows"))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.table.len(), Some(self.table.len()))
+        let len = self.table.len() + usize::from(self.first.is_some());
+        (len, Some(len))
     }
 }
 
@@ -166,7 +176,7 @@ fn decode_row<'a>(bytes: &[u8; 64], body: &mut &'a [u8]) -> Result<(ShardId, Mes
     let shard = frame::check_shard(fields.shard)?;
     let message = decode_message(&fields)?;
     // Unused fields must be zero, so encoding the message again must give the same bytes.
-    if bytemuck::bytes_of(&encode_row(shard, &message, fields.body_bytes)) != bytes {
+    if !frame::is_same_row(encode_row(shard, &message, fields.body_bytes), bytes) {
         return Err(DecodeError::Field("reserved"));
     }
     let len = fields.body_bytes as usize;

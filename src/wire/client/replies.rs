@@ -33,6 +33,7 @@ impl Reply<'_> {
         bytemuck::cast(self.row(body_bytes as u32))
     }
 
+    #[inline(always)]
     fn row(&self, body_bytes: u32) -> ReplyRow {
         match *self {
             Reply::Outcome { request, outcome } => ReplyRow { kind: OUTCOME, request, ..outcome.row() },
@@ -112,7 +113,7 @@ fn decode_reply_row<'a>(bytes: &[u8; 64], body: &mut &'a [u8]) -> Result<Reply<'
         _ => return Err(DecodeError::Field("reply kind")),
     };
     // Unused fields must be zero, so encoding the reply again must give the same bytes.
-    if bytemuck::bytes_of(&found.row(row.extent)) != bytes {
+    if !frame::is_same_row(found.row(row.extent), bytes) {
         return Err(DecodeError::Field("reserved"));
     }
     Ok(found)
