@@ -40,7 +40,10 @@ impl Attachment {
     /// Lets the next reply wake the sealer, or not. Returns true if a wanted reply has arrived already.
     pub(crate) fn wake_sealer_for_reply(&self, is_wanted: bool) -> bool {
         if !is_wanted {
-            self.end.sleep_word().store(UNDISTURBED, Ordering::Relaxed);
+            // A store would take the word out of the lane's cache.
+            if self.end.sleep_word().load(Ordering::Relaxed) != UNDISTURBED {
+                self.end.sleep_word().store(UNDISTURBED, Ordering::Relaxed);
+            }
             return false;
         }
         self.end.enter_sleep();

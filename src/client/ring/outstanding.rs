@@ -83,9 +83,12 @@ impl OutstandingRequests {
         !self.failed.is_empty()
     }
 
+    #[inline]
     pub(super) fn report_failed(&mut self, each: &mut impl FnMut(Reply<'_>)) -> usize {
         let count = self.failed.len();
-        self.failed.drain(..).for_each(|(request, outcome)| each(Reply::Outcome { request, outcome }));
+        while let Some((request, outcome)) = self.failed.pop_front() {
+            each(Reply::Outcome { request, outcome });
+        }
         count
     }
 

@@ -115,6 +115,21 @@ struct BundleSender<P> {
     is_open: bool,
 }
 
+/// These write only changes, because a store takes the hints out of the caches of all threads that submit.
+impl StepHints {
+    fn set_leaves_at(&self, timestamp: Timestamp) {
+        if self.leaves_at.load(Ordering::Relaxed) != timestamp.0 {
+            self.leaves_at.store(timestamp.0, Ordering::Relaxed);
+        }
+    }
+
+    fn set_held(&self, is_held: bool) {
+        if self.is_held.load(Ordering::Relaxed) != is_held {
+            self.is_held.store(is_held, Ordering::Relaxed);
+        }
+    }
+}
+
 impl StampedTransaction {
     pub(crate) fn stamp(&self) -> Stamp {
         self.place.stamp
@@ -400,9 +415,9 @@ impl<P: StreamPort> Bundler<P> {
                 leaves_at = None;
             }
             debug_assert!(stamped == sealed || sender.queue.in_flight() > 0, "transactions wait for no commit");
-            self.hints.leaves_at.store(leaves_at.unwrap_or_default().0, Ordering::Relaxed);
+            self.hints.set_leaves_at(leaves_at.unwrap_or_default());
             sender.queue.send(&mut sender.port);
-            self.hints.is_held.store(sender.queue.is_held(), Ordering::Relaxed);
+            self.hints.set_held(sender.queue.is_held());
             let is_waiting = self.gathering.waiting() > 0 || sender.queue.has_unsent();
             if !sender.port.wake_sealer_for_outcome(is_waiting && !sender.queue.is_held()) {
                 return;

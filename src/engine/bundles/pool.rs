@@ -36,7 +36,7 @@ impl MemoryPool {
     pub(super) fn take(&mut self, capacity: usize) -> Option<BundleMemory> {
         let at = self.spare.iter().rposition(|memory| memory.capacity() == capacity)?;
         self.spare_bytes -= capacity;
-        self.spare.remove(at)
+        if at + 1 == self.spare.len() { self.spare.pop_back() } else { self.spare.remove(at) }
     }
 
     /// Returns memory for a packed bundle.
