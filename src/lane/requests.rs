@@ -29,6 +29,7 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Processes at most [`SUBMITS_PER_TURN_MAX`] requests or [`SUBMIT_BYTES_PER_TURN_MAX`], and the rest of a frame.
+    #[inline]
     pub(super) fn poll<P: Platform>(
         &mut self,
         shards: &mut [Shard],

@@ -145,7 +145,7 @@ impl<P: Platform> Lane<P> {
         if table.has_bundles() && shards.first().is_some_and(|shard| shard.id == crate::watermark::REGISTRY_SHARD) {
             cx.log.expect_bundles();
         }
-        cx.streams = Some(LaneStreams::new(table, shards.len()));
+        cx.streams = Some(LaneStreams::new(table, shards.len()).into());
         cx.log.expect_engine();
         for shard in &mut *shards {
             shard.review_charter(cx);
@@ -231,6 +231,7 @@ impl<P: Platform> Lane<P> {
     }
 
     /// Processes finished disk operations. Only they make entries and votes durable.
+    #[inline]
     fn poll_disk(&mut self) -> Result<usize, StopReason> {
         let mut work = self.context.log.poll(&mut |event| self.log_events.push(event));
         work += usize::from(self.reclaim_segment());
@@ -432,7 +433,7 @@ impl<P: Platform> Lane<P> {
     /// The next time at which the lane must run even if nothing arrives.
     fn next_wake(&self) -> Time {
         let cx = &self.context;
-        let streams = cx.streams.as_ref().map_or(Time::NEVER, LaneStreams::next_wake).min(cx.engines.next_wake());
+        let streams = cx.streams.as_deref().map_or(Time::NEVER, LaneStreams::next_wake).min(cx.engines.next_wake());
         if cx.drain.is_disconnecting() {
             // The first closing turn starts to write the proof.
             return cx.now;

@@ -89,8 +89,12 @@ impl Raft {
     }
 
     /// As leader, answers the reads whose round a quorum has echoed. The leader counts as having echoed every round.
+    #[inline]
     pub(super) fn confirm_reads(&mut self, effects: &mut Effects) {
         let RoleState::Leader(leader) = &mut self.state else { return };
+        if leader.reads.in_round.is_empty() {
+            return;
+        }
         let own = leader.reads.round;
         let confirmed = quorum::reached_by_quorum(&self.members, |node| {
             leader.follower(node).map_or(own, |follower| follower.round_echoed)

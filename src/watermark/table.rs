@@ -395,6 +395,7 @@ impl WatermarkTable {
     }
 
     /// Computes a result from a consistent view of the registered streams. The order of the reads matters.
+    #[inline]
     fn read_streams<T>(&self, make: impl Fn(Epoch, &mut dyn Iterator<Item = (ShardId, StreamProgress)>) -> T) -> T {
         loop {
             let registry = self.cells(REGISTRY_SHARD).position.load();

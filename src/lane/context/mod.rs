@@ -60,7 +60,8 @@ pub(super) struct Context<P: Platform> {
     pub(super) engines: EngineWatch,
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
-    pub(super) streams: Option<LaneStreams>,
+    /// Boxed, because each update takes it out.
+    pub(super) streams: Option<alloc::boxed::Box<LaneStreams>>,
     /// The cluster's shards that are reserved for the gateway.
     pub(super) reserved: Range<u32>,
     pub(super) facts: NodeFacts,

@@ -87,6 +87,7 @@ impl Outbox {
     }
 
     /// Queues a message for the next frame. `spans` has the lengths of all appends with entries.
+    #[inline]
     pub(crate) fn push<D: Disk>(
         &mut self,
         to: NodeId,

@@ -33,9 +33,15 @@ impl ShardSet {
         (0..self.shards).for_each(|shard| self.insert(shard));
     }
 
+    #[inline]
     pub(crate) fn insert_members(&mut self, other: &ShardSet) {
-        for shard in other.iter() {
-            self.insert(shard);
+        for (word, added) in self.words.iter_mut().zip(&other.words) {
+            let mut new = added & !*word;
+            *word |= new;
+            while new != 0 {
+                self.members += 1;
+                new &= new - 1;
+            }
         }
     }
 

@@ -40,9 +40,10 @@ impl Default for StallDetector {
 
 impl StallDetector {
     /// Returns how late the turn begins that starts now, if it follows one with work or is late by [`LATE_MIN`].
+    #[inline]
     pub(crate) fn lateness(&self, now: Time) -> Option<Duration> {
-        let late = now.since(self.next_turn_at);
-        (self.next_turn_at == self.turn_started_at || late >= LATE_MIN).then_some(late)
+        let counts = self.next_turn_at == self.turn_started_at || now >= self.next_turn_at.plus(LATE_MIN);
+        counts.then(|| now.since(self.next_turn_at))
     }
 
     /// Sets when the next turn should begin. It may begin earlier.
@@ -54,15 +55,16 @@ impl StallDetector {
     ///
     /// The stall may have begun right after the last turn, so the extension is the whole time since then, minus one
     /// heartbeat. That one keeps a lane able to find a failed leader even if all its turns are late.
+    #[inline]
     pub(crate) fn begin_turn(&mut self, now: Time, heartbeat: Duration) -> Option<Duration> {
         let late = now.since(self.next_turn_at);
-        let since_last = now.since(core::mem::replace(&mut self.turn_started_at, now));
+        let last = core::mem::replace(&mut self.turn_started_at, now);
         if late >= CONTENTION_DELAY && now >= self.contended_until {
             let again = now.since(self.contended_until) < self.spin_pause;
             self.spin_pause = if again { (2 * self.spin_pause).min(SPIN_PAUSE_MAX) } else { SPIN_PAUSE_MIN };
             self.contended_until = now.plus(self.spin_pause);
         }
-        (late > heartbeat).then(|| since_last - heartbeat)
+        (late > heartbeat).then(|| now.since(last) - heartbeat)
     }
 
     /// Whether other threads want the core. A lane that spins there loses time: the scheduler makes it wait for its

@@ -56,12 +56,13 @@ enum RoundCause {
 }
 
 /// Notes a frame of a peer, or a new connection to it.
+#[inline]
 pub(crate) fn on_contact<P: Platform>(cx: &mut Context<P>, from: NodeId, is_new: bool) {
     let Some(slot) = cx.catch_ups.slot_of(from) else { return };
     let peer = &mut cx.catch_ups.peers[slot];
-    let absence = ABSENCE_HEARTBEATS * cx.options.heartbeat;
-    if is_new || cx.now > peer.heard_at.plus(absence) {
-        peer.surveyed_at = cx.now.plus(absence);
+    let absence_ns = (cx.options.heartbeat.as_nanos() as u64).saturating_mul(ABSENCE_HEARTBEATS.into());
+    if is_new || cx.now.0.saturating_sub(peer.heard_at.0) > absence_ns {
+        peer.surveyed_at = Time(cx.now.0.saturating_add(absence_ns));
     }
     peer.heard_at = cx.now;
     if cx.catch_ups.lagging.contains(from) {

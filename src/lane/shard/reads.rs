@@ -142,11 +142,16 @@ impl Reads {
     }
 
     /// Answers the read index requests that the protocol has decided, mostly in order, so the search is short.
+    #[inline]
     pub(crate) fn answer_indexes<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
-        let Context { effects, clients, engines, .. } = cx;
-        if effects.reads_ready.is_empty() && effects.reads_rejected.is_empty() {
-            return;
+        if !cx.effects.reads_ready.is_empty() || !cx.effects.reads_rejected.is_empty() {
+            self.answer_decided_indexes(cx, leader);
         }
+    }
+
+    #[inline(never)]
+    fn answer_decided_indexes<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
+        let Context { effects, clients, engines, .. } = cx;
         for (id, index) in effects.reads_ready.drain(..) {
             self.take_index_request(id).asker.answer(Some(index), leader, clients, engines);
         }

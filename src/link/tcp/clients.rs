@@ -265,6 +265,7 @@ impl TcpClientTransport {
         self.slots.get_mut(slot_of(id))?.as_mut().filter(|client| client.id == id)
     }
 
+    #[inline]
     fn collect(&mut self) {
         while let Some(ready) = self.reactor.next_ready(FdOwner::Clients) {
             if ready.key == LISTENER_KEY {

@@ -443,6 +443,7 @@ impl RingClientTransport {
     }
 
     /// Sends queued replies as far as the ring has room.
+    #[inline]
     fn flush(&mut self, slot: usize) {
         let Some(engine) = self.engines[slot].as_mut() else { return };
         while let Some(frame) = engine.unsent_replies.front() {

@@ -101,7 +101,7 @@ impl Shard {
                 self.append_control(cx, ControlRecord::Open { floor });
             }
         }
-        if self.id == REGISTRY_SHARD {
+        if self.id == REGISTRY_SHARD && ends_here {
             self.close_epoch(cx, streams);
         }
     }
