@@ -27,6 +27,7 @@ pub(super) struct TenureFates {
 }
 
 /// Words that are read together. The writer fills the copy that readers do not use, and then switches.
+#[repr(align(64))]
 struct DoubleBuffer<const N: usize> {
     switches: AtomicUsize,
     copies: [[AtomicU64; N]; 2],

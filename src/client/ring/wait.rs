@@ -20,6 +20,9 @@ use crate::ring::wake::{self, EngineWaker};
 /// Maximum sleep before a thread checks whether the node still runs.
 pub(super) const LIVENESS_PERIOD: Duration = Duration::from_millis(20);
 
+/// Polls of a spinning thread between two readings of the clock.
+const POLLS_PER_LOOK: usize = 8;
+
 /// Maximum number of words for one `futex_waitv`.
 const WORDS_MAX: usize = 128;
 
@@ -130,7 +133,12 @@ pub(super) fn wait(rings: &mut [Attachment], signal: Option<&WakeSignal>, timeou
             return if found { WaitResult::Ready } else { WaitResult::TimedOut };
         }
         if passed < spin {
-            core::hint::spin_loop();
+            for _ in 0..POLLS_PER_LOOK {
+                if rings.iter().any(Attachment::is_ready) {
+                    break;
+                }
+                core::hint::spin_loop();
+            }
             continue;
         }
         sleep(rings, signal, (timeout - passed).min(LIVENESS_PERIOD));

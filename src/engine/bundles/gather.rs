@@ -288,3 +288,17 @@ pub(super) fn copy_parts(parts: &[&[u8]], mut into: &mut [u8]) {
     }
     assert!(into.is_empty(), "the parts of a transaction are shorter than its place");
 }
+
+/// Requests all cache lines of a value at once. A thread that finds them in another core's cache would otherwise wait
+/// for one after the other.
+#[inline]
+pub(super) fn prefetch_for_write<T>(value: &T) {
+    for offset in (0..size_of::<T>()).step_by(ALIGN_BYTES) {
+        let _line = core::ptr::from_ref(value).cast::<u8>().wrapping_add(offset);
+        #[cfg(all(target_arch = "x86_64", not(miri)))]
+        // SAFETY: the instruction is a hint, which accesses no memory.
+        unsafe {
+            core::arch::asm!("prefetchw [{}]", in(reg) _line, options(nostack, readonly, preserves_flags));
+        }
+    }
+}

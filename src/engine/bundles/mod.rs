@@ -39,7 +39,7 @@ use std::sync::{PoisonError, TryLockError};
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::gather::BundleMemory;
-use self::gather::{ClaimedPlace, GatheredBundle, Gathering, NoPlace, SealRight, copy_parts};
+use self::gather::{ClaimedPlace, GatheredBundle, Gathering, NoPlace, SealRight, copy_parts, prefetch_for_write};
 use self::pace::BundlePace;
 pub(crate) use self::pace::PaceOptions;
 use self::pool::MemoryPool;
@@ -295,6 +295,7 @@ impl<P: StreamPort> Bundler<P> {
 
     #[inline(never)]
     fn take_step(&self) {
+        self.expect_step();
         self.locked(|sender| self.step(sender));
     }
 
@@ -394,6 +395,12 @@ impl<P: StreamPort> Bundler<P> {
 impl<P: StreamPort> Bundler<P> {
     fn locked<T>(&self, action: impl FnOnce(&mut BundleSender<P>) -> T) -> T {
         action(&mut self.sender.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Begins to fetch the state of a step into this core's cache.
+    #[inline]
+    pub(crate) fn expect_step(&self) {
+        prefetch_for_write(&self.sender);
     }
 
     /// Processes outcomes, seals the open bundle if it is due, and sends what is sealed. Afterwards the sealer is woken

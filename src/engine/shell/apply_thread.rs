@@ -205,6 +205,9 @@ impl<E: Engine> ApplyThread<'_, E> {
     /// read.
     fn apply(&mut self) -> Result<(), TakeoverError> {
         let shared = self.shared;
+        if let Some(bundler) = shared.state.streams.bundled() {
+            bundler.expect_step();
+        }
         self.note_history();
         match self.replica.push_received() {
             Ok(()) => {
