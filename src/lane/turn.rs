@@ -197,6 +197,7 @@ impl<P: Platform> Lane<P> {
         if self.context.drain.is_disconnecting() {
             return self.closing_turn(now);
         }
+        let late = self.stalls.lateness(now);
         self.begin_turn(now);
 
         let mut work = self.poll_disk()?;
@@ -214,15 +215,15 @@ impl<P: Platform> Lane<P> {
             flow::run(&mut self.shards, &mut self.context, &mut self.link);
             work += self.deliver_if_any();
         }
+        if let Some(late) = late {
+            self.context.latencies.record_turn(late);
+        }
         Ok(self.end_turn(work))
     }
 
-    /// Measures how late the turn is, and collects the events of the system.
+    /// Notices a stall, and collects the events of the system.
     fn begin_turn(&mut self, now: Time) {
         self.turn_stats.begin_turn(now);
-        if let Some(late) = self.stalls.lateness(now) {
-            self.context.latencies.record_turn(late);
-        }
         if let Some(stall) = self.stalls.begin_turn(now, self.context.options.heartbeat) {
             self.extend_deadlines(stall);
         }
@@ -320,6 +321,7 @@ impl<P: Platform> Lane<P> {
         cx.latencies.end_apply(clock);
         cx.clients.send(client_transport);
         cx.latencies.end_reply(|at| (&shards[at].raft, shards[at].durable), cx.now, clock);
+        streams::release_scanned(shards, cx);
         answered
     }
 

@@ -205,6 +205,7 @@ impl Message {
 
     /// Returns whether a correct peer can send this message. Terms and indices must be within bounds, so that no sum
     /// overflows. Index 0 goes with term 0 only. Terms ascend, up to the message's own.
+    #[inline]
     pub fn is_valid(&self) -> bool {
         let term = self.term();
         let is_entry = |entry: EntryId| {

@@ -54,6 +54,7 @@ impl AppendHeader {
         self.send(follower, log, self.term, 0, effects);
     }
 
+    #[inline]
     fn send(self, follower: &mut Progress, log: &LocalLog, entries_term: Term, count: u32, effects: &mut Effects) {
         let before = log.terms().before();
         // The follower lacks entries that this log has dropped. It must begin its log where this one does.
@@ -256,6 +257,7 @@ fn is_before(follower: &Progress, log: &LocalLog) -> bool {
     follower.next() <= log.terms().before().index
 }
 
+#[inline]
 fn send_entries(
     now: Time,
     header: AppendHeader,

@@ -167,7 +167,7 @@ impl Producer {
     }
 
     /// Reserves room for a record of `len_bytes`.
-    #[inline]
+    #[inline(always)]
     pub fn reserve(&mut self, len_bytes: usize) -> Result<ReservedRecord<'_>, ReserveError> {
         if !(1..=self.len_max()).contains(&len_bytes) {
             return Err(ReserveError::InvalidLength);

@@ -39,6 +39,7 @@ impl AdaptiveTimeout {
 
     /// Records that a peer has spoken after `silence`. Ignores a silence beyond the largest timeout: that was an
     /// absence, such as a restart, and does not measure the peer's pace.
+    #[inline]
     pub fn observe(&mut self, now: Time, silence: Duration) {
         let age = now.since(self.period_began);
         if age < PERIOD && silence <= self.longest {

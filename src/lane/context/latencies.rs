@@ -3,9 +3,9 @@
 //! Each stage watches one entry at a time: the first one that is appended after it has finished with the last.
 //! Measuring therefore costs a few instructions in each turn, however many records there are.
 //!
-//! Stages that end within a turn need another reading of the clock. They measure the entry whose commit is watched, so
-//! turns without a watched entry read the clock only once. A latency is recorded after the entry's frames or replies
-//! have left.
+//! Stages that end within a turn need another reading of the clock, for which the record waits. They therefore measure
+//! an entry whose commit is watched only once in [`DETAIL_PERIOD`]. A latency is recorded after the entry's frames or
+//! replies have left.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -17,6 +17,9 @@ use crate::timing::Histogram;
 use crate::types::{EntryId, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
+/// The shortest time between two entries whose stages within a turn are measured.
+const DETAIL_PERIOD: Duration = Duration::from_micros(500);
+
 #[derive(Default)]
 pub(crate) struct Latencies {
     /// How late the lane's turns began.
@@ -25,6 +28,9 @@ pub(crate) struct Latencies {
     append: Histogram,
     apply: Histogram,
     reply: Histogram,
+    /// Whether the stages within a turn measure the entry whose commit is watched.
+    is_detailed: bool,
+    next_detail: Time,
     /// The start of the stage [`RecordStage::Queue`], if it runs.
     queued_at: Option<Time>,
     /// The last end of the stage [`RecordStage::Queue`].
@@ -81,7 +87,11 @@ impl Latencies {
     pub(crate) fn watch(&mut self, shard: usize, id: EntryId, now: Time) {
         if self.watching < self.probes.len() {
             if self.probes[1].watched.is_none() {
-                self.start_queue(now);
+                self.is_detailed = now >= self.next_detail;
+                if self.is_detailed {
+                    self.next_detail = now.plus(DETAIL_PERIOD);
+                    self.start_queue(now);
+                }
             }
             let started = self.probes.iter_mut().map(|probe| usize::from(probe.watch(shard, id, now)));
             self.watching += started.sum::<usize>();
@@ -115,7 +125,7 @@ impl Latencies {
 
     /// Ends the stage [`RecordStage::Apply`]. Call it before the replies are sent.
     pub(crate) fn end_apply(&mut self, clock: &impl Clock) {
-        if self.probes[1].watched.is_some() {
+        if self.is_detailed && self.probes[1].watched.is_some() {
             self.applied_at = clock.now();
         }
     }
@@ -149,7 +159,7 @@ impl Latencies {
             // Entries of a lost leadership may be replaced.
             if has_passed && raft.term_at(id.index) == Some(id.term) {
                 probe.latencies.record(now.since(appended_at));
-                if probe.stage == RecordStage::Commit {
+                if probe.stage == RecordStage::Commit && self.is_detailed {
                     self.apply.record(self.applied_at.since(now));
                     self.reply.record(self.replied_at.since(self.applied_at));
                 } else if probe.stage == RecordStage::Disk {

@@ -163,6 +163,7 @@ impl Outbox {
 }
 
 /// Adds as many messages as fit the frame, at least one. Returns how many.
+#[inline]
 fn fill_frame(head: &mut FrameBuilder, messages: &[PeerMessage]) -> usize {
     let mut count = 0;
     for &PeerMessage { shard, message, records_bytes } in messages {

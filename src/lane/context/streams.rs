@@ -1,6 +1,7 @@
 //! The lane's view of the node's table of watermarks, which [`crate::lane::streams`] keeps up to date.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use super::shard_set::ShardSet;
 use crate::io::Disk;
@@ -35,6 +36,8 @@ pub(crate) struct LaneStreams {
     /// Shards whose quiet subscribers lack progress, and the time from which they get it.
     pub(crate) unreported: ShardSet,
     pub(crate) next_progress: Time,
+    /// The positions of the shards whose last scan the log does not know yet.
+    pub(crate) unreleased: Vec<usize>,
     /// Reused by every turn.
     pub(crate) visited: ShardSet,
 }
@@ -55,6 +58,7 @@ impl LaneStreams {
             subscribed: ShardSet::new(shards),
             unreported: ShardSet::new(shards),
             next_progress: Time(0),
+            unreleased: Vec::with_capacity(shards),
             visited: ShardSet::new(shards),
         }
     }

@@ -65,6 +65,14 @@ pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     cx.streams = Some(streams);
 }
 
+/// Tells the log how far the last [`update`] has scanned. No reply waits for that.
+pub(crate) fn release_scanned<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
+    let Some(streams) = &mut cx.streams else { return };
+    while let Some(at) = streams.unreleased.pop() {
+        streams.release(&shards[at], &mut cx.log);
+    }
+}
+
 impl LaneStreams {
     fn scan<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let commit = shard.raft.commit();
@@ -87,7 +95,7 @@ impl LaneStreams {
             shard.stream.publish(shard.id, table);
         }
         shard.stream.reported = shard.stream.scanned.min(commit);
-        self.release(shard, &mut cx.log);
+        self.unreleased.push(shard.position);
         if shard.stream.scanned < commit {
             // More entries are in memory, or being read from the disk.
             cx.due_streams.insert(shard.position);

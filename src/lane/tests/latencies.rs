@@ -46,3 +46,14 @@ fn queue_includes_the_wait_for_room_in_the_log() {
     let later = bench.latencies(RecordStage::Queue).since(&stalled);
     assert_eq!((later.count(), later.sum_ns()), (1, 0));
 }
+
+#[test]
+fn stages_within_a_turn_measure_one_of_many_quick_commits() {
+    let mut bench = Bench::new();
+    for request in 1..=3 {
+        bench.send(ALICE, &[Request::Submit(submit(request, b"a record"))]);
+        assert_eq!(bench.run_and_receive(ALICE).len(), 1);
+    }
+    let stages = [RecordStage::Commit, RecordStage::Queue, RecordStage::Reply];
+    assert_eq!(stages.map(|stage| bench.latencies(stage).count()), [3, 1, 1]);
+}

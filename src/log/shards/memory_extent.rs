@@ -45,6 +45,7 @@ impl MemoryExtent {
     }
 
     /// Adds the next entry if it directly follows the last one and the extent has room. Returns whether it did.
+    #[inline]
     pub(in crate::log) fn try_append(&mut self, id: EntryId, place: LogPosition, len_bytes: u32) -> bool {
         let follows = !self.is_truncated
             && self.term == id.term.0

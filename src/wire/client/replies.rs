@@ -26,6 +26,7 @@ impl Reply<'_> {
     ///
     /// # Panics
     /// If another reply has a body, or the body is longer than a frame.
+    #[inline]
     pub fn encode(&self, body_bytes: usize) -> [u8; 64] {
         let has_body = matches!(self, Reply::Records { .. } | Reply::Addresses { .. } | Reply::Latencies { .. });
         assert!(body_bytes == 0 || has_body, "only records and lists have a body");
@@ -80,6 +81,7 @@ pub fn for_each_reply<'a>(frame: &'a [u8], mut each: impl FnMut(Reply<'a>)) -> R
     if body.is_empty() { Ok(()) } else { Err(DecodeError::Truncated) }
 }
 
+#[inline(always)]
 fn decode_reply_row<'a>(bytes: &[u8; 64], body: &mut &'a [u8]) -> Result<Reply<'a>, DecodeError> {
     let row: ReplyRow = bytemuck::pod_read_unaligned(bytes);
     let request = row.request;

@@ -72,6 +72,7 @@ impl Shard {
 
     /// Sends every subscriber what has changed, the end of an epoch before the status of the next one. Without
     /// `reports_progress`, quiet subscribers get no mere progress. Returns whether one of them lacks it.
+    #[inline]
     pub(crate) fn notify_subscribers<P: Platform>(
         &mut self,
         cx: &mut Context<P>,
@@ -145,6 +146,7 @@ impl Subscriber {
     }
 
     /// Sends the status if it has changed. Returns whether the client is still connected.
+    #[inline]
     fn send(&mut self, clients: &mut Clients, status: StreamStatus) -> bool {
         if self.last_sent != Some(status) {
             self.last_sent = Some(status);
