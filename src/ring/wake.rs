@@ -21,7 +21,8 @@ const PARKED_FOR_ROOM: u32 = 4;
 /// The lane has ended and no longer polls the ring.
 const GONE: u32 = 3;
 
-const ENGINE_AWAKE: u32 = 0;
+/// The engine's thread is awake, or is being woken.
+pub(crate) const ENGINE_AWAKE: u32 = 0;
 /// The engine's thread sleeps or is about to. This is the value of the futex word to wait on.
 pub const ASLEEP: u32 = 1;
 

@@ -53,6 +53,31 @@ fn replica_sleeps_without_futex_waitv() {
     assert_replica_sleeps(Engine::start("waits-unable"), seccomp::block_futex_waitv);
 }
 
+/// A busy machine only makes the sleeps fewer.
+#[test]
+fn idle_replica_does_not_poll_without_futex_waitv() {
+    let sleeps = || {
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u128>().ok())
+            .unwrap()
+    };
+    let mut engine = Engine::start("waits-idle");
+    engine.register();
+    let mut replica = replica(&engine, 9, 1 << 20);
+    let idle = thread::spawn(move || {
+        seccomp::block_futex_waitv();
+        replay_ready(&mut replica);
+        let before = sleeps();
+        replica.wait(MOMENT);
+        sleeps() - before
+    });
+    let count = idle.join().unwrap();
+    assert!(count < MOMENT.as_millis() / 5, "{count} sleeps");
+    engine.stop();
+}
+
 #[test]
 fn replica_sleeps_with_more_streams_than_futex_waitv_takes() {
     let engine = Engine::start_with("waits-many", WORDS_MAX + 2, [0, WORDS_MAX + 1].map(ShardId));

@@ -31,6 +31,7 @@ pub(crate) mod bundles;
 mod gateway;
 pub(crate) mod group;
 mod outstanding;
+mod relay;
 mod replica;
 mod requests;
 pub(crate) mod retaining;

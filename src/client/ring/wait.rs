@@ -1,11 +1,12 @@
 //! Waiting for replies in one or several rings, and waking a waiting thread.
 //!
 //! Only a sleeping thread costs a system call: a lane wakes a thread only if it has marked itself as sleeping. A thread
-//! with several rings sleeps on all of them at once (`futex_waitv`).
+//! with several rings sleeps on all of them at once (`futex_waitv`). Before Linux 5.16 it sleeps on the first ring, and
+//! each further ring has a [`WakeRelay`].
 
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use core::time::Duration;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use rustix::io::Errno;
@@ -13,6 +14,7 @@ use rustix::thread::futex;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::Attachment;
+use super::relay::WakeRelay;
 use crate::os::fork::ForkGeneration;
 use crate::ring::EngineEnd;
 use crate::ring::wake::{self, EngineWaker};
@@ -26,8 +28,8 @@ const POLLS_PER_LOOK: usize = 8;
 /// Maximum number of words for one `futex_waitv`.
 const WORDS_MAX: usize = 128;
 
-/// Maximum sleep of a thread that cannot sleep on all its rings. Either the kernel has no `futex_waitv` (before Linux
-/// 5.16), or there are more than [`WORDS_MAX`] rings.
+/// Maximum sleep of a thread that cannot sleep on all its rings. Either there are more than [`WORDS_MAX`] rings, or the
+/// system has neither `futex_waitv` nor a thread for a relay.
 const POLL_PERIOD: Duration = Duration::from_millis(1);
 
 /// The function that [`replace_sleep`] has set.
@@ -59,7 +61,9 @@ struct WakeState {
     is_woken: AtomicBool,
     /// The ring on whose word the thread sleeps; any one of several rings. Changes on reattachment.
     ring: Mutex<Option<EngineWaker>>,
-    /// In a forked child, a missing thread may hold the lock of `ring`.
+    /// The relays of the further rings, in their order. Empty while `futex_waitv` works.
+    relays: Mutex<Vec<WakeRelay>>,
+    /// In a forked child, a missing thread may hold the locks.
     generation: ForkGeneration,
 }
 
@@ -86,12 +90,34 @@ impl WakeSignal {
         signal
     }
 
-    /// Sets the ring on whose word the thread sleeps.
+    /// Sets the ring on whose word the thread sleeps. Call it after any of the thread's rings has been replaced.
     pub(super) fn set_ring(&self, ring: Option<&Attachment>) {
         if self.0.generation.is_inherited() {
             return;
         }
         *self.0.ring.lock().unwrap_or_else(PoisonError::into_inner) = ring.map(|ring| ring.end.waker());
+        self.relays().clear();
+    }
+
+    fn relays(&self) -> MutexGuard<'_, Vec<WakeRelay>> {
+        self.0.relays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sleeps until any of several rings wakes the thread. Returns false if the system cannot do that.
+    fn sleep_on_all(&self, rings: &[Attachment], timeout: Duration) -> bool {
+        if self.0.generation.is_inherited() {
+            return false;
+        }
+        let mut relays = self.relays();
+        if relays.is_empty() && sleep_on_any(rings, timeout) {
+            return true;
+        }
+        for ring in rings.iter().skip(1 + relays.len()) {
+            let Ok(relay) = WakeRelay::start(&ring.end, &rings[0].end) else { return false };
+            relays.push(relay);
+        }
+        sleep_on_one(&rings[0].end, timeout);
+        true
     }
 
     pub(super) fn waker(&self) -> ThreadWaker {
@@ -160,8 +186,16 @@ fn sleep(rings: &[Attachment], signal: Option<&WakeSignal>, timeout: Duration) {
             // There is no ring to sleep on. The next iteration sees a wake-up.
             [] => std::thread::park_timeout(timeout.min(POLL_PERIOD)),
             [ring] => sleep_on_one(&ring.end, timeout),
-            _ if here.len() < rings.len() => sleep_on_any(here, timeout.min(POLL_PERIOD)),
-            _ => sleep_on_any(here, timeout),
+            [first, ..] => {
+                let has_slept = match signal {
+                    Some(signal) if here.len() == rings.len() => signal.sleep_on_all(here, timeout),
+                    _ => sleep_on_any(here, timeout.min(POLL_PERIOD)),
+                };
+                if !has_slept {
+                    // A [`ThreadWaker`] wakes the first ring's word.
+                    sleep_on_one(&first.end, timeout.min(POLL_PERIOD));
+                }
+            }
         }
     }
     here.iter().for_each(|ring| ring.end.leave_sleep());
@@ -186,7 +220,8 @@ pub fn replace_sleep(sleep: fn(&AtomicU32, Option<Duration>)) {
     let _ = REPLACED_SLEEP.set(sleep);
 }
 
-fn sleep_on_any(rings: &[Attachment], timeout: Duration) {
+/// Sleeps with `futex_waitv`. Returns false if the system lacks or forbids that call.
+fn sleep_on_any(rings: &[Attachment], timeout: Duration) -> bool {
     let mut words = [futex::Wait::new(); WORDS_MAX];
     for (word, ring) in words.iter_mut().zip(rings) {
         let address: *const _ = ring.end.sleep_word();
@@ -198,11 +233,7 @@ fn sleep_on_any(rings: &[Attachment], timeout: Duration) {
     let until = now.checked_add(timespec(timeout)).unwrap_or(now);
     let woken =
         futex::waitv(&words[..rings.len()], futex::WaitvFlags::empty(), Some(&until), futex::ClockId::Monotonic);
-    match woken {
-        Ok(_) | Err(Errno::AGAIN | Errno::INTR | Errno::TIMEDOUT) => {}
-        // A [`ThreadWaker`] wakes the first ring's word.
-        Err(_) => sleep_on_one(&rings[0].end, timeout.min(POLL_PERIOD)),
-    }
+    matches!(woken, Ok(_) | Err(Errno::AGAIN | Errno::INTR | Errno::TIMEDOUT))
 }
 
 fn timespec(duration: Duration) -> Timespec {
