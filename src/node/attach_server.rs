@@ -26,12 +26,15 @@ use rustix::net::{
 use super::roster::Roster;
 use super::settings::encode_settings;
 use super::store::founding::SharedFounding;
+use crate::config::Config;
 use crate::limits::ATTACHMENTS_MAX;
 use crate::logging::{Level, log};
+use crate::os::affinity::parse_list;
 use crate::os::fork;
 use crate::ring::attach::AttachPoint;
-use crate::ring::transport::{AttachGuard, RingUser};
+use crate::ring::transport::{AttachGuard, AttachQueue, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
+use crate::types::LaneId;
 use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, NodeGreeting, encode_reply};
 use crate::wire::node_settings::SETTINGS_QUESTION;
 
@@ -73,6 +76,21 @@ struct AttachConnection {
     connected_at: Instant,
     /// Set once the hello has arrived, and filled once the engine is attached. Dropping it detaches the engine.
     guard: Option<Arc<OnceLock<AttachGuard>>>,
+}
+
+/// Creates the attach point of a node, with a queue for each lane.
+pub(super) fn attach_point(config: &Config, queues: &[AttachQueue], ring_bytes_max: usize) -> AttachPoint {
+    let numa_node = |lane| numa_node_of("/sys/devices/system/node".as_ref(), config.core_of(LaneId(lane))?);
+    AttachPoint::new(config.cluster_id(), config.shards, queues.to_vec(), ring_bytes_max, config.checkpoints())
+        .with_bundles(config.engine.bundles)
+        .with_numa_nodes((0..config.lanes).map(numa_node))
+}
+
+/// Returns the NUMA node of a core, from the kernel's directory of nodes. `None` on a machine with one node.
+fn numa_node_of(directory: &Path, core: usize) -> Option<usize> {
+    let list = |name: &str| parse_list(&std::fs::read_to_string(directory.join(name)).unwrap_or_default());
+    let nodes = Some(list("online")).filter(|nodes| nodes.len() > 1)?;
+    nodes.into_iter().find(|node| list(&format!("node{node}/cpulist")).contains(&core))
 }
 
 impl AttachListener {
@@ -320,7 +338,8 @@ fn attach_engine(
         log(Level::Warning, format_args!("cannot attach an engine: {what}: {error}"));
         AttachRejection::System
     };
-    let (region, memory) = shared::create_for(hello.session, sizes).map_err(|error| failed("memory", error))?;
+    let created = shared::create_for(hello.session, sizes, attach_point.numa_node(hello.shard));
+    let (region, memory) = created.map_err(|error| failed("memory", error))?;
     let queue = attach_point.queue(hello.shard);
     let event = queue.waker().descriptor().map_err(|error| failed("the lane's eventfd", error))?;
     // A process of another container has the id 0 here.
@@ -354,4 +373,24 @@ fn send_welcome(
         SendFlags::NOSIGNAL,
     )?;
     Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn core_has_a_numa_node_only_among_several() {
+        let directory = crate::support::temp_dir();
+        let path = directory.path();
+        for (node, cores) in [("node0", "0-1,4\n"), ("node2", "2-3\n")] {
+            std::fs::create_dir(path.join(node)).unwrap();
+            std::fs::write(path.join(node).join("cpulist"), cores).unwrap();
+        }
+        for (online, expected) in [("0\n", [None; 3]), ("0,2\n", [Some(2), Some(0), None])] {
+            std::fs::write(path.join("online"), online).unwrap();
+            assert_eq!([3, 4, 5].map(|core| numa_node_of(path, core)), expected);
+        }
+    }
 }

@@ -186,14 +186,7 @@ impl Node {
             supervisor.checkpoints = Some(threads.map_err(failed)?);
         }
         let stopper = supervisor.stopper.clone();
-        let attach_point = AttachPoint::new(
-            config.cluster_id(),
-            config.shards,
-            stopper.attach_queues.to_vec(),
-            budget.ring_bytes,
-            config.checkpoints(),
-        )
-        .with_bundles(config.engine.bundles);
+        let attach_point = attach_server::attach_point(&config, &stopper.attach_queues, budget.ring_bytes);
         if let Some(listener) = engine_listener {
             let server = listener.serve(attach_point.clone(), supervisor.data_dir.peers.founding.clone(), &roster);
             supervisor.attach_server = Some(server.map_err(socket_failed)?);

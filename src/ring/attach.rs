@@ -27,6 +27,8 @@ pub struct AttachPoint {
     checkpoints: PathBuf,
     /// Whether the cluster has `engine.bundles`. `None` for a lane that runs without a node.
     has_bundles: Option<bool>,
+    /// The NUMA node of each lane, if its rings should prefer one.
+    numa_nodes: Arc<[Option<usize>]>,
     session_table: Arc<Mutex<SessionTable>>,
     generation: ForkGeneration,
 }
@@ -108,6 +110,7 @@ impl AttachPoint {
             ring_bytes_max,
             checkpoints,
             has_bundles: None,
+            numa_nodes: Arc::default(),
             session_table,
             generation: ForkGeneration::current(),
         }
@@ -117,6 +120,17 @@ impl AttachPoint {
     #[cfg(feature = "node")]
     pub(crate) fn with_bundles(self, has_bundles: bool) -> AttachPoint {
         AttachPoint { has_bundles: Some(has_bundles), ..self }
+    }
+
+    /// Returns an attach point whose rings prefer these NUMA nodes, one for each lane.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_numa_nodes(self, numa_nodes: impl Iterator<Item = Option<usize>>) -> AttachPoint {
+        AttachPoint { numa_nodes: numa_nodes.collect(), ..self }
+    }
+
+    /// Returns the NUMA node for the rings of a shard.
+    pub(crate) fn numa_node(&self, shard: ShardId) -> Option<usize> {
+        *self.numa_nodes.get(usize::from(shard.lane(self.queues.len() as u16).0))?
     }
 
     #[cfg(test)]
@@ -154,7 +168,7 @@ impl AttachPoint {
     ) -> Result<AttachedRings, AttachError> {
         self.generation.check().map_err(AttachError::inherited)?;
         let lock = self.lock_session(shard, session, sizes).map_err(AttachError::Rejected)?;
-        let (end, lane_end) = super::pair(super::shared::allocate_for(session, sizes));
+        let (end, lane_end) = super::pair(super::shared::allocate_for(session, sizes, self.numa_node(shard)));
         let name = format!("session {session:#x} at shard {shard}, in this process");
         let guard = self.enqueue(shard, lane_end, user, name, lock).map_err(AttachError::Rejected)?;
         Ok(AttachedRings { end, waker: self.queue(shard).waker().clone(), guard })

@@ -55,9 +55,12 @@ const _: () = assert!(word::APPLY_TRACE + 128 <= CONTROL_BYTES);
 
 /// The memory of one attachment. It is released when its last user drops it.
 pub struct RingRegion {
-    base: NonNull<u8>,
-    sizes: RingSizes,
+    pub(super) base: NonNull<u8>,
+    pub(super) sizes: RingSizes,
     release: unsafe fn(NonNull<u8>, usize),
+    /// Whether this mapping lacks pages, and no thread has undertaken to add them.
+    #[cfg(feature = "client")]
+    pub(super) is_sparse: core::sync::atomic::AtomicBool,
     #[cfg(all(loom, test))]
     shadow: Shadow,
 }
@@ -106,6 +109,8 @@ impl RingRegion {
             base,
             sizes,
             release,
+            #[cfg(feature = "client")]
+            is_sparse: false.into(),
             #[cfg(all(loom, test))]
             shadow: Shadow {
                 half_words: Default::default(),

@@ -105,6 +105,12 @@ impl Attachment {
         Err(AttachError::System { action: "cannot continue with the node".to_owned(), error })
     }
 
+    /// Gives the rings all their pages, unless they have them.
+    #[inline]
+    pub(crate) fn populate(&self) {
+        self.end.populate();
+    }
+
     /// Allocates the memory for this number of outstanding requests.
     pub(crate) fn reserve_requests(&mut self, count: usize) {
         self.outstanding.reserve(count);

@@ -83,6 +83,11 @@ impl RecordWriter {
         ENTRY_PAYLOAD_BYTES_MAX.min(self.end.submits.len_max() - REQUEST_ROW_BYTES)
     }
 
+    /// Gives the rings all their pages, unless they have them.
+    pub(crate) fn populate(&self) {
+        self.end.populate();
+    }
+
     /// Makes room for the next record. Returns false if there is none. The other calls need that room.
     #[inline]
     pub(crate) fn make_room(&mut self, len_bytes: usize) -> bool {

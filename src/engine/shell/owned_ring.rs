@@ -133,7 +133,7 @@ impl RingOwner {
         if self.writer().make_room(len_bytes) { Ok(()) } else { Err(SubmitRefusal::Busy) }
     }
 
-    /// Attaches again if the node has restarted since the last tenure.
+    /// Attaches again if the node has restarted since the last tenure. Gives a new ring its pages.
     fn renew_ring(&mut self, shared: &SharedTakeover, epoch: Epoch) -> Result<(), SubmitRefusal> {
         if lock(&shared.state.ledger).granted != Some(epoch) {
             return Err(SubmitRefusal::NotLeading);
@@ -149,6 +149,7 @@ impl RingOwner {
             });
             self.writer = Some(attached?);
         }
+        self.writer().populate();
         self.checked_in = Some(epoch);
         Ok(())
     }

@@ -52,7 +52,10 @@ impl StreamPort for RingPort {
         let ring = self.0.as_mut()?.for_shard(stream);
         let request = match record {
             [] => ring.report_idle(stamp),
-            _ => ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum),
+            _ => {
+                ring.populate();
+                ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum)
+            }
         };
         request.ok().map(|request| request.0)
     }

@@ -425,6 +425,9 @@ impl RingClientTransport {
                 self.disconnect(slot, format_args!("a record is shorter than a request header"));
                 break;
             };
+            if engine.end.region.is_sparse() && !payload.is_empty() {
+                self.reaper.populate(&engine.end.region);
+            }
             // Copied once, because the engine may still write to it.
             let mut row = [0; 64];
             head.copy_to(&mut row[..REQUEST_ROW_BYTES]);

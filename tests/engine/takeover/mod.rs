@@ -33,6 +33,7 @@ mod many_streams;
 mod moments;
 mod origins;
 mod owned;
+mod pages;
 mod process;
 mod reads;
 mod saves;
