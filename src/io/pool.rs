@@ -72,7 +72,11 @@ impl BufferPool {
     /// Creates a pool of zeroed chunks of [`crate::limits::CHUNK_BYTES`], aligned to
     /// [`crate::limits::BLOCK_BYTES_MAX`].
     pub fn new(chunks: usize) -> BufferPool {
-        let regions = (0..chunks).map(ChunkMemory::allocate).collect::<Vec<_>>();
+        let mut bases: Vec<_> =
+            (0..chunks).map(|_| pages::allocate().unwrap_or_else(|| handle_alloc_error(LAYOUT))).collect();
+        bases.sort_unstable();
+        // SAFETY: each address has just been allocated, and is used once.
+        let regions = (0..chunks).map(|index| unsafe { ChunkMemory::adopt(bases[index], index) }).collect();
         BufferPool { chunks: Arc::new(ChunkList(regions)) }
     }
 
@@ -104,14 +108,12 @@ impl BufferPool {
     /// complies, because it never writes to an appended record again.
     pub unsafe fn slice_ref(&self, bytes: &[u8]) -> Option<Slice> {
         let begin = bytes.as_ptr().addr();
-        let at = self.chunks.0.iter().find_map(|&region| {
-            // SAFETY: the pool's own bit keeps every region of its list allocated until the list is dropped.
-            let base = unsafe { region.as_ref() }.base.addr().get();
-            let offset = begin.checked_sub(base)?;
-            bytes.len().checked_add(offset).filter(|&end| end <= CHUNK_BYTES)?;
-            Some((region, offset))
-        });
-        let (region, offset) = at?;
+        // SAFETY: the pool's own bit keeps every region of its list allocated until the list is dropped.
+        let base_of = |region: &NonNull<ChunkMemory>| unsafe { region.as_ref() }.base.addr().get();
+        let after = self.chunks.0.partition_point(|region| base_of(region) <= begin);
+        let region = *self.chunks.0[..after].last()?;
+        let offset = begin - base_of(&region);
+        bytes.len().checked_add(offset).filter(|&end| end <= CHUNK_BYTES)?;
         // SAFETY: as above. The lender of `bytes` holds the region, so the count does not drop to the pool's bit alone.
         let holders = unsafe { &region.as_ref().holders };
         let before = holders.fetch_add(1, Ordering::Relaxed);
@@ -275,8 +277,11 @@ struct ChunkMemory {
 }
 
 impl ChunkMemory {
-    fn allocate(index: usize) -> NonNull<ChunkMemory> {
-        let Some(base) = pages::allocate() else { handle_alloc_error(LAYOUT) };
+    /// Takes over the memory at `base`.
+    ///
+    /// # Safety
+    /// `base` must come from [`pages::allocate`], and must have no other user.
+    unsafe fn adopt(base: NonNull<u8>, index: usize) -> NonNull<ChunkMemory> {
         // SAFETY: the allocation is CHUNK_BYTES long, and nobody else has its address. Writing the zeros also makes the
         // system provide the pages now, and not in the middle of a turn.
         unsafe { base.as_ptr().write_bytes(0, CHUNK_BYTES) };
@@ -294,7 +299,7 @@ impl ChunkMemory {
             return;
         }
         fence(Ordering::Acquire);
-        // SAFETY: the count is zero, so this was the last holder. `allocate` leaked the box, and took the pages.
+        // SAFETY: the count is zero, so this was the last holder. `adopt` leaked the box, and took the pages.
         unsafe {
             let region = Box::from_raw(this.as_ptr());
             pages::free(region.base);
@@ -374,6 +379,7 @@ mod pages {
     }
 }
 
+/// The chunks of a pool, in the order of their addresses.
 struct ChunkList(Vec<NonNull<ChunkMemory>>);
 
 // SAFETY: the list never changes, and its regions are counted atomically.
@@ -466,6 +472,18 @@ mod tests {
         assert_eq!((&*held, pool.available()), (&b"aid"[..], 1));
         drop(held);
         assert_eq!(pool.available(), 2);
+    }
+
+    #[test]
+    fn bytes_are_found_at_both_ends_of_every_chunk() {
+        let pool = BufferPool::new(5);
+        for chunk in [(); 5].map(|()| pool.acquire().unwrap()) {
+            for bytes in [&chunk.spare()[..1], &chunk.spare()[CHUNK_BYTES - 1..]] {
+                // SAFETY: nobody writes to the chunk.
+                let held = unsafe { pool.slice_ref(bytes) }.unwrap();
+                assert_eq!((held.chunk_index(), held.as_ptr()), (chunk.chunk_index(), bytes.as_ptr()));
+            }
+        }
     }
 
     /// Regression: a link read a record in place while the log appended the next one. A `&mut` to the whole spare room
