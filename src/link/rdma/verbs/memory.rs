@@ -11,6 +11,10 @@ use crate::io::pool::BufferPool;
 
 const PAGE_BYTES: usize = 4096;
 
+/// `IBV_ACCESS_RELAXED_ORDERING`: the device may place bytes in any order, which some processors need for the line
+/// rate. A completion still follows all bytes of its message, and the link reads a slot only after its completion.
+const RELAXED_ORDERING: u32 = 1 << 20;
+
 /// The protection domain that a queue pair and its memory must share.
 #[derive(Debug)]
 pub(in super::super) struct ProtectionDomain {
@@ -105,8 +109,11 @@ impl ProtectionDomain {
     ) -> Result<MemoryRegion, VerbError> {
         let access = sys::ibv_access_flags::IBV_ACCESS_LOCAL_WRITE.0;
         // SAFETY: the domain exists; the memory has this length, and the region keeps it alive.
-        let raw = unsafe { sys::ibv_reg_mr(self.raw(), base.cast(), len_bytes, access as i32) };
-        let raw = NonNull::new(raw).ok_or_else(|| VerbError::last("ibv_reg_mr"))?;
+        let register =
+            |flags| NonNull::new(unsafe { sys::ibv_reg_mr(self.raw(), base.cast(), len_bytes, flags as i32) });
+        // An old library or driver rejects the flag instead of ignoring it.
+        let raw = [access | RELAXED_ORDERING, access].into_iter().find_map(register);
+        let raw = raw.ok_or_else(|| VerbError::last("ibv_reg_mr"))?;
         Ok(MemoryRegion { raw, domain: Arc::clone(self), memory: Some(memory) })
     }
 }
