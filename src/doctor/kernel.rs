@@ -42,13 +42,21 @@ pub(super) fn io_uring(machine: &Machine, features: &Features, report: &mut Repo
     let flavour = match &features.completion_mode {
         Ok(flavour) => *flavour,
         Err(why) => {
-            let switch = match machine.number("proc/sys/kernel/io_uring_disabled") {
+            let has_selinux = machine.number("sys/fs/selinux/enforce") == Some(1);
+            let mut switch = match machine.number("proc/sys/kernel/io_uring_disabled") {
+                Some(0) if has_selinux => {
+                    "allow io_uring_setup, io_uring_enter and io_uring_register in any seccomp filter".to_owned()
+                }
                 Some(0) => "no sysctl disables it, so a seccomp filter forbids it: allow io_uring_setup, \
                             io_uring_enter and io_uring_register in the container's profile"
                     .to_owned(),
                 Some(_) => "sysctl kernel.io_uring_disabled=0".to_owned(),
                 None => "use Linux 6.1 or later".to_owned(),
             };
+            if has_selinux {
+                switch +=
+                    "; SELinux is enforcing and may deny io_uring, too: ausearch -m avc -ts recent shows its denials";
+            }
             return report.missing(topic, format!("{why}; nodes use the blocking disk and epoll instead"), switch);
         }
     };

@@ -304,6 +304,10 @@ fn kernel_findings_have_advice() {
     );
     off.put("proc/sys/kernel/io_uring_disabled", "0");
     expect(&report_of(&off, none()), Rating::Missing, "forbidden", "seccomp");
+    for enforce in ["0", "1"] {
+        off.put("sys/fs/selinux/enforce", enforce);
+        assert_eq!(report_of(&off, none()).advice.unwrap().contains("SELinux"), enforce == "1");
+    }
     expect(&report_of(&off, features(Ok("COOP_TASKRUN"), false, Ok(()))), Rating::Suboptimal, "COOP_TASKRUN", "6.1");
     let short = features(Ok("SINGLE_ISSUER and DEFER_TASKRUN"), true, Err("ENOMEM"));
     expect(&report_of(&off, short), Rating::Suboptimal, "ENOMEM", "memlock");
