@@ -229,3 +229,29 @@ fn children_with_equal_process_ids_draw_different_sessions() {
     let [first, second] = files.map(|file| std::fs::read_to_string(file).unwrap());
     assert_ne!(first, second);
 }
+
+/// Makes every fork of this program slow. A handler that is registered before the library's handlers runs between them.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static SLOW_FORKS: extern "C" fn() = {
+    extern "C" fn delay() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    extern "C" fn register() {
+        // SAFETY: the handler does not unwind.
+        unsafe { libc::pthread_atfork(None, Some(delay), None) };
+    }
+    register
+};
+
+#[test]
+fn embedded_node_logs_a_long_fork() {
+    let _node = start_node("forks-long", false);
+    let (sender, lines) = std::sync::mpsc::channel();
+    plimsoll::node::set_log_sink(Some(Box::new(move |_, line| drop(sender.send(line.to_string())))));
+    wait_for("the warning", || {
+        in_child((), |()| {});
+        lines.try_iter().any(|line| line.contains("a fork of this process took"))
+    });
+    plimsoll::node::set_log_sink(None);
+}

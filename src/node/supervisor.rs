@@ -26,6 +26,7 @@ use crate::kafka::Gateway;
 use crate::logging::{Level, flush_log, log};
 use crate::metrics::LaneMetrics;
 use crate::os::affinity::CoreReservation;
+use crate::os::fork;
 use crate::ring::transport::AttachQueue;
 use crate::types::{LaneId, Members};
 use crate::watermark::table::WatermarkTable;
@@ -38,6 +39,9 @@ const RAISE_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Pause between two checks that the data directory exists.
 const PRESENCE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Milliseconds from which a fork of the node's process is logged.
+const LONG_FORK_MS: u64 = 10;
 
 /// The lanes of a node, and the resources that they use. Dropping it stops the lanes and waits for their end.
 #[derive(Debug)]
@@ -155,6 +159,8 @@ impl Supervisor {
 
     /// Continues on its own thread, which ends with the last lane.
     pub(super) fn spawn(mut self) -> io::Result<JoinHandle<Result<(), NodeError>>> {
+        // An earlier fork has delayed no commit of this node.
+        fork::take_longest_ms();
         crate::os::thread::spawn("supervisor", move || self.run())
     }
 
@@ -170,6 +176,7 @@ impl Supervisor {
                     Ok(event) => event,
                     Err(RecvTimeoutError::Timeout) => {
                         self.data_dir.check_presence();
+                        report_long_fork();
                         if Instant::now() >= raise_at {
                             self.raise_incarnation();
                             raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
@@ -216,6 +223,17 @@ impl Supervisor {
             );
             log(Level::Warning, failed);
         }
+    }
+}
+
+fn report_long_fork() {
+    let fork_ms = fork::take_longest_ms();
+    if fork_ms >= LONG_FORK_MS {
+        let advice = "run the node in a process of its own, and attach the engine through engine.socket";
+        log(
+            Level::Warning,
+            format_args!("a fork of this process took {fork_ms} ms, and may have stalled the lanes; {advice}"),
+        );
     }
 }
 

@@ -17,8 +17,10 @@ mod gate;
 mod mappings;
 mod statics;
 
-use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use core::cell::Cell;
+use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::io;
+use std::time::Instant;
 
 #[cfg(feature = "node")]
 pub(crate) use self::descriptors::poll_accepted;
@@ -32,6 +34,21 @@ pub(crate) const INHERITED: &str =
 
 /// Number of forks between the first process that used the library and this process.
 static FORKS: AtomicU32 = AtomicU32::new(0);
+
+/// Milliseconds of the longest fork that has not been reported.
+static LONGEST_FORK_MS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// Time at which this thread's fork has begun.
+    static FORK_BEGUN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Returns the milliseconds of the longest fork since the last call. The handlers log nothing themselves, because a
+/// signal handler may fork.
+#[cfg(feature = "node")]
+pub(crate) fn take_longest_ms() -> u64 {
+    LONGEST_FORK_MS.swap(0, Ordering::Relaxed)
+}
 
 /// Identifies the process in which a value was created, among that process and its descendants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +94,14 @@ fn register_handlers() {
 
 extern "C" fn before_fork() {
     gate::begin_fork();
+    FORK_BEGUN.set(Some(Instant::now()));
 }
 
 extern "C" fn in_parent() {
     gate::end_fork();
+    if let Some(begun) = FORK_BEGUN.take() {
+        LONGEST_FORK_MS.fetch_max(begun.elapsed().as_millis() as u64, Ordering::Relaxed);
+    }
 }
 
 extern "C" fn in_child() {
