@@ -5,13 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::medium::{Medium, OpenSegment, OpenSegments};
+use super::schedule::ZeroSchedule;
 use super::segment_worker::{Job, SegmentOrder, SegmentWorker};
 use crate::io::{DiskError, DiskEvent, DiskRead, DiskWrite, SegmentId};
 use crate::os::reactor::Waker;
-
-/// Divisor of the segment size. Once this part of the last segment is written, the next one is created without pauses.
-/// Otherwise a lane that writes so fast would have to wait for it.
-const URGENT_DIVISOR: u64 = 4;
 
 #[derive(Debug)]
 pub(super) struct DiskCommon {
@@ -22,8 +19,10 @@ pub(super) struct DiskCommon {
     pub(super) creator: SegmentWorker,
     /// Opens segments for [`DiskCommon::next_opened`].
     pub(super) opener: SegmentWorker,
-    last_requested: Option<SegmentId>,
-    last_written: Option<SegmentId>,
+    /// Set while a zeroed segment is being created.
+    schedule: Option<ZeroSchedule>,
+    /// The highest position of a write, as a [`ZeroSchedule`] counts.
+    last_written: Option<u64>,
 }
 
 impl DiskCommon {
@@ -32,16 +31,7 @@ impl DiskCommon {
         let creator = SegmentWorker::new(Job::Create, Arc::clone(&medium), waker.clone())?;
         let opener = SegmentWorker::new(Job::Open, Arc::clone(&medium), waker)?;
         let (open, events) = (OpenSegments::new(), VecDeque::new());
-        Ok(DiskCommon {
-            medium,
-            open,
-            events,
-            is_failed: false,
-            creator,
-            opener,
-            last_requested: None,
-            last_written: None,
-        })
+        Ok(DiskCommon { medium, open, events, is_failed: false, creator, opener, schedule: None, last_written: None })
     }
 
     /// Returns the next segment that `opener` has opened. If one does not open, the disk fails.
@@ -84,12 +74,12 @@ impl DiskCommon {
 
     pub(super) fn create_segment(&mut self, segment: SegmentId, old: Option<SegmentId>) {
         if !self.is_failed {
-            self.last_requested = Some(segment);
             if let Some(old) = old {
                 self.open.close(old);
             }
-            let is_early = self.last_written.is_some_and(|last| segment.0 > last.0 + 1);
-            self.creator.start(SegmentOrder { segment, old }, is_early);
+            let schedule = ZeroSchedule::new(segment, self.medium.segment_bytes(), self.last_written);
+            self.creator.start(SegmentOrder { segment, old }, schedule.is_early);
+            self.schedule = old.is_none().then_some(schedule);
         }
     }
 
@@ -104,6 +94,7 @@ impl DiskCommon {
     pub(super) fn next_created(&mut self) -> Option<Arc<OpenSegment>> {
         loop {
             let (segment, outcome) = self.creator.next_result()?;
+            self.schedule = None;
             match outcome {
                 Ok(file) => {
                     let open = self.open.insert(segment, file);
@@ -119,16 +110,33 @@ impl DiskCommon {
         }
     }
 
-    /// Checks a write: whole blocks within the segment, from aligned memory. May make the next segment urgent.
+    /// Checks a write: whole blocks within the segment, from aligned memory.
     pub(super) fn begin_write(&mut self, write: &DiskWrite) {
-        self.last_written = self.last_written.max(Some(write.segment));
-        let is_last = self.last_requested == Some(SegmentId(write.segment.0 + 1));
-        if is_last && write.offset >= self.medium.segment_bytes() / URGENT_DIVISOR {
-            self.creator.pacing.is_urgent.store(true, Ordering::Relaxed);
-        }
+        self.last_written = self.last_written.max(Some(self.position_of(write)));
         self.check_place(write.offset, write.bytes.len());
         let block = self.medium.block_bytes();
         assert!(write.bytes.as_ptr().addr().is_multiple_of(block), "a write's memory is aligned to the block");
+    }
+
+    fn position_of(&self, write: &DiskWrite) -> u64 {
+        write.segment.0.wrapping_mul(self.medium.segment_bytes()).wrapping_add(write.offset)
+    }
+
+    /// Speeds up the creation of a segment as far as this write requires. Returns whether the write must wait.
+    #[inline]
+    pub(super) fn pace(&mut self, write: &DiskWrite) -> bool {
+        let position = self.position_of(write);
+        let Some(schedule) = &mut self.schedule else { return false };
+        let end = position.saturating_add(write.bytes.len() as u64);
+        if end > schedule.urgent_at {
+            self.creator.hurry();
+        }
+        if matches!(*self.medium, Medium::Files(_)) {
+            return false;
+        }
+        let required_bytes = schedule.required_bytes(position);
+        self.creator.demand(schedule.due_bytes(end));
+        self.creator.pacing.zeroed_bytes.load(Ordering::SeqCst) < required_bytes
     }
 
     /// Checks a read: whole blocks within the segment, into aligned memory that is long enough.

@@ -117,7 +117,7 @@ impl AlignedBuffer {
 pub(super) fn in_pieces(
     len_bytes: u64,
     piece_bytes: u64,
-    pause: &mut dyn FnMut(Duration) -> bool,
+    pause: &mut dyn FnMut(Duration, u64) -> bool,
     mut piece: impl FnMut(u64, u64) -> io::Result<()>,
 ) -> io::Result<bool> {
     /// Longest pause.
@@ -128,7 +128,7 @@ pub(super) fn in_pieces(
         let begun = std::time::Instant::now();
         piece(offset, wanted)?;
         offset += wanted;
-        if !pause(begun.elapsed().min(PAUSE_MAX)) {
+        if !pause(begun.elapsed().min(PAUSE_MAX), offset) {
             return Ok(false);
         }
     }
@@ -188,12 +188,12 @@ mod tests {
     #[test]
     fn pieces_cover_a_range_until_pause_returns_false() {
         let mut seen = Vec::new();
-        let whole = in_pieces(10, 4, &mut |_| true, |offset, len| {
+        let whole = in_pieces(10, 4, &mut |_, _| true, |offset, len| {
             seen.push((offset, len));
             Ok(())
         });
         assert!(whole.unwrap());
         assert_eq!(seen, [(0, 4), (4, 4), (8, 2)]);
-        assert!(!in_pieces(10, 4, &mut |_| false, |_, _| Ok(())).unwrap());
+        assert!(!in_pieces(10, 4, &mut |_, _| false, |_, _| Ok(())).unwrap());
     }
 }

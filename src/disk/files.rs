@@ -171,7 +171,8 @@ impl SegmentDirectory {
         }
         // The device zeroes the blocks itself if it can. Errors that matter occur again in the second attempt.
         let is_zeroed = rustix::fs::fallocate(&file, WRITE_ZEROES, 0, self.segment_bytes).is_ok();
-        let pace = if is_zeroed { pause(Duration::ZERO) } else { self.fill_with_zeros(&file, pause)? };
+        let pace =
+            if is_zeroed { pause(Duration::ZERO, self.segment_bytes) } else { self.fill_with_zeros(&file, pause)? };
         if pace == Pace::Stop {
             return Ok(None);
         }
@@ -197,8 +198,8 @@ impl SegmentDirectory {
         let mut zeros = AlignedBuffer::zeroed(ZERO_PIECE_BYTES);
         // Reserved space reads as zeros, too, but the filesystem flushes its block table after each first write.
         // That costs a lane less than waiting for zeros, which use as much of the disk as its own writes.
-        let mut continues = |fair| {
-            pace = pause(fair);
+        let mut continues = |fair, zeroed_bytes| {
+            pace = pause(fair, zeroed_bytes);
             pace == Pace::Continue || pace == Pace::Hurry && !is_reserved
         };
         in_pieces(self.segment_bytes, ZERO_PIECE_BYTES as u64, &mut continues, |offset, piece| {
@@ -373,7 +374,7 @@ mod tests {
                 directory.disable_direct_io(&mut notes);
                 assert!(notes.last().unwrap().contains("does not support direct writes"));
             }
-            let file = directory.create(segment, &mut |_| Pace::Continue).unwrap().unwrap();
+            let file = directory.create(segment, &mut |_, _| Pace::Continue).unwrap().unwrap();
             let flags = rustix::fs::fcntl_getfl(&file).unwrap().bits() as i32;
             assert_eq!(flags & libc::O_DIRECT != 0, is_direct);
             // Durable data without the file's times: `O_SYNC` would add a journal write each time.
@@ -381,14 +382,14 @@ mod tests {
             file.write_all_at(AlignedBuffer::zeroed(4096).bytes(), 4096).unwrap();
         }
         // Without zeros, if the lane needs the segment and the filesystem can reserve space.
-        let urgent = directory.create(SegmentId(2), &mut |_| Pace::Hurry).unwrap().unwrap();
+        let urgent = directory.create(SegmentId(2), &mut |_, _| Pace::Hurry).unwrap().unwrap();
         let mut content = AlignedBuffer::zeroed(1 << 20);
         content.bytes().fill(1);
         urgent.read_exact_at(content.bytes(), 0).unwrap();
         assert!(content.bytes().iter().all(|byte| *byte == 0));
         // Nothing remains of a segment that was cancelled.
         let mut pieces = 0;
-        let given_up = directory.create(SegmentId(3), &mut |_| {
+        let given_up = directory.create(SegmentId(3), &mut |_, _| {
             pieces += 1;
             Pace::Stop
         });

@@ -108,7 +108,7 @@ impl Medium {
     pub(super) fn create(&self, segment: SegmentId, pause: PauseFn<'_>) -> Result<Option<SegmentFile>, DiskError> {
         match self {
             Medium::Files(directory) => Ok(directory.create(segment, pause)?.map(SegmentFile::new)),
-            Medium::Device(region) => region.create(segment, &mut |fair| pause(fair) != Pace::Stop),
+            Medium::Device(region) => region.create(segment, &mut |fair, done| pause(fair, done) != Pace::Stop),
         }
     }
 

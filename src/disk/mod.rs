@@ -24,12 +24,14 @@ pub(crate) mod lane_write;
 mod medium;
 #[doc(hidden)]
 pub mod null;
+mod schedule;
 mod segment_worker;
 #[cfg(test)]
 mod tests;
 mod uring;
 pub mod write_latency;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -149,6 +151,8 @@ pub struct FileDisk {
     reads_in_flight: usize,
     /// Requests in flight that wait for their segment to be opened.
     waiting: Vec<DiskRequest>,
+    /// Writes in flight that wait for their share of a new segment's zeros.
+    paced: VecDeque<DiskWrite>,
     notes: Vec<String>,
     journal: Option<JournalThread>,
 }
@@ -206,6 +210,7 @@ impl FileDisk {
             writes_in_flight: 0,
             reads_in_flight: 0,
             waiting: Vec::new(),
+            paced: VecDeque::with_capacity(WRITES_IN_FLIGHT_MAX),
             notes,
             journal: None,
         })
@@ -241,6 +246,15 @@ impl FileDisk {
             self.common.opener.start(SegmentOrder { segment, old: None }, false);
         }
         self.waiting.push(request);
+    }
+
+    /// Starts the writes that no longer wait for zeros.
+    #[cold]
+    fn start_paced(&mut self) {
+        while let Some(write) = self.paced.pop_front_if(|write| !self.common.pace(write)) {
+            self.writes_in_flight -= 1;
+            self.start(DiskRequest::Write(write));
+        }
     }
 
     /// Starts requests whose segments have been opened.
@@ -362,7 +376,12 @@ impl Disk for FileDisk {
         if self.writes_in_flight == WRITES_IN_FLIGHT_MAX {
             return Err(Full(write));
         }
-        self.start(DiskRequest::Write(write));
+        if self.common.pace(&write) {
+            self.writes_in_flight += 1;
+            self.paced.push_back(write);
+        } else {
+            self.start(DiskRequest::Write(write));
+        }
         Ok(())
     }
 
@@ -377,6 +396,10 @@ impl Disk for FileDisk {
 
     fn create_segment(&mut self, segment: SegmentId, old: Option<SegmentId>) {
         self.common.create_segment(segment, old);
+    }
+
+    fn hurry_segment(&self) {
+        self.common.creator.hurry();
     }
 
     fn can_discard(&self) -> bool {
@@ -409,6 +432,9 @@ impl Disk for FileDisk {
         }
         while let Some(open) = self.common.next_created() {
             self.driver.register_segment(&open);
+        }
+        if !self.paced.is_empty() {
+            self.start_paced();
         }
         self.start_opened();
         let count = self.common.events.len();

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -32,8 +32,9 @@ pub(super) enum Pace {
     Stop,
 }
 
-/// Pauses after a piece of a new segment, usually for the given time, which is fair to the lane's writes.
-pub(super) type PauseFn<'a> = &'a mut dyn FnMut(Duration) -> Pace;
+/// Pauses after a piece of a new segment, usually for the given time, which is fair to the lane's writes. Also
+/// gets the number of bytes that are zeroed.
+pub(super) type PauseFn<'a> = &'a mut dyn FnMut(Duration, u64) -> Pace;
 
 /// Speed of the thread that creates segments, and its signal to stop.
 #[derive(Debug, Default)]
@@ -42,36 +43,37 @@ pub(super) struct Pacing {
     pub(super) is_urgent: AtomicBool,
     /// Whether the lane has other segments to write before that one.
     pub(super) is_early: AtomicBool,
+    /// Bytes of the segment that are zeroed.
+    pub(super) zeroed_bytes: AtomicU64,
+    /// The thread does not pause until this many bytes are zeroed.
+    due_bytes: AtomicU64,
     stop: AtomicBool,
 }
 
 impl Pacing {
-    /// Leaves the device to the lane for a while, unless the segment is urgent.
-    fn yield_device(&self, fair: Duration) -> Pace {
-        let is_urgent = self.is_urgent.load(Ordering::Relaxed);
-        let pause = match self.is_early.load(Ordering::Relaxed) {
-            _ if is_urgent => Duration::ZERO,
-            true => fair.max(EARLY_PAUSE),
-            false => fair,
-        };
-        match self.wait(pause) {
-            false => Pace::Stop,
-            true if is_urgent => Pace::Hurry,
-            true => Pace::Continue,
-        }
+    /// Publishes the thread's progress. Returns whether a write of the lane may be waiting for it.
+    fn advance(&self, zeroed_bytes: u64) -> bool {
+        self.zeroed_bytes.swap(zeroed_bytes, Ordering::SeqCst) < self.due_bytes.load(Ordering::SeqCst)
     }
 
-    /// Waits for this time. Returns false if the thread must stop, which also ends the wait.
-    fn wait(&self, lasting: Duration) -> bool {
-        let until = Instant::now() + lasting;
+    fn is_behind(&self) -> bool {
+        self.zeroed_bytes.load(Ordering::SeqCst) < self.due_bytes.load(Ordering::SeqCst)
+    }
+
+    /// Leaves the device to the lane for a while, unless the segment is urgent or its zeros are late.
+    fn wait(&self, fair: Duration) -> Pace {
+        let until = Instant::now() + if self.is_early.load(Ordering::Relaxed) { fair.max(EARLY_PAUSE) } else { fair };
         while !self.stop.load(Ordering::Relaxed) {
+            if self.is_urgent.load(Ordering::Relaxed) {
+                return Pace::Hurry;
+            }
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return true;
+            if left.is_zero() || self.is_behind() {
+                return Pace::Continue;
             }
             std::thread::park_timeout(left);
         }
-        false
+        Pace::Stop
     }
 }
 
@@ -130,11 +132,16 @@ impl PendingOrders {
 
 impl Job {
     /// Makes one attempt. Returns `None` if the disk is being dropped.
-    fn attempt(self, medium: &Medium, order: SegmentOrder, pacing: &Pacing) -> Result<Option<SegmentFile>, DiskError> {
+    fn attempt(
+        self,
+        medium: &Medium,
+        order: SegmentOrder,
+        pause: PauseFn<'_>,
+    ) -> Result<Option<SegmentFile>, DiskError> {
         let SegmentOrder { segment, old } = order;
         match (self, old) {
             (Job::Create, Some(old)) => medium.renumber(old, segment).map(Some),
-            (Job::Create, None) => medium.create(segment, &mut |fair| pacing.yield_device(fair)),
+            (Job::Create, None) => medium.create(segment, pause),
             (Job::Open, _) => medium.open_segment(segment).map(Some),
         }
     }
@@ -172,7 +179,13 @@ impl SegmentWorker {
                 waker.wake();
                 is_heard
             };
-            run_orders(job, &medium, PendingOrders { receiver, postponed: VecDeque::new() }, &thread_pacing, &report);
+            let mut pause = |fair, zeroed_bytes| {
+                if thread_pacing.advance(zeroed_bytes) {
+                    waker.wake();
+                }
+                thread_pacing.wait(fair)
+            };
+            run_orders(job, &medium, PendingOrders { receiver, postponed: VecDeque::new() }, &mut pause, &report);
         })?;
         Ok(SegmentWorker { orders: Some(orders), outcomes, in_flight: 0, pacing, thread: Some(thread) })
     }
@@ -180,8 +193,31 @@ impl SegmentWorker {
     pub(super) fn start(&mut self, order: SegmentOrder, is_early: bool) {
         self.pacing.is_urgent.store(false, Ordering::Relaxed);
         self.pacing.is_early.store(is_early, Ordering::Relaxed);
+        self.pacing.zeroed_bytes.store(0, Ordering::Relaxed);
+        self.pacing.due_bytes.store(0, Ordering::Relaxed);
         self.send(WorkerOrder::Segment(order));
         self.in_flight += 1;
+    }
+
+    /// Makes the segment that is being created urgent.
+    pub(super) fn hurry(&self) {
+        if !self.pacing.is_urgent.swap(true, Ordering::Relaxed) {
+            self.end_pause();
+        }
+    }
+
+    /// Lets the thread work without pauses until this many bytes of the segment are zeroed.
+    pub(super) fn demand(&self, due_bytes: u64) {
+        self.pacing.due_bytes.fetch_max(due_bytes, Ordering::SeqCst);
+        if self.pacing.is_behind() {
+            self.end_pause();
+        }
+    }
+
+    fn end_pause(&self) {
+        if let Some(thread) = &self.thread {
+            thread.thread().unpark();
+        }
     }
 
     pub(super) fn discard(&self, segment: SegmentId) {
@@ -208,7 +244,7 @@ fn run_orders(
     job: Job,
     medium: &Medium,
     mut orders: PendingOrders,
-    pacing: &Pacing,
+    pause: PauseFn<'_>,
     report: &dyn Fn(JobResult) -> bool,
 ) {
     // After a failed removal, any other change could leave a gap between the segments.
@@ -218,7 +254,7 @@ fn run_orders(
             WorkerOrder::Discard(segment) => removed = removed.and_then(|()| medium.remove(segment)),
             WorkerOrder::Segment(order) => {
                 let outcome = match &removed {
-                    Ok(()) => retry_shortages(job, medium, order, &mut orders, pacing, report),
+                    Ok(()) => retry_shortages(job, medium, order, &mut orders, pause, report),
                     Err(error) => Some(Err(DiskError { no_space: false, ..error.clone() })),
                 };
                 if !outcome.is_some_and(|outcome| report((order.segment, outcome))) {
@@ -235,12 +271,12 @@ fn retry_shortages(
     medium: &Medium,
     mut order: SegmentOrder,
     orders: &mut PendingOrders,
-    pacing: &Pacing,
+    pause: PauseFn<'_>,
     report: &dyn Fn(JobResult) -> bool,
 ) -> Option<Result<SegmentFile, DiskError>> {
     let mut is_reported = false;
     loop {
-        let outcome = job.attempt(medium, order, pacing).transpose()?;
+        let outcome = job.attempt(medium, order, pause).transpose()?;
         if !is_shortage(&outcome) {
             return Some(outcome);
         }
@@ -278,12 +314,20 @@ mod tests {
     #[test]
     fn urgent_work_does_not_pause_and_stop_ends_it() {
         let pacing = Pacing::default();
-        assert_eq!(pacing.yield_device(Duration::from_millis(1)), Pace::Continue);
+        assert_eq!(pacing.wait(Duration::from_millis(1)), Pace::Continue);
         pacing.is_urgent.store(true, Ordering::Relaxed);
-        assert_eq!(pacing.yield_device(FOR_EVER), Pace::Hurry);
+        assert_eq!(pacing.wait(FOR_EVER), Pace::Hurry);
         pacing.is_urgent.store(false, Ordering::Relaxed);
         pacing.stop.store(true, Ordering::Relaxed);
-        assert_eq!(pacing.yield_device(FOR_EVER), Pace::Stop);
-        assert!(!pacing.wait(FOR_EVER));
+        assert_eq!(pacing.wait(FOR_EVER), Pace::Stop);
+    }
+
+    #[test]
+    fn late_zeros_do_not_pause_and_wake_the_lane() {
+        let pacing = Pacing { due_bytes: 2.into(), ..Pacing::default() };
+        assert!(pacing.advance(1));
+        assert_eq!(pacing.wait(FOR_EVER), Pace::Continue);
+        assert!(pacing.advance(2));
+        assert!(!pacing.advance(3));
     }
 }

@@ -147,6 +147,10 @@ pub trait Disk: SegmentSource {
     /// no longer exists and whose data stays. Without space for it, the disk keeps trying.
     fn create_segment(&mut self, segment: SegmentId, old: Option<SegmentId>);
 
+    /// Reports that records wait for the segment that is being created.
+    #[doc(hidden)]
+    fn hurry_segment(&self) {}
+
     /// Returns whether the disk implements [`Disk::discard_segment`].
     fn can_discard(&self) -> bool {
         false

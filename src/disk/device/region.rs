@@ -142,11 +142,12 @@ impl LaneRegion {
     }
 
     /// Creates a segment, zeroed and durable, and opens it. After each piece, calls `pause` with the length of a break
-    /// that is fair to the lane's writes. Returns `None` if `pause` returns false. Must not be called concurrently.
+    /// that is fair to the lane's writes, and with the zeroed bytes. Returns `None` if `pause` returns false.
+    /// Must not be called concurrently.
     pub(in crate::disk) fn create(
         &self,
         segment: SegmentId,
-        pause: &mut dyn FnMut(Duration) -> bool,
+        pause: &mut dyn FnMut(Duration, u64) -> bool,
     ) -> Result<Option<SegmentFile>, DiskError> {
         let operation = format!("create segment of {} bytes", self.segment_bytes());
         if self.table().slot_of(segment).is_some() {
@@ -197,7 +198,7 @@ impl LaneRegion {
         &self,
         slot: u64,
         segment: SegmentId,
-        pause: &mut dyn FnMut(Duration) -> bool,
+        pause: &mut dyn FnMut(Duration, u64) -> bool,
     ) -> io::Result<bool> {
         if !self.zero(slot, pause)? {
             return Ok(false);
@@ -211,7 +212,7 @@ impl LaneRegion {
         Ok(true)
     }
 
-    fn zero(&self, slot: u64, pause: &mut dyn FnMut(Duration) -> bool) -> io::Result<bool> {
+    fn zero(&self, slot: u64, pause: &mut dyn FnMut(Duration, u64) -> bool) -> io::Result<bool> {
         let begin = self.slot_at(slot);
         let device = &self.device;
         if device.writes_zeroes.load(Ordering::Relaxed) {

@@ -257,3 +257,21 @@ fn formatted_device_keeps_no_old_segments() {
         assert!(bench.read_blocking(1, BLOCK).iter().all(|byte| *byte == 0));
     });
 }
+
+#[test]
+fn write_waits_for_its_share_of_zeros_unless_the_device_is_full() {
+    over_devices(|case| {
+        for is_full in [false, true] {
+            let (_fresh, mut bench) = case.start();
+            bench.prepare(0);
+            bench.write_and_wait(1, 0, &[1; BLOCK]);
+            bench.disk.common.medium.set_full(is_full);
+            let bytes = slice(&mut bench.pool.acquire().unwrap(), &[2; BLOCK]);
+            bench.disk.create_segment(SegmentId(1), None);
+            bench.write(2, 0, SEGMENT_BYTES / 8, bytes);
+            let zeroed_bytes = bench.disk.common.creator.pacing.zeroed_bytes.load(Ordering::SeqCst);
+            assert!(bench.disk.paced.len() == 1 || zeroed_bytes > SEGMENT_BYTES / 4, "{zeroed_bytes}");
+            assert!(bench.events(2).iter().any(|event| matches!(event, DiskEvent::Written(_))));
+        }
+    });
+}

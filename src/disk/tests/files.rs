@@ -144,7 +144,7 @@ fn writes_after_a_sync_reach_their_own_segment() {
 }
 
 #[test]
-fn segment_is_urgent_once_a_quarter_of_the_last_one_is_written() {
+fn segment_is_urgent_once_an_eighth_of_the_last_one_is_written() {
     over_files(|case| {
         let (_fresh, mut bench) = case.start();
         for segment in [0, 1] {
@@ -154,9 +154,9 @@ fn segment_is_urgent_once_a_quarter_of_the_last_one_is_written() {
         let is_early = |bench: &Bench| bench.disk.common.creator.pacing.is_early.load(Ordering::Relaxed);
         assert!(!is_early(&bench), "a new log needs its first segments soon");
         let mut chunk = bench.pool.acquire().unwrap();
-        let quarter = SEGMENT_BYTES / 4;
+        let eighth = SEGMENT_BYTES / 8;
         let is_urgent = |bench: &Bench| bench.disk.common.creator.pacing.is_urgent.load(Ordering::Relaxed);
-        let places = [(0, 3 * quarter), (1, 0), (1, quarter - BLOCK as u64), (1, quarter)];
+        let places = [(0, 6 * eighth), (1, 0), (1, eighth - BLOCK as u64), (1, eighth)];
         for (number, (segment, offset)) in places.into_iter().enumerate() {
             assert!(!is_urgent(&bench), "before segment {segment} at {offset}");
             bench.write(number as u64 + 1, segment, offset, slice(&mut chunk, &pattern(1, BLOCK)));
@@ -252,5 +252,22 @@ fn discarded_segment_is_deleted_or_becomes_the_segment_that_waits_for_space() {
         assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentCreated(SegmentId(3))]));
         assert_eq!(bench.disk.segments().unwrap(), [SegmentId(2), SegmentId(3)]);
         assert_eq!(bench.read_blocking(3, BLOCK), bytes);
+    });
+}
+
+#[test]
+fn early_segment_is_urgent_once_the_lane_enters_its_last_segment() {
+    over_files(|case| {
+        let (_fresh, mut bench) = case.start();
+        bench.prepare(0);
+        bench.prepare(1);
+        bench.write_and_wait(1, 0, &[1; BLOCK]);
+        bench.disk.create_segment(SegmentId(2), None);
+        for segment in [0, 1] {
+            let bytes = slice(&mut bench.pool.acquire().unwrap(), &[2; BLOCK]);
+            bench.write(2 + segment, segment, 0, bytes);
+            assert_eq!(bench.disk.common.creator.pacing.is_urgent.load(Ordering::Relaxed), segment == 1);
+        }
+        bench.events(3);
     });
 }

@@ -45,6 +45,8 @@ pub(crate) struct MemDisk {
     pub(crate) eager: bool,
     /// Whether a poll creates the requested segments.
     pub(crate) prepares: bool,
+    /// Whether the log has reported that records wait for a segment.
+    pub(crate) is_hurried: core::cell::Cell<bool>,
     /// Whether there is no space for another segment.
     pub(crate) no_space: bool,
     has_reported_no_space: bool,
@@ -77,6 +79,7 @@ impl MemDisk {
             events: VecDeque::new(),
             eager: true,
             prepares: true,
+            is_hurried: false.into(),
             no_space: false,
             has_reported_no_space: false,
             writes_max: 64,
@@ -182,6 +185,10 @@ impl Disk for MemDisk {
         assert!(read.offset.is_multiple_of(self.block as u64) && read.len_bytes.is_multiple_of(self.block));
         self.reads.push_back(read);
         Ok(())
+    }
+
+    fn hurry_segment(&self) {
+        self.is_hurried.set(true);
     }
 
     fn create_segment(&mut self, segment: SegmentId, old: Option<SegmentId>) {

@@ -196,3 +196,16 @@ fn smallest_pool_writes_indexes() {
     let at = crate::log::format::index::index_offset(SEGMENT_BYTES) as usize + 4;
     assert_eq!(log.disk().image.0[&0][at..at + 4], *b"PLI2");
 }
+
+/// A leader that waits writes nothing, so the disk cannot learn of the need from a write.
+#[test]
+fn leader_that_waits_for_a_segment_hurries_the_disk() {
+    let (mut log, _) = Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(4), options()).unwrap();
+    log.disk.prepares = false;
+    while log.room_for(1000).is_ok() {
+        assert!(!log.disk.is_hurried.get());
+        append(&mut log, 1, 1, &[7; 1000]);
+        submit_and_poll(&mut log);
+    }
+    assert!(log.disk.is_hurried.get());
+}

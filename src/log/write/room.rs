@@ -41,6 +41,7 @@ impl<D: Disk> Log<D> {
         let span_bytes = record::span_bytes(payload_bytes);
         self.admit(shard, class, span_bytes as u64)?;
         if class == RecordClass::Record && self.head.may_be_full_for_leaders(self.open_bytes() + span_bytes as u64) {
+            self.disk.hurry_segment();
             return Err(NoRoom::Busy);
         }
         self.find_placement(span_bytes, Priority::Normal).map(drop)
