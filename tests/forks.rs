@@ -246,7 +246,7 @@ static SLOW_FORKS: extern "C" fn() = {
 
 #[test]
 fn embedded_node_logs_a_long_fork() {
-    let _node = start_node("forks-long", false);
+    let (_cluster, _, _node) = start_node("forks-long", false);
     let (sender, lines) = std::sync::mpsc::channel();
     plimsoll::node::set_log_sink(Some(Box::new(move |_, line| drop(sender.send(line.to_string())))));
     wait_for("the warning", || {

@@ -33,7 +33,7 @@ impl Reaper {
         Reaper(sender)
     }
 
-    /// Lets the thread add all pages to the node's mapping. An engine in another process populates only its own mapping.
+    /// Lets the thread add all pages to the node's mapping. An engine populates only its own mapping.
     #[cold]
     pub(super) fn populate(&self, region: &Arc<RingRegion>) {
         region.is_sparse.store(false, Ordering::Relaxed);
