@@ -85,6 +85,7 @@ test_only() {
     shift
     listed=$("${cargo[@]}" --quiet -- --list --format terse)
     for filter in "$@"; do
+        if [[ $filter == --skip=* ]]; then continue; fi
         grep -qF -- "$filter" <<<"$listed" || { echo "${cargo[*]}: no test matches $filter" >&2; return 1; }
     done
     "${cargo[@]}" -- "$@"
