@@ -417,6 +417,7 @@ mod tests {
 
     use super::*;
     use crate::types::{ClusterId, LaneId, NodeId, StoreId};
+    use crate::types::{crc32c, crc32c_append};
     use crate::wire::hello::{Extensions, Hello, HelloError, Welcome};
 
     const PLACE: SessionHeader = SessionHeader { session: 9, number: 4, limit: 70 };
