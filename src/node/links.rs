@@ -255,6 +255,7 @@ impl LinkBuilder<'_> {
             // A silent link is left before followers miss their leader.
             idle_timeout: self.config.raft.election_timeout() / 2,
             registry: Rc::clone(&self.registry),
+            busy_poll: self.config.cpu.busy_poll,
             ..datagram::DatagramOptions::new(self.identity, peers, seed)
         }
     }

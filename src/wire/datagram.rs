@@ -31,9 +31,14 @@
 //! keepalive 0 probe               u32  not 0: asks for a keepalive with this echo
 //!           4 echo                u32  not 0: the probe that this answers
 //!           8 received_bytes      u32  length of that probe on arrival; 0 exactly if echo is
-//!          12 reserved            u32  0
+//!          12 missing_first       u16  the low bits of the first datagram number to repeat; 0 if missing_count is
+//!          14 missing_count       u8   the count of numbers to repeat
+//!          15 unrepeatable        u8   the count of datagrams just before this one that cannot be repeated
 //!          16 padding                  zeros
 //! ```
+//! A repeated datagram has its first number, and the limit 0. Bytes 12..16 of a keepalive are 0 for a peer before wire
+//! version 7.
+//!
 //! Close and unknown session have no body. Fields that a kind does not use are zero. Frames have checksums of their
 //! own, which the receiver verifies once a frame is complete. All numbers are little-endian.
 
@@ -71,6 +76,9 @@ pub const KEEPALIVE_BYTES: usize = HEADER_BYTES + size_of::<Keepalive>();
 
 /// Highest valid datagram number and limit. No session reaches it, and sums of two such numbers do not overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
+
+/// The first wire version in which a keepalive can request datagrams again.
+pub(crate) const REPEATS_SINCE: u8 = 7;
 
 const PARAMETERS_BYTES: usize = size_of::<SessionParameters>();
 const FRAME_BYTES_MIN: usize = FRAME_HEADER_BYTES + ROW_BYTES;
@@ -175,8 +183,35 @@ pub struct Keepalive {
     pub echo: u32,
     /// Length of that probe on arrival, in bytes; 0 exactly if `echo` is.
     pub received_bytes: u32,
+    /// The fields `missing_first`, `missing_count` and `unrepeatable`.
     #[doc(hidden)]
     pub reserved: u32,
+}
+
+impl Keepalive {
+    /// Returns a keepalive that requests these datagrams again, or the last 255 of them.
+    pub(crate) fn requesting(numbers: core::ops::Range<u64>) -> Keepalive {
+        let count = u8::try_from(numbers.end - numbers.start).unwrap_or(u8::MAX);
+        let first = numbers.end - u64::from(count);
+        Keepalive { reserved: u32::from(count) << 16 | u32::from(first as u16), ..Keepalive::default() }
+    }
+
+    /// Returns the requested datagram numbers, if there are any. `next` is the number of the next datagram to send.
+    pub(crate) fn requested(&self, next: u64) -> Option<core::ops::Range<u64>> {
+        let first = next.checked_sub((next as u16).wrapping_sub(self.reserved as u16).into())?;
+        let count = (self.reserved >> 16) as u8;
+        (count > 0).then(|| first..first + u64::from(count))
+    }
+
+    /// States that this many datagrams just before the keepalive cannot be repeated.
+    pub(crate) fn after_unrepeatable(self, count: u64) -> Keepalive {
+        Keepalive { reserved: self.reserved | (count.min(u8::MAX.into()) as u32) << 24, ..self }
+    }
+
+    /// Returns how many datagrams just before the keepalive cannot be repeated.
+    pub(crate) fn unrepeatable(&self) -> u64 {
+        (self.reserved >> 24).into()
+    }
 }
 
 /// Content of a datagram.
@@ -285,7 +320,8 @@ fn decode_body<'a>(header: &DatagramHeader, body: &'a [u8], covered: &'a [u8]) -
         KEEPALIVE => {
             check_padding(&body[covered.len()..])?;
             let keepalive: Keepalive = bytemuck::pod_read_unaligned(covered);
-            if keepalive.reserved != 0 || (keepalive.echo == 0) != (keepalive.received_bytes == 0) {
+            let has_first_without_count = (1..1 << 16).contains(&(keepalive.reserved & 0xff_ffff));
+            if has_first_without_count || (keepalive.echo == 0) != (keepalive.received_bytes == 0) {
                 return Err(DecodeError::Field("echo"));
             }
             Body::Keepalive(keepalive)
@@ -535,6 +571,19 @@ mod tests {
             assert_eq!(with(40, &fragment_bytes.to_le_bytes()), Err(DecodeError::Field("fragment_bytes")));
         }
         assert_eq!(with(42, &[1]), Err(DecodeError::Field("reserved")));
+    }
+
+    #[test]
+    fn requested_numbers_are_found_from_their_low_bits() {
+        for numbers in [0..1, 65_530..65_540, 65_536..65_537, (1 << 40) - 1..(1 << 40) + 254] {
+            let request = Keepalive::requesting(numbers.clone()).after_unrepeatable(300);
+            assert_eq!(request.unrepeatable(), 255);
+            assert!(decode(&write(PLACE, &Body::Keepalive(request), &[])).is_ok());
+            assert_eq!(request.requested(numbers.end + 100), Some(numbers));
+        }
+        assert_eq!(Keepalive::requesting(0..1_000).requested(1_001), Some(745..1_000));
+        assert_eq!(Keepalive::default().requested(70_000), None);
+        assert_eq!(Keepalive::requesting(9..10).requested(5), None);
     }
 
     #[test]

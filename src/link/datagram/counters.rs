@@ -54,4 +54,8 @@ pub struct DatagramCounters {
     pub spilled_bytes: u64,
     /// Requests for credits, sent because none had arrived.
     pub credit_requests: u64,
+    /// Short frames and last fragments that were sent again at a peer's request.
+    pub repeated: u64,
+    /// Probes sent because a peer had not confirmed the last frame or fragment.
+    pub tail_probes: u64,
 }

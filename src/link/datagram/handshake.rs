@@ -4,11 +4,12 @@ use super::flow_control::PROBES_HELD;
 use super::link::{DatagramState, ReplyKind};
 use super::notice::LinkNotice;
 use super::peer::{DatagramPeer, DialState, PENDING_FOR, PENDING_MAX, PendingSession, REDIAL_MIN, Session};
+use super::repeats::SentCopies;
 use super::{DATAGRAM_BYTES_MIN, WINDOW_MIN};
 use crate::compat::wire::Dialect;
 use crate::io::PeerEvent;
 use crate::types::StoreId;
-use crate::wire::datagram::{SessionHeader, SessionParameters};
+use crate::wire::datagram::{REPEATS_SINCE, SessionHeader, SessionParameters};
 use crate::wire::hello::{Extensions, Greeting, Hello, HelloError, Welcome};
 
 /// Smallest window that an end may announce.
@@ -214,8 +215,11 @@ impl<A: Copy + Eq> DatagramState<A> {
         let DatagramState { now, window, datagram_bytes_max, .. } = *self;
         let peer = &mut self.peers[at];
         let mut session = Session::new(pending, window, datagram_bytes_max, now);
+        session.busy_poll = self.busy_poll;
         if self.reliable {
             session.trust_path();
+        } else if pending.extensions.versions.wire_max >= REPEATS_SINCE {
+            session.copies = Some(SentCopies::new());
         }
         peer.receive_window.reset();
         peer.retransmit.reset();

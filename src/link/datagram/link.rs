@@ -63,6 +63,8 @@ pub struct DatagramOptions<A> {
     pub idle_timeout: Duration,
     /// Maximum pause before redialling.
     pub redial_max: Duration,
+    /// Whether the owner polls without sleeping. The repair of losses then follows round trips of microseconds.
+    pub busy_poll: bool,
 }
 
 impl<A> DatagramOptions<A> {
@@ -76,6 +78,7 @@ impl<A> DatagramOptions<A> {
             retransmit_bytes: 2 * PEER_OUTGOING_BYTES_MAX,
             idle_timeout: Duration::from_secs(2),
             redial_max: Duration::from_millis(200),
+            busy_poll: false,
         }
     }
 }
@@ -118,6 +121,7 @@ pub(super) struct DatagramState<A> {
     pub(super) counters: DatagramCounters,
     random: KeyedRandom,
     pub(super) reliable: bool,
+    pub(super) busy_poll: bool,
     pub(super) datagram_bytes_max: usize,
     /// The window announced to peers.
     pub(super) window: u64,
@@ -255,7 +259,8 @@ impl<C: Carrier> DatagramLink<C> {
     /// If this node's id is 0 or among `peers`, if the carrier is below [`DATAGRAM_BYTES_MIN`] or [`WINDOW_MIN`], or if
     /// `retransmit_bytes` is less than two of the longest frames.
     pub fn new(options: DatagramOptions<C::Address>, carrier: C) -> DatagramLink<C> {
-        let DatagramOptions { identity, peers, registry, seed, retransmit_bytes, idle_timeout, redial_max } = options;
+        let DatagramOptions { identity, peers, registry, seed, retransmit_bytes, idle_timeout, redial_max, busy_poll } =
+            options;
         let (datagram_bytes_max, window) = (carrier.datagram_bytes_max(), carrier.window());
         assert!(identity.node != NodeId(0), "node id 0 is invalid");
         assert!(peers.iter().all(|(id, _)| *id != identity.node), "a node cannot be its own peer");
@@ -280,6 +285,7 @@ impl<C: Carrier> DatagramLink<C> {
             counters: DatagramCounters::default(),
             random: KeyedRandom::new(seed),
             reliable: C::RELIABLE,
+            busy_poll,
             datagram_bytes_max,
             window,
             keepalive: KEEPALIVE_MAX.min(idle_timeout / 4),

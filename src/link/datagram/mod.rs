@@ -22,6 +22,7 @@
 //! fragments would never arrive. The receiver therefore requests missing fragments (nack) for as long as the sender
 //! keeps the frame. It never waits for them: an incomplete frame is a lost frame. In a node, the sender keeps a
 //! frame's records in the log's memory. It releases a chunk in the first poll after the log has, whatever peers do.
+//! A frame of which nothing has arrived is requested by the number of its last datagram: see `repeats`.
 //!
 //! **Flow control.** Each datagram grants credits: the limit below which the other end may number its own datagrams.
 //! The limit is a window beyond the datagrams received, so a burst never overruns a buffer. A sender without credits
@@ -48,6 +49,7 @@ mod notice;
 mod peer;
 mod reassembly;
 mod receive;
+mod repeats;
 mod retransmit;
 #[cfg(any(feature = "client", feature = "sim"))]
 mod sealed;

@@ -8,6 +8,7 @@ use super::flow_control::{CreditClass, Credits, ReceiveWindow};
 use super::mtu_search::MtuSearch;
 use super::notice::CloseReason;
 use super::reassembly::Reassembly;
+use super::repeats::{GapRequests, SentCopies, TailProbe};
 use super::retransmit::RetransmitBuffer;
 use crate::compat::wire::Dialect;
 use crate::timing::AdaptiveTimeout;
@@ -29,6 +30,13 @@ pub(super) const KEEPALIVE_MAX: Duration = Duration::from_millis(100);
 
 /// Minimum of round-trip times and response timeouts.
 const RTT_MIN: Duration = Duration::from_micros(200);
+
+/// Minimum of repair timeouts in a link that is polled without sleeping. A tail probe waits twice as long, so that the
+/// acknowledgement of a fast write comes first.
+const POLLED_REPAIR_MIN: Duration = Duration::from_micros(15);
+
+/// Minimum pause between requests for credits. Only few such requests may go unanswered.
+const CREDIT_RETRY_MIN: Duration = Duration::from_millis(1);
 
 /// Maximum of round-trip times and response timeouts.
 const WAIT_MAX: Duration = Duration::from_millis(100);
@@ -133,6 +141,12 @@ pub(super) struct Session<A> {
     pub(super) dialect: Dialect,
     pub(super) credits: Credits,
     pub(super) congestion: Congestion,
+    /// `None` if no datagram is repeated, because the carrier is reliable or the peer runs an earlier release.
+    pub(super) copies: Option<SentCopies>,
+    pub(super) gaps: GapRequests,
+    pub(super) tail: TailProbe,
+    /// Whether the link is polled without sleeping.
+    pub(super) busy_poll: bool,
     pub(super) received_at: Time,
     /// The peer has sent a datagram in this session, so it knows that the session is established.
     pub(super) is_confirmed: bool,
@@ -145,8 +159,12 @@ pub(super) struct Session<A> {
     /// Smoothed round-trip time.
     pub(super) rtt: Duration,
     pub(super) shortest_rtt: Duration,
+    /// The last two round trips as measured, without a minimum.
+    last_rtts: [Duration; 2],
     pub(super) probe: u32,
     pub(super) probe_at: Time,
+    /// The first probe that was sent at `probe_at`. A peer answers only one of the probes that arrive together.
+    pub(super) first_timed_probe: u32,
     /// A probe to be answered: its number, and its length on arrival.
     pub(super) echo: Option<(u32, usize)>,
     /// Requests for credits, if a datagram has to wait for them.
@@ -239,6 +257,8 @@ impl<A: Copy> DatagramPeer<A> {
             session.path.search.as_ref().map_or(Time::NEVER, MtuSearch::next_wake),
             asking(&session.credit_retry),
             asking(&session.suspicion.map(|suspicion| suspicion.timer)),
+            session.gaps.next_wake(),
+            session.tail_probe_at(),
             self.reassembly.next_wake(),
             self.receive_window.new_credits_at(),
         ];
@@ -260,6 +280,10 @@ impl<A: Copy> Session<A> {
             dialect: Dialect::of(&pending.extensions),
             credits: Credits::new(pending.limit, own_window),
             congestion: Congestion::new(),
+            copies: None,
+            gaps: GapRequests::new(),
+            tail: TailProbe::default(),
+            busy_poll: false,
             received_at: now,
             is_confirmed: false,
             sent_at: now,
@@ -268,8 +292,10 @@ impl<A: Copy> Session<A> {
             path: MtuDiscovery::new(now),
             rtt: 5 * RTT_MIN,
             shortest_rtt: WAIT_MAX,
+            last_rtts: [5 * RTT_MIN; 2],
             probe: 0,
             probe_at: now,
+            first_timed_probe: 0,
             echo: None,
             credit_retry: None,
             suspicion: None,
@@ -295,6 +321,27 @@ impl<A: Copy> Session<A> {
         (self.rtt + self.rtt / 2).clamp(RTT_MIN, WAIT_MAX)
     }
 
+    /// Returns the time after which a missing datagram is requested. A timeout that is too short only costs datagrams,
+    /// so a polled link ignores a single slow round trip.
+    pub(super) fn repair_timeout(&self) -> Duration {
+        if !self.busy_poll {
+            return self.response_timeout();
+        }
+        let rtt = self.last_rtts[0].min(self.last_rtts[1]);
+        (rtt + rtt / 2).clamp(POLLED_REPAIR_MIN, WAIT_MAX)
+    }
+
+    /// Returns when the next tail probe is due. Requests for credits replace the probes that would be no faster.
+    pub(super) fn tail_probe_at(&self) -> Time {
+        let Some(timeouts) = self.tail.timeouts().filter(|_| self.copies.is_some()) else { return Time::NEVER };
+        let pause = timeouts * self.repair_timeout();
+        if self.credit_retry.is_some() && pause >= CREDIT_RETRY_MIN {
+            Time::NEVER
+        } else {
+            self.tail.sent_at.plus(pause)
+        }
+    }
+
     /// Returns the maximum interval between datagrams to the peer, given the usual one. The interval is shorter until
     /// the peer has confirmed the session, because the peer may not know yet that it is established.
     pub(super) fn keepalive(&self, keepalive: Duration) -> Duration {
@@ -303,6 +350,7 @@ impl<A: Copy> Session<A> {
 
     /// Adds a measurement to the smoothed round-trip time.
     pub(super) fn measured(&mut self, rtt: Duration) {
+        self.last_rtts = [rtt, self.last_rtts[0]];
         let rtt = rtt.clamp(RTT_MIN, WAIT_MAX);
         self.shortest_rtt = self.shortest_rtt.min(rtt);
         self.rtt = (7 * self.rtt + rtt) / 8;
@@ -310,13 +358,14 @@ impl<A: Copy> Session<A> {
 
     /// Replaces the estimated round-trip time by the first measurement.
     pub(super) fn set_rtt(&mut self, rtt: Duration) {
+        self.last_rtts = [rtt; 2];
         self.rtt = rtt.clamp(RTT_MIN, WAIT_MAX);
         self.shortest_rtt = self.rtt;
     }
 
     /// Starts to request credits, because a datagram has to wait for them.
     pub(super) fn request_credits(&mut self, now: Time) {
-        let pause = self.response_timeout().max(Duration::from_millis(1));
+        let pause = self.response_timeout().max(CREDIT_RETRY_MIN);
         self.credit_retry.get_or_insert(RetryTimer { since: now, next_at: now.plus(pause), pause });
     }
 
@@ -396,7 +445,7 @@ impl<A: Copy> Session<A> {
     /// Handles the answer to a probe, whose length on arrival was `got_bytes`. Returns whether to report a recovered
     /// path.
     pub(super) fn on_echo(&mut self, now: Time, echo: u32, got_bytes: usize) -> bool {
-        if echo == self.probe && got_bytes > 0 {
+        if (self.first_timed_probe..=self.probe).contains(&echo) && got_bytes > 0 {
             self.measured(now.since(self.probe_at));
         }
         if let Some(search) = &mut self.path.search {

@@ -31,6 +31,12 @@ const FRAMES_AHEAD_MAX: u32 = 1 << 16;
 /// Response timeouts without progress after which a frame may be replaced by another.
 const STALE_WAITS: u32 = 8;
 
+/// The longest pause between two nacks for a frame, in response timeouts.
+const NACK_WAITS_MAX: u32 = 32;
+
+/// Time for which a sender may pause within a frame, however short the round trip is.
+const SENDER_PAUSE: Duration = Duration::from_micros(300);
+
 /// Rate limit for nacks that bring nothing: a burst, and then one per interval. A completed frame refunds a multiple of
 /// its nacks, because a bad path may lose most nacks or their answers. Single fragments refund nothing, because a
 /// hostile peer can send those too.
@@ -166,6 +172,7 @@ impl Reassembly {
         slot.bytes[cut.range(fragment)].copy_from_slice(bytes);
         slot.have += 1;
         let in_order = fragment == slot.high && slot.have == fragment + 1;
+        let was_stalled = slot.tries > 0;
         slot.high = slot.high.max(fragment + 1);
         (slot.progress_at, slot.has_progress, slot.tries) = (now, true, 0);
         if slot.have == cut.fragments() {
@@ -176,6 +183,10 @@ impl Reassembly {
         if in_order {
             // There is no gap: wait for the fragments that are still to come.
             slot.nack_at = now.plus(wait);
+        }
+        if was_stalled {
+            slot.nack_at = slot.nack_at.min(now.plus(wait));
+            self.wake = self.wake.min(slot.nack_at);
         }
         FragmentOutcome::Accepted
     }
@@ -253,7 +264,7 @@ impl Reassembly {
             None => {
                 // Replace the frame without progress for the longest time, but only if it is stale.
                 let oldest = self.places(true).min_by_key(|&place| self.slots[place].progress_at)?;
-                let stale_at = self.slots[oldest].progress_at.plus(STALE_WAITS * wait);
+                let stale_at = self.slots[oldest].progress_at.plus(STALE_WAITS * wait.max(SENDER_PAUSE));
                 if now < stale_at {
                     self.crowded = Some((need, stale_at));
                     return None;
@@ -322,10 +333,11 @@ impl Reassembly {
                 continue;
             }
             // While fragments arrive, only gaps before the highest one count as missing.
-            let until = if slot.has_progress { slot.high } else { slot.cut.fragments() };
-            slot.tries = if slot.has_progress { 0 } else { (slot.tries + 1).min(5) };
+            let is_arriving = slot.has_progress || now.since(slot.progress_at) < SENDER_PAUSE;
+            let until = if is_arriving { slot.high } else { slot.cut.fragments() };
+            slot.tries = if slot.has_progress { 0 } else { (slot.tries + 1).min(10) };
             slot.has_progress = false;
-            slot.nack_at = now.plus(wait * (1 << slot.tries));
+            slot.nack_at = now.plus((wait * (1 << slot.tries)).min(NACK_WAITS_MAX * wait.max(SENDER_PAUSE)));
             if slot.have == until {
                 continue;
             }

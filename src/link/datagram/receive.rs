@@ -1,6 +1,6 @@
 //! Receiving: a datagram belongs to a handshake, to a current session, or to a welcomed one. All others are dropped.
 
-use super::flow_control::NumberError;
+use super::flow_control::{AcceptedNumber, NumberError};
 use super::link::{DatagramState, ReplyKind};
 use super::notice::{CloseReason, LinkNotice};
 use super::peer::Session;
@@ -97,10 +97,8 @@ impl<A: Copy + Eq> DatagramState<A> {
         let peer = &mut peers[at];
         let Some(session) = &mut peer.session else { return 0 };
         match peer.receive_window.accept(place.number) {
-            Ok(fresh) => {
-                counters.lost = (counters.lost + fresh.passed).saturating_sub(u64::from(fresh.late));
-                counters.reordered += u64::from(fresh.late);
-            }
+            Ok(AcceptedNumber { passed: 0, late: false }) => {}
+            Ok(fresh) => note_disorder(session, *now, place, body, fresh, counters),
             Err(unfit) => {
                 counters.duplicated += u64::from(unfit == NumberError::Duplicate);
                 counters.beyond_window += u64::from(unfit == NumberError::Beyond);
@@ -111,6 +109,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         (session.received_at, session.is_confirmed, session.suspicion) = (*now, true, None);
         if session.credits.raise_limit(place.limit) {
             session.credit_retry = None;
+            session.tail.on_passed(session.credits.passed());
             if let Some(round_trip) = session.congestion.on_passed(*now, session.credits.passed()) {
                 session.measured(round_trip);
             }
@@ -143,7 +142,7 @@ impl<A: Copy + Eq> DatagramState<A> {
     ) -> usize {
         let DatagramState { peers, counters, now, .. } = self;
         let peer = &mut peers[at];
-        let wait = peer.session.as_ref().map_or_else(Default::default, Session::response_timeout);
+        let wait = peer.session.as_ref().map_or_else(Default::default, Session::repair_timeout);
         let outcome = peer.reassembly.insert(*now, wait, piece, counters);
         match outcome {
             FragmentOutcome::Accepted | FragmentOutcome::Complete(_) => counters.fragments_in += 1,
@@ -191,6 +190,9 @@ impl<A: Copy + Eq> DatagramState<A> {
         let now = self.now;
         let peer = &mut self.peers[at];
         let Some(session) = &mut peer.session else { return };
+        if let Some((numbers, copies)) = credit.requested(session.credits.next()).zip(session.copies.as_mut()) {
+            copies.on_request(numbers);
+        }
         if credit.probe != 0 {
             // Only the longest probe is answered, or else the last one.
             let longer = session.echo.is_some_and(|(_, waiting)| waiting > len_bytes);
@@ -199,6 +201,28 @@ impl<A: Copy + Eq> DatagramState<A> {
         if credit.echo != 0 && session.on_echo(now, credit.echo, credit.received_bytes as usize) {
             self.notices.push(LinkNotice::PathRestored { peer: peer.id, path_bytes: session.path_bytes });
         }
+    }
+}
+
+/// Notes a datagram that follows a gap, or lies in a gap. A repeated datagram still counts as lost.
+#[cold]
+fn note_disorder<A: Copy>(
+    session: &mut Session<A>,
+    now: Time,
+    header: SessionHeader,
+    body: &Body<'_>,
+    fresh: AcceptedNumber,
+    counters: &mut DatagramCounters,
+) {
+    let is_repeat = header.limit == 0;
+    let reordered = u64::from(fresh.late && !is_repeat);
+    counters.lost = (counters.lost + fresh.passed).saturating_sub(reordered);
+    counters.reordered += reordered;
+    let unrepeatable = if let Body::Keepalive(keepalive) = body { keepalive.unrepeatable() } else { 0 };
+    if fresh.late {
+        session.gaps.on_late(header.number, is_repeat);
+    } else if session.copies.is_some() && fresh.passed > unrepeatable {
+        session.gaps.on_gap(now, session.repair_timeout(), header.number - fresh.passed..header.number - unrepeatable);
     }
 }
 

@@ -49,6 +49,7 @@ impl<C: Carrier> DatagramLink<C> {
         self.send_replies();
         for place in 0..self.state.peers.len() {
             if self.state.peers[place].session.is_some() {
+                self.send_repeats(place);
                 self.send_control(place);
                 self.send_nacks(place);
                 self.send_fragments(place);
@@ -68,8 +69,13 @@ impl<C: Carrier> DatagramLink<C> {
             peer.session.request_credits(peer.out.now);
             return Err(Full(()));
         }
-        let head = datagram::encode_data_header(peer.next_header(), len_bytes);
-        peer.send_sealed(&head, parts)
+        let header = peer.next_header();
+        peer.send_sealed(&datagram::encode_data_header(header, len_bytes), parts)?;
+        if let Some(copies) = &mut peer.session.copies {
+            copies.keep(header.number, None, parts);
+            peer.session.tail.on_sent(peer.out.now, header.number);
+        }
+        Ok(())
     }
 
     /// Sends a frame that exceeds one datagram, without a copy as far as possible. The rest is buffered.
@@ -141,6 +147,26 @@ impl<C: Carrier> DatagramLink<C> {
         Some(LinkQueue { bytes, round_trip: peer.session.shortest_rtt.min(recent_round_trip), recent_round_trip })
     }
 
+    /// Sends the repeats, the requests for repeats and the tail probe that are due. A send that fails counts as a try.
+    fn send_repeats(&mut self, place: usize) {
+        let Some((mut peer, ..)) = self.transmitter_to(place) else { return };
+        let Session { copies: Some(copies), theirs, address, .. } = peer.session else { return };
+        copies.repeat(|number, body, bytes| {
+            let head = datagram::encode_header(SessionHeader { session: *theirs, number, limit: 0 }, &body);
+            let sent = peer.out.send_list(*address, |list| list.extend([&head, bytes]));
+            peer.out.counters.repeated += u64::from(sent.is_ok());
+        });
+        let now = peer.out.now;
+        while let Some(numbers) = peer.session.gaps.next_request(now, peer.session.repair_timeout()) {
+            let request = peer.keepalive_body(Keepalive::requesting(numbers));
+            let _ = peer.send_body(CreditClass::Data, &request, 0);
+        }
+        if peer.session.tail_probe_at() <= now {
+            peer.session.tail.on_probe(now);
+            peer.out.counters.tail_probes += u64::from(peer.send_probe(CreditClass::Control, 0).is_some());
+        }
+    }
+
     /// Sends the credits, probes and echoes that are due.
     fn send_control(&mut self, place: usize) {
         let keepalive = self.state.keepalive;
@@ -183,7 +209,7 @@ impl<C: Carrier> DatagramLink<C> {
     /// Requests missing fragments of incomplete frames.
     fn send_nacks(&mut self, place: usize) {
         let Some((mut peer, _, reassembly)) = self.transmitter_to(place) else { return };
-        let wait = peer.session.response_timeout();
+        let wait = peer.session.repair_timeout();
         while let Some(missing) = reassembly.next_nack(peer.out.now, wait, peer.out.counters) {
             if C::RELIABLE {
                 continue;
@@ -305,6 +331,13 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
             list.push(&head);
             retransmit.gather(piece, list);
         });
+        let is_last = piece.cut.range(piece.fragment).end == piece.cut.frame_bytes as usize;
+        if let Some(copies) = self.session.copies.as_mut().filter(|_| sent.is_ok() && is_last && !piece.is_repair) {
+            let mut list = recycle(core::mem::take(self.out.list));
+            retransmit.gather(piece, &mut list);
+            copies.keep(self.session.credits.next(), Some(piece.cut), &list);
+            *self.out.list = recycle(list);
+        }
         self.on_sent(sent)
     }
 
@@ -333,7 +366,9 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
     }
 
     fn on_fragment_sent(&mut self, cut: Fragmentation, fragment: usize) {
-        if self.session.congestion.on_sent(self.out.now, self.session.credits.next() - 1, cut, fragment) {
+        let number = self.session.credits.next() - 1;
+        self.session.tail.on_sent(self.out.now, number);
+        if self.session.congestion.on_sent(self.out.now, number, cut, fragment) {
             self.send_probe(CreditClass::Data, 0);
         }
     }
@@ -352,7 +387,13 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
     fn send_keepalive(&mut self, class: CreditClass, probe: u32, pad_to: usize) -> Result<(), Full<()>> {
         let (echo, got_bytes) = self.session.echo.unwrap_or_default();
         let credit = Keepalive { probe, echo, received_bytes: got_bytes as u32, reserved: 0 };
-        self.send_body(class, &Body::Keepalive(credit), pad_to.max(KEEPALIVE_BYTES))
+        self.send_body(class, &self.keepalive_body(credit), pad_to.max(KEEPALIVE_BYTES))
+    }
+
+    /// Completes a keepalive that is sent as the next datagram.
+    fn keepalive_body(&self, keepalive: Keepalive) -> Body<'static> {
+        let count = self.session.copies.as_ref().map_or(0, |copies| self.session.credits.next() - copies.end());
+        Body::Keepalive(keepalive.after_unrepeatable(count))
     }
 
     /// Continues the search on a narrow path, and uses the length that it has found.
@@ -374,6 +415,9 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
         // A long probe may not arrive, so a shorter datagram has to repeat the echo.
         if pad_to <= KEEPALIVE_BYTES {
             self.session.echo = None;
+        }
+        if self.session.probe_at != self.out.now {
+            self.session.first_timed_probe = probe;
         }
         (self.session.probe, self.session.probe_at) = (probe, self.out.now);
         Some(probe)

@@ -5,4 +5,5 @@ mod hostile;
 mod legacy;
 mod loans;
 pub(in crate::link) mod net;
+mod repeats;
 mod sessions;
