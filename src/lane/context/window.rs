@@ -28,6 +28,9 @@ const UNBOUNDED: u64 = u64::MAX / 4;
 /// The shortest pause between two looks at a full link.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
 
+/// The shortest pause while entries wait in a lane that never sleeps. At 100 Gbit/s, a quiet link's window lasts 21 us.
+const POLLED_PAUSE_MIN: Duration = Duration::from_micros(10);
+
 /// A user of the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WindowUser {
@@ -53,6 +56,8 @@ pub(crate) struct LinkWindow {
     /// The value of `queued_bytes` at which the next look is due.
     look_at_bytes: u64,
     look_at: Time,
+    /// The time of the next look if a user begins to wait.
+    urgent_look_at: Time,
     /// The last look that has found room.
     had_room_at: Time,
     interval: DeliveryInterval,
@@ -102,6 +107,7 @@ impl LinkWindow {
             queued_bytes: 0,
             look_at_bytes: UNBOUNDED,
             look_at: Time::NEVER,
+            urgent_look_at: Time::NEVER,
             had_room_at: Time(0),
             interval: DeliveryInterval::default(),
             detour: Detour::default(),
@@ -144,6 +150,7 @@ impl LinkWindow {
             return Some((self.window_bytes - self.queued_bytes) as usize);
         }
         self.waiting.insert(user.number());
+        self.look_at = self.look_at.min(self.urgent_look_at);
         None
     }
 
@@ -206,12 +213,16 @@ impl LinkWindow {
     }
 
     /// Ends the turns, and plans the next look. The pauses grow while the link stays full.
-    pub(crate) fn end_look(&mut self, now: Time, heartbeat: Duration) {
+    pub(crate) fn end_look(&mut self, now: Time, heartbeat: Duration, busy_poll: bool) {
         self.is_in_turn = false;
         self.look_at_bytes = self.queued_bytes + self.window_bytes.min(2 * QUIET_BYTES_MAX) / 2;
         let is_filling = self.has_waiting() || self.queued_bytes > self.window_bytes / 2;
-        let pause = (now.since(self.had_room_at) / 4).min(heartbeat).max(PAUSE_MIN);
-        self.look_at = if is_filling { now.plus(pause) } else { Time::NEVER };
+        let pause = (now.since(self.had_room_at) / 4).min(heartbeat);
+        self.look_at = if is_filling { now.plus(pause.max(PAUSE_MIN)) } else { Time::NEVER };
+        self.urgent_look_at = if busy_poll { now.plus(pause.max(POLLED_PAUSE_MIN)) } else { Time::NEVER };
+        if self.has_waiting() {
+            self.look_at = self.look_at.min(self.urgent_look_at);
+        }
     }
 }
 
@@ -245,7 +256,7 @@ mod tests {
                     sent[user.number() - 1] += room as u64;
                 }
             }
-            window.end_look(now, HEARTBEAT);
+            window.end_look(now, HEARTBEAT, false);
         }
         assert!(window.lets_pass(100) && !window.lets_pass(100_000));
         (sent, queue.bytes)
@@ -267,7 +278,7 @@ mod tests {
         for now in (1..=100).map(|ms| Time(ms * 1_000_000)) {
             window.on_sent(100);
             window.begin_look(now, Some(LinkQueue::default()), HEARTBEAT);
-            window.end_look(now, HEARTBEAT);
+            window.end_look(now, HEARTBEAT, false);
         }
         assert_eq!(window.room_or_wait(WindowUser::Shard(0)), Some(WINDOW_BYTES_MIN as usize));
     }

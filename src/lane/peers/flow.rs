@@ -32,7 +32,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: 
             }
         }
         if let Some(window) = cx.outbox.window(peer) {
-            window.end_look(cx.now, cx.options.heartbeat);
+            window.end_look(cx.now, cx.options.heartbeat, cx.options.busy_poll);
         }
     }
 }
