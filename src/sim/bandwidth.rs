@@ -46,9 +46,16 @@ pub(super) struct NarrowPort {
     offered_bytes: u64,
 }
 
+/// A port of 100 Gbit/s.
+const RACK_PORT: NarrowPort =
+    NarrowPort { bytes_per_s: 12_500_000_000, queue_bytes: 8 << 20, busy_until_ns: 0, offered_bytes: 0 };
+
 impl NarrowPort {
     /// Draws the port of the link with this number, if the run has narrow links.
     pub(super) fn draw(plan: &Plan, link: usize) -> Option<NarrowPort> {
+        if plan.is_rack {
+            return Some(RACK_PORT);
+        }
         let BandwidthPlan { heartbeat_bytes, queue_datagrams, .. } = plan.bandwidth?;
         let random = &mut Random::new(plan.seed ^ 0x706f_7274 ^ (link as u64) << 48);
         let bytes_per_s = random.between(heartbeat_bytes, 2 * heartbeat_bytes) * 1_000_000_000 / plan.heartbeat_ns;

@@ -9,6 +9,9 @@ use crate::wire::frame::{FrameBuilder, FrameKind};
 
 const DELAY_NS_MAX: u64 = 400 * US;
 
+/// The delay of a ring between two polling cores of a rack.
+const RING_DELAY_NS: u64 = 250;
+
 pub(super) struct SimClientTransport {
     pub(super) env: SharedEnvironment,
     pub(super) node: usize,
@@ -93,16 +96,20 @@ impl Environment {
             return;
         }
         let generation = *generation;
-        let at_ns = self.now_ns + self.random.skewed(20 * US, DELAY_NS_MAX);
+        let at_ns = self.now_ns + self.client_delay_ns();
         let at_ns = self.ordered_arrival(client, node, at_ns, 0);
         self.schedule(at_ns, SimEvent::ToNode { node, generation, event });
     }
 
     /// Sends an event to a client, in order.
     pub(super) fn send_to_client(&mut self, node: usize, client: usize, event: ClientInput) {
-        let at_ns = self.now_ns + self.random.skewed(20 * US, DELAY_NS_MAX);
+        let at_ns = self.now_ns + self.client_delay_ns();
         let at_ns = self.ordered_arrival(client, node, at_ns, 1);
         self.schedule(at_ns, SimEvent::ToClient { client, event });
+    }
+
+    fn client_delay_ns(&mut self) -> u64 {
+        if self.plan.is_rack { RING_DELAY_NS } else { self.random.skewed(20 * US, DELAY_NS_MAX) }
     }
 
     fn ordered_arrival(&mut self, client: usize, node: usize, at_ns: u64, direction: usize) -> u64 {

@@ -198,6 +198,7 @@ impl<const RELIABLE: bool> CheckedLink<RELIABLE> {
             idle_timeout: plan.peer_timeout,
             redial_max: plan.redial_max,
             registry,
+            busy_poll: env.borrow().plan.is_rack || drawn.is_multiple_of(3),
             ..DatagramOptions::new(identity, peers, drawn.into())
         };
         let carrier = SealedCarrier::new(SimCarrier { env: env.clone(), node, plan }, sealing);

@@ -31,7 +31,7 @@ impl Environment {
     fn open_lifeline_pair(&mut self, holder: usize, receiver: usize) {
         let is_holder = Random::new(self.plan.seed ^ 0x6c69_6665 ^ (holder as u64) << 32).chance(HOLDERS_PPM);
         let is_connected = [holder, receiver].iter().all(|node| self.nodes[*node].up && !self.nodes[*node].excluded);
-        if is_connected && (is_holder || self.plan.has_failover_drill) {
+        if is_connected && (is_holder || self.plan.has_failover_drill || self.plan.is_rack) {
             let run = self.nodes[holder].incarnation().run;
             let ids = [self.open_lifeline(holder, receiver, run), self.open_lifeline(holder, receiver, run)];
             self.lifelines.push(SimLifelines { ids, holder, receiver });

@@ -9,7 +9,7 @@
 //!   the damage.
 //! - `quiet` keeps a shard from being released, so that logs rewrite its entries.
 //! - `clients` and `engine` create the load, and `producer` runs the production client.
-//! - `takeover` runs the production takeover, with an engine beside every node.
+//! - `takeover` runs the production takeover, with an engine beside every node. [`measure_rack`] times it.
 //! - `stores` runs the production copies of key-value stores, beside a reserved shard.
 //! - `writers` runs production writers that compete for a shard.
 //! - `members` and `founding` are an operator who makes mistakes.
@@ -92,6 +92,7 @@ pub use self::plan::{Bounds, Plan};
 use self::simulator::Simulator;
 pub use self::stores::StoresPlan;
 use self::takeover::LaneSimulators;
+pub use self::takeover::{RackFigures, measure_rack};
 pub use self::writers::WritersPlan;
 
 /// The result of a run.

@@ -87,6 +87,13 @@ impl SimNetwork {
         self.link(from, to).delayed_until_ns = until_ns;
     }
 
+    /// Gives all links the same loss.
+    pub(super) fn set_loss(&mut self, loss_ppm: u32) {
+        for link in &mut self.links {
+            link.loss_ppm = loss_ppm;
+        }
+    }
+
     /// Removes all faults from a link.
     pub(super) fn repair(&mut self, from: usize, to: usize) {
         let link = self.link(from, to);
@@ -200,6 +207,8 @@ impl Environment {
         if link.cut || random.chance(link.loss_ppm) {
             return true;
         }
+        // In a rack, all links from a node share one port.
+        let link = self.net.link(from, if plan.is_rack { from } else { to });
         let left_ns = link.port.as_mut().map_or(Some(self.now_ns), |port| port.offer(self.now_ns, bytes.len() as u64));
         let Some(left_ns) = left_ns else { return true };
         if !self.calm && random.chance(plan.net.corrupt_ppm) {

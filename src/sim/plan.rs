@@ -179,6 +179,8 @@ pub struct Plan {
     pub(super) age: ClusterAge,
     /// Whether an operator changes charters. No node then runs an earlier release or loses its journal.
     pub(super) is_charter_run: bool,
+    /// Whether the run measures times in a rack.
+    pub(super) is_rack: bool,
 }
 
 impl Plan {
@@ -234,6 +236,7 @@ impl Plan {
             flips_bits: false,
             age: ClusterAge::draw(seed),
             is_charter_run: false,
+            is_rack: false,
         };
         if random.chance(125_000) {
             plan.isolate_new_leaders(random, bounds);

@@ -413,7 +413,7 @@ impl Simulator {
             commit_notice: if plan.engine { Duration::ZERO } else { COMMIT_NOTICE },
             seed: mix(plan.seed ^ (node as u64) << 40 ^ u64::from(generation) << 8),
             spin: Duration::ZERO,
-            busy_poll: false,
+            busy_poll: plan.is_rack,
             epoch_grace: Duration::from_nanos(plan.election_ns),
             shares_core: false,
         };

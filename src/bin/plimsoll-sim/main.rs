@@ -4,6 +4,7 @@
 
 mod fuzz;
 mod model;
+mod rack;
 mod series;
 mod watchdog;
 
@@ -94,6 +95,9 @@ struct Arguments {
     /// Checks liveness for every set of working links between three nodes
     #[arg(long)]
     graphs: bool,
+    /// Measures latency and failover in a rack: 5 us round trips, 15 us writes, 100 Gbit/s; accepts --seed
+    #[arg(long)]
+    rack: bool,
     /// Explores every course of this number of steps in a small cluster
     #[arg(long, value_name = "STEPS")]
     explore: Option<u32>,
@@ -333,6 +337,7 @@ fn main() -> ExitCode {
     report_panics();
     let good = match arguments.seed {
         _ if arguments.fuzz.is_some() => fuzz::run(arguments.fuzz.as_deref().unwrap_or_default(), campaign(&arguments)),
+        seed if arguments.rack => rack::run(seed.unwrap_or(0), arguments.json),
         Some(seed) if arguments.shrink => shrink_seed(seed, &arguments.bounds),
         Some(seed) => replay(seed, &arguments),
         None if arguments.graphs => graphs(arguments.json),

@@ -67,7 +67,7 @@ impl SimProducer {
         let client = env.oracle.submits.len();
         env.oracle.submits.push(Vec::new());
         let strict_order = random.chance(250_000);
-        let runs = plan.graph.is_none() && plan.stores.is_none() && random.chance(RUNS_PPM);
+        let runs = plan.graph.is_none() && plan.stores.is_none() && !plan.is_rack && random.chance(RUNS_PPM);
         let burst_ns = if runs { random.below(plan.election_ns) } else { u64::MAX };
         if runs {
             env.schedule(burst_ns, SimEvent::Client { client });

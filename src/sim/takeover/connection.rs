@@ -196,7 +196,7 @@ impl EngineConnection {
 
     /// Sends a bundle. A transaction that travels alone may take two parts.
     fn send_bundle(&self, env: &mut Environment, request: u64, head: BundleHead, payload: &[u8], rejected_ppm: u32) {
-        let has_parts = matches!(head.shape, BundleShape::Alone(_)) && env.random.chance(300_000);
+        let has_parts = matches!(head.shape, BundleShape::Alone(_)) && !env.plan.is_rack && env.random.chance(300_000);
         let term = if env.random.chance(rejected_ppm) { WRONG_TERM } else { Term(0) };
         env.oracle.counts.bundles += u64::from(head.count() > 1);
         let mut more_bytes = payload.len();

@@ -14,6 +14,7 @@ mod lanes;
 mod mishaps;
 mod owners;
 mod process;
+mod rack;
 mod replica;
 mod slowness;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use self::divergence::TableFlaws;
 pub(super) use self::lanes::LaneSimulators;
 use self::mishaps::LastMishap;
 use self::process::{CONNECTIONS, EngineProcess};
+pub use self::rack::{RackFigures, measure_rack};
 use self::replica::{SavedCheckpoints, SavedTables};
 use self::slowness::SlowEngines;
 use super::clients::SimClients;
@@ -129,12 +131,13 @@ impl Plan {
     /// Whether the engine uses the takeover. It fails on a log that drops records without a checkpoint.
     pub fn has_takeover(&self) -> bool {
         let keeps_records = self.disk.segments_max.is_none() || self.disk.reclaim == Reclaim::Saved;
-        self.engine && keeps_records && !self.is_charter_run && Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM)
+        let is_drawn = Random::new(self.seed ^ 0x7461_6b65).chance(RUNS_PPM);
+        self.is_rack || self.engine && keeps_records && !self.is_charter_run && is_drawn
     }
 
     /// Whether the takeover packs bundles. Half of its runs do.
     pub fn has_bundles(&self) -> bool {
-        self.has_takeover() && Random::new(self.seed ^ 0x6275_6e64).chance(ALWAYS_PPM / 2)
+        self.is_rack || self.has_takeover() && Random::new(self.seed ^ 0x6275_6e64).chance(ALWAYS_PPM / 2)
     }
 }
 
@@ -244,7 +247,7 @@ impl SimTakeovers {
             }
             (SimEvent::ToClient { .. }, None) => Ok(()),
             _ => {
-                let tick_ns = env.plan.election_ns / TICKS_PER_ELECTION;
+                let tick_ns = self.world.options.tick.as_nanos() as u64;
                 let at_ns = env.now_ns + env.random.between(tick_ns / 4, tick_ns);
                 env.schedule(at_ns, SimEvent::Client { client });
                 self.on_tick(env, node).and_then(|()| self.run(env, operator, node, ALWAYS_PPM))
@@ -265,7 +268,12 @@ impl SimTakeovers {
             process.begin_read(&self.world);
         }
         if !process.is_detached() {
+            let granted = lock(&process.state.ledger).granted;
             process.run(env, &mut self.world, operator, ppm)?;
+            // A change of the tenure wakes the applier. Outside of a rack, that may take until the next event.
+            if env.plan.is_rack && granted != lock(&process.state.ledger).granted {
+                process.run(env, &mut self.world, operator, ppm)?;
+            }
         }
         if process.has_stopped() || (process.is_detached() && self.is_embedded) {
             self.kill(env, node);
@@ -297,7 +305,7 @@ impl SimTakeovers {
             }
             return Ok(());
         };
-        if env.now_ns < process.frozen_until_ns {
+        if env.now_ns < process.frozen_until_ns || env.plan.is_rack {
             return Ok(());
         }
         if is_up && process.is_detached() && !self.is_embedded {

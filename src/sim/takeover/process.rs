@@ -5,6 +5,7 @@ use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
 use super::gatherers::{SimGatherers, draw_bundler};
 use super::owners::{FIRST_RING, SimOwner};
+use super::rack::rack_bundler;
 use super::replica::{SavedTables, SimReplica};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipRequest};
@@ -20,7 +21,7 @@ use crate::engine::submits::SubmitPath;
 use crate::engine::{Bookmark, SubmitFate, TableDigest};
 use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
-use crate::types::{Index, ShardId, Stamp, Time};
+use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::wire::client::{Reply, Request, SaveProblem};
 
 /// The connections of a process: for submits, for the leadership, for the replica, and for an operator.
@@ -206,6 +207,14 @@ impl EngineProcess {
         if env.random.chance(runs_ppm) {
             self.run_leadership(env, operator);
         }
+        self.send_submits(env, world);
+        world.check_audit(self.node, &mut lock(&self.state.ledger))?;
+        self.check_reads(env, world)?;
+        self.check_fates(world)
+    }
+
+    /// Passes the requests in the ports and rings to the node.
+    pub(super) fn send_submits(&self, env: &mut Environment, world: &TakeoverWorld) {
         let rejected_ppm = if env.calm { 0 } else { world.rejected_ppm };
         for stream in (0..self.streams).map(ShardId) {
             let connection = &self.connections[SUBMITS];
@@ -219,9 +228,6 @@ impl EngineProcess {
             let ppm = prompt_ppm(env);
             owner.send(env, &self.connections[SUBMITS], ppm, rejected_ppm);
         }
-        world.check_audit(self.node, &mut lock(&self.state.ledger))?;
-        self.check_reads(env, world)?;
-        self.check_fates(world)
     }
 
     /// Whether the engine writes a checkpoint.
@@ -245,6 +251,17 @@ impl EngineProcess {
         if env.random.chance(self.toggle_ppm) {
             self.toggle_owner(stream);
         }
+        self.submit_bytes(env, world, (stream, epoch), bytes)
+    }
+
+    /// Submits a record with these bytes. Returns its stamp if it has got one.
+    pub(super) fn submit_bytes(
+        &mut self,
+        env: &mut Environment,
+        world: &mut TakeoverWorld,
+        (stream, epoch): (ShardId, Epoch),
+        bytes: Vec<u8>,
+    ) -> Result<Option<Stamp>, String> {
         let streams = match &self.state.streams {
             SubmitPath::Streams(streams) => streams,
             SubmitPath::Bundles(bundler) => {
@@ -529,7 +546,7 @@ fn fails(env: &mut Environment, world: &TakeoverWorld) -> bool {
 
 fn draw_submit_path(env: &mut Environment, options: &LeadershipOptions) -> SubmitPath<SimPort> {
     if let Some(streams) = options.bundled_streams {
-        return SubmitPath::Bundles(draw_bundler(env, streams));
+        return SubmitPath::Bundles(if env.plan.is_rack { rack_bundler(streams) } else { draw_bundler(env, streams) });
     }
     let ports = env.random.between(1, 2 * u64::from(options.streams)).min(options.streams.into());
     let stream_options = StreamOptions {
