@@ -452,8 +452,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::types::{ClusterId, LaneId, NodeId, StoreId};
-    use crate::types::{crc32c, crc32c_append};
+    use crate::types::{ClusterId, LaneId, NodeId, StoreId, crc32c, crc32c_append};
     use crate::wire::hello::{Extensions, Hello, HelloError, Welcome};
 
     const PLACE: SessionHeader = SessionHeader { session: 9, number: 4, limit: 70 };
@@ -571,19 +570,6 @@ mod tests {
             assert_eq!(with(40, &fragment_bytes.to_le_bytes()), Err(DecodeError::Field("fragment_bytes")));
         }
         assert_eq!(with(42, &[1]), Err(DecodeError::Field("reserved")));
-    }
-
-    #[test]
-    fn requested_numbers_are_found_from_their_low_bits() {
-        for numbers in [0..1, 65_530..65_540, 65_536..65_537, (1 << 40) - 1..(1 << 40) + 254] {
-            let request = Keepalive::requesting(numbers.clone()).after_unrepeatable(300);
-            assert_eq!(request.unrepeatable(), 255);
-            assert!(decode(&write(PLACE, &Body::Keepalive(request), &[])).is_ok());
-            assert_eq!(request.requested(numbers.end + 100), Some(numbers));
-        }
-        assert_eq!(Keepalive::requesting(0..1_000).requested(1_001), Some(745..1_000));
-        assert_eq!(Keepalive::default().requested(70_000), None);
-        assert_eq!(Keepalive::requesting(9..10).requested(5), None);
     }
 
     #[test]

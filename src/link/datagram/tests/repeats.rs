@@ -2,7 +2,7 @@
 
 use super::super::repeats::{REQUESTS_MAX, SentCopies, TAIL_PROBES_MAX};
 use super::net::*;
-use crate::wire::datagram::{self, Body, REPEATS_SINCE};
+use crate::wire::datagram::{self, Body, Keepalive, REPEATS_SINCE};
 use crate::wire::hello::Greeting;
 
 const ROUND_TRIP: u64 = 50 * US;
@@ -169,4 +169,16 @@ fn only_whole_copies_are_repeated_and_each_only_a_few_times() {
         });
     }
     assert_eq!(repeats[400..490], [REQUESTS_MAX; 90]);
+}
+
+#[test]
+fn requested_numbers_are_found_from_their_low_bits() {
+    for numbers in [0..1, 65_530..65_540, 65_536..65_537, (1 << 40) - 1..(1 << 40) + 254] {
+        let request = Keepalive::requesting(numbers.clone()).after_unrepeatable(300);
+        assert_eq!(request.unrepeatable(), 255);
+        assert_eq!(request.requested(numbers.end + 100), Some(numbers));
+    }
+    assert_eq!(Keepalive::requesting(0..1_000).requested(1_001), Some(745..1_000));
+    assert_eq!(Keepalive::default().requested(70_000), None);
+    assert_eq!(Keepalive::requesting(9..10).requested(5), None);
 }
