@@ -56,11 +56,8 @@ fn frames_longer_than_a_datagram_survive_loss() {
         let (long, longs, short, shorts) = exchange(&mut world, 600, true);
         // A frame without any received fragment is not requested. That is very unlikely except for the shortest.
         assert!(long * 100 >= longs * 93, "{long} of {longs} at {loss}");
-        // Only Raft resends short frames.
-        assert!(
-            short < shorts && short * 1_000_000 > shorts * u64::from(950_000 - loss - 50_000),
-            "{short} of {shorts}"
-        );
+        // Repeats save short frames, but only a few gaps are requested at a time.
+        assert!(short * 1_000_000 > shorts * u64::from(1_000_000 - loss), "{short} of {shorts}");
         let (sender, receiver) = (world.counters(0), world.counters(1));
         assert!(sender.retransmitted > 0 && receiver.nacks_sent > 0, "{sender:?} {receiver:?}");
         assert_eq!(receiver.nacks_withheld, 0, "{receiver:?}");
