@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::{MemfdFlags, SealFlags};
-use rustix::mm::{Advice, MapFlags, ProtFlags};
+use rustix::mm::{MapFlags, ProtFlags};
 
 use super::{EngineEnd, RingRegion, RingSizes};
 use crate::limits::{TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION};
@@ -80,13 +80,16 @@ impl RingRegion {
         self.is_sparse.load(Ordering::Relaxed)
     }
 
-    /// Adds all pages to this mapping. Before Linux 5.14, or without free memory, they still come one by one.
+    /// Adds all pages to this mapping. A submit may make no system call, so this reads a byte of each page. The kernel
+    /// maps a memfd's page for writing at once.
     #[cold]
     pub(super) fn populate(&self) {
+        const PAGE_BYTES_MIN: usize = 4096;
         self.is_sparse.store(false, Ordering::Relaxed);
-        let len_bytes = RingRegion::bytes_for(self.sizes);
-        // SAFETY: the range is this region, and the advice changes no contents.
-        let _ = unsafe { rustix::mm::madvise(self.base.as_ptr().cast(), len_bytes, Advice::LinuxPopulateWrite) };
+        for offset in (0..RingRegion::bytes_for(self.sizes)).step_by(PAGE_BYTES_MIN) {
+            // SAFETY: the byte lies in this mapping. The other end may write it meanwhile, so its value is not used.
+            unsafe { self.base.add(offset).read_volatile() };
+        }
     }
 
     /// Prefers a NUMA node for the memfd's future pages, in every mapping and process. Ignores a refusal.
