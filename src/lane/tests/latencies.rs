@@ -42,6 +42,8 @@ fn queue_includes_the_wait_for_room_in_the_log() {
     let stalled = bench.latencies(RecordStage::Queue);
     assert!(stalled.quantile(1.0) >= Some(STALL), "{stalled:?}");
 
+    // The next sample is due.
+    bench.clock.0.set(bench.clock.now().plus(STALL).0);
     bench.commit_after_stall(1, b"a record that finds room");
     let later = bench.latencies(RecordStage::Queue).since(&stalled);
     assert_eq!((later.count(), later.sum_ns()), (1, 0));
