@@ -35,6 +35,9 @@ const RTT_MIN: Duration = Duration::from_micros(200);
 /// acknowledgement of a fast write comes first.
 const POLLED_REPAIR_MIN: Duration = Duration::from_micros(15);
 
+/// Number of recent probes whose echo measures the round trip.
+pub(super) const TIMED_PROBES: usize = 16;
+
 /// Minimum pause between requests for credits. Only few such requests may go unanswered.
 const CREDIT_RETRY_MIN: Duration = Duration::from_millis(1);
 
@@ -162,9 +165,8 @@ pub(super) struct Session<A> {
     /// The last two round trips as measured, without a minimum.
     last_rtts: [Duration; 2],
     pub(super) probe: u32,
-    pub(super) probe_at: Time,
-    /// The first probe that was sent at `probe_at`. A peer answers only one of the probes that arrive together.
-    pub(super) first_timed_probe: u32,
+    /// When the last probes were sent, by their numbers. Further probes may leave before the first echo arrives.
+    pub(super) probe_times: [Time; TIMED_PROBES],
     /// A probe to be answered: its number, and its length on arrival.
     pub(super) echo: Option<(u32, usize)>,
     /// Requests for credits, if a datagram has to wait for them.
@@ -238,7 +240,7 @@ impl<A: Copy> DatagramPeer<A> {
         self.pending.iter_mut().for_each(|pending| pending.until = pending.until.plus(by));
         let Some(session) = &mut self.session else { return };
         session.received_at = session.received_at.plus(by);
-        session.probe_at = session.probe_at.plus(by);
+        session.probe_times = session.probe_times.map(|at| at.plus(by));
         if let Some(suspicion) = &mut session.suspicion {
             suspicion.timer.since = suspicion.timer.since.plus(by);
         }
@@ -294,8 +296,7 @@ impl<A: Copy> Session<A> {
             shortest_rtt: WAIT_MAX,
             last_rtts: [5 * RTT_MIN; 2],
             probe: 0,
-            probe_at: now,
-            first_timed_probe: 0,
+            probe_times: [now; TIMED_PROBES],
             echo: None,
             credit_retry: None,
             suspicion: None,
@@ -388,7 +389,7 @@ impl<A: Copy> Session<A> {
             return Some(why);
         }
         // A new hello needs no credits. Datagrams that the peer still sends here are answered with "unknown session".
-        if !self.credits.allows(CreditClass::Probe) && now.since(self.probe_at) >= CREDIT_RETRY_MAX {
+        if !self.credits.allows(CreditClass::Probe) && now.since(self.probe_at(self.probe)) >= CREDIT_RETRY_MAX {
             return Some(CloseReason::OutOfCredits);
         }
         (now.since(self.received_at) >= idle_timeout).then_some(CloseReason::TimedOut(idle_timeout))
@@ -442,11 +443,15 @@ impl<A: Copy> Session<A> {
         }
     }
 
+    fn probe_at(&self, probe: u32) -> Time {
+        self.probe_times[probe as usize % TIMED_PROBES]
+    }
+
     /// Handles the answer to a probe, whose length on arrival was `got_bytes`. Returns whether to report a recovered
     /// path.
     pub(super) fn on_echo(&mut self, now: Time, echo: u32, got_bytes: usize) -> bool {
-        if (self.first_timed_probe..=self.probe).contains(&echo) && got_bytes > 0 {
-            self.measured(now.since(self.probe_at));
+        if self.probe.checked_sub(echo).is_some_and(|age| (age as usize) < TIMED_PROBES) && got_bytes > 0 {
+            self.measured(now.since(self.probe_at(echo)));
         }
         if let Some(search) = &mut self.path.search {
             search.on_echo(now, echo, got_bytes);

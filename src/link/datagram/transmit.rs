@@ -416,10 +416,8 @@ impl<C: Carrier> SessionTransmitter<'_, C> {
         if pad_to <= KEEPALIVE_BYTES {
             self.session.echo = None;
         }
-        if self.session.probe_at != self.out.now {
-            self.session.first_timed_probe = probe;
-        }
-        (self.session.probe, self.session.probe_at) = (probe, self.out.now);
+        self.session.probe = probe;
+        self.session.probe_times[probe as usize % super::peer::TIMED_PROBES] = self.out.now;
         Some(probe)
     }
 }

@@ -105,6 +105,17 @@ fn unanswered_frame_costs_one_probe_and_a_silent_peer_a_few() {
 }
 
 #[test]
+fn probes_follow_a_round_trip_that_has_grown() {
+    let mut world = pair::<false>(true);
+    world.net.borrow_mut().adversary.delay_ns = (2 * MS, 2 * MS);
+    for number in 0..20 {
+        assert!(world.send(0, 1, &frame(number, 600)));
+        world.advance(5 * MS);
+    }
+    assert!(world.counters(0).tail_probes < 20, "{:?}", world.counters(0));
+}
+
+#[test]
 fn requests_for_a_gap_end() {
     let mut world = pair(true);
     lose(&mut world, &frame(1, 600));
