@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::medium::{Medium, OpenSegment, OpenSegments};
 use super::schedule::ZeroSchedule;
 use super::segment_worker::{Job, SegmentOrder, SegmentWorker};
-use crate::io::{DiskError, DiskEvent, DiskRead, DiskWrite, SegmentId};
+use crate::io::{DiskError, DiskEvent, DiskRead, DiskWrite, JOURNAL_WRITE, SegmentId};
 use crate::os::reactor::Waker;
 
 #[derive(Debug)]
@@ -112,20 +112,22 @@ impl DiskCommon {
 
     /// Checks a write: whole blocks within the segment, from aligned memory.
     pub(super) fn begin_write(&mut self, write: &DiskWrite) {
-        self.last_written = self.last_written.max(Some(self.position_of(write)));
+        self.last_written = self.last_written.max(self.position_of(write));
         self.check_place(write.offset, write.bytes.len());
         let block = self.medium.block_bytes();
         assert!(write.bytes.as_ptr().addr().is_multiple_of(block), "a write's memory is aligned to the block");
     }
 
-    fn position_of(&self, write: &DiskWrite) -> u64 {
-        write.segment.0.wrapping_mul(self.medium.segment_bytes()).wrapping_add(write.offset)
+    /// Returns the position of a batch. An index or a repair does not show how far the lane has come.
+    fn position_of(&self, write: &DiskWrite) -> Option<u64> {
+        let position = write.segment.0.wrapping_mul(self.medium.segment_bytes()).wrapping_add(write.offset);
+        (write.sequence.0 < JOURNAL_WRITE.0).then_some(position)
     }
 
     /// Speeds up the creation of a segment as far as this write requires. Returns whether the write must wait.
     #[inline]
     pub(super) fn pace(&mut self, write: &DiskWrite) -> bool {
-        let position = self.position_of(write);
+        let Some(position) = self.position_of(write) else { return false };
         let Some(schedule) = &mut self.schedule else { return false };
         let end = position.saturating_add(write.bytes.len() as u64);
         if end > schedule.urgent_at {

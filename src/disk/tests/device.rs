@@ -275,3 +275,17 @@ fn write_waits_for_its_share_of_zeros_unless_the_device_is_full() {
         }
     });
 }
+
+#[test]
+fn first_batch_after_an_index_owes_no_zeros() {
+    over_devices(|case| {
+        let (_fresh, mut bench) = case.start();
+        bench.prepare(0);
+        bench.write_and_wait(u64::MAX, 0, &[1; BLOCK]);
+        let bytes = slice(&mut bench.pool.acquire().unwrap(), &[2; BLOCK]);
+        bench.disk.create_segment(SegmentId(1), None);
+        bench.write(1, 0, SEGMENT_BYTES / 2, bytes);
+        assert!(bench.disk.paced.is_empty());
+        bench.events(2);
+    });
+}
