@@ -29,6 +29,11 @@ pub(crate) trait StreamPort {
     /// last poll: it may have woken nobody.
     fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool;
 
+    /// Returns a call that gives the port all its memory, if it lacks some. The call takes milliseconds.
+    fn populator(&self) -> Option<impl FnOnce() + use<Self>> {
+        None::<fn()>
+    }
+
     /// Whether the node accepts nothing more through this port.
     fn has_ended(&self) -> bool;
 }

@@ -72,6 +72,13 @@ impl EngineEnd {
             self.region.populate();
         }
     }
+
+    /// Returns a call like [`EngineEnd::populate`] that does not borrow this end, if the ring is sparse.
+    #[inline]
+    pub(crate) fn populator(&self) -> Option<impl FnOnce() + use<>> {
+        let region = self.region.is_sparse().then(|| std::sync::Arc::clone(&self.region))?;
+        Some(move || region.populate())
+    }
 }
 
 impl RingRegion {

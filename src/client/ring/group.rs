@@ -105,10 +105,10 @@ impl Attachment {
         Err(AttachError::System { action: "cannot continue with the node".to_owned(), error })
     }
 
-    /// Gives the rings all their pages, unless they have them.
+    /// Returns a call that gives the rings all their pages, unless they have them.
     #[inline]
-    pub(crate) fn populate(&self) {
-        self.end.populate();
+    pub(crate) fn populator(&self) -> Option<impl FnOnce() + use<>> {
+        self.end.populator()
     }
 
     /// Allocates the memory for this number of outstanding requests.

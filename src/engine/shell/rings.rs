@@ -52,12 +52,14 @@ impl StreamPort for RingPort {
         let ring = self.0.as_mut()?.for_shard(stream);
         let request = match record {
             [] => ring.report_idle(stamp),
-            _ => {
-                ring.populate();
-                ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum)
-            }
+            _ => ring.submit(record, stamp.timestamp, stamp.epoch, Acks::Quorum),
         };
         request.ok().map(|request| request.0)
+    }
+
+    #[inline]
+    fn populator(&self) -> Option<impl FnOnce() + use<>> {
+        self.0.as_ref()?.populator()
     }
 
     fn send_bundle(&mut self, bundle: Bundle<'_>) -> Option<u64> {

@@ -189,7 +189,7 @@ impl<P: StreamPort> StreamSet<P> {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         self.check(stream, len_bytes)?;
         let at = stream.0 as usize;
-        let stamp = self.with_port(at, |PortEntries { buffer, rings }| {
+        let (stamp, populator) = self.with_port(at, |PortEntries { buffer, rings }| {
             let used = &self.uses[at];
             if used.gate.is_owned() && !is_owner {
                 return Err(SubmitRefusal::Owned { stream });
@@ -208,9 +208,13 @@ impl<P: StreamPort> StreamSet<P> {
             let timestamp = self.draw();
             used.last.store(timestamp.0, Ordering::Relaxed);
             buffer.push(start, stream, timestamp, parts);
-            Ok(Stamp::new(epoch, timestamp))
+            Ok((Stamp::new(epoch, timestamp), buffer.port.populator()))
         })?;
         self.after_submit();
+        // The record has left and the port is free, so the watermark does not wait for this.
+        if let Some(populate) = populator {
+            populate();
+        }
         Ok(stamp)
     }
 
