@@ -25,7 +25,7 @@ impl TakeoverOptions {
                 Level::Warning,
                 format_args!(
                     "the takeover's threads share the cores {:?} with a lane or a pinned thread, which can delay a \
-                     transaction by milliseconds; start the process with a further core",
+                     transaction by milliseconds; set `apply_core`, or start the process with a further core",
                     Vec::from_iter(&shared)
                 ),
             );
