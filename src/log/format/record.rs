@@ -172,7 +172,7 @@ pub const fn span_bytes(payload_bytes: usize) -> usize {
 }
 
 /// Encodes the base of a shard as a record, without members. Empty if the log is whole.
-#[cfg(feature = "node")]
+#[cfg(any(feature = "node", test))]
 pub(crate) fn encode_base(cluster: ClusterId, shard: ShardId, before: EntryId, state: &[u8]) -> alloc::vec::Vec<u8> {
     if before == EntryId::default() {
         return alloc::vec::Vec::new();

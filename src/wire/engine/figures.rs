@@ -131,7 +131,7 @@ impl From<Option<Duration>> for ReportedTime {
 }
 
 impl ReportedTime {
-    #[cfg(feature = "client")]
+    #[cfg(any(feature = "client", test))]
     pub(crate) fn get(self) -> Option<Duration> {
         self.0.checked_sub(1).map(Duration::from_nanos)
     }
