@@ -8,7 +8,6 @@ pub(super) mod search;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
-use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::shards::memory_extent::MemoryExtent;
 use crate::log::{Health, Log, record};
 use crate::raft::effects::Span;
@@ -120,10 +119,9 @@ impl<D: Disk> Log<D> {
         self.each_piece(shard, from, count, |piece| {
             let mut rest = piece;
             while !rest.is_empty() {
-                debug_assert!(record::decode_header(rest).is_ok(), "entries in memory were checked");
-                let header: record::RecordHeader = bytemuck::pod_read_unaligned(&rest[..RECORD_HEADER_BYTES]);
+                let (header, span_bytes) = record::decode_header(rest).expect("entries in memory were checked");
                 give(&header);
-                rest = &rest[record::span_bytes(header.len_bytes as usize)..];
+                rest = &rest[span_bytes..];
             }
         });
     }
