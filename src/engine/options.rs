@@ -4,6 +4,9 @@ use core::time::Duration;
 
 use crate::types::NodeId;
 
+/// The longest sleep of the leadership thread. A rejected record or request is repeated after this time.
+pub(crate) const TICK: Duration = Duration::from_millis(5);
+
 /// Ticks between two looks at the use of the log, two renewals of the lease, and two transfers of one shard.
 const LONG_PAUSE_TICKS: u32 = 10;
 

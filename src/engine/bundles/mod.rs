@@ -22,7 +22,7 @@ mod pool;
 mod queue;
 mod quotas;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 /// The types that loom replaces.
 mod sync {
@@ -52,6 +52,12 @@ use super::SubmitRefusal;
 use super::port::{CLAIM, RecordLimits, StreamPort};
 use crate::log::bundle::{BundleHead, BundleShape, packed_bytes};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
+
+/// The length of a full bundle of a real takeover.
+pub(crate) const BUNDLE_BYTES: usize = 128 << 10;
+
+/// The numbers of a real takeover's bundles in flight from which later transactions wait.
+pub(crate) const PACE: PaceOptions = PaceOptions { few: 2, many: 8 };
 
 /// The settings of a [`Bundler`].
 #[derive(Clone, Copy, Debug)]

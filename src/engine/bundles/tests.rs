@@ -28,7 +28,7 @@ struct ModelPort {
 }
 
 #[derive(Debug)]
-enum NoRing {}
+pub(in crate::engine) enum NoRing {}
 
 impl OwnedRing for NoRing {
     type Place = ();

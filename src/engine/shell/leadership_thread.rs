@@ -4,7 +4,7 @@ use core::task::Waker;
 use core::time::Duration;
 use std::thread::JoinHandle;
 
-use super::options::{ATTACH_PAUSE, NodeTarget, TICK};
+use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
 use super::{SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
@@ -12,6 +12,7 @@ use crate::client::ring::{Attachment, RingError};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
+use crate::engine::options::TICK;
 use crate::logging::{Level, log, log_info};
 use crate::types::{Index, NodeId, ShardId};
 use crate::wire::client::{LeaseRequest, Outcome, StreamRequest};

@@ -11,8 +11,8 @@ use crate::client::ClientOptions;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::buffer::ENTRIES_MAX;
-use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StreamLimit};
-use crate::engine::options::LeadershipOptions;
+use crate::engine::bundles::{BUNDLE_BYTES, BundleOptions, Bundler, PACE, StreamLimit};
+use crate::engine::options::{LeadershipOptions, TICK};
 use crate::engine::port::RecordLimits;
 use crate::engine::streams::{RING_RECORDS_MAX, StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
@@ -35,9 +35,6 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
 const BATCH_RECORDS_MAX: usize = 1 << 20;
 
-/// The longest sleep of the leadership thread. A rejected record or request is repeated after this time.
-pub(super) const TICK: Duration = Duration::from_millis(5);
-
 /// The longest spin of the leadership thread. It needs no core of its own.
 const LEADERSHIP_SPIN_MAX: Duration = Duration::from_micros(20);
 
@@ -49,12 +46,6 @@ const SUBMIT_RINGS_MAX: u32 = 64;
 
 /// The number of timestamps that a parked stream promises in advance.
 const PARKING_SPAN: u64 = 1 << 16;
-
-/// The length of a full bundle.
-const BUNDLE_BYTES: usize = 128 << 10;
-
-/// The numbers of bundles in flight from which later transactions wait.
-const PACE: PaceOptions = PaceOptions { few: 2, many: 8 };
 
 /// The least room that a record takes in the ring of an owned stream.
 pub(super) const RECORD_SPAN_MIN: usize = 128;

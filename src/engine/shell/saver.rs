@@ -11,12 +11,12 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::SharedTakeover;
-use super::options::TICK;
 use super::retries::RetryLog;
 use crate::checkpoint::CheckpointWriter;
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
 use crate::engine::ledger::{ApplierTask, lock};
+use crate::engine::options::TICK;
 use crate::engine::saves::SaveEnd;
 use crate::engine::{Engine, PinnedView};
 use crate::logging::log_info;

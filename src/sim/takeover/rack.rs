@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::SimTakeovers;
 use super::connection::SimPort;
 use crate::engine::SubmitFate;
-use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StreamLimit};
-use crate::engine::options::LeadershipOptions;
+use crate::engine::bundles::{BUNDLE_BYTES, BundleOptions, Bundler, PACE, StreamLimit};
+use crate::engine::options::{LeadershipOptions, TICK};
 use crate::engine::port::RecordLimits;
 use crate::sim::plan::{Bounds, DatagramPlan, MS, Plan, SECOND, US};
 use crate::sim::simulator::Simulator;
@@ -173,8 +173,8 @@ pub(super) fn rack_bundler(streams: u32) -> Bundler<SimPort> {
     let limit = StreamLimit { bytes: 4 << 20, transactions: 1024 };
     let options = BundleOptions {
         records: RecordLimits { streams, log_room_bytes: usize::MAX },
-        bundle_bytes: 128 << 10,
-        pace: PaceOptions { few: 2, many: 8 },
+        bundle_bytes: BUNDLE_BYTES,
+        pace: PACE,
         shared_limit: limit,
         owned_limit: limit,
     };
@@ -184,8 +184,7 @@ pub(super) fn rack_bundler(streams: u32) -> Bundler<SimPort> {
 impl SimTakeovers {
     /// Gives the engines a real takeover's tick, and ends their random requests.
     fn prepare_rack(&mut self) {
-        let tick = Duration::from_millis(5);
-        self.world.options = LeadershipOptions { first_leader: None, tick, ..self.world.options };
+        self.world.options = LeadershipOptions { first_leader: None, tick: TICK, ..self.world.options };
         self.quiet = true;
     }
 }
