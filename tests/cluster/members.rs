@@ -97,17 +97,30 @@ fn one_node_grows_without_a_restart_over_encrypted_udp() {
 fn new_voters_are_added_only_once_they_reach_each_other() {
     let mut cluster = cluster("new-links", &stable());
     let first = NodeId(1);
-    let whole = cluster.config(first).members.clone();
-    cluster.reconfigure(first, |config| config.members.truncate(1)).unwrap();
+    let whole = cluster.ids().iter().map(|&id| cluster.config(id).clone()).collect::<Vec<_>>();
+    let forget_peers = |config: &mut Config| {
+        config.members.truncate(1);
+        config.dpdk.peers.clear();
+    };
+    let correct_addresses = |config: &mut Config| {
+        let own = &whole[config.node as usize - 1];
+        config.members.clone_from(&own.members);
+        config.dpdk.peers.clone_from(&own.dpdk.peers);
+    };
+    cluster.reconfigure(first, forget_peers).unwrap();
     cluster.start(first).unwrap();
     crate::wait_for("node 1 serves", || Client::connect(cluster.config(first).client_options()).is_ok());
     assert_eq!(voters(&cluster, ShardId(0)).len(), 1);
-    cluster.reconfigure(first, |config| config.members.clone_from(&whole)).unwrap();
+    cluster.reconfigure(first, correct_addresses).unwrap();
     reload(&mut cluster, first, "loaded the addresses");
     for (id, other) in [(NodeId(2), 2), (NodeId(3), 1)] {
         let mistype = |config: &mut Config| {
             config.join = true;
-            config.members[other].peer = format!("127.0.0.9:{}", whole[other].peer.port()).parse().unwrap();
+            let member = &mut config.members[other];
+            member.peer = format!("127.0.0.9:{}", member.peer.port()).parse().unwrap();
+            for peer in config.dpdk.peers.iter_mut().filter(|peer| peer.id == member.id) {
+                peer.address = (peer.address.to_bits() + 100).into();
+            }
         };
         cluster.reconfigure(id, mistype).unwrap();
         cluster.start(id).unwrap();
@@ -126,7 +139,7 @@ fn new_voters_are_added_only_once_they_reach_each_other() {
     assert_eq!(voters(&cluster, ShardId(0)).len(), 1);
 
     for id in [NodeId(2), NodeId(3)] {
-        cluster.reconfigure(id, |config| config.members.clone_from(&whole)).unwrap();
+        cluster.reconfigure(id, correct_addresses).unwrap();
         reload(&mut cluster, id, "loaded the addresses");
     }
     set_voters(cluster.config_path(first), &["1", "2", "3"]);
