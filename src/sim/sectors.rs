@@ -34,6 +34,9 @@ pub(super) struct SectorState {
     records: BTreeMap<(u64, usize), (StoredItem, usize)>,
     /// The sequence and the place of each item's records, oldest first.
     copies: BTreeMap<StoredItem, Vec<(u64, DiskRange)>>,
+    /// The offsets of each base's batch, by the base's segment and offset. A start takes entries out of a damaged
+    /// batch, but no base.
+    base_batches: BTreeMap<(u64, usize), Range<usize>>,
     /// Sectors as they were before their last write, unless they were zero.
     earlier: BTreeMap<(u64, usize), Vec<u8>>,
     /// The segment and the offset of each shard's first vote in each term.
@@ -84,6 +87,9 @@ impl SectorState {
             }
             at += span_bytes;
         }
+        let written = self.records.range((segment, offset)..(segment, offset + at));
+        let bases = written.filter(|(_, ((_, id), _))| id.is_none());
+        self.base_batches.extend(bases.map(|(place, _)| (*place, offset..offset + at)));
     }
 
     /// Notes a batch that a crash may tear.
@@ -96,6 +102,7 @@ impl SectorState {
     pub(super) fn forget(&mut self, (segment, offsets): &DiskRange) {
         let gone = self.records.extract_if((*segment, offsets.start)..(*segment, offsets.end), |_, _| true);
         for ((_, offset), (item, _)) in gone {
+            self.base_batches.remove(&(*segment, offset));
             self.copies
                 .entry(item)
                 .or_default()
@@ -108,6 +115,7 @@ impl SectorState {
         for copies in self.copies.values_mut() {
             while let Some((_, (segment, offsets))) = copies.pop_if(|(sequence, _)| *sequence > last) {
                 self.records.remove(&(segment, offsets.start));
+                self.base_batches.remove(&(segment, offsets.start));
             }
         }
     }
@@ -133,9 +141,17 @@ impl SectorState {
         self.losses.iter().any(|loss| overlap(&loss.place, place))
     }
 
-    fn items_in(&self, (segment, offsets): &DiskRange) -> Vec<StoredItem> {
+    /// Returns the items that damage in this range destroys. A base may be named twice.
+    fn items_in(&self, place @ (segment, offsets): &DiskRange) -> Vec<StoredItem> {
         let earlier = self.records.range((*segment, 0)..(*segment, offsets.end)).rev();
-        earlier.take_while(|(_, (_, end))| *end > offsets.start).map(|(_, (item, _))| *item).collect()
+        let hit = earlier.take_while(|(_, (_, end))| *end > offsets.start).map(|(_, (item, _))| *item);
+        let bases = self.base_batches.iter().filter(|(at, batch)| overlap(&(at.0, Range::clone(batch)), place));
+        hit.chain(bases.map(|(at, _)| self.records[at].0)).collect()
+    }
+
+    /// Returns the range that must be undamaged for the record at this place to survive a start.
+    fn needed_by(&self, (segment, offsets): &DiskRange) -> DiskRange {
+        (*segment, self.base_batches.get(&(*segment, offsets.start)).unwrap_or(offsets).clone())
     }
 }
 
@@ -185,7 +201,8 @@ impl DiskState {
     /// Returns whether the newest record of this item up to the batch `durable` is whole, if there is one.
     pub(super) fn is_whole(&self, item: StoredItem, durable: u64) -> Option<bool> {
         let (_, newest) = self.sectors.copies.get(&item)?.iter().rfind(|(sequence, _)| *sequence <= durable)?;
-        let mut hits = self.sectors.losses.iter().filter(|loss| overlap(&loss.place, newest));
+        let needed = self.sectors.needed_by(newest);
+        let mut hits = self.sectors.losses.iter().filter(|loss| overlap(&loss.place, &needed));
         Some(hits.all(|loss| self.read(&loss.place) == loss.original))
     }
 }

@@ -28,6 +28,14 @@ fn node_with_oldest_joins_an_earlier_release_without_a_checkpoint() {
     assert!(clean(plan.seed, &Bounds::default()).counts.restarts > 0);
 }
 
+/// This run tries to damage the batch with the bases on all three nodes, twice in a sector that holds no base.
+#[test]
+fn last_copy_of_a_base_keeps_its_whole_batch() {
+    let plan = Plan::draw(190_234_821_485_399, &Bounds::default());
+    assert!(plan.age.is_old() && plan.loses_sectors);
+    assert!(clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());
