@@ -1,37 +1,59 @@
 /* The C ABI of Plimsoll. Generated from src/ffi by `.ci/header --write`: do not edit.
  *
- * A transaction engine needs only plimsoll_node, plimsoll_engine and plimsoll_takeover. Streams and replicas are the
- * layer below. The life of a record in a stream, as a program:
+ * To replicate a transaction engine, pass its callbacks to a takeover, which decides when the engine leads. The leader
+ * submits the writes of each transaction as a record. An engine needs only plimsoll_node, plimsoll_engine and
+ * plimsoll_takeover; streams and replicas are the layer below. docs/engines.md is the guide, and has a node.toml for
+ * this engine, which counts the bytes of its records:
  *
  *   #include <plimsoll.h>
  *   #include <stdio.h>
  *
+ *   static unsigned long count;  // the engine's only table
+ *
+ *   // Every engine, the leader included, gets each committed record. A callback returns NULL, or an error's text.
+ *   static const char *apply(void *table, const plimsoll_safe_record *record) {
+ *       *(unsigned long *)table += record->len;
+ *       return NULL;
+ *   }
+ *
+ *   static const char *copy(void *table, const char *directory, const char *mode) {
+ *       char path[4096];
+ *       snprintf(path, sizeof path, "%s/count", directory);
+ *       FILE *file = fopen(path, mode);
+ *       if (!file) return "cannot open the checkpoint";
+ *       size_t done = *mode == 'w' ? fwrite(table, sizeof count, 1, file) : fread(table, sizeof count, 1, file);
+ *       return fclose(file) == 0 && done == 1 ? NULL : "cannot copy the table";
+ *   }
+ *
+ *   // Writes a checkpoint, so that the log can drop old records.
+ *   static const char *save(void *table, const char *directory) { return copy(table, directory, "w"); }
+ *
+ *   static const char *load(void *table, const char *directory) {
+ *       *(unsigned long *)table = 0;
+ *       return directory ? copy(table, directory, "r") : NULL;
+ *   }
+ *
  *   int main(void) {
- *       plimsoll_node *node;      // in this process; plimsoll_stream_connect uses one that runs beside it
- *       plimsoll_stream *stream;  // the log of one shard, for one thread
- *       plimsoll_stream_options options;
- *       int is_committed = 0;
- *       // After any error, plimsoll_last_error says what failed and what to do.
- *       if (plimsoll_node_open("node.toml", &node) != PLIMSOLL_OK) return 1;
- *       if (plimsoll_stream_options_init(&options, sizeof options) != PLIMSOLL_OK) return 1;
- *       options.session = 1;  // any number but 0; threads of the same shard need different ones
- *       if (plimsoll_stream_open(node, &options, &stream) != PLIMSOLL_OK) return 1;
- *       while (!is_committed) {
- *           plimsoll_event event;
- *           size_t count;
- *           if (plimsoll_poll(stream, &event, 1, 1000000, &count) != PLIMSOLL_OK) return 1;
- *           if (count == 0) continue;
- *           if (event.kind == PLIMSOLL_EVENT_ROLE && event.data.role.takes_records) {
- *               // This node leads now. Without engine.streams, records have no timestamp and no epoch.
- *               plimsoll_submit(stream, (const uint8_t *)"a record", 8, 0, 0, PLIMSOLL_ACKS_QUORUM, 7);
- *           } else if (event.kind == PLIMSOLL_EVENT_COMPLETION) {
- *               // Ends the request with the number 7, here exactly once.
- *               printf("%s\n", plimsoll_status_text(event.data.completion.status));
- *               is_committed = event.data.completion.status == PLIMSOLL_COMMITTED;
- *           }
+ *       const plimsoll_engine engine = {
+ *           .size_bytes = sizeof engine, .context = &count, .apply = apply, .save = save, .load = load};
+ *       const plimsoll_takeover_options options = {.size_bytes = sizeof options};
+ *       const uint64_t minute_us = 60000000;
+ *       plimsoll_node *node;   // in this process; plimsoll_takeover_connect uses a node beside it
+ *       plimsoll_takeover *takeover;
+ *       uint32_t epoch;        // the period in which this engine leads
+ *       plimsoll_stamp stamp;  // the record's place in the order of all records
+ *       plimsoll_fate fate;    // whether the record has committed
+ *       if (plimsoll_node_open("node.toml", &node) || plimsoll_takeover_open(node, &options, &takeover) ||
+ *           plimsoll_takeover_start(takeover, &engine) || plimsoll_takeover_leading(takeover, minute_us, &epoch) ||
+ *           plimsoll_takeover_submit(takeover, 0, epoch, (const uint8_t *)"a record", 8, &stamp) ||
+ *           plimsoll_takeover_wait(takeover, stamp, minute_us, &fate) ||
+ *           plimsoll_takeover_close(takeover) || plimsoll_node_close(node)) {
+ *           char text[1024];
+ *           plimsoll_last_error(text, sizeof text);
+ *           fprintf(stderr, "%s\n", text);
+ *           return 1;
  *       }
- *       plimsoll_stream_close(stream);
- *       return plimsoll_node_close(node) != PLIMSOLL_OK;
+ *       printf("%s, with %lu bytes in all\n", fate == PLIMSOLL_FATE_SAFE ? "safe" : "not safe", count);
  *   }
  *
  * Rules for all functions:

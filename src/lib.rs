@@ -1,15 +1,59 @@
 //! Plimsoll replicates the logs of a transaction engine. It makes every record durable on a majority of machines, in
 //! microseconds where disk and network allow it, and reports when that is done.
 //!
-//! A cluster has a fixed number of *shards*. Each shard is one strictly ordered log, replicated by Raft.
+//! # Replicate an engine
+//! Each machine runs a copy of the engine, and a Plimsoll node. The engine implements [`Engine`], and passes itself to
+//! a [`Takeover`], which decides when it leads. The leader submits the writes of each transaction as a record. When
+//! the leader fails, another copy takes over with every committed record.
 //!
+//! ```no_run
+//! use std::{fs, io, path::Path, time::Duration};
+//!
+//! use plimsoll::{Config, Engine, SafeRecord, ShardId, Takeover};
+//!
+//! struct Journal(Vec<u8>);
+//!
+//! impl Engine for Journal {
+//!     // Every copy gets the committed records, in the same order.
+//!     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
+//!         self.0.extend(record.bytes);
+//!         Ok(())
+//!     }
+//!
+//!     // Writes a copy of the data, so that the nodes can drop old records.
+//!     fn save(&mut self, directory: &Path) -> io::Result<()> {
+//!         fs::write(directory.join("journal"), &self.0)
+//!     }
+//!
+//!     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
+//!         self.0 = directory.map_or(Ok(Vec::new()), |directory| fs::read(directory.join("journal")))?;
+//!         Ok(())
+//!     }
+//! }
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let minute = Duration::from_secs(60);
+//!     // `plimsoll local --engine cluster` writes this file, and runs the nodes.
+//!     let config = Config::load("cluster/node1/node.toml".as_ref())?;
+//!     let takeover = Takeover::new(config.takeover_options()?)?;
+//!     takeover.start(Journal(Vec::new()))?;
+//!     // An epoch is the period in which this copy leads, and a stamp identifies a record.
+//!     if let Some(epoch) = takeover.wait_until_leading(minute) {
+//!         let stamp = takeover.submit(ShardId(0), epoch, b"a record\n")?; // to queue 0
+//!         println!("{:?}", takeover.wait(stamp, minute)); // Safe: a majority has it on disk
+//!     }
+//!     Ok(takeover.stop(minute)?)
+//! }
+//! ```
+//!
+//! # Where to start
 //! | To | Start at | Overview | Feature |
 //! |---|---|---|---|
+//! | replicate a transaction engine | [`Engine`], [`Takeover`] | [`engine`] | `client` |
 //! | append and read records | [`Client`], [`Reader`] | [`client`] | `client` |
 //! | append each record once, also after a restart | [`Writer`] | [`client`] | `client` |
 //! | do the same with tokio | [`AsyncClient`] | [`client`] | `async` |
 //! | run a node inside a program | [`Node`], [`Config`] | [`node`], [`config`] | `node` |
-//! | replicate a transaction engine | [`Engine`], [`Takeover`] | [`engine`] | `client` |
 //! | keep the same state in many processes | [`StateMachine`], [`Replicated`] | [`machine`] | `client` |
 //! | submit through shared memory | [`Attachment`], [`EngineStream`] | [`client::ring`] | `client` |
 //! | get the log lines through the `log` crate | [`forward_log`] | | `log` |
@@ -18,7 +62,9 @@
 //!
 //! The default feature is `node`, which includes the others.
 //!
-//! # Append a record
+//! # Append a record without an engine
+//! A cluster has a fixed number of *shards*. Each shard is one strictly ordered log, replicated by Raft.
+//!
 //! ```no_run
 //! use std::time::Duration;
 //!
@@ -40,7 +86,7 @@
 //! A submit completes when a majority has the record on disk, unless its [`Acks`] ask for less.
 //!
 //! # The manual
-//! The repository's `docs/tutorial.md` starts a first cluster, and `docs/guarantees.md` says what a commit survives.
+//! The repository's `docs/tutorial.md` builds a first engine, and `docs/guarantees.md` says what a commit survives.
 //! `docs/architecture.md` has the map of the source. This documentation leaves out the internal modules.
 #![cfg_attr(not(any(feature = "client", feature = "sim")), no_std)]
 // The client without nodes leaves parts of `link`, `ring` and `os` unused.

@@ -1,4 +1,4 @@
-//! The program of docs/tutorial.md.
+//! Appends one record to the cluster of `plimsoll local`, as in docs/clients.md.
 
 use plimsoll::{AsyncClient, ClientOptions, ShardId};
 
