@@ -543,7 +543,7 @@ typedef struct plimsoll_engine {
     // `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
     // May be null only with `prepare_save`, or with the option `no_checkpoints`.
     const char *(*save)(void *context, const char *directory);
-    // Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
+    // Replaces the tables by the files in the directory, or by empty tables if it is null. Read or copy the files, and
     // do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
     // engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
     // null only with the option `no_checkpoints`.

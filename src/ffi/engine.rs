@@ -114,7 +114,7 @@ pub struct EngineCallbacks {
     /// `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
     /// May be null only with `prepare_save`, or with the option `no_checkpoints`.
     pub save: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
-    /// Replaces the tables by the files in the directory, or by empty tables if it is null. Copy or link the files, and
+    /// Replaces the tables by the files in the directory, or by empty tables if it is null. Read or copy the files, and
     /// do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
     /// engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
     /// null only with the option `no_checkpoints`.

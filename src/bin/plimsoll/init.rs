@@ -77,7 +77,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
          {authority}: signs and renews certificates with `plimsoll cert`. Keep it off the nodes\n\n\
          On each machine, copy the files of its folder to /etc/plimsoll, and run:\n  \
          chown -R plimsoll /etc/plimsoll && systemctl enable --now plimsoll\n\
-         Without the package, run this in the folder:\n  plimsoll node --config node.toml\n\
+         Without systemd, run this in the folder:\n  plimsoll node --config node.toml\n\
          Then, on any machine:\n  plimsoll status --config {client}/client.toml"
     ));
     if let Some(socket) = &layout.engine_socket {
@@ -99,7 +99,7 @@ fn print_engine_steps(socket: &Path) {
     print_line(&format!("\nAn engine attaches to its node with that node's node.toml as FILE:\n{HOW_TO_ATTACH}"));
     if let Some(directory) = socket.parent().filter(|directory| directory.is_absolute()) {
         print_line(&format!(
-            "The package's unit plimsoll-engine runs it: see docs/services.md. Without the package, create {} for the \
+            "The package's unit plimsoll-engine runs it: see docs/services.md. Without systemd, create {} for the \
              node's user.",
             shell_word(directory)
         ));

@@ -28,7 +28,10 @@ pub enum WriterError {
     #[error("no writer was opened for shard {shard}: {}", describe(*.outcome))]
     NotOpened { shard: ShardId, outcome: SubmitOutcome },
     /// The shard belongs to an engine or to a state machine.
-    #[error("shard {shard} takes no writer, because an engine or a state machine uses it; choose another shard")]
+    #[error(
+        "shard {shard} takes no writer, because an engine or a state machine uses it; choose another shard, in a \
+         cluster without `engine.streams`"
+    )]
     Unsuitable { shard: ShardId },
     /// A member runs a release without writers, or keeps the way back to one.
     #[error(

@@ -169,7 +169,7 @@ impl Takeover {
     ///
     /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait
     /// for room or for another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
-    /// [`Takeover::try_submit`]. [`Takeover::own_stream`] spares a thread the lock and a copy.
+    /// [`Takeover::try_submit`]. Without bundles, [`Takeover::own_stream`] spares a thread the lock and a copy.
     ///
     /// # Errors
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
