@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, fs, process, thread};
 
-use plimsoll::{Config, Engine, NodeId, SafeRecord, ShardId, SubmitFate, Takeover};
+use plimsoll::{Config, Engine, NodeId, SafeRecord, ShardId, Stamp, SubmitFate, Takeover};
 
 const REQUEST_BYTES_MAX: u64 = 1024;
 
@@ -55,8 +55,9 @@ fn balance(takeover: &Takeover, balances: &Balances, name: &str) -> Result<u64, 
 }
 
 fn transfer(takeover: &Takeover, balances: &Balances, from: &str, to: &str, amount: u64) -> Result<(), String> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().expect("no panic");
+    // The lock lets one transfer run at a time.
+    static PREVIOUS: Mutex<Option<Stamp>> = Mutex::new(None);
+    let mut previous = PREVIOUS.lock().expect("no panic");
     if from == to {
         return Err(format!("refused: {from} cannot pay {to}"));
     }
@@ -65,13 +66,17 @@ fn transfer(takeover: &Takeover, balances: &Balances, from: &str, to: &str, amou
         Some(address) => format!("try again at {address}"),
         None => "try again: no engine leads".to_owned(),
     })?;
+    if previous.is_some_and(|stamp| takeover.fate(stamp) == SubmitFate::Pending) {
+        return Err("try again: the previous transfer is not decided yet".to_owned());
+    }
     let payer = balance(takeover, balances, from)?;
     let payee = balance(takeover, balances, to)?;
     let rest = payer.checked_sub(amount).ok_or(format!("refused: {from} has only {payer}"))?;
     let record = format!("{from} {rest}\n{to} {}\n", payee + amount);
 
     let stamp = takeover.submit(ShardId(0), epoch, record.as_bytes()).map_err(|why| format!("try again: {why}"))?;
-    match takeover.wait(stamp, Duration::MAX) {
+    *previous = Some(stamp);
+    match takeover.wait(stamp, Duration::from_secs(30)) {
         SubmitFate::Safe => Ok(()),
         SubmitFate::Dead => Err("try again: the leader has changed".to_owned()),
         _ => Err("unknown: the transfer may have committed".to_owned()),

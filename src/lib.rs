@@ -14,7 +14,7 @@
 //! struct Journal(Vec<u8>);
 //!
 //! impl Engine for Journal {
-//!     // Every copy gets the committed records, in the same order.
+//!     // Every copy gets the safe records, which a majority has on disk, in the same order.
 //!     fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
 //!         self.0.extend(record.bytes);
 //!         Ok(())
@@ -25,6 +25,7 @@
 //!         fs::write(directory.join("journal"), &self.0)
 //!     }
 //!
+//!     // Reads such a copy at the start. A new cluster has none.
 //!     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
 //!         self.0 = directory.map_or(Ok(Vec::new()), |directory| fs::read(directory.join("journal")))?;
 //!         Ok(())
@@ -39,8 +40,8 @@
 //!     takeover.start(Journal(Vec::new()))?;
 //!     // An epoch is the period in which this copy leads, and a stamp identifies a record.
 //!     if let Some(epoch) = takeover.wait_until_leading(minute) {
-//!         let stamp = takeover.submit(ShardId(0), epoch, b"a record\n")?; // to queue 0
-//!         println!("{:?}", takeover.wait(stamp, minute)); // Safe: a majority has it on disk
+//!         let stamp = takeover.submit(ShardId(0), epoch, b"a record\n")?; // most engines need only queue 0
+//!         println!("{:?}", takeover.wait(stamp, minute)); // Safe
 //!     }
 //!     Ok(takeover.stop(minute)?)
 //! }
