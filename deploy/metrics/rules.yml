@@ -98,8 +98,9 @@ groups:
         expr: plimsoll_log_pinned_bytes / plimsoll_log_capacity_bytes > 0.75
         labels: { severity: warning }
         annotations: { summary: "The log of lane {{ $labels.lane }} is over 3/4 full. At 7/8 it rejects submits." }
+      # An engine's log keeps growing to 30 %, where a checkpoint frees it.
       - alert: PlimsollLogFullSoon
-        expr: predict_linear(plimsoll_log_pinned_bytes[15m], 3600) > 0.875 * plimsoll_log_capacity_bytes
+        expr: predict_linear(plimsoll_log_pinned_bytes[15m], 3600) > 0.875 * plimsoll_log_capacity_bytes and plimsoll_log_pinned_bytes > 0.4 * plimsoll_log_capacity_bytes
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "The log of lane {{ $labels.lane }} of {{ $labels.instance }} will reject submits within an hour." }
@@ -122,6 +123,11 @@ groups:
         expr: max by (job, problem, member) (plimsoll_health_problem{problem=~"engine_diverged|tables_differ"})
         labels: { severity: critical }
         annotations: { summary: "The engine of node {{ $labels.member }} of {{ $labels.job }} has other tables than its peers. Run `plimsoll status`." }
+      - alert: PlimsollDataAtRisk
+        expr: max by (job, problem, member) (plimsoll_health_problem{problem=~"entries_lost|directory_lost|checkpoint_lost"})
+        for: 15s
+        labels: { severity: critical }
+        annotations: { summary: "Node {{ $labels.member }} of {{ $labels.job }} reports {{ $labels.problem }}. Stop no node or engine, and run `plimsoll status`." }
       - alert: PlimsollTwoClusters
         expr: max by (job) (plimsoll_health_problem{problem="two_clusters"})
         labels: { severity: critical }

@@ -148,9 +148,20 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: plimsoll, problem: tables_differ, member: "2" }
             exp_annotations: { summary: "The engine of node 2 of plimsoll has other tables than its peers. Run `plimsoll status`." }
-  # One log fills up within the hour, another one within days.
   - interval: 5s
     input_series:
+      - { series: 'plimsoll_health_problem{job="plimsoll", instance="a", effect="node_outage", problem="directory_lost", member="2"}', values: "1x12" }
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: PlimsollDataAtRisk
+        exp_alerts:
+          - exp_labels: { severity: critical, job: plimsoll, problem: directory_lost, member: "2" }
+            exp_annotations: { summary: "Node 2 of plimsoll reports directory_lost. Stop no node or engine, and run `plimsoll status`." }
+  # One log fills up within the hour, another one within days. A third log is on its way to the next checkpoint.
+  - interval: 5s
+    input_series:
+      - { series: 'plimsoll_log_pinned_bytes{job="plimsoll", instance="c", lane="0"}', values: "100+2x72" }
+      - { series: 'plimsoll_log_capacity_bytes{job="plimsoll", instance="c", lane="0"}', values: "1000x72" }
       - { series: 'plimsoll_log_pinned_bytes{job="plimsoll", instance="a", lane="0"}', values: "500+1x72" }
       - { series: 'plimsoll_log_capacity_bytes{job="plimsoll", instance="a", lane="0"}', values: "1000x72" }
       - { series: 'plimsoll_log_pinned_bytes{job="plimsoll", instance="b", lane="0"}', values: "500+0.1x72" }
