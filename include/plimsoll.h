@@ -969,6 +969,7 @@ plimsoll_status plimsoll_takeover_applied(const struct plimsoll_takeover *takeov
                                           struct plimsoll_stamp *stamp);
 
 // Writes whether this engine has caught up: a leader is known, and its committed records are applied here. A hint.
+// A follower's first call only begins the check, and writes false.
 plimsoll_status plimsoll_takeover_caught_up(const struct plimsoll_takeover *takeover,
                                             bool *is_caught_up);
 

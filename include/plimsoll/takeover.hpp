@@ -404,6 +404,7 @@ class Takeover {
     plimsoll_fate fate(plimsoll_stamp stamp) const { return wait(stamp, std::chrono::microseconds(0)); }
 
     /// Waits until a submitted record is safe or dead. Returns PLIMSOLL_FATE_PENDING after the timeout.
+    /// For no timeout, pass microseconds::max(): the maximum of a longer unit overflows.
     plimsoll_fate wait(plimsoll_stamp stamp, std::chrono::microseconds timeout = std::chrono::microseconds::max()) const {
         plimsoll_fate fate = PLIMSOLL_FATE_UNKNOWN;
         check(plimsoll_takeover_wait(get(), stamp, microseconds(timeout), &fate));
@@ -496,7 +497,8 @@ class Takeover {
         return stamp;
     }
 
-    /// Returns whether a leader is known, and its committed records are applied here.
+    /// Returns whether a leader is known, and its committed records are applied here. A follower's first call only begins
+    /// the check, and returns false.
     bool is_caught_up() const {
         bool has_caught_up = false;
         check(plimsoll_takeover_caught_up(get(), &has_caught_up));

@@ -11,7 +11,6 @@
 //! Nodes of an earlier release do not. An engine then fetches the leaderships itself: see [`super::fetch`].
 
 use super::applier::TakeoverState;
-use super::batch::ApplyProgress;
 use super::brake::SubmitBrake;
 use super::digests::RoundClock;
 use super::fetch::LeadershipFetch;
@@ -32,7 +31,7 @@ const DOUBLINGS_MAX: u32 = 4;
 /// An event that the program's log must show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TakeoverNotice {
-    /// A callback has begun to hang, or has returned.
+    /// A callback or a submit has begun to hang, or has returned.
     Hung(bool),
     /// The node has fallen silent, or answers again.
     Silent(bool),
@@ -294,7 +293,7 @@ impl Leadership {
         state: &TakeoverState<impl StreamPort>,
         requests: &mut Vec<LeadershipRequest>,
     ) {
-        self.watch(now, ledger, &state.progress, requests);
+        self.watch(now, ledger, state, requests);
         self.registered = self.registered.max(ledger.registered);
         if ledger.has_claim || self.views[0].status.is_some_and(|status| status.stands_at >= CLAIM) {
             self.first_leader_until = Time(0);
@@ -369,11 +368,12 @@ impl Leadership {
         &mut self,
         now: Time,
         ledger: &mut Ledger,
-        applier: &ApplyProgress,
+        state: &TakeoverState<impl StreamPort>,
         requests: &mut Vec<LeadershipRequest>,
     ) {
         let was_hung = self.lease.is_hung();
-        let sample = self.lease.watch(now, &self.options, ledger, applier, self.views[0].awaits_status);
+        let sample = self.lease.watch(now, &self.options, ledger, &state.progress, self.views[0].awaits_status);
+        self.lease.watch_submits(sample.passed, &self.options, ledger, &state.streams);
         if self.views[0].status.is_some() {
             self.lease.lag.measure(sample, &self.options, ledger);
         }
@@ -404,7 +404,8 @@ impl Leadership {
         // The node's own watermark does not tell that one of its lanes lags.
         ledger.wants_probe |=
             ledger.wants_lead && ledger.has_leases && ledger.granted.is_none() && now >= ledger.caught_up_until;
-        if ledger.wants_probe && self.probe.is_none() {
+        let is_expiring = ledger.keeps_probing && now.plus(patience / 2) >= ledger.caught_up_until;
+        if (ledger.wants_probe || is_expiring && ledger.granted.is_none()) && self.probe.is_none() {
             self.probe = Some((ledger.reads.request(), now));
         }
         if now >= self.next_round

@@ -11,6 +11,8 @@ use super::lag::{ApplierSample, LagWatch};
 use super::ledger::{ApplierTask, Ledger};
 use super::options::LeadershipOptions;
 use super::port::StreamPort;
+use super::stuck::SubmitWatch;
+use super::submits::SubmitPath;
 use crate::types::{NodeSet, Time};
 use crate::wire::client::{LeaseReport, LeaseRequest, PaceReport, SaveReport};
 use crate::wire::engine::{EngineCard, EngineNote, EngineProgress, EngineState};
@@ -32,6 +34,8 @@ pub(crate) struct Lease {
     steps: u64,
     stalled_for: Duration,
     is_hung: bool,
+    submits: SubmitWatch,
+    has_stuck_submit: bool,
     /// Whether `start_leading` was running when the engine began to hang.
     hangs_at_start: bool,
     /// The number of tenures in a row in which `start_leading` has hung.
@@ -67,7 +71,7 @@ impl Lease {
         self.lag.on_detached();
     }
 
-    /// Whether a callback has made no progress for the timeout.
+    /// Whether a callback or a submit has made no progress for the timeout.
     pub(crate) fn is_hung(&self) -> bool {
         self.is_hung
     }
@@ -105,13 +109,24 @@ impl Lease {
             ApplierTask::Saving => SAVE_TIMEOUTS,
             ApplierTask::Applying | ApplierTask::Loading => 1,
         };
-        self.is_hung = self.stalled_for >= options.timeout.saturating_mul(factor);
+        self.is_hung = self.has_stuck_submit || self.stalled_for >= options.timeout.saturating_mul(factor);
         if self.is_hung {
             self.hangs_at_start = is_starting;
         } else if core::mem::take(&mut self.hangs_at_start) {
             self.slow_starts += 1;
         }
         ApplierSample { now, passed, stalled_for: self.stalled_for, records: applier.records() }
+    }
+
+    /// Watches the threads that submit. The next [`Lease::watch`] draws the conclusion.
+    pub(super) fn watch_submits(
+        &mut self,
+        passed: Duration,
+        options: &LeadershipOptions,
+        ledger: &Ledger,
+        streams: &SubmitPath<impl StreamPort>,
+    ) {
+        self.has_stuck_submit = self.submits.is_stuck(passed, options.timeout, ledger, streams);
     }
 
     /// Prepares the body of a renewal.

@@ -86,6 +86,8 @@ pub(crate) struct Ledger {
     pub(crate) wants_lead: bool,
     /// Whether the program wants to know if the engine has caught up.
     pub(crate) wants_probe: bool,
+    /// Whether the program has ever asked if the engine has caught up. The answer is then renewed before it expires.
+    pub(crate) keeps_probing: bool,
     /// Until this time, the engine counts as caught up.
     pub(crate) caught_up_until: Time,
     pub(crate) wants_checkpoint: bool,

@@ -75,6 +75,7 @@ pub(crate) mod shortcut;
 #[cfg(test)]
 mod slowness_tests;
 pub(crate) mod streams;
+mod stuck;
 pub(crate) mod submits;
 #[cfg(test)]
 mod tests;

@@ -58,6 +58,22 @@ impl<P: StreamPort> SubmitPath<P> {
         }
     }
 
+    /// The timestamp of the last record of an open tenure. It may be too low for a moment.
+    pub(super) fn stamped(&self) -> Timestamp {
+        match self {
+            SubmitPath::Streams(streams) => streams.clock(),
+            SubmitPath::Bundles(bundler) => bundler.stamped(),
+        }
+    }
+
+    /// Whether records may wait for a thread that is inside a submit right now.
+    pub(super) fn awaits_submitter(&self) -> bool {
+        match self {
+            SubmitPath::Streams(streams) => streams.has_locked_port(),
+            SubmitPath::Bundles(bundler) => bundler.awaits_submitter(),
+        }
+    }
+
     /// Counts the records that the tenure in `epoch` has sent. The count may be too low for a moment.
     pub(super) fn mark(&self, now: Time, epoch: Epoch) -> SubmitMark {
         let last = self.clock();

@@ -487,6 +487,7 @@ pub unsafe extern "C" fn plimsoll_takeover_applied(takeover: *const TakeoverHand
 }
 
 /// Writes whether this engine has caught up: a leader is known, and its committed records are applied here. A hint.
+/// A follower's first call only begins the check, and writes false.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_caught_up(
     takeover: *const TakeoverHandle,

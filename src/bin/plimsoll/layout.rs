@@ -197,7 +197,7 @@ impl Layout {
 }
 
 const LOCAL_SECTIONS: &str = "
-# The log grows up to this size. It then drops only what clients have released.
+# The log grows up to this size. It then drops only what clients have released or a checkpoint covers.
 [log]
 capacity_mib = 1024
 segment_mib = 16

@@ -502,6 +502,17 @@ impl<P: StreamPort> Bundler<P> {
         Timestamp(self.hints.sealed.load(Ordering::Relaxed))
     }
 
+    /// The timestamp of the last stamped transaction. It may be too low for a moment.
+    pub(super) fn stamped(&self) -> Timestamp {
+        Timestamp(self.sealed().0 + self.gathering.waiting())
+    }
+
+    /// Whether the next bundle waits for a thread that holds the lock, copies its transaction, or owes the first step.
+    pub(super) fn awaits_submitter(&self) -> bool {
+        let Ok(sender) = self.sender.try_lock() else { return true };
+        sender.queue.awaits_copy() || sender.queue.in_flight() == 0 && self.gathering.waiting() > 0
+    }
+
     /// Whether bundles wait for their resubmission, or are lost.
     pub(crate) fn is_held(&self) -> bool {
         self.hints.is_held.load(Ordering::Relaxed)

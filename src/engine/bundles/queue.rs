@@ -106,6 +106,11 @@ impl BundleQueue {
         self.sent < self.uncommitted.len()
     }
 
+    /// Whether the next bundle to send is not whole yet.
+    pub(super) fn awaits_copy(&self) -> bool {
+        self.uncommitted.get(self.sent).is_some_and(|bundle| !bundle.memory.is_whole())
+    }
+
     /// Processes outcomes. Returns the timestamp of the last transaction that has committed now.
     pub(super) fn poll(&mut self, port: &mut impl StreamPort, quotas: &StreamQuotas) -> Option<Timestamp> {
         let mut committed = None;

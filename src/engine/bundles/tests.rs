@@ -200,3 +200,24 @@ fn late_thread_of_an_ended_tenure_disturbs_no_later_tenure() {
         assert!(is_free, "the stream counts no transaction any more");
     });
 }
+
+#[test]
+#[cfg(not(loom))]
+fn transaction_that_is_never_written_counts_as_a_hung_submit() {
+    use crate::engine::stuck::gets_stuck;
+    use crate::engine::submits::SubmitPath;
+
+    // The fourth later transaction seals the bundle.
+    for later in [0, 1, 4] {
+        let path = SubmitPath::Bundles(Arc::into_inner(bundler()).unwrap());
+        let bundler = path.bundled().unwrap();
+        assert!(!gets_stuck(&path));
+        let hanging = bundler.stamp(ShardId(0), EPOCH, 8).unwrap();
+        for _ in 0..later {
+            path.submit(ShardId(0), EPOCH, &[b"8 bytes."]).unwrap();
+        }
+        assert!(gets_stuck(&path), "{later}");
+        bundler.write(hanging, &[b"8 bytes."]);
+        assert!(!gets_stuck(&path), "only the node is slow");
+    }
+}

@@ -180,12 +180,12 @@ impl LeadershipThread<'_> {
             TakeoverNotice::Hung(true) => log(
                 Level::Warning,
                 format_args!(
-                    "a callback of the engine has not returned for {:?}, so another engine leads if one is ready; if \
-                     the callback needs that long, raise the takeover's `timeout`",
+                    "a submit or a callback of the engine has not returned for {:?}, so another engine leads if one is \
+                     ready; if a callback needs that long, raise the takeover's `timeout`",
                     options.timeout
                 ),
             ),
-            TakeoverNotice::Hung(false) => log_info(format_args!("the callback of the engine has returned")),
+            TakeoverNotice::Hung(false) => log_info(format_args!("the engine no longer hangs")),
             TakeoverNotice::Silent(true) => log(
                 Level::Warning,
                 format_args!(

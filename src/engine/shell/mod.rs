@@ -282,14 +282,15 @@ impl Takeover {
         self.0.state.board.applied()
     }
 
-    /// Whether the engine leads, or has applied the records that were committed a moment ago. If not, the takeover asks
-    /// the leader how far it is, so call it again later. The answer is a hint, which holds for
+    /// Whether the engine leads, or has applied the records that were committed a moment ago. A follower asks the leader
+    /// how far it is only from the first call on, so that call returns false. The answer is a hint, which holds for
     /// [`TakeoverOptions::patience`].
     pub fn is_caught_up(&self) -> bool {
         let mut ledger = lock(&self.0.state.ledger);
         let is_caught_up =
             !ledger.is_node_silent() && (ledger.granted.is_some() || self.0.now() < ledger.caught_up_until);
         ledger.wants_probe |= !is_caught_up;
+        ledger.keeps_probing = true;
         is_caught_up
     }
 

@@ -274,6 +274,10 @@ impl<P: StreamPort> StreamSet<P> {
         self.port(stream).has_backlog.load(Ordering::Relaxed)
     }
 
+    pub(super) fn has_locked_port(&self) -> bool {
+        self.ports.iter().any(|port| try_lock(&port.entries).is_none())
+    }
+
     /// The timestamp of a stream's last entry.
     pub(crate) fn last(&self, stream: usize) -> Timestamp {
         Timestamp(self.uses[stream].last.load(Ordering::Relaxed))

@@ -6,6 +6,8 @@ use std::rc::{Rc, Weak};
 
 use super::*;
 use crate::engine::bundles::tests::NoRing;
+use crate::engine::stuck::gets_stuck;
+use crate::engine::submits::SubmitPath;
 use crate::log::bundle::Bundle;
 use crate::wire::client::Outcome;
 
@@ -56,4 +58,15 @@ fn first_record_leaves_and_unlocks_its_port_before_the_ring_is_populated() {
     streams.open(Epoch(1));
     streams.submit(ShardId(0), Epoch(1), &[b"first"]).unwrap();
     assert_eq!(seen.get(), Some(1));
+}
+
+#[test]
+fn port_that_stays_locked_counts_as_a_hung_submit() {
+    let options = StreamOptions { streams: 1, buffer_bytes: 1 << 16, log_room_bytes: 1 << 16, parking_span: 16 };
+    let port = SparsePort { streams: Weak::new(), requests: 0, seen: Rc::default() };
+    let path = SubmitPath::Streams(StreamSet::new([port], options));
+    path.open(Epoch(1));
+    path.submit(ShardId(0), Epoch(1), &[b"first"]).unwrap();
+    assert!(!gets_stuck(&path), "only the node is slow");
+    assert!(path.sharded().unwrap().with_port(0, |_| gets_stuck(&path)));
 }

@@ -17,7 +17,11 @@ use crate::*;
 also_with_bundles!(status_metrics_and_page_show_transactions_lag_and_checkpoints);
 
 fn start(name: &str) -> (Cluster, [Member; 3]) {
-    let mut cluster = with_streams(name, ClusterOptions { admin: true, ..small(3, 2) });
+    start_with(name, small(3, 2))
+}
+
+fn start_with(name: &str, options: ClusterOptions) -> (Cluster, [Member; 3]) {
+    let mut cluster = with_streams(name, ClusterOptions { admin: true, ..options });
     start_with_sockets(&mut cluster);
     let members = [1, 2, 3].map(|id| Member::attach(&cluster, id, |options| options.may_lead = id != 3));
     (cluster, members)
@@ -82,6 +86,18 @@ fn thread_that_only_submits_is_timed_on_request() {
 }
 
 #[test]
+fn follower_that_asks_rarely_has_caught_up() {
+    let (cluster, members) = start("takeover-rare-question");
+    let patience = cluster.config(NODE).takeover_options().unwrap().patience;
+    leader(&members);
+    members[2].takeover.is_caught_up();
+    wait_for("an answer that has not expired", || {
+        std::thread::sleep(2 * patience);
+        members[2].takeover.is_caught_up()
+    });
+}
+
+#[test]
 fn followers_and_the_route_name_the_leading_engine() {
     let (cluster, members) = start("takeover-address");
     let addresses = ["db1:5432".to_owned(), "x".repeat(255)];
@@ -107,15 +123,16 @@ fn haproxy_sends_clients_to_the_leading_engine() {
     if !has_program("haproxy") {
         return;
     }
-    let (cluster, members) = start("takeover-haproxy");
+    let (cluster, members) = start_with("takeover-haproxy", ClusterOptions { sealed: true, ..small(3, 2) });
     let directory = temp_dir();
     let front = directory.path().join("front");
     let mut config = include_str!("../../../deploy/haproxy.cfg").replace(":5000", front.to_str().unwrap());
+    config = config.replace("/etc/haproxy/ca.pem", cluster.config(NODE).security.ca[0].to_str().unwrap());
     for id in 1..=3_u8 {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = cluster.config(NodeId(id.into())).admin.listen.unwrap().port();
         let place = format!("{} check port {port}", server.local_addr().unwrap());
-        config = config.replace(&format!("db{id}:5432 check port 9100"), &place);
+        config = config.replace(&format!("db{id}:5432 check port 9464"), &place);
         std::thread::spawn(move || server.incoming().flatten().for_each(|mut client| drop(client.write_all(&[id]))));
     }
     assert!(!config.contains(" db"), "a server is not on the loopback interface: {config}");
