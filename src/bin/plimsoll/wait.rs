@@ -10,8 +10,9 @@ use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::common::{ClusterArgs, print_error};
 
-/// The warnings with which the stop of one more node could stop commits, or leave an entry with too few copies.
-const OBSTACLES: [&str; 12] = [
+/// The warnings with which the stop of one more node could stop commits, leave an entry with too few copies, or let
+/// wrong tables lead.
+const OBSTACLES: [&str; 13] = [
     "unreachable",
     "empty",
     "unheard",
@@ -23,6 +24,7 @@ const OBSTACLES: [&str; 12] = [
     "shard_taken",
     "no_spare",
     "no_spare_engine",
+    "tables_differ",
     "changing",
 ];
 

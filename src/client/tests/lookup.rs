@@ -9,7 +9,9 @@ use crate::log::record::{RecordHeader, RecordKind};
 /// A node that knows terms, and its client.
 fn accept(fake: &FakeNode) -> FakeConnection {
     let mut end = FakeConnection::accept_with(&fake.listener, fake.member.0.0, 2);
-    assert!(matches!(end.next(), ReceivedRequest::Addresses { .. }));
+    let ReceivedRequest::Addresses { request } = end.next() else { panic!("another request came first") };
+    let list = format!("{}={}", fake.member.0, fake.member.1);
+    end.reply(&Reply::Addresses { request, list: &list }, list.as_bytes());
     end
 }
 

@@ -66,7 +66,8 @@ fn invalid_addresses_close_the_connection_with_an_error() {
         let one = fake(1);
         let members = [one.member];
         let node = play_listing(one, list.to_owned(), FakeConnection::wait_until_closed);
-        let mut client = Client::connect(options(&members)).unwrap();
+        // `connect` would wait for valid addresses until its timeout.
+        let mut client = Client::join(SharedView::new(options(&members)).unwrap(), None).unwrap();
         while client.last_error().is_none() {
             client.poll(Duration::from_millis(10), &mut Vec::new());
         }

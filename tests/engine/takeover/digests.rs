@@ -80,6 +80,7 @@ fn difference_without_a_majority_bars_nobody() {
         overview(&cluster).engine_activities().iter().map(|engine| engine.is_disputed).eq([true, true, false])
     });
     assert!(has_problem(&cluster, "tables_differ") && members.iter().all(|member| !member.takeover.has_diverged()));
+    assert!(!run(&cluster, "wait --within 1").0, "the stop of the leader could let wrong tables lead");
     members.pop();
     let backup = format!("backup {}", cluster.directory().join("backup").display());
     wait_for("the mark", || cluster.config(NODE).checkpoints().join("disputed").exists());

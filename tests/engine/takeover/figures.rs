@@ -21,7 +21,11 @@ fn start(name: &str) -> (Cluster, [Member; 3]) {
 }
 
 fn start_with(name: &str, options: ClusterOptions) -> (Cluster, [Member; 3]) {
+    let is_sealed = options.sealed;
     let mut cluster = with_streams(name, ClusterOptions { admin: true, ..options });
+    for id in cluster.ids().into_iter().filter(|_| is_sealed) {
+        cluster.reconfigure(id, |config| config.admin.access = plimsoll::config::AdminAccess::Tls).unwrap();
+    }
     start_with_sockets(&mut cluster);
     let members = [1, 2, 3].map(|id| Member::attach(&cluster, id, |options| options.may_lead = id != 3));
     (cluster, members)
