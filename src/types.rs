@@ -112,6 +112,26 @@ impl FoundingId {
     pub fn get(self) -> u64 {
         self.0.get()
     }
+
+    /// Returns the id that a restored node states until its cluster has drawn the lower half.
+    pub(crate) fn provisional(self) -> FoundingId {
+        FoundingId::new((self.get() >> 32).max(1) << 32).expect("the upper half is not 0")
+    }
+
+    /// Whether the lower half of the id is still to be drawn.
+    pub(crate) fn is_provisional(self) -> bool {
+        self == self.provisional()
+    }
+
+    /// Returns the id with the lower half of a random id.
+    pub(crate) fn completed_by(self, random: FoundingId) -> FoundingId {
+        FoundingId(self.provisional().0 | u64::from(random.get() as u32).max(1))
+    }
+
+    /// Whether two nodes with these ids may belong to one cluster.
+    pub(crate) fn agrees_with(self, other: FoundingId) -> bool {
+        self == other || self == other.provisional() || self.provisional() == other
+    }
 }
 
 impl fmt::Display for FoundingId {

@@ -434,7 +434,7 @@ impl Client {
             let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(lane.0.into()));
             connection.push(&wire::Request::Addresses { request, shard }, &[]);
             // A node that states its shape knows this request, and answers once its cluster has been founded.
-            if extensions.shape != 0 && extensions.origin.founding.is_none() {
+            if extensions.shape != 0 && extensions.origin.settled().founding.is_none() {
                 connection.push(&wire::Request::Founding { request: FOUNDING_REQUEST, shard }, &[]);
             }
         }

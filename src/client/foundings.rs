@@ -1,14 +1,39 @@
 //! Keeps a client from mixing two clusters that have the same name.
 
-use super::Client;
+use std::time::{Duration, Instant};
+
+use super::{Client, after};
 use crate::types::{FoundingId, NodeId};
 use crate::wire::founding::Origin;
 
+/// The longest pause between two looks for a node's answer about its founding.
+const FOUNDING_PAUSE: Duration = Duration::from_millis(5);
+
 impl Client {
     /// Returns the founding that a node has stated last, even if the client has refused the node for it. `None` if the
-    /// node has not answered, has no entries yet, or runs an earlier release.
+    /// node has not answered, has not seen its cluster's first election yet, or runs an earlier release.
     pub fn founding(&self, node: NodeId) -> Option<FoundingId> {
+        self.stated_founding(node).filter(|founding| !founding.is_provisional())
+    }
+
+    /// Returns the id that a node has stated last, which may be provisional.
+    pub(crate) fn stated_founding(&self, node: NodeId) -> Option<FoundingId> {
         *self.stated_foundings.get(&node)?
+    }
+
+    /// Waits until a restored node knows its whole id. Returns false if `timeout` ends first.
+    #[cfg(feature = "node")]
+    pub(crate) fn await_whole_founding(&mut self, node: NodeId, timeout: Duration) -> bool {
+        self.await_statement(timeout, |client| client.stated_founding(node) == client.founding(node))
+    }
+
+    /// Receives the nodes' statements until `is_known` holds. Each connection has asked for them after its welcome.
+    fn await_statement(&mut self, timeout: Duration, is_known: impl Fn(&Client) -> bool) -> bool {
+        let until = after(timeout);
+        while !is_known(self) && Instant::now() < until {
+            self.poll_io(until.min(after(FOUNDING_PAUSE)));
+        }
+        is_known(self)
     }
 
     /// Records a node's statement. Fails if the client must not use the node.
@@ -23,13 +48,14 @@ fn check(own: &mut Option<FoundingId>, origin: Origin) -> Result<(), String> {
     let Some(found) = origin.founding else { return Ok(()) };
     let advice = "two clusters have one name; stop the nodes of the wrong one";
     match (*own, origin.rival) {
-        (Some(own), _) if own != found => {
+        (Some(own), _) if !own.agrees_with(found) => {
             Err(format!("it belongs to founding {found}, and this client has used founding {own}: {advice}"))
         }
         // A new client cannot know which of the two histories its caller means.
         (None, Some(rival)) => {
             Err(format!("it belongs to founding {found}, and one of its peers to founding {rival}: {advice}"))
         }
+        (Some(_), _) if found.is_provisional() => Ok(()),
         _ => {
             *own = Some(found);
             Ok(())
@@ -54,5 +80,12 @@ mod tests {
         assert_eq!(check(own, origin(10, 0)), Ok(()));
         assert_eq!(check(own, origin(10, 11)), Ok(()), "a running client goes on");
         assert!(check(own, origin(11, 0)).is_err_and(names_both));
+    }
+
+    #[test]
+    fn client_completes_a_provisional_id_once() {
+        let own = &mut None;
+        let stated = [0x7_0000_0000, 0x8_0000_0000, 0x7_0000_0001, 0x7_0000_0000, 0x7_0000_0002];
+        assert_eq!(stated.map(|id| check(own, origin(id, 0)).is_ok()), [true, false, true, true, false]);
     }
 }

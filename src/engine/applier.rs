@@ -283,8 +283,8 @@ impl<E: Engine> Applier<E> {
         Ok(self.check_bookmark(&mut ledger, replay.epochs())?)
     }
 
-    /// Fails if the cluster has never reached the engine's bookmark. Two clusters have one history if they were
-    /// restored from the same backup.
+    /// Fails if the cluster has never reached the engine's bookmark. Two clusters have one history if a release
+    /// before 0.1.3 has restored them from the same backup.
     fn check_bookmark(&self, ledger: &mut Ledger, epochs: &EpochState) -> Result<(), TakeoverError> {
         let Some(ahead) = self.ahead_until else { return Ok(()) };
         let Some(index) = ledger.reads.last_index() else {

@@ -4,16 +4,31 @@
 //! begins under the same name. Two rules prevent that, or reveal it:
 //! - A node without entries takes part in no founding once a peer has shown that the cluster exists.
 //! - Each founding has a random id. Nodes and clients reject a node with another one.
+//!
+//! The id of a restored or imported cluster has two halves. The upper half comes from the backup, so that nodes from
+//! different backups reject each other before any election. The first leader draws the lower half, so that two restores
+//! of one backup differ. Until a node knows the lower half, it states a *provisional* id, in which that half is 0.
 
-use crate::types::{FoundingId, NodeId, NodeSet};
+use crate::types::{FoundingId, Index, NodeId, NodeSet};
 use crate::wire::features::{Feature, PeerFeatures};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
+
+/// The beginning of a restored or imported cluster. All its first nodes have the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RestoredStart {
+    /// A digest of the cluster's name and the backup.
+    pub(crate) source: FoundingId,
+    /// The first entry of shard 0 after the restored entries.
+    pub(crate) entry: Index,
+}
 
 /// The part of a [`FoundingState`] that a node saves in its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SavedFounding {
     pub(crate) founding: Option<FoundingId>,
+    /// The beginning of a restored node, until it knows its founding.
+    pub(crate) restored: Option<RestoredStart>,
     /// Whether a peer has shown that the cluster exists, or this node has seen a commit.
     pub(crate) exists: bool,
     /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
@@ -56,7 +71,8 @@ impl FoundingState {
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        let SavedFounding { founding, exists, .. } = self.saved;
+        let SavedFounding { founding, restored, exists, .. } = self.saved;
+        let founding = founding.or(restored.map(|start| start.source.provisional()));
         Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival), held_format: self.held_format }
     }
 
@@ -72,7 +88,8 @@ impl FoundingState {
 
     /// Takes the founding that the log or a connected peer names, unless this node has one.
     pub(crate) fn adopt(&mut self, founding: FoundingId) {
-        self.saved = SavedFounding { founding: self.saved.founding.or(Some(founding)), exists: true, ..self.saved };
+        let founding = self.saved.founding.or(Some(founding));
+        self.saved = SavedFounding { founding, restored: None, exists: true, ..self.saved };
     }
 
     /// Implements [`PeerRegistry::review`](super::PeerRegistry::review). Adopts no founding, because the peer
@@ -92,8 +109,8 @@ impl FoundingState {
         }
         self.greeted.insert(peer);
         self.saved.exists |= theirs.exists;
-        if let (Some(expected), Some(found)) = (self.saved.founding, theirs.founding)
-            && expected != found
+        if let (Some(expected), Some(found)) = (self.origin().founding, theirs.founding)
+            && !expected.agrees_with(found)
         {
             self.rival = Some((peer, found));
             return Err(HelloError::Founding { expected, found });
@@ -184,6 +201,26 @@ mod tests {
         assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
         acceptor.connected(PEER, &Extensions::CLIENT);
         assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
+    }
+
+    #[test]
+    fn restored_node_accepts_only_the_foundings_of_its_backup() {
+        let restored = |source: u64| {
+            let mut state = node(0);
+            state.saved.restored = FoundingId::new(source).map(|source| RestoredStart { source, entry: Index(9) });
+            state
+        };
+        let cases = [
+            (restored(0x7_0000_0001), restored(0x7_0000_0001), true),
+            (restored(0x7_0000_0001), node(0x7_0000_0002), true),
+            (restored(0x7_0000_0001), restored(0x8_0000_0001), false),
+            (restored(0x7_0000_0001), node(0x8_0000_0001), false),
+            (node(0x7_0000_0001), node(0x7_0000_0002), false),
+        ];
+        for (mut one, mut other, accepts) in cases {
+            assert_eq!(one.review(PEER, other.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
+            assert_eq!(other.review(PEER, one.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
+        }
     }
 
     #[test]

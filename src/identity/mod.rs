@@ -8,7 +8,7 @@ use core::cell::RefCell;
 use core::fmt;
 
 pub use self::founding::FoundingState;
-pub(crate) use self::founding::SavedFounding;
+pub(crate) use self::founding::{RestoredStart, SavedFounding};
 use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, Hello, HelloError, Versions, Welcome};

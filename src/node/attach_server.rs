@@ -302,7 +302,7 @@ impl AttachLoop {
         let guard = Arc::new(OnceLock::new());
         self.connections[at].guard = Some(Arc::clone(&guard));
         let attach_point = self.attach_point.clone();
-        let greeting = NodeGreeting::new(self.founding.origin().founding);
+        let greeting = NodeGreeting::new(self.founding.origin().settled().founding);
         let attach = move || match attach_engine(&attach_point, greeting, process, &socket, &packet[..len_bytes]) {
             // If the engine has closed its socket meanwhile, this drops the last reference and detaches it.
             Ok(attached) => drop(guard.set(attached)),

@@ -9,12 +9,13 @@ use super::net::node_id;
 use super::plan::Plan;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
+use crate::identity::RestoredStart;
 use crate::io::Parker;
 use crate::log::Log;
 use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
 use crate::log::salvage::SalvagedEntry;
-use crate::types::ShardId;
 use crate::types::random::Random;
+use crate::types::{FoundingId, Index, ShardId};
 
 /// The share of the suitable runs that end with a restore, in parts per million.
 const RUNS_PPM: u32 = 700_000;
@@ -103,19 +104,24 @@ impl Simulator {
         for node in &mut self.env.borrow_mut().nodes {
             old_disks.push(std::mem::replace(&mut node.disk, DiskState::new(&self.plan)));
         }
-        let restored = (0..self.plan.nodes).try_for_each(|node| self.restore(node, backup));
+        let restored = (0..self.plan.nodes).try_fold(Index::ZERO, |_, node| self.restore(node, backup));
         let env = &mut *self.env.borrow_mut();
         for (node, old_disk) in old_disks.into_iter().enumerate() {
-            if restored.is_ok() {
+            if let Ok(last) = restored {
+                let source = FoundingId::new(self.plan.seed | 1).expect("it is odd");
+                let saved = &mut env.nodes[node].founding.borrow_mut().saved;
+                saved.founding = None;
+                saved.restored = Some(RestoredStart { source, entry: last.next() });
                 env.oracle.reset_node(node);
             } else {
                 env.nodes[node].disk = old_disk;
             }
         }
-        restored
+        restored.map(drop)
     }
 
-    pub(super) fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<(), RestoreFailure> {
+    /// Fills the empty disk of a node. Returns the last entry of its first shard.
+    pub(super) fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<Index, RestoreFailure> {
         let options = self.log_options(node);
         let shards = options.shards.clone();
         self.env.borrow_mut().nodes[node].disk.set_opening(true);
@@ -132,6 +138,6 @@ impl Simulator {
                 let ShardCopy { before, state, pieces } = &backup[&shard];
                 Ok(ShardCopy { before: *before, state: state.clone(), pieces: pieces.iter().cloned().map(Ok) })
             })
-            .map(drop)
+            .map(|log| log.last(shards[0]).index)
     }
 }

@@ -13,10 +13,14 @@ use super::frame::{self, FrameKind};
 pub use crate::compat::paths::founding::*;
 use crate::types::{FoundingId, Term};
 
+/// The first wire version whose clients are told a provisional id.
+#[cfg(feature = "node")]
+pub(crate) const PROVISIONAL_SINCE: u8 = 7;
+
 /// A node's statement about the cluster that it belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The founding of the node's cluster, if the node knows it.
+    /// The founding of the node's cluster, if the node knows it. In a greeting, the id may be provisional.
     pub founding: Option<FoundingId>,
     /// Whether the node knows that the cluster has been founded, perhaps without knowing the id.
     pub exists: bool,
@@ -29,6 +33,11 @@ pub struct Origin {
 impl Origin {
     /// The origin of a sender that states none.
     pub const UNKNOWN: Origin = Origin { founding: None, exists: false, rival: None, held_format: 0 };
+
+    /// Returns the same origin without a provisional id.
+    pub(crate) fn settled(self) -> Origin {
+        Origin { founding: self.founding.filter(|founding| !founding.is_provisional()), ..self }
+    }
 }
 
 /// The content of the frame.

@@ -365,13 +365,14 @@ fn restored_node_keeps_its_founding_without_its_history() {
     let backup = old.directory().join("backup");
     assert_done(&run(&old, ONE, &["backup", text(&backup)], ""));
     let mut restored = restored_from(&backup, "forgetful");
-    let founding =
-        |cluster: &Cluster| plimsoll::Client::connect(cluster.client_options()).unwrap().founding(ONE).unwrap();
-    let before = founding(&restored);
+    let founding = |cluster: &Cluster| plimsoll::Client::connect(cluster.client_options()).unwrap().founding(ONE);
+    let before = crate::support::wait_for_some("the founding", || founding(&restored));
+    let history = restored.config(ONE).data_dir.join("history.toml");
+    wait_for("the saved founding", || fs::read_to_string(&history).unwrap().contains(&before.to_string()));
     restored.kill(ONE).unwrap();
-    fs::remove_file(restored.config(ONE).data_dir.join("history.toml")).unwrap();
+    fs::remove_file(history).unwrap();
     restored.start(ONE).unwrap();
-    assert_eq!(founding(&restored), before);
+    assert_eq!(founding(&restored), Some(before));
 }
 
 #[test]

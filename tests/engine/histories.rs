@@ -1,16 +1,25 @@
-//! Raw streams whose cluster is founded anew. Their positions mean nothing in the new history.
+//! Clusters that are founded anew, restored or imported. Earlier positions mean nothing in the new history.
+
+use std::path::PathBuf;
+use std::process::Command;
 
 use plimsoll::client::ring::EngineStream;
 use plimsoll::client::{ClientOptions, Submit};
+use plimsoll::node::Node;
 
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
-/// Starts the first node of a new cluster, and follows its shard.
-fn follow_first_node(name: &str, nodes: u32) -> (Cluster, EngineStream) {
+fn with_socket(name: &str, nodes: u32) -> Cluster {
     let shape = ClusterOptions { nodes, segment_mib: 8, capacity_mib: 32, ..ClusterOptions::default() };
     let mut cluster = with_streams(name, shape);
     cluster.reconfigure(NODE, |it| it.engine.socket = Some(it.data_dir.with_extension("engines"))).unwrap();
+    cluster
+}
+
+/// Starts the first node of a new cluster, and follows its shard.
+fn follow_first_node(name: &str, nodes: u32) -> (Cluster, EngineStream) {
+    let mut cluster = with_socket(name, nodes);
     cluster.start(NODE).unwrap();
     let ring = wait_for_some("the node", || Attachment::connect(socket(&cluster), options(&cluster, 8)).ok());
     let mut stream = EngineStream::new(ring);
@@ -67,4 +76,66 @@ fn stream_that_attaches_before_the_founding_learns_its_history() {
     cluster.start(NodeId(2)).unwrap();
     read_record(&mut cluster, &mut stream);
     assert_new_history_is_refused(&mut cluster, &mut stream);
+}
+
+/// Stops all nodes, and makes their data directories anew.
+fn replace_data(cluster: &mut Cluster, fill: impl Fn(&Config)) {
+    for node in cluster.ids() {
+        cluster.kill(node).unwrap();
+        let _ = std::fs::remove_dir_all(&cluster.config(node).data_dir);
+        fill(cluster.config(node));
+    }
+}
+
+/// Returns a cluster of three nodes that have not started, and a backup of another cluster with one record.
+fn with_backup(name: &str) -> (Cluster, PathBuf) {
+    let (mut source, mut stream) = follow_first_node(&format!("{name}-source"), 1);
+    read_record(&mut source, &mut stream);
+    let cluster = with_socket(name, 3);
+    let backup = cluster.directory().join("backup");
+    let mut command = Command::new(source.program());
+    let output = command.arg("backup").arg(&backup).arg("--config").arg(source.config_path(NODE)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    (cluster, backup)
+}
+
+/// Makes a cluster twice from the same data. A majority must find the id, and the last node must learn it.
+fn assert_each_attempt_has_its_founding(cluster: &mut Cluster, fill: impl Fn(&Config)) {
+    let founding_of = |cluster: &Cluster, node| {
+        wait_for_some("the founding", || {
+            let mut client = Client::connect(cluster.client_options()).ok()?;
+            client.status(node, SHARD, PATIENCE).ok()?;
+            client.founding(node)
+        })
+    };
+    let mut foundings = Vec::new();
+    for _ in 0..2 {
+        replace_data(cluster, &fill);
+        cluster.start(NODE).unwrap();
+        cluster.start(NodeId(2)).unwrap();
+        let founding = founding_of(cluster, NODE);
+        cluster.start(NodeId(3)).unwrap();
+        assert_eq!([2, 3].map(|node| founding_of(cluster, NodeId(node))), [founding; 2]);
+        foundings.push(founding);
+    }
+    assert_ne!(foundings[0], foundings[1]);
+}
+
+#[test]
+fn each_restore_of_one_backup_has_its_own_founding() {
+    let (mut cluster, backup) = with_backup("history-restores");
+    assert_each_attempt_has_its_founding(&mut cluster, |config| {
+        Node::restore(&backup, config, false).unwrap();
+    });
+}
+
+#[test]
+fn each_import_of_the_same_files_has_its_own_founding() {
+    let mut cluster = with_socket("history-imports", 3);
+    let database = cluster.directory().join("database");
+    std::fs::create_dir(&database).unwrap();
+    std::fs::write(database.join("table"), "rows").unwrap();
+    assert_each_attempt_has_its_founding(&mut cluster, |config| {
+        Node::import(&database, config, false).unwrap();
+    });
 }

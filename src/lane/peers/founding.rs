@@ -1,7 +1,8 @@
 //! Finds the id of the cluster's founding: `identity/founding.rs` explains its use.
 //!
 //! All nodes of a cluster must arrive at the same id. There are three sources:
-//! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed.
+//! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed. A
+//!    restored cluster uses the first entry after the restored entries, and takes only half of its id from there.
 //! 2. A node without an id asks its peers once per heartbeat, and takes theirs. It may never get that entry.
 //! 3. A cluster of an earlier release has no such number. The leader of shard 0 draws one after every other voter has
 //!    stated, in the leader's term, that it has none. No earlier leader can draw another one afterwards. A leader
@@ -11,7 +12,7 @@
 
 use alloc::vec::Vec;
 
-use crate::identity::FoundingState;
+use crate::identity::{FoundingState, RestoredStart};
 use crate::io::PeerTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
@@ -59,10 +60,10 @@ impl FoundingSearch {
         let updated = cx.with_founding(|state| {
             state.has_entries |= has_entries(shards);
             state.saved.exists |= shards.iter().any(|shard| shard.raft.commit() > Index::ZERO);
-            if let Some(founding) = found {
-                state.adopt(founding);
+            if let Some(random) = found {
+                state.adopt(state.saved.restored.map_or(random, |start| start.source.completed_by(random)));
             }
-            (state.origin(), state.features.with(Feature::Founding), state.has_entries)
+            (state.origin().settled(), state.features.with(Feature::Founding), state.has_entries)
         });
         let Some((origin, recipients, has_entries)) = updated else { return };
         let is_new = core::mem::replace(&mut self.known, origin.founding).is_none();
@@ -154,9 +155,13 @@ fn has_entries(shards: &[Shard]) -> bool {
 
 impl Shard {
     fn first_entry<P: Platform>(&self, cx: &mut Context<P>) -> FirstEntry {
-        let index = Index(1);
-        // A node that joins cannot know whether the entry is from a backup, and so from another founding.
-        if cx.options.store_tag != 0 || self.raft.before().index >= index {
+        let index = match cx.with_founding(|state| state.saved.restored).flatten() {
+            Some(RestoredStart { entry, .. }) => entry,
+            // A node that joins cannot know whether the entry is from a backup, and so from another founding.
+            None if cx.options.store_tag != 0 => return FirstEntry::Unknown,
+            None => Index(1),
+        };
+        if self.raft.before().index >= index {
             return FirstEntry::Unknown;
         }
         if self.raft.commit() < index {

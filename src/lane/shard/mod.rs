@@ -341,7 +341,7 @@ impl Shard {
         }
         if let Some(id) = cx.effects.noop.take() {
             // By committing its first entry, a leader commits those of earlier terms.
-            let session = number_of_noop(cx.options.seed, self.id, id);
+            let session = number_of_noop(cx, self.id, id);
             let serial = cx.log.last(self.id).term.0;
             cx.log.append(NewEntry { session, serial, ..empty_entry(self.id, id, RecordKind::Noop) }, &[]);
             self.review_charter(cx);

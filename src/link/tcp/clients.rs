@@ -34,6 +34,7 @@ use crate::logging::Reporter;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::{Access, StoreId, Time};
 use crate::wire::DecodeError;
+use crate::wire::founding::PROVISIONAL_SINCE;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::{Greeting, Hello, HelloError, Welcome};
 
@@ -453,7 +454,7 @@ impl TcpClientTransport {
         let (account, dialect) = (client.account, client.stream.dialect_of(&hello)?);
         let has_descriptor = client.stream.fd().as_raw_fd() < self.clients_below;
         let has_room = has_descriptor && self.opened < self.clients_max;
-        let welcome = self.welcome();
+        let welcome = self.welcome(&hello);
         let mut admitted = self.identity.check(&hello);
         if let (Ok(()), Some(found)) = (&admitted, hello.node) {
             if client.access == Access::All && self.hand_over(slot, &hello, sink) {
@@ -495,8 +496,11 @@ impl TcpClientTransport {
         self.registry = registry;
     }
 
-    pub(super) fn welcome(&self) -> Welcome {
-        self.identity.welcome().stating(self.registry.origin())
+    pub(super) fn welcome(&self, hello: &Hello) -> Welcome {
+        let origin = self.registry.origin();
+        // An earlier client would keep a provisional id, and refuse the whole id later.
+        let is_earlier = hello.extensions.versions.wire_max < PROVISIONAL_SINCE;
+        self.identity.welcome().stating(if is_earlier && origin.rival.is_none() { origin.settled() } else { origin })
     }
 
     /// Closes the client's earlier connection and discards its unserved frames. The client gave them up when it

@@ -14,7 +14,7 @@ impl TcpClientTransport {
         hello: &Hello,
         sink: &mut impl FnMut(ClientEvent<'_>) -> Flow,
     ) -> bool {
-        let welcome = Greeting::Welcome(self.welcome()).encode();
+        let welcome = Greeting::Welcome(self.welcome(hello)).encode();
         let Ok(peer) = self.identity.check_peer(hello) else { return false };
         let Some(client) = self.slots[slot].as_mut() else { return false };
         let Ok(socket) = fork::own(|| client.stream.socket().try_clone()) else { return false };

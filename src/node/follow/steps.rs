@@ -151,6 +151,9 @@ impl StepCopier {
                     self.ask_any(|client, node| Ok((node, client.status(node, shard, DEADLINE)?.commit)))?
                 }
             };
+            if !self.client()?.await_whole_founding(node, DEADLINE) {
+                return Err(format!("node {node} has had no leader since its restore; start its peers").into());
+            }
             if let Some(found) = self.client()?.founding(node).map(|founding| founding.to_string())
                 && *summary.founding.get_or_insert_with(|| found.clone()) != found
             {

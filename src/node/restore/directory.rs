@@ -16,7 +16,7 @@ use crate::node::store::identity::{self, COMPLETE, RESTORING};
 use crate::node::store::{charters, closing, doubts};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
-use crate::types::{ClusterId, LaneId, StoreId};
+use crate::types::{ClusterId, Index, LaneId, StoreId};
 
 /// Directory of the checkpoint while it is copied.
 pub(super) const UNFINISHED_CHECKPOINT: &str = "restored.unfinished";
@@ -84,10 +84,11 @@ impl RestoredDirectory {
 
     /// Gives the directory to the node of the configuration. Only nodes from the same backup will talk to it: others
     /// could hold other entries at the same indexes. Nodes compare the `digest` and the `checksum` of the backup.
-    pub(super) fn finish(&self, config: &Config, digest: u64, checksum: u16) -> Result<(), StartError> {
+    /// `last` is the last entry of shard 0.
+    pub(super) fn finish(&self, config: &Config, digest: u64, checksum: u16, last: Index) -> Result<(), StartError> {
         let failed = |error| StartError::data_dir(&self.path, "cannot complete it", error);
         durable_file::replace(&self.path.join(COMPLETE), b"").map_err(failed)?;
-        founding::write_restored(config, digest).map_err(failed)?;
+        founding::write_restored(config, digest, last).map_err(failed)?;
         identity::write_restored(config, self.store, checksum)?;
         fs::remove_file(self.path.join(RESTORING)).map_err(failed)
     }

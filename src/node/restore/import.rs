@@ -2,7 +2,7 @@
 //!
 //! The files become a checkpoint. The log of shard 0 begins after one entry that only this checkpoint covers, as if the
 //! log had dropped it. No engine can therefore replay the log without the files, and a node that joins fetches them.
-//! A digest of the files becomes the cluster's founding, so nodes with other files reject each other.
+//! A digest of the files becomes part of the cluster's founding, so nodes with other files reject each other.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -74,7 +74,7 @@ impl Node {
             let _ = target.clear(Some(config.cluster_id()));
         })?;
         let checksum = ((imported.id >> 48) as u16).max(1);
-        target.finish(config, imported.id, checksum).map_err(ImportError::storage)?;
+        target.finish(config, imported.id, checksum, IMPORTED.index).map_err(ImportError::storage)?;
         Ok(imported)
     }
 }

@@ -9,16 +9,17 @@ use crate::node::lane::log_options;
 use crate::node::store::closing;
 use crate::node::store::devices::LogDevices;
 use crate::os::reactor::{Reactor, ReactorKind};
-use crate::types::{LaneId, Members, ShardId};
+use crate::types::{Index, LaneId, Members, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 
-/// Writes the shards that `open` returns into the log of a lane.
+/// Writes the shards that `open` returns into the log of a lane. Returns the last entry of shard 0, if the lane has that
+/// shard.
 pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     config: &Config,
     lane: LaneId,
     devices: &LogDevices,
     open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
-) -> Result<(), RestoreFailure> {
+) -> Result<Option<Index>, RestoreFailure> {
     let failed = |error: &dyn std::fmt::Display| format!("lane {lane}: {error}");
     let (location, segments_max) = devices.locate_log(config, lane);
     let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| failed(&error))?;
@@ -36,5 +37,5 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     }
     let log = RestoredLog { log, parker: reactor, members }.fill(&shards, open)?;
     closing::write_mark(&config.data_dir, lane, log.closing_mark());
-    Ok(())
+    Ok(shards.contains(&REGISTRY_SHARD).then(|| log.last(REGISTRY_SHARD).index))
 }

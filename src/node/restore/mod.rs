@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
 use crate::logging::{Level, log};
-use crate::types::{LaneId, Purpose, ShardId, StoreId};
+use crate::types::{Index, LaneId, Purpose, ShardId, StoreId};
 
 impl Node {
     /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
@@ -114,11 +114,11 @@ impl RestorePlan {
     pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
         let RestorePlan { image, config, .. } = self;
         let restored = RestoredDirectory::begin(config).map_err(|error| error.to_string())?;
-        fill(image, config, restored.store, may_format).inspect_err(|_| {
+        let last = fill(image, config, restored.store, may_format).inspect_err(|_| {
             // The next restore tries again, and reports a failure.
             let _ = restored.clear(Some(config.cluster_id()));
         })?;
-        Ok(restored.finish(config, image.digest, image.backup.checksum()).map_err(|error| error.to_string())?)
+        Ok(restored.finish(config, image.digest, image.backup.checksum(), last).map_err(|error| error.to_string())?)
     }
 }
 
@@ -182,20 +182,25 @@ fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, 
 }
 
 /// Writes the logs and the checkpoint.
-fn fill(image: &BackupImage, config: &Config, store: StoreId, may_format: bool) -> Result<(), String> {
+/// Returns the last entry of shard 0.
+fn fill(image: &BackupImage, config: &Config, store: StoreId, may_format: bool) -> Result<Index, String> {
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
+    let mut last = Index::ZERO;
     for lane in (0..config.lanes).map(LaneId) {
-        write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard))).map_err(|failure| match failure {
+        let written = write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard)));
+        let written = written.map_err(|failure| match failure {
             RestoreFailure::Full { .. } => {
                 format!("{} to {}", String::from(failure), capacity_mib(&image.backup, config))
             }
             RestoreFailure::Other(what) => what,
         })?;
+        last = written.unwrap_or(last);
     }
     super::store::charters::write_restored(config, &image.charters())
         .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
-    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))
+    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
+    Ok(last)
 }
 
 /// Opens a shard of the backup, or a further shard.

@@ -14,21 +14,21 @@ use super::files::{hex, parse_store, read_toml, to_checked_toml};
 use crate::config::{Config, Member};
 use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
-use crate::identity::SavedFounding;
+use crate::identity::{RestoredStart, SavedFounding};
 use crate::logging::{Level, log};
 use crate::node::error::StartError;
 use crate::node::event::LaneEvent;
 use crate::os::durable_file;
 use crate::os::spin;
 use crate::types::random::mix;
-use crate::types::{FoundingId, Incarnation, NodeId, NodeSet};
+use crate::types::{FoundingId, Incarnation, Index, NodeId, NodeSet};
 use crate::wire::features::PeerFeatures;
 use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
 
 pub(crate) const FILE: &str = "history.toml";
 
-/// The first [`FILE`] of a restored directory. Its log cannot tell its founding anew.
+/// A second copy of the founding of a restored directory. Its log cannot tell its founding anew.
 pub(crate) const RESTORED_FILE: &str = "history.restored.toml";
 
 /// An empty file whose existence says that an engine of the cluster has held a lease.
@@ -48,6 +48,10 @@ struct HistoryFile {
     format: u32,
     /// Hexadecimal; 0 if it is not known.
     founding: String,
+    /// The entry of shard 0 that will complete the founding of a restored cluster. `founding` is then the digest of the
+    /// backup, which an earlier release takes as the whole id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    founding_entry: Option<u64>,
     cluster_exists: bool,
     /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
     #[serde(default)]
@@ -87,13 +91,24 @@ impl TimedFounding {
 }
 
 /// Writes the file of a directory that is restored from a backup with this digest. Nodes from a backup with another
-/// content have another founding, and are rejected.
-pub(crate) fn write_restored(config: &Config, digest: u64) -> io::Result<()> {
+/// content have another founding, and are rejected. `last` is the last restored entry of shard 0.
+pub(crate) fn write_restored(config: &Config, digest: u64, last: Index) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
-    let file = HistoryFile { format: FORMAT, founding, cluster_exists: true, ..HistoryFile::default() };
+    let founding_entry = Some(last.next().0);
+    let file = HistoryFile { format: FORMAT, founding, founding_entry, cluster_exists: true, ..HistoryFile::default() };
     let text = to_checked_toml(&file)?;
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
+}
+
+/// Puts the whole id into the [`RESTORED_FILE`], if that file still waits for it.
+fn complete_restored(directory: &Path, founding: FoundingId) -> io::Result<()> {
+    let path = directory.join(RESTORED_FILE);
+    let Ok(Some(file @ HistoryFile { founding_entry: Some(_), .. })) = read_toml::<HistoryFile>(&path) else {
+        return Ok(());
+    };
+    let file = HistoryFile { founding: hex(founding.get()), founding_entry: None, ..file };
+    durable_file::replace(&path, to_checked_toml(&file)?.as_bytes())
 }
 
 fn members_among(config: &Config, nodes: &[u32]) -> NodeSet {
@@ -116,8 +131,10 @@ impl SharedFounding {
                 return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
             }
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
+            let start = founding.zip(file.founding_entry.map(Index));
             saved = SavedFounding {
-                founding,
+                founding: founding.filter(|_| start.is_none()),
+                restored: start.map(|(source, entry)| RestoredStart { source, entry }),
                 exists: file.cluster_exists,
                 rewrite_readers: members_among(config, &file.rewrite_readers),
                 writer_peers: members_among(config, &file.writer_peers),
@@ -134,7 +151,9 @@ impl SharedFounding {
         state.held_format = config.compatible_with.map_or(0, |release| release.format_max());
         // The first entry of a restored log names the founding that the backup is from.
         if let Some(founding) = restored.and_then(|sum| FoundingId::new(mix(config.cluster_id().0 ^ mix(sum.into())))) {
-            state.adopt(founding);
+            if saved.restored.is_none() {
+                state.adopt(founding);
+            }
             state.has_entries = true;
         }
         let timed = TimedFounding { state, started_at: Some(Instant::now()), ..TimedFounding::default() };
@@ -143,16 +162,21 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, exists, rewrite_readers, writer_peers, has_takeover } = self.lock().state.saved;
+        let SavedFounding { founding, restored, exists, rewrite_readers, writer_peers, has_takeover } =
+            self.lock().state.saved;
+        if let Some(founding) = founding {
+            complete_restored(directory, founding)?;
+        }
         if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
             durable_file::replace(&directory.join(TAKEOVER_FILE), &[])?;
         }
         let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
         let writer_peers = writer_peers.iter().map(|node| node.0).collect();
-        let founding = hex(founding.map_or(0, FoundingId::get));
+        let founding = hex(founding.or(restored.map(|start| start.source)).map_or(0, FoundingId::get));
         let mut file = HistoryFile {
             format: FORMAT,
             founding,
+            founding_entry: restored.map(|start| start.entry.0),
             cluster_exists: exists,
             rewrite_readers,
             writer_peers,

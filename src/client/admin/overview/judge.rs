@@ -78,7 +78,7 @@ impl Overview {
     fn foreign(&self) -> NodeSet {
         let founding = |node: &NodeOverview| self.foundings.get(&node.node).filter(|_| !self.down.contains(node.node));
         let own = self.nodes.iter().filter(|node| node.answers()).find_map(founding);
-        self.select(|node| own.is_some() && founding(node).is_some_and(|found| Some(found) != own))
+        self.select(|node| own.zip(founding(node)).is_some_and(|(own, found)| !own.agrees_with(*found)))
     }
 
     fn select(&self, is_selected: impl Fn(&NodeOverview) -> bool) -> NodeSet {

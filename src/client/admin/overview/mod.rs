@@ -170,7 +170,7 @@ impl Overview {
         if first_failed.is_some_and(|(shard, _)| lanes[usize::from(shard.lane(lanes.len() as u16).0)].is_down) {
             self.down.insert(node);
         }
-        self.foundings.extend(client.founding(node).map(|founding| (node, founding)));
+        self.foundings.extend(client.stated_founding(node).map(|founding| (node, founding)));
         let certificate_expires = client.certificate_expires_soon(node);
         let mut answers = NodeOverview { node, shards, lanes: Vec::new(), certificate_expires };
         if answers.answers() {
