@@ -26,6 +26,7 @@ use rustix::net::{
 use super::roster::Roster;
 use super::settings::encode_settings;
 use super::store::founding::SharedFounding;
+use super::store::identity::DataDir;
 use crate::config::Config;
 use crate::limits::ATTACHMENTS_MAX;
 use crate::logging::{Level, log};
@@ -34,8 +35,8 @@ use crate::os::fork;
 use crate::ring::attach::AttachPoint;
 use crate::ring::transport::{AttachGuard, AttachQueue, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
-use crate::types::LaneId;
-use crate::wire::attach::{AttachHello, AttachRejection, HELLO_BYTES, NodeGreeting, encode_reply};
+use crate::types::{LaneId, StoreId};
+use crate::wire::attach::{AttachHello, AttachRejection, DIRECTORY_QUESTION, HELLO_BYTES, NodeGreeting, encode_reply};
 use crate::wire::node_settings::SETTINGS_QUESTION;
 
 /// Time limit for the hello of a new connection.
@@ -117,13 +118,14 @@ impl AttachListener {
     pub(super) fn serve(
         self,
         attach_point: AttachPoint,
-        founding: SharedFounding,
+        data_dir: &DataDir,
         roster: &Arc<Roster>,
     ) -> io::Result<AttachServer> {
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let attach_loop = AttachLoop {
             attach_point,
-            founding,
+            founding: data_dir.peers.founding.clone(),
+            store: data_dir.store,
             roster: Arc::clone(roster),
             uids: self.uids,
             reported_uids: BTreeSet::new(),
@@ -157,6 +159,7 @@ impl Drop for AttachServer {
 struct AttachLoop {
     attach_point: AttachPoint,
     founding: SharedFounding,
+    store: StoreId,
     roster: Arc<Roster>,
     uids: Vec<u32>,
     /// Users for which the log says that they may not attach.
@@ -297,6 +300,11 @@ impl AttachLoop {
         if &packet[..len_bytes] == SETTINGS_QUESTION {
             // An engine that gets no answer asks again.
             let _ = net::send(&socket, &encode_settings(&self.roster.config()), SendFlags::NOSIGNAL);
+            return false;
+        }
+        if &packet[..len_bytes] == DIRECTORY_QUESTION {
+            let answer = [&encode_reply(Ok(()))[..], &self.store.0.to_ne_bytes()].concat();
+            let _ = net::send(&socket, &answer, SendFlags::NOSIGNAL);
             return false;
         }
         let guard = Arc::new(OnceLock::new());

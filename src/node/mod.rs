@@ -188,7 +188,7 @@ impl Node {
         let stopper = supervisor.stopper.clone();
         let attach_point = attach_server::attach_point(&config, &stopper.attach_queues, budget.ring_bytes);
         if let Some(listener) = engine_listener {
-            let server = listener.serve(attach_point.clone(), supervisor.data_dir.peers.founding.clone(), &roster);
+            let server = listener.serve(attach_point.clone(), &supervisor.data_dir, &roster);
             supervisor.attach_server = Some(server.map_err(socket_failed)?);
         }
         let start_gateway = |it| kafka::start(&roster, it, &attach_point, watermarks.clone(), security.clone());

@@ -23,6 +23,9 @@
 //! The codes of rejections are 1 cluster, 2 shard, 3 held, 4 sizes, 5 session, 6 stopping, 7 system, 8 version,
 //! 9 memory and 10 user. `detail` is the node's cluster for code 1, the number of shards for code 2, and the uid for
 //! code 10. For code 9 it has the used MiB in its upper half, and the limit in its lower half.
+//!
+//! Since wire version 7, an engine may send "PLD1" instead of a hello. The welcome then has no descriptors, and the id
+//! of the node's data directory (`u64`) in place of the path.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -32,6 +35,12 @@ use crate::types::{ClusterId, FoundingId, ShardId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"PLR1");
 const VERSION: u32 = 1;
+
+/// The packet that asks for the id of the node's data directory.
+pub(crate) const DIRECTORY_QUESTION: &[u8] = b"PLD1";
+
+/// The first wire version with the [`DIRECTORY_QUESTION`].
+pub(crate) const DIRECTORY_QUESTION_SINCE: u8 = 7;
 
 /// Length of a hello.
 pub const HELLO_BYTES: usize = 64;

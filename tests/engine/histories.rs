@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use plimsoll::client::ring::EngineStream;
+use plimsoll::client::ring::{EngineStream, Replica};
 use plimsoll::client::{ClientOptions, Submit};
 use plimsoll::node::Node;
 
@@ -138,4 +138,35 @@ fn each_import_of_the_same_files_has_its_own_founding() {
     assert_each_attempt_has_its_founding(&mut cluster, |config| {
         Node::import(&database, config, false).unwrap();
     });
+}
+
+#[test]
+fn readers_without_a_history_stay_with_their_data_directory() {
+    let (mut cluster, backup) = with_backup("history-unknown");
+    let restore = |config: &Config| {
+        Node::restore(&backup, config, false).unwrap();
+    };
+    replace_data(&mut cluster, restore);
+    // One node of three has the restored records, but elects no leader.
+    cluster.start(NODE).unwrap();
+    let [first, second] = [8, 9].map(|session| {
+        wait_for_some("the node", || Attachment::connect(socket(&cluster), options(&cluster, session)).ok())
+    });
+    let mut stream = EngineStream::new(first);
+    let mut replica = Replica::new([second], 1 << 20);
+    stream.follow(Index(1));
+    wait_for("the record", || {
+        stream.poll(drop);
+        stream.next_item().unwrap().is_some()
+    });
+    replica.checkpoint().unwrap().save().unwrap();
+    assert!(replica.resume().unwrap().is_some());
+
+    cluster.kill(NODE).unwrap();
+    cluster.start(NODE).unwrap();
+    wait_for("the same directory", || stream.reattach().is_ok() && replica.reattach().is_ok());
+
+    assert_new_history_is_refused(&mut cluster, &mut stream);
+    let error = replica.reattach().unwrap_err().to_string();
+    assert!(error.contains("data directory"), "{error}");
 }

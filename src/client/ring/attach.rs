@@ -83,8 +83,13 @@ type AttachResult = Result<(EngineEnd, LaneConnection), AttachRejection>;
 
 /// Asks a node for its [settings](crate::wire::node_settings). Returns the body of its answer.
 pub(crate) fn ask_settings(path: &Path) -> Result<Vec<u8>, AttachError> {
+    ask(path, SETTINGS_QUESTION)
+}
+
+/// Sends a question to a node. Returns the body of its answer.
+pub(super) fn ask(path: &Path, question: &[u8]) -> Result<Vec<u8>, AttachError> {
     let failed = |error| AttachError::System { action: "is a node with this engine.socket running?".to_owned(), error };
-    let (socket, deadline) = send_first(path, SETTINGS_QUESTION).map_err(failed)?;
+    let (socket, deadline) = send_first(path, question).map_err(failed)?;
     let mut packet = vec![0; SETTINGS_BYTES_MAX];
     let receive = || net::recv(&socket, &mut packet[..], RecvFlags::empty());
     let (len_bytes, _) = call_until(deadline, &socket, Timeout::Recv, receive).map_err(failed)?;

@@ -4,13 +4,13 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 
-use super::attach::AttachTarget;
+use super::attach::{AttachTarget, ask};
 use super::wait::{self, ThreadWaker, WakeSignal};
 use super::{Attachment, RingError, request_of};
 use crate::client::RequestId;
 use crate::ring::attach::AttachError;
-use crate::types::{ShardId, Stamp};
-use crate::wire::attach::NodeGreeting;
+use crate::types::{ShardId, Stamp, StoreId};
+use crate::wire::attach::{DIRECTORY_QUESTION, DIRECTORY_QUESTION_SINCE, NodeGreeting};
 use crate::wire::client::{LeaseRequest, Reply, Request};
 use crate::wire::engine::{ADVICE_SINCE, LEASES_SINCE};
 
@@ -101,8 +101,41 @@ impl Attachment {
             );
             io::Error::new(io::ErrorKind::InvalidData, why)
         };
+        Err(self.refuse_node(error))
+    }
+
+    fn refuse_node(&mut self, error: io::Error) -> AttachError {
         self.mark_ended(error.to_string());
-        Err(AttachError::System { action: "cannot continue with the node".to_owned(), error })
+        AttachError::System { action: "cannot continue with the node".to_owned(), error }
+    }
+
+    /// Asks for the node's data directory. `None` for a node in this process, or of an earlier release.
+    fn ask_directory(&self) -> Result<Option<StoreId>, AttachError> {
+        match &self.target {
+            AttachTarget::Socket(path) if self.greeting().wire_version >= DIRECTORY_QUESTION_SINCE => {
+                Ok(ask(path, DIRECTORY_QUESTION)?.first_chunk().map(|bytes| StoreId(u64::from_ne_bytes(*bytes))))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the data directory of a node that has stated no history. Nothing else identifies that node's records.
+    pub(super) fn directory_without_history(&self) -> Option<StoreId> {
+        if self.greeting().history == 0 { self.ask_directory().ok()? } else { None }
+    }
+
+    /// Ends the attachment unless its node has the records that a reader has read: it has their `history`, or their
+    /// `directory` if the history is 0. Fails like [`Attachment::require_history`].
+    pub(super) fn require_source(&mut self, history: u64, directory: Option<StoreId>) -> Result<(), AttachError> {
+        let Some(expected) = directory.filter(|_| history == 0) else { return self.require_history(history) };
+        let found = self.ask_directory().inspect_err(|error| self.mark_ended(error.to_string()))?;
+        let Some(found) = found.filter(|found| *found != expected) else { return Ok(()) };
+        let why = format!(
+            "it has data directory {:016x}, but the tables are from {:016x}, whose history was not known yet: the \
+             cluster may have been founded anew or restored. Start the engine again without its tables",
+            found.0, expected.0
+        );
+        Err(self.refuse_node(io::Error::new(io::ErrorKind::InvalidData, why)))
     }
 
     /// Returns a call that gives the rings all their pages, unless they have them.

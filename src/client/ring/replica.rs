@@ -12,7 +12,7 @@ use crate::client::tail::{ReadError, ShardReader};
 use crate::log::bundle::Bundle;
 use crate::ring::attach::AttachError;
 use crate::ring::trace::ApplyTrace;
-use crate::types::{Index, ShardId, Stamp};
+use crate::types::{Index, ShardId, Stamp, StoreId};
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::attach::history_of;
 use crate::wire::client::{Reply, Request, decode_founding};
@@ -76,6 +76,8 @@ pub struct Replica {
     watermark: Stamp,
     /// The history of the cluster whose records were read. 0 until the node knows it.
     history: u64,
+    /// The node's data directory, which stands for the history while that is 0.
+    directory: Option<StoreId>,
     /// The request for the founding on the first ring.
     history_request: Option<RequestId>,
     /// Whether the lanes report each move of their watermark.
@@ -108,6 +110,7 @@ impl Replica {
         let replay = ReplayQueue::new(bytes_max);
         let history = rings.first().map_or(0, |ring| ring.greeting().history);
         Replica {
+            directory: rings.first().and_then(Attachment::directory_without_history),
             are_ends_reported: vec![false; rings.len()],
             rings,
             readers,
@@ -361,10 +364,7 @@ impl Replica {
     /// If the node does not answer, or does not know its cluster yet: call it again later. An [`AttachError::System`]
     /// of the kind `InvalidData` is final: the cluster was founded anew or restored, and has other records.
     pub fn reattach(&mut self) -> Result<(), AttachError> {
-        let attached = self
-            .rings
-            .iter_mut()
-            .try_for_each(|ring| if ring.reattach_if_ended()? { ring.require_history(self.history) } else { Ok(()) });
+        let attached = self.reattach_rings();
         self.follows_watermark = false;
         // Even after an error, since the first ring may be new.
         self.signal.set_ring(self.rings.first());
@@ -372,6 +372,20 @@ impl Replica {
             *is_reported &= ring.end_reason.is_some();
         }
         attached
+    }
+
+    fn reattach_rings(&mut self) -> Result<(), AttachError> {
+        let has_read = self.resumed.is_some() || self.readers.iter().any(|reader| reader.tail.commit > Index::ZERO);
+        for ring in &mut self.rings {
+            if ring.reattach_if_ended()? {
+                ring.require_source(self.history, self.directory.filter(|_| has_read))?;
+                if self.history == 0 && !has_read {
+                    self.history = ring.greeting().history;
+                    self.directory = ring.directory_without_history();
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether the node serves every attachment.

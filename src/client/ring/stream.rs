@@ -11,7 +11,7 @@ use crate::client::tail::{ReadError, TailReader};
 use crate::limits::APPEND_BYTES_MAX;
 use crate::raft::Role;
 use crate::ring::attach::AttachError;
-use crate::types::{Epoch, Index, NodeId, Stamp, Term};
+use crate::types::{Epoch, Index, NodeId, Stamp, StoreId, Term};
 use crate::wire::attach::history_of;
 use crate::wire::client::{Outcome, Reply, StreamStatus};
 use crate::wire::client::{Request, decode_founding};
@@ -101,6 +101,8 @@ pub struct EngineStream {
     detached: bool,
     /// The history of the cluster that the stream follows. 0 until the node knows it.
     history: u64,
+    /// The node's data directory, which stands for the history while that is 0.
+    directory: Option<StoreId>,
     history_request: Option<RequestId>,
     /// Whether an earlier [`EngineStream::follow`] has read entries.
     has_read: bool,
@@ -124,6 +126,7 @@ impl EngineStream {
         EngineStream {
             signal: WakeSignal::new(Some(&ring)),
             history: ring.greeting().history,
+            directory: ring.directory_without_history(),
             history_request: None,
             has_read: false,
             ring,
@@ -276,7 +279,9 @@ impl EngineStream {
         let had_ended = self.ring.reattach_if_ended()? || self.detached;
         if had_ended {
             if self.has_followed() {
-                self.ring.require_history(self.history)?;
+                self.ring.require_source(self.history, self.directory)?;
+            } else {
+                self.directory = self.ring.directory_without_history();
             }
             self.history = self.ring.greeting().history;
             if let Some(RequestId(request)) = self.subscription.take() {
