@@ -1435,6 +1435,8 @@ plimsoll_status plimsoll_transactions_open(struct plimsoll_client *client,
 //
 // PLIMSOLL_COMPACTED: the log no longer has all transactions that come next. `transaction->stamp` is then the stamp
 // from which it has all of them, for plimsoll_transactions_seek.
+//
+// PLIMSOLL_INVALID: the reader's stamp is from another history, or from an epoch that the cluster has not reached.
 plimsoll_status plimsoll_transactions_next(struct plimsoll_transactions *reader,
                                            uint64_t timeout_us,
                                            struct plimsoll_transaction *transaction,
@@ -1444,6 +1446,19 @@ plimsoll_status plimsoll_transactions_next(struct plimsoll_transactions *reader,
 // from which the log has all transactions.
 plimsoll_status plimsoll_transactions_seek(struct plimsoll_transactions *reader,
                                            const struct plimsoll_stamp *from);
+
+// Sets `*history` to the id of the cluster's history. Save it with your stamp, for plimsoll_transactions_resume. Fails
+// if no node knows the id within `timeout_us`, as before the cluster's first election.
+plimsoll_status plimsoll_transactions_history(struct plimsoll_transactions *reader,
+                                              uint64_t timeout_us,
+                                              uint64_t *history);
+
+// Continues with the first transaction whose stamp is `from` or later. `history` is the id that was saved with the
+// stamp. Reads return PLIMSOLL_INVALID if the cluster has another history, because a restored or imported cluster
+// gives the same stamps to other transactions.
+plimsoll_status plimsoll_transactions_resume(struct plimsoll_transactions *reader,
+                                             uint64_t history,
+                                             struct plimsoll_stamp from);
 
 // Closes the connections and frees the handle; null is allowed. Returns PLIMSOLL_REENTERED and closes nothing if the
 // reader is in use.

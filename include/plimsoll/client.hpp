@@ -69,6 +69,18 @@ class TransactionReader {
     /// Continues at this stamp. Without a stamp, continues where the log has all transactions.
     void seek(std::optional<plimsoll_stamp> from) { check(plimsoll_transactions_seek(get(), from ? &*from : nullptr)); }
 
+    /// Returns the id of the cluster's history. Save it with your stamp, for `resume`.
+    uint64_t history(std::chrono::microseconds timeout) {
+        uint64_t id = 0;
+        check(plimsoll_transactions_history(get(), std::max<int64_t>(timeout.count(), 0), &id));
+        return id;
+    }
+
+    /// Continues at a saved stamp. `next` throws `Error` with PLIMSOLL_INVALID if the cluster has another history.
+    void resume(uint64_t saved_history, plimsoll_stamp from) {
+        check(plimsoll_transactions_resume(get(), saved_history, from));
+    }
+
     plimsoll_transactions *get() const { return reader_.get(); }
 
   private:

@@ -21,6 +21,16 @@ impl Client {
         *self.stated_foundings.get(&node)?
     }
 
+    /// Returns the founding with which this client stays, if some node states it within `timeout`.
+    pub(super) fn await_founding(&mut self, timeout: Duration) -> Option<FoundingId> {
+        self.await_statement(timeout, |client| client.own_founding().is_some());
+        self.own_founding()
+    }
+
+    fn own_founding(&self) -> Option<FoundingId> {
+        self.view.lock().founding.filter(|founding| !founding.is_provisional())
+    }
+
     /// Waits until a restored node knows its whole id. Returns false if `timeout` ends first.
     #[cfg(feature = "node")]
     pub(crate) fn await_whole_founding(&mut self, node: NodeId, timeout: Duration) -> bool {

@@ -99,8 +99,8 @@ pub use self::takeover::{
 pub use self::takeover_error::TakeoverCause;
 pub use self::takeover_options::{TakeoverOptions, TakeoverTimeouts};
 pub use self::transactions::{
-    Transaction, TransactionsHandle, plimsoll_transactions_close, plimsoll_transactions_next,
-    plimsoll_transactions_open, plimsoll_transactions_seek,
+    Transaction, TransactionsHandle, plimsoll_transactions_close, plimsoll_transactions_history,
+    plimsoll_transactions_next, plimsoll_transactions_open, plimsoll_transactions_resume, plimsoll_transactions_seek,
 };
 pub use self::types::{
     Acks, Completion, Event, EventData, EventKind, Kind, Record, ReplayedRecord, Role, Stamp, StreamOptions,

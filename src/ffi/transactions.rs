@@ -54,6 +54,7 @@ impl From<TransactionReadError> for CallError {
             TransactionReadError::NoStreams => Status::NoStreams,
             TransactionReadError::Dropped { .. } => Status::Compacted,
             TransactionReadError::Entry { .. } => Status::Corrupt,
+            TransactionReadError::OtherHistory { .. } | TransactionReadError::FutureEpoch { .. } => Status::Invalid,
         };
         CallError::with_message(status, &error)
     }
@@ -96,6 +97,8 @@ pub unsafe extern "C" fn plimsoll_transactions_open(
 ///
 /// PLIMSOLL_COMPACTED: the log no longer has all transactions that come next. `transaction->stamp` is then the stamp
 /// from which it has all of them, for plimsoll_transactions_seek.
+///
+/// PLIMSOLL_INVALID: the reader's stamp is from another history, or from an epoch that the cluster has not reached.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_transactions_next(
     reader: *mut TransactionsHandle,
@@ -134,6 +137,43 @@ pub unsafe extern "C" fn plimsoll_transactions_seek(reader: *mut TransactionsHan
                 Some(from) => reader.seek(from),
                 None => reader.seek_oldest(),
             }
+            Ok(())
+        })
+    })
+}
+
+/// Sets `*history` to the id of the cluster's history. Save it with your stamp, for plimsoll_transactions_resume. Fails
+/// if no node knows the id within `timeout_us`, as before the cluster's first election.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_transactions_history(
+    reader: *mut TransactionsHandle,
+    timeout_us: u64,
+    history: *mut u64,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes valid pointers or null.
+        let (reader, mut out) = unsafe { (reference(reader)?, OutParam::new(history)?) };
+        reader.cell.with(|reader| {
+            out.set(reader.history(Duration::from_micros(timeout_us).min(WAIT_MAX))?);
+            Ok(())
+        })
+    })
+}
+
+/// Continues with the first transaction whose stamp is `from` or later. `history` is the id that was saved with the
+/// stamp. Reads return PLIMSOLL_INVALID if the cluster has another history, because a restored or imported cluster
+/// gives the same stamps to other transactions.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_transactions_resume(
+    reader: *mut TransactionsHandle,
+    history: u64,
+    from: Stamp,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a valid pointer or null.
+        let reader = unsafe { reference(reader)? };
+        reader.cell.with(|reader| {
+            reader.resume(history, types::Stamp::new(Epoch(from.epoch), Timestamp(from.timestamp)));
             Ok(())
         })
     })

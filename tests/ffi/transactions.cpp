@@ -90,6 +90,11 @@ int main(int argc, char **argv) try {
     plimsoll::TransactionReader later = client.transactions(second);
     expect_next(later, 0, second, "second");
     bool found = false;
+    plimsoll_transaction transaction{};
+    later.resume(reader.history(60s) ^ 1, second);
+    expect(plimsoll_transactions_next(later.get(), 0, &transaction, &found) == PLIMSOLL_INVALID, "another history");
+    later.resume(reader.history(60s), second);
+    expect_next(later, 0, second, "second");
     expect(plimsoll_transactions_next(reader.get(), 0, nullptr, &found) == PLIMSOLL_NULL_ARGUMENT, "no result");
 
     const plimsoll_stamp kept = wrap(engine, reader, first);

@@ -13,6 +13,7 @@ use plimsoll::client::{Client, ClientError, ClientOptions, CommittedRecord, Read
 use plimsoll::types::{Index, NodeId, ShardId, Stamp};
 use serde_json::json;
 
+use self::transactions::parse_history;
 pub(crate) use self::transactions::parse_stamp;
 use crate::common::{ClusterArgs, insert_bytes, print_error};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt};
@@ -39,6 +40,9 @@ pub(crate) struct Arguments {
     /// First stamp to read with --transactions [default: the first from which the log has all transactions]
     #[arg(long, value_name = "EPOCH/TIMESTAMP", requires = "transactions", value_parser = parse_stamp)]
     from_stamp: Option<Stamp>,
+    /// History that --json has printed with the stamp; fails if the cluster was restored or imported since then
+    #[arg(long, value_name = "ID", requires = "from_stamp", conflicts_with = "backup", value_parser = parse_history)]
+    history: Option<u64>,
     /// Read the backup in this directory instead of a cluster
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["node", "follow", "stale", "config", "members"])]
     backup: Option<PathBuf>,
@@ -113,7 +117,9 @@ fn copy_backup(
     };
     let format = arguments.format();
     let read = if arguments.transactions {
-        backup::read_transactions(directory, arguments.from_stamp, |it| go_on(transactions::write(out, format, it)))
+        backup::read_transactions(directory, arguments.from_stamp, |it| {
+            go_on(transactions::write(out, format, None, it))
+        })
     } else {
         backup::read_records(directory, ShardId(arguments.shard), arguments.from.map(Index), |it| {
             go_on(write(out, format, it))

@@ -52,6 +52,18 @@ pub enum TransactionReadError {
     /// A committed entry cannot be read past.
     #[error("entry {index} of shard {shard} cannot be read: {what}; read from a later stamp")]
     Entry { shard: ShardId, index: Index, what: String },
+    /// The saved stamp is from another history than the cluster's.
+    #[error(
+        "the stamp is from history {saved:014x}, but the cluster has history {found:014x}: it was founded anew, restored \
+         or imported, and gives the same stamps to other transactions; rebuild your copy of the transactions"
+    )]
+    OtherHistory { saved: u64, found: u64 },
+    /// The cluster has not reached the epoch of the stamp `wanted`.
+    #[error(
+        "the cluster has not reached the epoch of the stamp {wanted}; correct the stamp, or rebuild your copy of the \
+         transactions if the cluster was restored or imported"
+    )]
+    FutureEpoch { wanted: Stamp },
 }
 
 /// Reads an engine's safe transactions in the order of their stamps, and follows new ones. It never returns a dead
@@ -78,6 +90,10 @@ pub enum TransactionReadError {
 pub struct TransactionReader {
     logs: RemoteLogs,
     merge: StreamMerge,
+    /// The history that the caller has named, until it was compared with the cluster's history.
+    unchecked_history: Option<u64>,
+    /// The stamp that the caller has named, until the cluster is known to have reached its epoch.
+    unchecked_stamp: Option<Stamp>,
 }
 
 impl super::Client {
@@ -108,18 +124,42 @@ impl TransactionReader {
         if reader.client.has_streams() == Some(false) {
             return Err(TransactionReadError::NoStreams);
         }
-        Ok(TransactionReader { logs: RemoteLogs::new(reader), merge: StreamMerge::new(None) })
+        Ok(TransactionReader {
+            logs: RemoteLogs::new(reader),
+            merge: StreamMerge::new(None),
+            unchecked_history: None,
+            unchecked_stamp: None,
+        })
     }
 
     /// Continues with the first transaction whose stamp is `from` or later. No transaction needs to have that stamp.
-    /// The next read finds the place by a binary search, or fails with [`TransactionReadError::Dropped`].
+    /// The next read finds the place by a binary search, or fails with [`TransactionReadError::Dropped`] or
+    /// [`TransactionReadError::FutureEpoch`]. For a stamp that you have saved, use [`TransactionReader::resume`].
     pub fn seek(&mut self, from: Stamp) {
         self.merge = StreamMerge::new(Some(from));
+        self.unchecked_history = None;
+        self.unchecked_stamp = Some(from);
+    }
+
+    /// Continues at a saved stamp, like [`TransactionReader::seek`]. `history` is the [`TransactionReader::history`]
+    /// that was saved with the stamp. Reads fail with [`TransactionReadError::OtherHistory`] if the cluster has another
+    /// history, because a restored or imported cluster gives the same stamps to other transactions.
+    pub fn resume(&mut self, history: u64, from: Stamp) {
+        self.seek(from);
+        self.unchecked_history = Some(history);
+    }
+
+    /// Returns the id of the cluster's history, which an engine's bookmark has, too. It never changes for this reader.
+    /// Fails if no node knows it within `timeout`, as before the cluster's first election.
+    pub fn history(&mut self, timeout: Duration) -> Result<u64, TransactionReadError> {
+        Ok(self.logs.history(timeout)?)
     }
 
     /// Continues with the oldest stamp from which the log has all transactions.
     pub fn seek_oldest(&mut self) {
         self.merge = StreamMerge::new(None);
+        self.unchecked_history = None;
+        self.unchecked_stamp = None;
     }
 
     /// Makes sure that [`TransactionReader::next_transaction`] does not return `None` before it has returned all
@@ -136,7 +176,25 @@ impl TransactionReader {
     /// for [`Reader::next_record`]. An error skips no transaction: the next call tries the same transaction again.
     pub fn next_transaction(&mut self, wait: Duration) -> Result<Option<SafeTransaction<'_>>, TransactionReadError> {
         self.logs.begin_call(after(wait))?;
+        self.check_start()?;
         self.merge.next(&mut self.logs)
+    }
+
+    /// Fails if the place that the caller has named is not from this cluster.
+    fn check_start(&mut self) -> Result<(), TransactionReadError> {
+        let Some(wanted) = self.unchecked_stamp else { return Ok(()) };
+        if let Some(saved) = self.unchecked_history {
+            let found = self.history(self.logs.deadline())?;
+            if found != saved {
+                return Err(TransactionReadError::OtherHistory { saved, found });
+            }
+        }
+        if !self.logs.has_epoch(wanted.epoch)? {
+            return Err(TransactionReadError::FutureEpoch { wanted });
+        }
+        self.unchecked_history = None;
+        self.unchecked_stamp = None;
+        Ok(())
     }
 }
 

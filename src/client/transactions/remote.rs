@@ -4,14 +4,16 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use super::search::has_begun;
 use super::{StreamExtent, StreamLogs};
 use crate::client::inherited::check_process;
 use crate::client::{ClientError, Reader, Records, after};
 use crate::log::record::{self, RecordKind};
-use crate::types::{Index, NodeId, ShardId, Stamp};
+use crate::types::{Epoch, Index, NodeId, ShardId, Stamp};
 use crate::watermark::encoding::{Decoder, RecordBound};
 use crate::watermark::epochs::Registry;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
+use crate::wire::attach::history_of;
 use crate::wire::client::{BUNDLES_SINCE, Request};
 
 /// Reads all streams through the connections of one reader.
@@ -47,6 +49,31 @@ impl RemoteLogs {
         self.expect(REGISTRY_SHARD, index);
         self.confirmation = Some((timeout, BTreeSet::from([REGISTRY_SHARD])));
         Ok(())
+    }
+
+    /// Returns the cluster's history, if some node states it within `timeout`.
+    pub(super) fn history(&mut self, timeout: Duration) -> Result<u64, ClientError> {
+        check_process(self.reader.client.generation)?;
+        let what = "no node knows the cluster's history yet; start all nodes, and upgrade nodes of release 0.1.0";
+        let founding = self.reader.client.await_founding(timeout);
+        founding.map(history_of).ok_or_else(|| ClientError::AllFailed(what.to_owned()))
+    }
+
+    /// The time for which a request waits.
+    pub(super) fn deadline(&self) -> Duration {
+        self.reader.client.options.deadline
+    }
+
+    /// Whether the cluster has reached an epoch. Asks the leader of shard 0 before it returns false.
+    pub(super) fn has_epoch(&mut self, epoch: Epoch) -> Result<bool, ClientError> {
+        match has_begun(self, epoch) {
+            Ok(false) | Err(ClientError::Compacted { .. }) => {}
+            known => return known,
+        }
+        let timeout = self.deadline();
+        let (_, index) = self.reader.client.read_index(REGISTRY_SHARD, timeout)?;
+        self.expect(REGISTRY_SHARD, index);
+        has_begun(self, epoch)
     }
 
     /// Asks a shard's leader for the end of its log, if a confirmation still lacks it. Returns whether it did.

@@ -13,7 +13,7 @@ use crate::client::ClientError;
 use crate::log::bundle::BundleHead;
 use crate::log::record::{self, FLAG_CONTINUES, RecordHeader, RecordKind};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
-use crate::watermark::{ControlRecord, StreamBase};
+use crate::watermark::{ControlRecord, REGISTRY_SHARD, StreamBase};
 
 /// The length of the first and of the longest read of a probe.
 const PROBE_BYTES: [u32; 2] = [4 << 10, 1 << 20];
@@ -106,6 +106,18 @@ pub(super) fn has_reached(
         _ => mark_before(header).filter(|mark| stamp_after(*mark) >= stamp),
     };
     Ok(probe(logs, shard, start, extent.commit, reaches)?.is_some())
+}
+
+/// Whether stream 0 has reached an epoch. No transaction of that epoch is safe earlier.
+pub(super) fn has_begun(logs: &mut impl StreamLogs, epoch: Epoch) -> Result<bool, ClientError> {
+    if epoch == Epoch(0) || logs.registry()?.is_some_and(|(registry, _)| registry.open_epoch() >= epoch) {
+        return Ok(true);
+    }
+    // The registry may be a lagging node's, and opens an epoch only after the streams have ended the earlier epoch.
+    let stamp = Stamp::epoch_start(epoch);
+    let extent = logs.extent(REGISTRY_SHARD)?;
+    let start = find_start(logs, REGISTRY_SHARD, extent.first, extent.commit, stamp)?;
+    has_reached(logs, REGISTRY_SHARD, &extent, start, stamp)
 }
 
 /// Returns a late entry from `first` to `last` before which a reader of the transactions after `after` needs nothing.

@@ -69,10 +69,13 @@ fn command_leaves_out_a_dead_transaction_and_warns_of_raw_entries() {
     assert!(raw.contains(r#""timestamp":9"#), "{raw}");
     assert!(warning.contains("raw entries") && warning.contains("--transactions"), "{warning}");
 
+    let history = format!("{:014x}", open(cluster).history(PATIENCE).unwrap());
     let [safe, warning] = read(cluster, &["--transactions", "--json"], 0);
     let rows: Vec<serde_json::Value> = safe.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let expected = [(1, 0, 5), (0, 0, 7), (0, 1, 2)].map(|(stream, epoch, timestamp)| {
-        serde_json::json!({ "stream": stream, "epoch": epoch, "timestamp": timestamp, "payload": "an entry" })
+        serde_json::json!({
+            "stream": stream, "history": history, "epoch": epoch, "timestamp": timestamp, "payload": "an entry"
+        })
     });
     assert_eq!(rows, expected, "1/3 is beyond the watermark");
     assert_eq!(warning, "");
@@ -85,6 +88,31 @@ fn command_leaves_out_a_dead_transaction_and_warns_of_raw_entries() {
     follower.kill().unwrap();
     follower.wait().unwrap();
     assert_eq!(followed, ["1 5 0", "0 7 0", "0 2 1", "1 3 1"].map(|fields| format!("{fields} 616e20656e747279")));
+    engine.stop();
+}
+
+#[test]
+fn stamp_of_another_history_or_a_future_epoch_is_refused() {
+    let mut engine = streams::Engine::start("read-resumed");
+    engine.register();
+    let streams::Engine { streams: [first, second], cluster, .. } = &mut engine;
+    assert!(is_committed(first.submit(0, 5)));
+    assert!(is_committed(second.submit(0, 7)));
+    let mut reader = open(cluster);
+    let found = reader.history(PATIENCE).unwrap();
+    let saved = found ^ 1;
+    reader.resume(saved, streams::at(0, 5));
+    for _ in 0..2 {
+        assert_eq!(reader.next_transaction(Duration::ZERO), Err(TransactionReadError::OtherHistory { saved, found }));
+    }
+    let wanted = streams::at(1, 5);
+    reader.seek(wanted);
+    assert_eq!(reader.next_transaction(Duration::ZERO), Err(TransactionReadError::FutureEpoch { wanted }));
+
+    for (history, code, printed) in [(found, 0, "an entry\n"), (saved, 2, "")] {
+        let arguments = ["--transactions", "--from-stamp", "0/5", "--history", &format!("{history:014x}")];
+        assert_eq!(read(cluster, &arguments, code)[0], printed);
+    }
     engine.stop();
 }
 

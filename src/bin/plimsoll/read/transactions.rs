@@ -11,6 +11,20 @@ use serde_json::json;
 use super::{Arguments, OutputFormat, write_payload};
 use crate::common::{insert_bytes, print_error};
 
+/// Time for which the command waits for the history. A cluster with a node of release 0.1.0 may have none.
+const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Parses a history as `--json` shows it.
+pub(super) fn parse_history(text: &str) -> Result<u64, &'static str> {
+    u64::from_str_radix(text, 16).map_err(|_| "a history has 14 hexadecimal digits, as --json prints them")
+}
+
+/// Returns the flags with which reading goes on at a stamp.
+fn flags_for(from: Stamp, history: Option<u64>) -> String {
+    let history = history.map_or_else(String::new, |history| format!(" --history {history:014x}"));
+    format!("--from-stamp {from}{history}")
+}
+
 /// Parses a stamp as messages show it.
 pub(crate) fn parse_stamp(text: &str) -> Result<Stamp, &'static str> {
     let parse = |(epoch, timestamp): (&str, &str)| {
@@ -27,19 +41,20 @@ pub(super) fn copy(
     out: &mut impl Write,
 ) -> Result<io::Result<()>, CommandError> {
     let mut reader = open(arguments, options)?;
+    let history = arguments.history.or_else(|| reader.history(HISTORY_DEADLINE).ok());
     let mut next = arguments.from_stamp;
     let wait = if arguments.follow { Duration::from_millis(100) } else { Duration::ZERO };
     let mut confirmed_at = Instant::now();
     let mut flushed_at = confirmed_at;
     while !interrupt.is_set() {
-        let transaction = reader.next_transaction(wait).map_err(|error| advise(&error, next))?;
+        let transaction = reader.next_transaction(wait).map_err(|error| advise(&error, next, history))?;
         let is_idle = transaction.is_none();
         let mut written = Ok(());
         match transaction {
             Some(transaction) => {
                 let Stamp { epoch, timestamp } = transaction.stamp;
                 next = Some(Stamp::new(epoch, Timestamp(timestamp.0 + 1)));
-                written = write(out, arguments.format(), &transaction);
+                written = write(out, arguments.format(), history, &transaction);
             }
             None if arguments.follow => {}
             None => break,
@@ -54,7 +69,7 @@ pub(super) fn copy(
         }
         // A node that is cut off from the others is as silent as a node without new transactions.
         if is_idle && !arguments.stale && confirmed_at.elapsed() >= options.deadline {
-            confirm(&mut reader, options, next)?;
+            confirm(&mut reader, options, next, history)?;
             confirmed_at = Instant::now();
         }
     }
@@ -66,21 +81,28 @@ fn open(arguments: &Arguments, options: &ClientOptions) -> Result<TransactionRea
         Some(node) => TransactionReader::open(options.clone(), NodeId(node)),
         None => TransactionReader::open_any(options.clone()),
     };
-    let mut reader = reader.map_err(|error| advise(&error, None))?;
-    if let Some(from) = arguments.from_stamp {
-        reader.seek(from);
+    let mut reader = reader.map_err(|error| advise(&error, None, None))?;
+    match (arguments.from_stamp, arguments.history) {
+        (Some(from), Some(history)) => reader.resume(history, from),
+        (Some(from), None) => reader.seek(from),
+        (None, _) => {}
     }
     if arguments.stale {
         print_error("warning: no leader is asked, so the newest safe transactions may be left out");
     } else {
-        confirm(&mut reader, options, arguments.from_stamp)?;
+        confirm(&mut reader, options, arguments.from_stamp, arguments.history)?;
     }
     Ok(reader)
 }
 
-fn confirm(reader: &mut TransactionReader, options: &ClientOptions, next: Option<Stamp>) -> Result<(), CommandError> {
+fn confirm(
+    reader: &mut TransactionReader,
+    options: &ClientOptions,
+    next: Option<Stamp>,
+    history: Option<u64>,
+) -> Result<(), CommandError> {
     reader.confirm(options.deadline).map_err(|error| {
-        let from = next.map_or_else(String::new, |next| format!("; continue with `--from-stamp {next}`"));
+        let from = next.map_or_else(String::new, |next| format!("; continue with `{}`", flags_for(next, history)));
         CommandError(format!(
             "no leader confirms what is committed: {error}. `plimsoll read --transactions --stale` returns what one \
              node has{from}"
@@ -89,21 +111,29 @@ fn confirm(reader: &mut TransactionReader, options: &ClientOptions, next: Option
 }
 
 /// Adds the stamp at which reading can go on.
-fn advise(error: &TransactionReadError, next: Option<Stamp>) -> CommandError {
+fn advise(error: &TransactionReadError, next: Option<Stamp>, history: Option<u64>) -> CommandError {
     match (error, &next) {
         (TransactionReadError::Dropped { first: from, .. }, _) | (TransactionReadError::Client(_), Some(from)) => {
-            CommandError(format!("{error}. Continue with --from-stamp {from}"))
+            CommandError(format!("{error}. Continue with {}", flags_for(*from, history)))
         }
         _ => CommandError(error.to_string()),
     }
 }
 
-pub(super) fn write(out: &mut impl Write, output: OutputFormat, transaction: &SafeTransaction<'_>) -> io::Result<()> {
+pub(super) fn write(
+    out: &mut impl Write,
+    output: OutputFormat,
+    history: Option<u64>,
+    transaction: &SafeTransaction<'_>,
+) -> io::Result<()> {
     let SafeTransaction { stream, stamp: Stamp { epoch, timestamp }, bytes, .. } = *transaction;
     match output {
         OutputFormat::Raw | OutputFormat::Lines => {}
         OutputFormat::Json => {
             let mut object = json!({ "stream": stream.0, "timestamp": timestamp.0, "epoch": epoch.0 });
+            if let Some(history) = history {
+                object["history"] = format!("{history:014x}").into();
+            }
             insert_bytes(&mut object, "payload", bytes);
             return writeln!(out, "{object}");
         }

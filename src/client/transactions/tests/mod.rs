@@ -6,6 +6,7 @@ mod logs;
 use self::logs::{MemoryLogs, Row, at, header};
 use super::TransactionReadError;
 use super::merge::{HELD_BYTES_MAX, StreamMerge};
+use super::search::has_begun;
 use crate::log::bundle::{BundleHead, BundleShape, pack};
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind};
 use crate::types::random::Random;
@@ -72,6 +73,9 @@ fn random_logs_give_what_replicas_apply_from_every_stamp() {
         assert_eq!(read(&mut logs, None), Ok(logs.safe_from(Stamp::ZERO)), "seed {seed}");
         let share = [0, 30, 100][random.below(3) as usize];
         drop_randomly(&mut logs, random, share);
+        let open = logs.epochs.registry().open_epoch();
+        assert!((0..=open.0).all(|epoch| has_begun(&mut logs, Epoch(epoch)).unwrap()), "seed {seed}");
+        assert_eq!(has_begun(&mut logs, open.next().next()), Ok(false), "seed {seed}");
         for _ in 0..20 {
             let from = at(random.below(u64::from(logs.epochs.registry().open_epoch().0) + 2) as u32, random.below(40));
             let mut next = from;
