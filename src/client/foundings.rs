@@ -32,7 +32,6 @@ impl Client {
     }
 
     /// Waits until a restored node knows its whole id. Returns false if `timeout` ends first.
-    #[cfg(feature = "node")]
     pub(crate) fn await_whole_founding(&mut self, node: NodeId, timeout: Duration) -> bool {
         self.await_statement(timeout, |client| client.stated_founding(node) == client.founding(node))
     }

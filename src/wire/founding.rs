@@ -14,7 +14,6 @@ pub use crate::compat::paths::founding::*;
 use crate::types::{FoundingId, Term};
 
 /// The first wire version whose clients are told a provisional id.
-#[cfg(feature = "node")]
 pub(crate) const PROVISIONAL_SINCE: u8 = 7;
 
 /// A node's statement about the cluster that it belongs to.

@@ -49,10 +49,7 @@ fn read_record(cluster: &mut Cluster, stream: &mut EngineStream) {
 
 /// Founds the cluster anew, and asserts that the stream does not attach to it.
 fn assert_new_history_is_refused(cluster: &mut Cluster, stream: &mut EngineStream) {
-    for node in cluster.ids() {
-        cluster.kill(node).unwrap();
-        std::fs::remove_dir_all(&cluster.config(node).data_dir).unwrap();
-    }
+    replace_data(cluster, |_| {});
     cluster.start_all().unwrap();
     wait_for("the refusal", || {
         let attached = stream.reattach();
@@ -81,7 +78,9 @@ fn stream_that_attaches_before_the_founding_learns_its_history() {
 /// Stops all nodes, and makes their data directories anew.
 fn replace_data(cluster: &mut Cluster, fill: impl Fn(&Config)) {
     for node in cluster.ids() {
-        cluster.kill(node).unwrap();
+        if cluster.pid(node).is_some() {
+            cluster.kill(node).unwrap();
+        }
         let _ = std::fs::remove_dir_all(&cluster.config(node).data_dir);
         fill(cluster.config(node));
     }
