@@ -13,7 +13,7 @@ use super::frame::{self, FrameKind};
 pub use crate::compat::paths::founding::*;
 use crate::types::{FoundingId, Term};
 
-/// The first wire version whose clients are told a provisional id.
+/// The first wire version whose clients understand a provisional id.
 pub(crate) const PROVISIONAL_SINCE: u8 = 7;
 
 /// A node's statement about the cluster that it belongs to.

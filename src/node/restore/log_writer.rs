@@ -12,8 +12,8 @@ use crate::os::reactor::{Reactor, ReactorKind};
 use crate::types::{Index, LaneId, Members, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 
-/// Writes the shards that `open` returns into the log of a lane. Returns the last entry of shard 0, if the lane has that
-/// shard.
+/// Writes the shards that `open` returns into the log of a lane. Returns the last entry of shard 0, if the lane has
+/// that shard.
 pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     config: &Config,
     lane: LaneId,
