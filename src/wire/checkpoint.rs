@@ -11,6 +11,9 @@
 //!          64 the piece: at most 1 MiB, and empty only at the end of the file
 //! ```
 //! Checksums of the files are in the manifest.
+//!
+//! Different checkpoints can have equal manifests. A request for the manifest at offset 2^64 - 1 therefore gets the
+//! checkpoint's *tag*: up to 32 bytes that differ between the sender's checkpoints. Before 0.1.3, that piece is empty.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -19,6 +22,10 @@ use super::frame::{self, FrameBuilder, FrameKind};
 
 /// Maximum length of a piece.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// The offset in the manifest that stands for the checkpoint's tag.
+#[cfg(feature = "node")]
+pub(crate) const TAG_OFFSET: u64 = u64::MAX;
 
 /// Request for a piece of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,6 @@
-//! Fetches a checkpoint from a peer. An interrupted transfer continues where it ended, also from another peer that has
-//! the same checkpoint.
+//! Fetches a checkpoint from a peer. An interrupted transfer continues where it ended only from the same checkpoint of
+//! the same peer. Equal manifests do not prove equal files: if each page of a file ends in its own CRC32C, the CRC32C
+//! of the file depends only on its length.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -21,7 +22,7 @@ use crate::node::tls::dial;
 use crate::security::FrameSocket;
 use crate::types::NodeId;
 use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
-use crate::wire::checkpoint::{PieceRequest, decode_reply};
+use crate::wire::checkpoint::{PieceRequest, TAG_OFFSET, decode_reply};
 
 /// Maximum length of a manifest: a line of up to 28 bytes for each shard, and the list of files.
 const MANIFEST_BYTES_MAX: u64 = 32 * SHARDS_MAX as u64 + (16 << 20);
@@ -34,8 +35,8 @@ pub(super) struct Fetcher {
     peers: Vec<(NodeId, Address)>,
     store: CheckpointStore,
     security: Option<SharedSecurity>,
-    /// The manifest of each peer's last checkpoint that arrived damaged, and the error. It is not fetched again.
-    damaged: BTreeMap<NodeId, (Manifest, String)>,
+    /// The tag and manifest of each peer's last checkpoint that arrived damaged, and the error. It is fetched once.
+    damaged: BTreeMap<NodeId, (String, Manifest, String)>,
 }
 
 /// The result of asking one peer.
@@ -155,25 +156,31 @@ impl Fetcher {
         if !covers_all && !accepts_partial {
             return Ok(Attempt::Partial);
         }
-        if let Some((_, error)) = self.damaged.get(&peer).filter(|(damaged, _)| *damaged == manifest) {
+        let tag = source.tag()?;
+        if let Some((damaged_tag, damaged, error)) = self.damaged.get(&peer)
+            && *damaged_tag == tag
+            && *damaged == manifest
+        {
             return Err(invalid(error));
         }
         let directory = self.store.fetched_path();
-        let is_resumed = prepare(&directory, &text)?;
+        let label = directory.join(format!("from-node-{peer}-{tag}"));
+        let is_resumed = prepare(&directory, &label, &text)?;
         for (number, file) in (1..).zip(&manifest.files) {
             let path = directory.join(&file.name);
             if !source.fetch_file(number, file.len_bytes, &path, pause)? {
                 return Ok(Attempt::Stopped);
             }
         }
+        fs::remove_dir(&label).at("delete", &label)?;
         File::open(&directory).and_then(|names| names.sync_all()).at("flush", &directory)?;
         match self.store.adopt(&directory)? {
             Adoption::Newest(checkpoint) => Ok(Attempt::Fetched(checkpoint)),
-            // The earlier part may be from another peer, or a power cut may have torn it.
+            // A power cut may have torn the earlier part.
             Adoption::Damaged(what) if is_resumed => Err(invalid(format_args!("a resumed transfer failed: {what}"))),
             Adoption::Damaged(what) => {
                 let error = format!("its newest checkpoint is damaged: {what}; delete that checkpoint there");
-                self.damaged.insert(peer, (manifest, error.clone()));
+                self.damaged.insert(peer, (tag, manifest, error.clone()));
                 Err(invalid(error))
             }
         }
@@ -200,17 +207,19 @@ fn check(manifest: &Manifest, identity: &Identity, need: &CheckpointNeed) -> io:
 }
 
 /// Creates the directory of a transfer, unless it holds a part of the same checkpoint. Returns whether it does.
-fn prepare(directory: &Path, manifest: &str) -> io::Result<bool> {
+/// `label` is an empty subdirectory whose name identifies the source.
+fn prepare(directory: &Path, label: &Path, manifest: &str) -> io::Result<bool> {
     let path = directory.join(MANIFEST);
     // A directory of another user could have links that lead the writes elsewhere.
     let is_own = directory.symlink_metadata().is_ok_and(|found| found.is_dir() && is_own(&found));
-    if is_own && fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
+    if is_own && label.is_dir() && fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
         return Ok(true);
     }
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at("delete", directory),
         _ => DirBuilder::new().mode(0o755).create(directory).at("create", directory)?,
     }
+    fs::create_dir(label).at("create", label)?;
     write_manifest(directory, manifest).map(|()| false)
 }
 
@@ -230,6 +239,12 @@ impl Source {
         self.socket.send(&PieceRequest { file, offset }.encode(), &[])?;
         self.socket.receive(&mut self.frame)?;
         decode_reply(&self.frame).map_err(invalid)
+    }
+
+    /// Returns the checkpoint's tag in hexadecimal digits.
+    fn tag(&mut self) -> io::Result<String> {
+        let (_, tag) = self.request(0, TAG_OFFSET)?;
+        Ok(tag.iter().take(32).map(|byte| format!("{byte:02x}")).collect())
     }
 
     fn manifest(&mut self) -> io::Result<String> {

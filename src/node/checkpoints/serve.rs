@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::{Shutdown, TcpStream};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -17,7 +17,7 @@ use crate::link::tcp::SecuredConnection;
 use crate::os::fork;
 use crate::security::FrameSocket;
 use crate::watermark::hints::EngineHints;
-use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, encode_reply};
+use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, TAG_OFFSET, encode_reply};
 
 /// Time in which a peer requests the next piece. It pauses between two pieces.
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,7 +81,13 @@ pub(super) fn send_checkpoint(store: &CheckpointStore, is_shared: bool, socket: 
             }
             let (_, content) = open.as_ref().expect("it was just opened");
             let path = checkpoint.path().join(name);
-            file_bytes = content.metadata().at("read", &path)?.len();
+            let found = content.metadata().at("read", &path)?;
+            file_bytes = found.len();
+            if file == 0 && offset == TAG_OFFSET {
+                let tag = [found.ino(), found.mtime() as u64, found.mtime_nsec() as u64];
+                socket.send(encode_reply(file_bytes, size_of_val(&tag)).finish(), bytemuck::bytes_of(&tag))?;
+                continue;
+            }
             piece_bytes = file_bytes.saturating_sub(offset).min(PIECE_BYTES_MAX as u64) as usize;
             content.read_exact_at(&mut piece[..piece_bytes], offset).at("read", &path)?;
         }

@@ -14,7 +14,7 @@ use crate::identity::Identity;
 use crate::security::FrameSocket;
 use crate::support::{TempDir, temp_dir};
 use crate::types::random::Random;
-use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId};
+use crate::types::{ClusterId, Incarnation, Index, LaneId, NodeId, StoreId, crc32c};
 use crate::watermark::need::CheckpointNeed;
 use crate::wire::checkpoint::PIECE_BYTES_MAX;
 use crate::wire::hello::Greeting;
@@ -90,8 +90,12 @@ impl Peer {
 
     /// Returns the path of the engine's file.
     fn save(&self, covered: u64) -> PathBuf {
+        self.save_tables(covered, &tables())
+    }
+
+    fn save_tables(&self, covered: u64, tables: &[u8]) -> PathBuf {
         let writer = self.disk.0.begin(CLUSTER, vec![Index(covered)]).unwrap();
-        fs::write(writer.path().join("tables"), tables()).unwrap();
+        fs::write(writer.path().join("tables"), tables).unwrap();
         writer.save().unwrap().path().join("tables")
     }
 
@@ -145,7 +149,7 @@ fn transfer_that_is_cut_at_every_tenth_piece_fetches_each_piece_once() {
 }
 
 #[test]
-fn transfer_continues_from_another_peer_when_its_source_ends() {
+fn transfer_begins_anew_from_another_peer_when_its_source_ends() {
     let (first, second, disk) = (Peer::start(2), Peer::start(3), Disk::new());
     let (mut fetcher, mut pieces) = (disk.fetcher(&[&first, &second]), 0);
     let mut first = Some(first);
@@ -155,7 +159,7 @@ fn transfer_continues_from_another_peer_when_its_source_ends() {
     };
     let (checkpoint, source) = fetch(&mut fetcher, &mut pieces, kill).unwrap();
     assert_whole(&checkpoint);
-    assert_eq!((source, pieces), (NodeId(3), PIECES));
+    assert_eq!((source, pieces), (NodeId(3), 7 + PIECES));
 }
 
 #[test]
@@ -184,6 +188,27 @@ fn damaged_checkpoint_is_fetched_once_and_its_peer_is_named() {
         assert!(error.contains("node 2: its newest checkpoint is damaged: tables does not match"), "{error}");
         assert_eq!(pieces, PIECES);
     }
-    peer.save(11);
+    // The replacement has an equal manifest.
+    peer.save(10);
     assert_whole(&fetch(&mut fetcher, &mut pieces, |_| true).unwrap().0);
+}
+
+/// Returns pages that end in their own CRC32C. The CRC32C of such a file depends only on its length.
+fn pages(content: u8) -> Vec<u8> {
+    let mut page = vec![content; PIECE_BYTES_MAX - 4];
+    page.extend(crc32c(&page).to_le_bytes());
+    page.repeat(2)
+}
+
+#[test]
+fn checkpoints_with_equal_manifests_are_not_mixed() {
+    let peers = [Peer::start(2), Peer::start(3)];
+    for second in &peers {
+        let disk = Disk::new();
+        peers[0].save_tables(9, &pages(1));
+        fetch(&mut disk.fetcher(&[&peers[0]]), &mut 0, |_| false).unwrap_err();
+        second.save_tables(9, &pages(2));
+        let (checkpoint, _) = fetch(&mut disk.fetcher(&[second]), &mut 0, |_| true).unwrap();
+        assert!(fs::read(checkpoint.path().join("tables")).unwrap() == pages(2), "from node {}", second.node);
+    }
 }
