@@ -82,8 +82,10 @@ impl Engine for Bank {
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
-        // The tables of a new process are the initial tables.
-        let Some(directory) = directory else { return Ok(()) };
+        let Some(directory) = directory else {
+            *lock(&self.shared.safe_tables) = ReplicaTables::new(self.accounts);
+            return Ok(());
+        };
         let tables = ReplicaTables::load(&fs::read_to_string(directory.join(CHECKPOINT_FILE))?, self.accounts);
         *lock(&self.shared.safe_tables) = tables.ok_or_else(|| io::Error::other("the tables are invalid"))?;
         self.shared.has_resumed.store(true, Ordering::Relaxed);

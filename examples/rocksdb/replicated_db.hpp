@@ -11,6 +11,7 @@
 #include <rocksdb/write_batch.h>
 
 #include <filesystem>
+#include <fstream>
 #include <functional>
 #include <iostream>
 #include <memory>
@@ -38,11 +39,12 @@ class ReplicatedDb : private plimsoll::Engine {
     using Watcher = std::function<void(plimsoll_stamp, rocksdb::DB &)>;
 
     /// `path` is the working copy of the database. Each start replaces it. `node` is a `plimsoll::Node` in this process, or
-    /// the configuration file of a node in another process.
+    /// the configuration file of a node in another process. Throws if `path` holds a database that was never replicated.
     template <typename Node>
     ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options,
                  const plimsoll_takeover_options &replication = plimsoll::takeover_options(), Watcher watcher = {})
-        : path_(std::move(path)), options_(std::move(options)), watcher_(std::move(watcher)), takeover_(node, replication) {
+        : path_(claim(std::move(path))), options_(std::move(options)), watcher_(std::move(watcher)),
+          takeover_(node, replication) {
         options_.create_if_missing = true;
         options_.avoid_flush_during_shutdown = true;
         takeover_.start(*this);
@@ -86,8 +88,21 @@ class ReplicatedDb : private plimsoll::Engine {
 
   private:
     static constexpr const char *ROWS = "rows";
+    /// An empty file that marks a database as a working copy.
+    static constexpr const char *MARK = "REPLICATED";
     /// Commits wait for a digest, so it reads at most this number of rows.
     static constexpr size_t DIGESTED_ROWS_MAX = 100'000;
+
+    /// Marks a directory as the working copy. Refuses any other database, because `load` would delete its rows.
+    static std::filesystem::path claim(std::filesystem::path path) {
+        if (std::filesystem::exists(path / "CURRENT") && !std::filesystem::exists(path / MARK)) {
+            throw std::runtime_error(path.string() + " holds a database that is not marked as replicated; move it away, and " +
+                                     "pass it to `plimsoll import` if a new cluster is to begin with its rows");
+        }
+        std::filesystem::create_directories(path);
+        if (!std::ofstream(path / MARK)) throw std::runtime_error("cannot create " + (path / MARK).string());
+        return path;
+    }
 
     void apply(const plimsoll_safe_record &record) override {
         rocksdb::WriteBatch batch{std::string(plimsoll::text_of(record))};
@@ -153,7 +168,7 @@ class ReplicatedDb : private plimsoll::Engine {
     void restore(const std::filesystem::path &file) const {
         const std::filesystem::path name = file.filename();
         // The first two files are Plimsoll's.
-        if (name == "manifest" || name == "replica" || name == ROWS) return;
+        if (name == "manifest" || name == "replica" || name == ROWS || name == MARK) return;
         std::error_code cannot_link;
         if (name.extension() == ".sst") std::filesystem::create_hard_link(file, path_ / name, cannot_link);
         if (name.extension() != ".sst" || cannot_link) std::filesystem::copy_file(file, path_ / name);

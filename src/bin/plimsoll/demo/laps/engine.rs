@@ -102,7 +102,10 @@ impl Engine for TableEngine {
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
-        let Some(directory) = directory else { return Ok(()) };
+        let Some(directory) = directory else {
+            lock(&self.report).table = RecordTable::default();
+            return Ok(());
+        };
         let table = RecordTable::from_line(&fs::read_to_string(directory.join("table"))?);
         let is_own = fs::read_to_string(directory.join("node"))? == self.node.to_string();
         let mut report = lock(&self.report);
