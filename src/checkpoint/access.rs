@@ -33,6 +33,10 @@ const OTHERS_WRITE: u32 = 0o002;
 /// The least mode of a shared checkpoint's directory.
 const READABLE_DIRECTORY: u32 = 0o750;
 
+/// The advice for a read-only store. systemd makes only the directory writable that exists at the engine's start.
+pub(crate) const READ_ONLY_REMEDY: &str = "list the directory of the checkpoints in ReadWritePaths= of the engine's \
+    unit, and restart the engine; a directory that was created anew needs only the restart";
+
 /// The way in which this process shares its checkpoints.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sharing {
@@ -60,9 +64,7 @@ impl CheckpointStore {
         for error in [self.try_writing(), self.try_reading()].into_iter().filter_map(Result::err) {
             let remedy = match error.kind() {
                 ErrorKind::PermissionDenied => self.permission_remedy(),
-                ErrorKind::ReadOnlyFilesystem => {
-                    "add that directory to ReadWritePaths= of the engine's unit".to_owned()
-                }
+                ErrorKind::ReadOnlyFilesystem => READ_ONLY_REMEDY.to_owned(),
                 _ => continue,
             };
             let what = format!("cannot use the checkpoints in {}: {error}; {remedy}", self.directory.display());

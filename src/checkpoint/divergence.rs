@@ -40,7 +40,8 @@ impl CheckpointStore {
         let Some((_, name)) = self.mark() else { return Ok(()) };
         Err(io::Error::other(format!(
             "the tables of this node's engine differ from other engines, so its checkpoints may be wrong; use another \
-             node, or run `plimsoll resync` first. If these tables are right or the last copy, delete {}",
+             node, or run `plimsoll resync` first. If these tables are right or the last copy, stop the engine and \
+             delete {}",
             self.directory.join(name).display()
         )))
     }

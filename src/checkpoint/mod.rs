@@ -26,6 +26,7 @@ mod damage;
 mod divergence;
 mod manifest;
 mod merge;
+mod misuse;
 mod path_error;
 #[cfg(test)]
 mod tests;
@@ -39,10 +40,12 @@ use std::sync::OnceLock;
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::{Errno, retry_on_intr};
 
-pub(crate) use self::access::is_own;
+pub(crate) use self::access::{READ_ONLY_REMEDY, is_own};
 pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
+use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
+use crate::os::errno::is_lost_data;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
 use crate::os::random::random_u64;
@@ -262,10 +265,15 @@ impl CheckpointStore {
 /// Opens a finished checkpoint, unless the node has deleted it because a newer checkpoint was finished.
 fn open_finished(path: &Path) -> Option<io::Result<Checkpoint>> {
     match Checkpoint::open(path.to_owned()) {
-        Err(_) if !path.exists() => None,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Err(damaged(path, &error.to_string()))),
+        Err(_) if is_deleted(path) => None,
+        Err(error) if is_damage(&error) => Some(Err(damaged(path, &error.to_string()))),
         opened => Some(opened),
     }
+}
+
+/// Returns whether a checkpoint is gone. [`Path::exists`] would say so of an unreadable directory, too.
+pub(crate) fn is_deleted(path: &Path) -> bool {
+    path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Locks the directory of a checkpoint, which must be no symbolic link.
@@ -369,11 +377,12 @@ impl CheckpointWriter {
     /// shard: another replica or node was ahead.
     ///
     /// # Errors
-    /// If a file cannot be read or written, or if the directory contains anything but files. Also in a forked
-    /// child: it may write the files, but its parent saves them.
+    /// If a file cannot be read or written, if the directory contains anything but files, or if a file was written
+    /// beside it. Also in a forked child: it may write the files, but its parent saves them.
     pub fn save(self) -> io::Result<Checkpoint> {
-        let CheckpointWriter { store, number, path, cluster, covered, replica, lock: writing } = self;
-        writing.check_process()?;
+        self.lock.check_process()?;
+        self.check_strays()?;
+        let CheckpointWriter { store, number, path, cluster, covered, replica, lock: _writing } = self;
         // No child keeps the lock that makes readers wait.
         let lock = lock(&path, FlockOperation::LockExclusive)?;
         replica.get().map_or(Ok(()), |state| keep_replica(&path, state))?;
@@ -446,7 +455,7 @@ impl Checkpoint {
         let lock = lock(&path, FlockOperation::LockShared)?;
         let file = path.join(MANIFEST);
         let text = match fs::read(&file) {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+            Err(error) if is_lost_data(&error) => {
                 return Err(damaged(&path, &format!("{MANIFEST}: {error}")));
             }
             text => text.at("read", &file)?,
@@ -458,7 +467,10 @@ impl Checkpoint {
     /// Opens a finished checkpoint and reads all its files. An error of the kind `InvalidData` describes damage. Calls
     /// `pace` with the length of each read, and fails as interrupted if that returns false.
     pub(crate) fn open_verified(path: &Path, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<Checkpoint> {
-        let lock = lock(path, FlockOperation::LockShared)?;
+        let lock = match lock(path, FlockOperation::LockShared) {
+            Err(error) if is_lost_data(cause_of(&error)) => return Err(damage_of(path, &error.to_string())),
+            lock => lock?,
+        };
         let text = match fs::read(path.join(MANIFEST)) {
             Err(error) if is_damage(&error) => return Err(damage_of(path, &format!("{MANIFEST}: {error}"))),
             text => text.at("read", &path.join(MANIFEST))?,
@@ -546,7 +558,7 @@ impl Manifest {
 
 /// Returns whether an error shows that a file is missing or unreadable.
 fn is_damage(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::IO))
+    error.kind() == io::ErrorKind::NotFound || is_lost_data(cause_of(error))
 }
 
 fn damage_of(path: &Path, what: &str) -> io::Error {

@@ -30,3 +30,8 @@ impl<T, E: Into<io::Error>> AtPath<T> for Result<T, E> {
 pub(crate) fn is_path_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<PathError>())
 }
+
+/// Returns the system's error within an error from [`AtPath::at`]. Returns any other error unchanged.
+pub(super) fn cause_of(error: &io::Error) -> &io::Error {
+    error.get_ref().and_then(|inner| inner.downcast_ref::<PathError>()).map_or(error, |inner| &inner.error)
+}

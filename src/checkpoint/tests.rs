@@ -321,3 +321,35 @@ fn abandoned_path_is_not_used_again_and_a_replaced_directory_stays() {
     assert_eq!(fs::read(writer.save().unwrap().path().join("tables")).unwrap(), b"new");
     assert!(store.0.unfinished().unwrap().is_empty());
 }
+
+#[test]
+fn file_beside_the_directory_fails_the_checkpoint() {
+    let store = TestStore::new();
+    for (stray, has_other_file, is_saved) in [("rows", false, false), ("rows", true, false), ("", true, true)] {
+        let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
+        fs::write(format!("{}tables", writer.path().display()), stray).unwrap();
+        if has_other_file {
+            fs::write(writer.path().join("index"), "keys").unwrap();
+        }
+        assert_eq!(writer.save().is_ok(), is_saved);
+        assert_eq!(store.0.newest().unwrap().is_some(), is_saved);
+    }
+    store.0.begin(ClusterId(7), vec![Index(2)]).unwrap().save().expect("an engine without tables saves no file");
+}
+
+#[test]
+fn checksum_errors_of_the_filesystem_are_damage() {
+    for errno in [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::NODATA, Errno::ILSEQ] {
+        assert!(is_damage(&errno.into()), "{errno}");
+    }
+    assert!(!is_damage(&Errno::MFILE.into()));
+}
+
+#[test]
+fn unreadable_directory_does_not_count_as_deleted() {
+    let store = TestStore::new();
+    drop(store.save(1));
+    let path = store.0.path_of(2);
+    symlink(&path, &path).unwrap();
+    assert!(matches!(open_finished(&path), Some(Err(_))));
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::io::{DiskError, unreadable};
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::os::errno::is_lost_data;
 
 /// Length of the buffer for reads into memory that is not aligned.
 const BOUNCE_BYTES: usize = 1 << 20;
@@ -67,12 +68,6 @@ impl SegmentFile {
         }
         Ok(())
     }
-}
-
-/// Returns whether an error of a read means that the device has lost the data. Filesystems with checksums report their
-/// mismatches with these numbers, too.
-pub(super) fn is_lost_data(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG | libc::EUCLEAN))
 }
 
 /// Fills `into`. If the device refuses a part, reads block by block, and marks the refused blocks as [`unreadable`].

@@ -22,13 +22,14 @@ use std::time::{Duration, Instant};
 use io_uring::types::{Fd, Fixed};
 use io_uring::{opcode, squeue};
 
-use super::direct_io::{disk_failure, is_lost_data};
+use super::direct_io::disk_failure;
 use super::geometry::{DeviceGeometry, TransferLimit};
 use super::medium::{OPEN_SEGMENTS_MAX, OpenSegment};
 use super::{CompletedRequest, DiskRequest};
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, unreadable};
 use crate::limits::{BLOCK_BYTES_MAX, READS_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX};
+use crate::os::errno::is_lost_data;
 use crate::os::reactor::Reactor;
 use crate::os::reactor::uring::{DiskCompletion, Uring};
 

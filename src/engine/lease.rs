@@ -24,7 +24,7 @@ const UNANSWERED_MAX: u32 = 8;
 const DOUBLINGS_MAX: u32 = 10;
 
 /// The limit for the `save` of a leading engine, in timeouts.
-const SAVE_TIMEOUTS: u32 = 4;
+pub(super) const SAVE_TIMEOUTS: u32 = 4;
 
 /// The state of a lease, as the takeover sees it.
 #[derive(Debug, Default)]

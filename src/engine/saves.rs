@@ -103,9 +103,6 @@ impl SaveSchedule {
         }
         let is_lacking = (is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE) && ledger.read != self.saved;
         let request = open_request(ledger);
-        // The node of a leader whose `save` blocks fetches a follower's checkpoint instead.
-        ledger.audit.owes_checkpoint =
-            ledger.audit.owes_checkpoint && !(ledger.has_blocking_save && ledger.is_home(self.node));
         let is_requested = ledger.wants_checkpoint || ledger.audit.owes_checkpoint || request.is_some();
         let has_reason = is_requested || is_lacking || ledger.save_report.problem.is_some();
         let is_paused = now < self.next_at && request.is_none_or(|request| request <= ledger.begun_request);

@@ -98,7 +98,7 @@ problems! {
     CheckpointNoSpace Warning "checkpoint_no_space" "has no space for a checkpoint, so its log cannot drop records. Free space on the filesystem of the directory `checkpoints` in its data_dir"
     CheckpointNoDescriptors Warning "checkpoint_no_descriptors" "gets no checkpoint, because its engine has too many open files. Lower the engine's number of connections, or raise its limit with `prlimit --nofile`"
     CheckpointUnwritable Warning "checkpoint_unwritable" "gets no checkpoint, because the files cannot be written or are not allowed. The engine's log names the file; check its rights and the disk"
-    CheckpointFailed Warning "checkpoint_failed" "gets no checkpoint, because its engine's `save` fails or is missing. The engine's log has the error; mend that before the log is full"
+    CheckpointFailed Warning "checkpoint_failed" "gets no checkpoint, because its engine's `save` fails, hangs or is missing. The engine's log has the error; mend that before the log is full"
     CheckpointLost Warning "checkpoint_lost" "has lost a checkpoint, and no other has replaced it yet. Stop no engine before `plimsoll checkpoint` has succeeded"
     ShardTaken Warning "shard_taken" "has an engine that cannot lead, because its `streams` reach a shard of a state machine or of Kafka. `plimsoll charter` shows that shard. Use fewer streams, or copy its data and free it with `plimsoll charter --give-up`"
     ReclaimDiffers Warning "reclaim_differs" "has another log.reclaim than the cluster, or was not heard since the files began to differ. The rule that keeps more holds meanwhile. Give all members the same value, and restart the changed nodes in turn"

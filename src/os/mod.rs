@@ -6,6 +6,7 @@ pub(crate) mod background;
 #[cfg(feature = "node")]
 pub mod clock;
 pub(crate) mod durable_file;
+pub(crate) mod errno;
 pub(crate) mod flock;
 pub(crate) mod fork;
 #[cfg(feature = "node")]

@@ -104,6 +104,9 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
         // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
         if found == FoundOrigin::Beginning && (!options.checkpoints || self.may_begin_empty()?) {
+            if !self.applier.is_ahead() {
+                self.loader.announce_empty_tables();
+            }
             self.applier.load(None, self.replica.replay().epochs(), &shared.state)?;
             if may_lack_save && options.checkpoints && options.keeps_records && !self.applier.is_ahead() {
                 self.saver.try_out(&mut self.applier.engine, &self.replica);

@@ -1,8 +1,10 @@
 //! The apply thread's work for diverged tables: the mark on the disk, and the load that an operator has ordered.
 
 use std::io;
+use std::time::Duration;
 
 use super::SharedTakeover;
+use super::loader::guard_files;
 use super::options::DEFERRED_BYTES_MAX;
 use super::retries::RetryLog;
 use crate::checkpoint::Checkpoint;
@@ -13,21 +15,29 @@ use crate::engine::resync::{ResyncTask, TableResync};
 use crate::engine::{Engine, TakeoverError};
 use crate::logging::{Level, log, log_info};
 use crate::types::Time;
+use crate::watermark::hints::TableStanding;
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{ResyncOrder, ResyncProblem};
+
+/// The pause between two looks at a stored mark.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct DivergenceHandler {
     resync: TableResync,
     /// The mark is not changed before this time, because an attempt has failed.
     retry_at: Time,
+    /// The time of the next look at a stored mark.
+    look_at: Time,
     retries: RetryLog,
 }
 
 impl DivergenceHandler {
     #[inline]
     pub(super) fn has_work(ledger: &Ledger) -> bool {
-        ledger.resync_order.number != 0 || ledger.audit.unstored().is_some() || ledger.audit.failure.is_some()
+        let audit = &ledger.audit;
+        let has_mark = audit.standing != TableStanding::Sound || audit.stored != TableStanding::Sound;
+        ledger.resync_order.number != 0 || has_mark || audit.failure.is_some()
     }
 
     /// Does the work that is due. Returns whether the engine is halted.
@@ -60,7 +70,10 @@ impl DivergenceHandler {
     ) -> Result<(), TakeoverError> {
         match open_newest(shared, replica) {
             Ok((checkpoint, replay)) => {
-                if self.resync.load(order, Some(checkpoint.path()), replay.epochs(), applier, &shared.state)? {
+                let has_loaded = guard_files(shared, replica, &checkpoint, || {
+                    self.resync.load(order, Some(checkpoint.path()), replay.epochs(), applier, &shared.state)
+                })?;
+                if has_loaded {
                     replica.continue_after(&checkpoint, replay);
                     log_info(format_args!("the engine has replaced its tables by {}", checkpoint.path().display()));
                 }
@@ -73,8 +86,14 @@ impl DivergenceHandler {
         Ok(())
     }
 
-    /// Brings the mark in line with the ledger.
+    /// Brings the mark in line with the ledger, also if somebody has deleted it.
     pub(super) fn update_mark(&mut self, shared: &SharedTakeover, replica: &Replica) {
+        if shared.now() >= self.look_at {
+            self.look_at = shared.now().plus(LOOK_PAUSE);
+            if replica.checkpoints().is_ok_and(|store| store.standing() == TableStanding::Sound) {
+                lock(&shared.state.ledger).audit.stored = TableStanding::Sound;
+            }
+        }
         let unstored = lock(&shared.state.ledger).audit.unstored();
         let Some(standing) = unstored.filter(|_| shared.now() >= self.retry_at) else { return };
         match replica.checkpoints().and_then(|store| store.set_standing(standing)) {

@@ -7,6 +7,7 @@ use super::options::DEFERRED_BYTES_MAX;
 use crate::checkpoint::{Checkpoint, CheckpointStore, Manifest};
 use crate::client::ring::Replica;
 use crate::engine::applier::Applier;
+use crate::engine::ledger::lock;
 use crate::engine::origins::OriginChoice;
 use crate::engine::{Engine, TakeoverError};
 use crate::logging::{Level, log};
@@ -32,7 +33,36 @@ pub(super) struct Loader {
     pub(super) unreadable: Option<io::Error>,
 }
 
+/// Runs the engine's `load`. If that damages the checkpoint, tells the node, and lets the engine save another.
+pub(super) fn guard_files<T>(
+    shared: &SharedTakeover,
+    replica: &Replica,
+    checkpoint: &Checkpoint,
+    load: impl FnOnce() -> T,
+) -> T {
+    let (loaded, damage) = checkpoint.lend(load);
+    if let Some(mut damage) = damage {
+        if let Ok(store) = replica.checkpoints() {
+            damage = store.report_damage(damage);
+        }
+        let advice = "`load` must only read or copy the files. Stop no engine before `plimsoll checkpoint` succeeds";
+        log(Level::Error, format_args!("a checkpoint has changed during the engine's `load`: {damage}; {advice}"));
+        lock(&shared.state.ledger).wants_checkpoint = true;
+    }
+    loaded
+}
+
 impl Loader {
+    /// Logs that the engine is about to load empty tables.
+    pub(super) fn announce_empty_tables(&self) {
+        let what = "the engine begins with empty tables, and applies the whole log";
+        if self.refused.is_empty() {
+            log(Level::Info, format_args!("{what}; tables from before the cluster need `plimsoll import`"));
+        } else {
+            log(Level::Warning, format_args!("{what}; its `load` must discard what the failed call has loaded"));
+        }
+    }
+
     /// Lets the engine and the replica continue from the best origin.
     pub(super) fn search(
         &mut self,
@@ -64,7 +94,10 @@ impl Loader {
                 continue;
             }
             applier.leave_tables(&shared.state)?;
-            if let Err(error) = applier.load(Some(checkpoint.path()), replay.epochs(), &shared.state) {
+            let loaded = guard_files(shared, replica, &checkpoint, || {
+                applier.load(Some(checkpoint.path()), replay.epochs(), &shared.state)
+            });
+            if let Err(error) = loaded {
                 let path = checkpoint.path().display();
                 log(Level::Warning, format_args!("the takeover looks for an earlier start than {path}: {error}"));
                 self.refused.push((checkpoint.manifest().clone(), error));

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
-use std::sync::mpsc::{Receiver, channel};
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::JoinHandle;
 
 use rustix::fs::{Mode, OFlags};
@@ -12,14 +13,16 @@ use rustix::io::Errno;
 
 use super::SharedTakeover;
 use super::retries::RetryLog;
-use crate::checkpoint::CheckpointWriter;
+use crate::checkpoint::{CheckpointWriter, READ_ONLY_REMEDY};
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
+use crate::engine::lease::SAVE_TIMEOUTS;
 use crate::engine::ledger::{ApplierTask, lock};
 use crate::engine::options::TICK;
 use crate::engine::saves::SaveEnd;
 use crate::engine::{Engine, PinnedView};
-use crate::logging::log_info;
+use crate::logging::{Level, log, log_info};
+use crate::types::Time;
 use crate::wire::client::SaveProblem;
 
 /// The length of the file that shows whether a filesystem has room.
@@ -37,6 +40,10 @@ struct SavingThread {
     thread: JoinHandle<SaveAttempt>,
     /// Disconnects when the thread runs no function of the engine any more.
     callbacks: Receiver<()>,
+    directory: PathBuf,
+    /// The time of the last look at the directory, and the length of its files then.
+    looked_at: Time,
+    written_bytes: u64,
 }
 
 /// The end of an attempt. The text says what has failed.
@@ -54,7 +61,11 @@ impl SaveAttempt {
 
     fn of_library(error: &io::Error, store: &Path) -> SaveAttempt {
         let problem = shortage(error).or_else(|| probe(store)).unwrap_or(SaveProblem::Files);
-        SaveAttempt(SaveEnd::Failed(problem), error.to_string())
+        let why = match error.kind() {
+            ErrorKind::ReadOnlyFilesystem => format!("{error} (under systemd, {READ_ONLY_REMEDY})"),
+            _ => error.to_string(),
+        };
+        SaveAttempt(SaveEnd::Failed(problem), why)
     }
 }
 
@@ -73,7 +84,26 @@ fn probe(store: &Path) -> Option<SaveProblem> {
     shortage(&written.err()?)
 }
 
+/// Returns the length of all files in a directory and its subdirectories.
+fn bytes_in(directory: &Path) -> u64 {
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.metadata().map_or(0, |it| if it.is_dir() { bytes_in(&entry.path()) } else { it.len() }))
+        .sum()
+}
+
+/// Warns once of a checkpoint without a file of the engine. Such a checkpoint is right only for empty tables.
+fn warn_of_no_file() {
+    static WARNED: Once = Once::new();
+    let advice = "unless its tables are empty, mend its `save` at once, because the log drops the covered records";
+    WARNED
+        .call_once(|| log(Level::Warning, format_args!("the engine has written no file into a checkpoint; {advice}")));
+}
+
 fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
+    if !writer.has_engine_file() && writer.check_strays().is_ok() {
+        warn_of_no_file();
+    }
     let covered = writer.covered().to_vec();
     match writer.save() {
         Ok(newest) if newest.manifest().covered == covered => SaveAttempt(SaveEnd::Saved, String::new()),
@@ -91,6 +121,9 @@ impl SavingThread {
     ) -> io::Result<SavingThread> {
         let (in_callback, callbacks) = channel();
         let store = store.to_owned();
+        // An engine may write beside its directory, and rename the result.
+        let directory = writer.path().parent().unwrap_or(writer.path()).to_owned();
+        let written_bytes = bytes_in(&directory);
         let thread = shared.spawn("engine-save", move || {
             let written = view.map_or(Ok(()), |view| view.write(writer.path()));
             drop(in_callback);
@@ -99,7 +132,24 @@ impl SavingThread {
                 Err(error) => SaveAttempt::of_engine("pinned view", &error, &store),
             }
         });
-        Ok(SavingThread { thread: thread.map_err(io::Error::other)?, callbacks })
+        Ok(SavingThread {
+            thread: thread.map_err(io::Error::other)?,
+            callbacks,
+            directory,
+            looked_at: shared.now(),
+            written_bytes,
+        })
+    }
+
+    /// Returns true each time that a view has written nothing for as long as a blocking `save` may take.
+    fn has_stalled(&mut self, shared: &SharedTakeover) -> bool {
+        let now = shared.now();
+        if now.since(self.looked_at) / SAVE_TIMEOUTS < shared.options.timeout {
+            return false;
+        }
+        self.looked_at = now;
+        let before = core::mem::replace(&mut self.written_bytes, bytes_in(&self.directory));
+        before == self.written_bytes && self.callbacks.try_recv() == Err(TryRecvError::Empty)
     }
 }
 
@@ -164,7 +214,7 @@ impl Saver<'_> {
         }
         lock(&self.shared.state.ledger).has_blocking_save = true;
         let writer = replica.checkpoint()?;
-        let saved = engine.save(writer.path());
+        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays());
         writer.discard();
         saved
     }
@@ -199,6 +249,13 @@ impl Saver<'_> {
     fn collect(&mut self, applier: &mut Applier<impl Engine>) {
         if let Some(ended) = self.running.take_if(|running| running.thread.is_finished()) {
             self.end(ended.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), applier);
+        } else if self.running.as_mut().is_some_and(|running| running.has_stalled(self.shared)) {
+            lock(&self.shared.state.ledger).save_report.problem = Some(SaveProblem::Engine);
+            self.retries.report(format_args!(
+                "waits for the function from `prepare_save`, which has written nothing for {:?}; if it hangs, restart \
+                 the engine, because no other checkpoint and no `load` can begin",
+                SAVE_TIMEOUTS * self.shared.options.timeout
+            ));
         }
     }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::checkpoint::{Checkpoint, CheckpointStore, is_deleted};
 use crate::logging::{Level, log};
 use crate::node::store::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
 
@@ -30,7 +30,7 @@ pub(super) fn run(store: &CheckpointStore, found: &Sender<DamageReport>, stopped
             };
             match Checkpoint::open_verified(&path, &mut pace) {
                 Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::Interrupted || !path.exists() => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted || is_deleted(&path) => {}
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => drop(found.send((path, error))),
                 Err(error) => log(Level::Warning, format_args!("checkpoints: cannot look for decay: {error}")),
             }

@@ -160,3 +160,29 @@ fn failed_digest_is_reported_and_ends_no_engine() {
     members[0].observed().fails_digests = false;
     wait_for("its end", || !has_problem(&cluster, "digest_failed"));
 }
+
+#[test]
+fn idle_leader_replaces_its_checkpoint_when_a_peer_diverges() {
+    let mut cluster = with_streams("takeover-idle-leader", small(3, 1));
+    start_with_sockets(&mut cluster);
+    let members: Vec<_> = (1..=3).map(|id| start(&cluster, id, durable_tables(1))).collect();
+    commit(&members, 0, 5, 10);
+    wait_for("the checkpoints", || run(&cluster, "checkpoint").0);
+    let at = leader(&members).0;
+    let saves = members[at].observed().saves;
+    members[(at + 1) % 3].observed().digest.crc ^= 1;
+    wait_for("the leader's checkpoint", || members[at].observed().saves > saves);
+}
+
+#[test]
+fn deleted_mark_is_written_again() {
+    let mut cluster = with_streams("takeover-deleted-mark", small(3, 1));
+    start_with_sockets(&mut cluster);
+    let members: Vec<_> = (1..=3).map(|id| start(&cluster, id, durable_tables(1))).collect();
+    commit(&members, 0, 5, 10);
+    assert_equal_tables(&members, 5);
+    members[0].observed().digest.crc ^= 1;
+    let mark = cluster.config(NODE).checkpoints().join("diverged");
+    wait_for("the mark", || fs::remove_dir(&mark).is_ok());
+    wait_for("another mark", || mark.exists());
+}

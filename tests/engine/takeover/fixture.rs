@@ -48,6 +48,8 @@ pub(super) struct Observed {
     pub(super) format: u8,
     pub(super) apply_time: Duration,
     pub(super) loads: u32,
+    /// Whether `load` removes its file from the checkpoint.
+    pub(super) takes_files: bool,
     pub(super) postpones_saves: bool,
     pub(super) pins_views: bool,
     /// Whether the next pinned view finds its disk full.
@@ -170,6 +172,9 @@ impl Engine for Counter {
         observed.streams.clear();
         observed.ends.clear();
         observed.loads += 1;
+        if observed.takes_files {
+            fs::remove_file(directory.join("digest"))?;
+        }
         Ok(())
     }
 

@@ -157,3 +157,34 @@ fn panic_in_save_ends_the_takeover_and_the_request() {
     assert_command(&cluster, &[], 1, "no engine runs beside node 1");
     assert_eq!(wait_for_some("the failure", || members[0].takeover.failure()).kind(), TakeoverErrorKind::Engine);
 }
+
+#[test]
+fn checkpoint_that_load_has_changed_is_replaced() {
+    let cluster = with_streams("takeover-taken-files", small(1, 1));
+    let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
+    let start =
+        || [Member::with_tables(node.takeover_options(), Observed { takes_files: true, ..Observed::default() })];
+    let first = start();
+    commit(&first, 0, 5, 10);
+    assert_command(&cluster, &[], 0, "node 1 has saved");
+    drop(first);
+    let second = start();
+    assert_equal_tables(&second, 5);
+    let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
+    wait_for("a whole checkpoint", || store.newest().unwrap().unwrap().verify().is_ok());
+}
+
+#[test]
+fn hung_view_is_reported_until_it_is_written() {
+    let mut cluster = with_streams("takeover-hung-view", small(1, 1));
+    start_with_sockets(&mut cluster);
+    let mut options = cluster.config(NODE).takeover_options().unwrap();
+    options.timeout = Duration::from_millis(500);
+    let member =
+        Member::with_tables(options, Observed { pins_views: true, blocks: Some("write"), ..Observed::default() });
+    member.takeover.request_checkpoint();
+    wait_for("the blocked view", || member.observed().is_blocked);
+    wait_for("the problem", || has_problem(&cluster, "checkpoint_failed"));
+    member.observed().blocks = None;
+    wait_for("its end", || !has_problem(&cluster, "checkpoint_failed"));
+}

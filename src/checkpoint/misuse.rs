@@ -1,0 +1,49 @@
+//! Finds the mistakes of an engine that would leave a checkpoint without its tables.
+
+use std::time::SystemTime;
+use std::{fs, io};
+
+use super::{AtPath as _, Checkpoint, CheckpointWriter, MANIFEST, REPLICA};
+
+impl CheckpointWriter {
+    /// Fails if the engine has written its tables beside the directory, where they would be deleted. An engine with
+    /// files in the directory may leave directories and empty files there, such as a lock.
+    pub(crate) fn check_strays(&self) -> io::Result<()> {
+        let Some(wrapper) = self.path.parent() else { return Ok(()) };
+        for entry in fs::read_dir(wrapper).at("read", wrapper)? {
+            let stray = entry.at("read", wrapper)?.path();
+            let has_content = stray.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+            if stray != self.path && (has_content || !self.has_engine_file()) {
+                let what = format!(
+                    "{} lies outside of the checkpoint's directory; put a slash between the directory and the name",
+                    stray.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the engine has written any file into the directory.
+    pub(crate) fn has_engine_file(&self) -> bool {
+        fs::read_dir(&self.path).into_iter().flatten().flatten().any(|entry| entry.file_name() != REPLICA)
+    }
+}
+
+impl Checkpoint {
+    /// Runs a function that must only read the files. Returns its result, and the damage that it has done. Reads the
+    /// files only if a length or a time of modification has changed.
+    pub(crate) fn lend<T>(&self, reader: impl FnOnce() -> T) -> (T, Option<io::Error>) {
+        let before = self.lengths_and_times();
+        let result = reader();
+        if self.lengths_and_times() == before {
+            return (result, None);
+        }
+        (result, Checkpoint::open_verified(&self.path, &mut |_| true).err())
+    }
+
+    fn lengths_and_times(&self) -> Vec<Option<(u64, SystemTime)>> {
+        let names = self.manifest.files.iter().map(|file| file.name.as_str()).chain([MANIFEST]);
+        names.map(|name| self.path.join(name).metadata().and_then(|it| Ok((it.len(), it.modified()?))).ok()).collect()
+    }
+}
