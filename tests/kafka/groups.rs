@@ -111,3 +111,29 @@ fn new_group_protocol_is_refused() {
     let response = leader(&cluster, "quiet").call(1, &ConsumerGroupHeartbeatRequest::default());
     assert_eq!(check(response.error_code), Err(ResponseError::UnsupportedVersion));
 }
+
+#[test]
+fn successor_of_a_static_member_that_was_giving_up_a_partition_rebalances() {
+    /// Starts the member, which owns one partition of `t` and is assigned partition 0. Returns its generation.
+    fn start_member(client: &mut Connection, owned: u8) -> Result<i32, ResponseError> {
+        const TOPICS: &[u8] = &[0, 0, 0, 1, 0, 1, b't'];
+        let subscription = [&[0, 1], TOPICS, &[0xff; 4], TOPICS, &[0, 0, 0, 1, 0, 0, 0, owned]].concat();
+        let protocol = join_group_request::JoinGroupRequestProtocol::default().with_name(name("cooperative-sticky"));
+        let request = JoinGroupRequest::default()
+            .with_group_id(name("audit"))
+            .with_group_instance_id(Some(name("cache")))
+            .with_session_timeout_ms(600_000)
+            .with_rebalance_timeout_ms(600_000)
+            .with_protocol_type(name("consumer"));
+        let joined = client.call(9, &request.with_protocols(vec![protocol.with_metadata(subscription.into())]));
+        check(joined.error_code)?;
+        let assignment = sync_group_request::SyncGroupRequestAssignment::default()
+            .with_member_id(joined.member_id.clone())
+            .with_assignment([&[0, 1], TOPICS, &[0, 0, 0, 1, 0, 0, 0, 0]].concat().into());
+        let request = SyncGroupRequest::default().with_group_id(name("audit")).with_member_id(joined.member_id);
+        let request = request.with_generation_id(joined.generation_id).with_assignments(vec![assignment]);
+        check(client.call(4, &request).error_code).map(|()| joined.generation_id)
+    }
+    let cluster = start(&shape(1));
+    assert_eq!([1, 0, 0].map(|owned| retry(&cluster, |it| start_member(it, owned)).unwrap()), [1, 2, 2]);
+}

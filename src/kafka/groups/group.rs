@@ -112,13 +112,36 @@ pub(in crate::kafka) fn subscription<'a>(member: &'a StoredMember, protocol: &st
 /// Returns the topics that a member has subscribed to, if its subscription has the format of Kafka's consumers.
 fn subscribed_topics<'a>(member: &'a StoredMember, protocol: &str) -> Option<BTreeSet<&'a [u8]>> {
     // The topics follow the version, in every version.
+    next_topics(&mut subscription(member, protocol)?.get(2..)?)
+}
+
+/// Returns the partitions that a consumer still owned when it joined. Subscriptions of version 0 name none.
+fn owned_partitions<'a>(member: &'a StoredMember, protocol: &str) -> Option<BTreeSet<(&'a [u8], i32)>> {
     let mut bytes = subscription(member, protocol)?.get(2..)?;
-    let mut topics = BTreeSet::new();
+    next_topics(&mut bytes)?;
+    let user_data_bytes = bytes.try_get_i32().ok()?.max(0) as usize;
+    partitions_in(bytes.get(user_data_bytes..)?)
+}
+
+fn next_topic<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len_bytes = bytes.try_get_u16().ok()?;
+    bytes.split_off(..len_bytes.into())
+}
+
+fn next_topics<'a>(bytes: &mut &'a [u8]) -> Option<BTreeSet<&'a [u8]>> {
+    (0..bytes.try_get_u32().ok()?).map(|_| next_topic(bytes)).collect()
+}
+
+/// Reads a list of topics, each with the numbers of its partitions.
+fn partitions_in(mut bytes: &[u8]) -> Option<BTreeSet<(&[u8], i32)>> {
+    let mut partitions = BTreeSet::new();
     for _ in 0..bytes.try_get_u32().ok()? {
-        let len_bytes = bytes.try_get_u16().ok()?;
-        topics.insert(bytes.split_off(..len_bytes.into())?);
+        let topic = next_topic(&mut bytes).filter(|topic| topic.len() <= NAME_BYTES_MAX)?;
+        for _ in 0..bytes.try_get_u32().ok()? {
+            partitions.insert((topic, bytes.try_get_i32().ok()?));
+        }
     }
-    Some(topics)
+    Some(partitions)
 }
 
 /// Estimates a member's memory. The catalog bounds its assignment.
@@ -296,6 +319,16 @@ impl ConsumerGroup {
         self.phase == RebalancePhase::Stable
             && self.protocol_type == protocol_type
             && (predecessor.protocols == successor.protocols || has_same_names && has_same_topics)
+            && !self.owes_rebalance(predecessor)
+    }
+
+    /// Returns whether a member has to give up a partition and then join again (KIP-429). No member is assigned that
+    /// partition until then.
+    fn owes_rebalance(&self, member: &StoredMember) -> bool {
+        let assignments = self.members.iter().filter_map(|it| partitions_in(it.stored.assignment.get(2..)?));
+        self.protocol_type == "consumer"
+            && owned_partitions(member, &self.protocol)
+                .is_some_and(|owned| !owned.is_subset(&assignments.flatten().collect()))
     }
 
     /// Adds a member, or replaces the one at `known`, and starts a rebalance. Returns the member's position.
