@@ -14,21 +14,41 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    pub(crate) fn start() -> Engine {
+    pub(crate) fn shape(nodes: u32) -> ClusterOptions {
         let tune = |config: &mut Config| {
             (config.engine.streams, config.engine.epoch_grace_ms) = (true, 0);
             config.kafka.topics.insert("ledger".to_owned(), TopicConfig { streams: vec![0], ..TopicConfig::default() });
         };
-        let cluster = create(&ClusterOptions { lanes: 2, tune, ..shape(1) });
+        ClusterOptions { lanes: 2, tune, ..shape(nodes) }
+    }
+
+    pub(crate) fn start() -> Engine {
+        Engine::start_in(create(&Engine::shape(1)))
+    }
+
+    /// Starts node 1, and lets it lead the streams. All other nodes must run.
+    pub(crate) fn start_in(cluster: Cluster) -> Engine {
         let node = Node::start(cluster.config(NodeId(1)).clone()).unwrap();
         let (point, shards) = (node.attach_point(), [0, 1].map(ShardId));
         let streams =
             shards.map(|shard| Attachment::embedded(&point, AttachOptions::new(point.cluster(), shard, 7)).unwrap());
         let mut engine = Engine { streams, _node: node, cluster };
+        if engine.cluster.ids().len() > 1 {
+            for shard in shards {
+                engine.transfer(shard, NodeId(1));
+            }
+        }
         for shard in shards {
             engine.request(0, StreamRequest::Register(shard));
         }
         engine
+    }
+
+    pub(crate) fn transfer(&self, shard: ShardId, node: NodeId) {
+        wait_for(&self.cluster, "the transfer", || {
+            let mut client = plimsoll::client::Client::connect(self.cluster.client_options()).ok()?;
+            client.transfer(shard, node, CROWDED_PATIENCE).ok()
+        });
     }
 
     /// Repeats a request until it is committed. Returns its index.

@@ -133,8 +133,10 @@ pub(crate) fn batch(sequences: std::ops::Range<i32>, len_bytes: usize) -> Bytes 
     bytes.freeze()
 }
 
+/// Returns the records that a client passes to its program.
 pub(crate) fn decode(mut batches: Bytes) -> Vec<Record> {
-    RecordBatchDecoder::decode_all(&mut batches).unwrap().into_iter().flat_map(|set| set.records).collect()
+    let sets = RecordBatchDecoder::decode_all(&mut batches).unwrap();
+    sets.into_iter().flat_map(|set| set.records).filter(|record| !record.control).collect()
 }
 
 pub(crate) fn produce_request(topic: &str, batch: Bytes, acks: i16) -> ProduceRequest {

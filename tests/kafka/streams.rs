@@ -1,5 +1,7 @@
 //! An engine's stream as a topic.
 
+use kafka_protocol::records::RecordBatchDecoder;
+
 use crate::engine::Engine;
 use crate::harness::*;
 
@@ -65,4 +67,44 @@ fn records_of_forgotten_epochs_are_out_of_range() {
     assert_eq!(client.fetch("ledger", offsets[0]), Err(ResponseError::OffsetOutOfRange));
     assert_eq!(client.offset("ledger", EARLIEST), Ok(offsets[1]));
     assert_eq!(timestamps(&mut client, offsets[1]).len(), 64);
+}
+
+/// librdkafka takes a batch without records for a record that was too large.
+#[test]
+fn gap_without_transactions_ends_with_a_marker() {
+    let mut engine = Engine::start();
+    let offset = engine.submit(0, 10, b"lives");
+    for (stream, timestamp) in [(0, 20), (0, 30), (1, 30)] {
+        engine.advance(stream, 0, timestamp);
+    }
+    let mut client = leader(&engine.cluster, "ledger");
+    wait_for(&engine.cluster, "the watermark", || client.offset("ledger", LATEST).ok().filter(|it| *it == offset + 3));
+    let records = RecordBatchDecoder::decode(&mut client.fetch("ledger", offset + 1).unwrap()).unwrap().records;
+    assert_eq!(Vec::from_iter(records.iter().map(|it| (it.control, it.offset))), [(true, offset + 2)]);
+}
+
+#[test]
+fn only_a_leader_that_has_decided_all_earlier_entries_names_the_end() {
+    let mut cluster = create(&Engine::shape(2));
+    for node in cluster.ids() {
+        cluster.reconfigure(node, plimsoll::local::relax_timeouts).unwrap();
+        cluster.reconfigure(node, |it| it.engine.epoch_grace_ms = 60_000).unwrap();
+    }
+    cluster.start(NodeId(2)).unwrap();
+    let mut engine = Engine::start_in(cluster);
+    engine.advance(1, 0, 5);
+    let undecided = engine.submit(0, 10, b"dies");
+    assert_eq!(leader(&engine.cluster, "ledger").offset("ledger", LATEST), Ok(undecided));
+
+    engine.transfer(ShardId(0), NodeId(2));
+    let [mut old, mut new] = [1, 2].map(|node| Connection::open(&engine.cluster, NodeId(node)));
+    wait_for(&engine.cluster, "node 2 serves", || new.offset("ledger", EARLIEST).ok());
+    for query in [LATEST, 10] {
+        assert_eq!(new.offset("ledger", query), Err(ResponseError::LeaderNotAvailable));
+        assert_eq!(old.offset("ledger", query), Err(ResponseError::NotLeaderOrFollower));
+    }
+    assert_eq!(old.fetch("ledger", undecided), Err(ResponseError::NotLeaderOrFollower));
+    assert!(new.call(12, &fetch_request("ledger", undecided)).responses[0].partitions[0].high_watermark > undecided);
+    engine.cut(0);
+    assert!(retry(&engine.cluster, |it| it.offset("ledger", LATEST)).unwrap() > undecided);
 }

@@ -26,6 +26,12 @@ const PREFIX_BYTES: usize = 12;
 
 const COMPRESSION: i16 = 0x07;
 
+/// The attribute of a batch whose record is for the client's library, not for its program.
+const CONTROL: i16 = 0x20;
+
+/// The record that commits a Kafka transaction. Its key has version 0 and type 1, and its value is six zeros.
+const COMMIT_MARKER: [u8; 16] = [0, 0, 0, 8, 0, 0, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0];
+
 /// The last compression that Kafka defines.
 const ZSTD: i16 = 4;
 
@@ -248,9 +254,19 @@ impl BatchBuilder {
     }
 
     /// Returns the batch, or no bytes if it covers no offset.
+    ///
+    /// A batch without records becomes a commit marker at its last offset, which consumers skip. librdkafka takes an
+    /// empty batch for a record that was too large, and aiokafka can fail on an empty control batch.
     pub(in crate::kafka) fn finish(mut self) -> Vec<u8> {
         if !self.has_offsets() {
             return Vec::new();
+        }
+        let mut attributes = 0;
+        if !self.has_records() {
+            attributes = CONTROL;
+            put_field(&mut self.bytes, &COMMIT_MARKER);
+            self.offsets.start = self.offsets.end - 1;
+            self.count = 1;
         }
         let (len_bytes, (base_timestamp, highest)) = (self.bytes.len(), self.timestamps.unwrap_or((-1, -1)));
         let mut header = &mut self.bytes[..HEADER_BYTES];
@@ -258,8 +274,9 @@ impl BatchBuilder {
         header.put_u32((len_bytes - PREFIX_BYTES) as u32);
         header.put_i32(-1);
         header.put_i8(2);
-        // The checksum, and no attributes.
-        header.put_bytes(0, 6);
+        // The checksum.
+        header.put_u32(0);
+        header.put_i16(attributes);
         header.put_i32((self.offsets.end - 1 - self.offsets.start) as i32);
         header.put_i64(base_timestamp);
         header.put_i64(highest);

@@ -2,6 +2,10 @@
 //!
 //! A record's offset is the index of its first entry. Dead records and control records leave gaps, as compaction does
 //! in Kafka. Every node computes the same from its own log, so the partition needs no state.
+//!
+//! The partition ends at its first undecided entry. Only the leader that has appended that entry may name it as the
+//! end, because a later leader's watermark can lag behind the watermark that clients have seen. A new leader cuts the
+//! epoch, which soon decides all earlier entries.
 
 use kafka_protocol::ResponseError;
 
@@ -12,6 +16,7 @@ use crate::kafka::codec::batch::BatchBuilder;
 use crate::limits::{INDEX_MAX, RECORD_HEADER_BYTES};
 use crate::log::assemble::{AssembledRecord, Assembler};
 use crate::log::record::{RecordKind, RecordRef};
+use crate::raft::Role;
 use crate::types::{Epoch, Index, Stamp, Timestamp};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, Visibility};
@@ -62,6 +67,10 @@ impl StreamPartition {
     }
 
     async fn read(&self, from: Index, bytes_max: usize) -> KafkaResult<FetchedBatches> {
+        let status = self.shard.status().await?;
+        if status.role != Role::Leader {
+            return Err(ResponseError::NotLeaderOrFollower);
+        }
         let mut page = self.shard.read(from, bytes_max).await?;
         if from > page.commit.next() {
             // The consumer may have read more from a node that is ahead. It would lose its position.
@@ -72,7 +81,9 @@ impl StreamPartition {
         }
         let (mut batch, mut parts, mut scanned_bytes) = (BatchBuilder::new(from.0 as i64), Assembler::default(), 0);
         loop {
-            let end = page.commit.next().0 as i64;
+            // A new leader's commit index can lag, too. A consumer would take too low an end for the end of its input.
+            let is_current = page.entries.last().is_some_and(|entry| entry.header.term == status.term.0);
+            let end = if is_current { page.commit } else { page.commit.max(status.last.index) }.next().0 as i64;
             for entry in &page.entries {
                 // A record that is incomplete at the limit begins the next batch.
                 scanned_bytes += RECORD_HEADER_BYTES + entry.payload.len();
@@ -80,7 +91,8 @@ impl StreamPartition {
                     return Ok(fetched(batch, end, bytes_max > 0));
                 }
                 if !self.add(entry, &mut parts, &mut batch)? {
-                    return Ok(fetched(batch, entry.header.index as i64, false));
+                    let end = if entry.header.term == status.term.0 { entry.header.index as i64 } else { end };
+                    return Ok(fetched(batch, end, false));
                 }
             }
             if page.next > page.commit {
@@ -118,6 +130,7 @@ impl StreamPartition {
         if let OffsetQuery::HighestTimestamp = query {
             return Err(ResponseError::UnsupportedVersion);
         }
+        self.shard.confirm_leadership().await?;
         let is_reached = |entry: &LogEntry| {
             let stamp = stamp_of(entry)?;
             match (self.visibility(stamp), query) {
@@ -131,6 +144,11 @@ impl StreamPartition {
         };
         let (index, entry) = self.shard.search(is_reached).await?;
         let live = entry.as_ref().and_then(stamp_of).filter(|it| self.visibility(*it) == Some(Visibility::Live));
+        if let Some(undecided) = entry.filter(|_| live.is_none() && !matches!(query, OffsetQuery::Earliest))
+            && undecided.header.term != self.shard.status().await?.term.0
+        {
+            return Err(ResponseError::LeaderNotAvailable);
+        }
         Ok(match (query, live) {
             (OffsetQuery::Timestamp(_), None) => FoundOffset::NONE,
             (OffsetQuery::Timestamp(_), Some(stamp)) => {
