@@ -103,9 +103,12 @@ impl BackupImage {
 
     fn align_catalog(&mut self) -> Result<(), String> {
         let count = self.cuts.len() as u32;
-        let reserved = self.content.step.as_ref().map_or(count, |step| step.first_reserved);
+        // A backup without charters does not say whether its last shard has a catalog.
+        let unsure = u32::from(self.content.charters.last().is_some_and(|charter| !charter.is_declared()));
+        let reserved = self.content.step.as_ref().map_or(count - unsure, |step| step.first_reserved);
         let shards = charters::first_of_kafka(&self.content.charters, reserved)..count;
-        let mut alignment = CatalogAlignment::new(shards.clone());
+        let last_kept = (0..count).map(|shard| self.last_kept(ShardId(shard))).collect();
+        let mut alignment = CatalogAlignment::new(shards.clone()).with_streams(last_kept);
         for shard in shards.map(ShardId) {
             for piece in self.pieces(shard) {
                 alignment.add(shard, &piece?);

@@ -3,17 +3,23 @@
 use std::fs;
 use std::process::Command;
 
+use crate::engine::Engine;
 use crate::harness::*;
 
 const NODE: NodeId = NodeId(1);
 
 /// Backs up the only node, which must give this exit code. Returns a running cluster from that backup.
 fn restored_from(source: &Cluster, backup_code: i32) -> Cluster {
+    restore_into(create(&shape(1)), source, backup_code, &[])
+}
+
+fn restore_into(mut restored: Cluster, source: &Cluster, backup_code: i32, flags: &[&str]) -> Cluster {
     let backup = source.directory().join("backup");
-    let mut restored = create(&shape(1));
-    for (command, cluster, code) in [("backup", source, backup_code), ("restore", &restored, 0)] {
+    for (command, cluster, code, flags) in [("backup", source, backup_code, &[][..]), ("restore", &restored, 0, flags)]
+    {
         let config = cluster.config_path(NODE);
-        let output = Command::new(PROGRAM).arg(command).arg(&backup).arg("--config").arg(config).output().unwrap();
+        let output =
+            Command::new(PROGRAM).arg(command).arg(&backup).args(flags).arg("--config").arg(config).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
     }
     restart(&mut restored);
@@ -69,4 +75,32 @@ fn consumer_passes_a_long_batch_that_has_lost_its_tail() {
     fs::write(path, segment).unwrap();
     let fetched = retry(&restored_from(&source, 1), |it| it.fetch("orders", 1)).unwrap();
     assert_eq!(decode(fetched).iter().map(|record| record.offset).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn restore_keeps_offsets_within_a_stream() {
+    let mut engine = Engine::start();
+    let [kept, undone, last] = [10, 20, 30].map(|timestamp| engine.submit(0, timestamp, b"transaction"));
+    engine.advance(1, 0, 40);
+    for (group, offset) in [("slow", kept), ("fast", last + 1)] {
+        retry(&engine.cluster, |it| it.commit_in("ledger", group, ("", -1), offset, "")).unwrap();
+    }
+    let restored = restore_into(create(&Engine::shape(1)), &engine.cluster, 0, &["--through", "0/15"]);
+    assert_eq!(retry(&restored, |it| it.committed("slow")), Ok(Some(kept)));
+    assert_eq!(retry(&restored, |it| it.committed("fast")), Ok(Some(undone)));
+}
+
+#[test]
+fn member_of_the_old_cluster_must_join_again() {
+    let source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
+    let (id, generation) = retry(&source, |it| it.join(None)).unwrap();
+    retry(&source, |it| it.commit("audit", (&id, generation), 2, "")).unwrap();
+    let restored = restored_from(&source, 0);
+    assert_eq!(
+        retry(&restored, |it| it.commit("audit", (&id, generation), 9, "")),
+        Err(ResponseError::UnknownMemberId)
+    );
+    assert!(retry(&restored, |it| it.join(None)).unwrap().1 > generation);
+    assert_eq!(retry(&restored, |it| it.committed("audit")), Ok(Some(2)));
 }

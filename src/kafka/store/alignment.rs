@@ -3,6 +3,7 @@
 //! A backup has each shard as of another moment, and so has the last disk of a cluster. Further snapshots
 //! settle the differences:
 //! - A group's offset after its partition's end moves to that end. The group would otherwise skip new records.
+//! - A group loses its members. A consumer that still runs must join again, and so returns to the group's offsets.
 //! - A topic is deleted if one of its journals has carried out the deletion, or a later topic has its shard.
 //! - Records whose topic the catalog lacks get the topic `recovered-SHARD`. A new topic would otherwise inherit them.
 //! - A partition that has lost the snapshot with its generation gets the catalog's. Its leader would drop its records.
@@ -12,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset, Topic};
+use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset, StoredGroup, StoredMember, Topic};
 use super::catalog_state::CatalogState;
 use super::deletions::deletion;
 use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState as _};
@@ -32,6 +33,10 @@ pub(crate) struct CatalogAlignment {
     is_changed: bool,
     catalog_end: JournalEnd,
     partitions: BTreeMap<u32, PartitionEnd>,
+    /// The last entry that stays in each shard, from shard 0 on. Only a restore knows where the streams end.
+    last_kept: Vec<Index>,
+    /// Whether the last record in the catalog's shard is from another client.
+    is_foreign: bool,
 }
 
 /// An encoded entry, with its shard and index.
@@ -108,6 +113,11 @@ impl CatalogAlignment {
         CatalogAlignment { shards, ..CatalogAlignment::default() }
     }
 
+    /// Limits the offsets in an engine's streams, too. Takes the last entry that stays in each shard, from shard 0 on.
+    pub(crate) fn with_streams(self, last_kept: Vec<Index>) -> CatalogAlignment {
+        CatalogAlignment { last_kept, ..self }
+    }
+
     /// Notes the next entries of any shard.
     pub(crate) fn add(&mut self, shard: ShardId, entries: &[u8]) {
         if !self.shards.contains(&shard.0) {
@@ -118,6 +128,9 @@ impl CatalogAlignment {
                 JournalRecord::of(&LogEntry { header: entry.header, payload: Bytes::copy_from_slice(entry.payload) });
             if shard.0 + 1 == self.shards.end {
                 self.catalog_end.last = entry.header.id();
+                if entry.header.kind() == Some(RecordKind::Data) && entry.header.lost_through().is_none() {
+                    self.is_foreign = found.is_none() && entry.header.session != SESSION;
+                }
                 found.inspect(|record| self.add_to_catalog(record));
             } else {
                 let end = self.partitions.entry(shard.0).or_default();
@@ -171,7 +184,8 @@ impl CatalogAlignment {
             }
         }
         self.change(self.catalog.entries.iter().filter_map(|(key, value)| self.limit_offset(key, value)).collect());
-        if self.is_changed {
+        self.change(self.catalog.entries.iter().filter_map(|(key, value)| expire_members(key, value)).collect());
+        if self.is_changed && !self.is_foreign {
             let CatalogAlignment { shards, catalog, catalog_end, .. } = self;
             entries.extend(catalog_end.snapshot_entry(shards.end - 1, &catalog.snapshot(), catalog.has_version_2));
         }
@@ -182,13 +196,26 @@ impl CatalogAlignment {
         let (CatalogKey::Offset(_, topic, partition), CatalogValue::Offset(committed)) = (key, value) else {
             return None;
         };
-        let shards = &self.catalog.topic(topic).filter(|topic| !topic.is_stream)?.shards;
-        let shard = *shards.get(usize::try_from(*partition).ok()?).filter(|shard| self.shards.contains(shard))?;
-        let end = self.partitions.get(&shard).filter(|end| end.generation == self.catalog.generation(shard));
-        let offset = end.map_or(0, |end| end.offset);
+        let topic = self.catalog.topic(topic)?;
+        let shard = *topic.shards.get(usize::try_from(*partition).ok()?)?;
+        let offset = if topic.is_stream {
+            self.last_kept.get(shard as usize)?.next().0 as i64
+        } else {
+            let end = self.partitions.get(&shard).filter(|end| end.generation == self.catalog.generation(shard));
+            self.shards.contains(&shard).then(|| end.map_or(0, |end| end.offset))?
+        };
         let limited = || CatalogValue::Offset(CommittedOffset { offset, ..committed.clone() });
         (committed.offset > offset).then(|| (key.clone(), Some(limited())))
     }
+}
+
+/// Replaces a group's members by one member whose session has expired. The coordinator then stores the empty group with
+/// the present time, so that the offsets in an old backup do not expire at once.
+fn expire_members(key: &CatalogKey, value: &CatalogValue) -> Option<CatalogChange> {
+    let CatalogValue::Group(group) = value else { return None };
+    let protocols = group.members.iter().find(|member| member.session_timeout_ms > 0)?.protocols.clone();
+    let members = vec![StoredMember { id: "restored".to_owned(), protocols, ..StoredMember::default() }];
+    Some((key.clone(), Some(CatalogValue::Group(StoredGroup { members, ..group.clone() }))))
 }
 
 fn delete_outdated(catalog: &CatalogState, shard: u32, end: PartitionEnd) -> Vec<CatalogChange> {
