@@ -25,6 +25,9 @@ pub struct BackupImage {
     pub omissions: Vec<String>,
     /// The reason why no engine will lead, if the streams cannot end at one moment. They are then whole.
     pub flaw: Option<String>,
+    /// Whether the last moment of a series was asked for, and newer entries are lost or the tables are in doubt. The
+    /// omissions say why.
+    pub falls_short: bool,
     content: BackupContent,
     cuts: Vec<ShardCut>,
 }
@@ -71,6 +74,7 @@ impl BackupImage {
             stamp: through.or(last),
             omissions: Vec::new(),
             flaw,
+            falls_short: false,
             content,
             cuts,
         };

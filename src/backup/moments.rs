@@ -1,17 +1,17 @@
 //! The moments of a backup: lists them, and finds the content of one moment.
 //!
 //! In a series, a moment belongs to the newest full backup that was adopted before it, and ends with the first step
-//! that has it. Later files change neither choice, so copies of different ages give the same content.
+//! that has it. Later files change neither choice, so copies of different ages give the same content. If that full
+//! backup is damaged or deleted, another full backup serves, with a warning.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::SystemTime;
 
 use super::content::BackupContent;
-use super::series::{BackupSeries, StepFile, StepSummary};
+use super::series::{BackupSeries, SeriesOutline, StepFile};
 use super::{BackupError, BackupImage, Moment};
-use crate::types::{Stamp, Timestamp};
+use crate::types::Stamp;
 
 const LISTINGS_MAX: u32 = 3;
 
@@ -33,7 +33,7 @@ pub struct BackupMoments {
     pub ranges: Vec<MomentRange>,
     /// A sentence for each time in which the backup has missed entries.
     pub gaps: Vec<String>,
-    /// A sentence for each missing, partial or damaged file at which a range ends, or cannot begin.
+    /// A sentence for each missing, partial or damaged file.
     pub damage: Vec<String>,
 }
 
@@ -57,7 +57,7 @@ pub fn moments(directory: &Path, reads_all: bool) -> Result<BackupMoments, Backu
     // A window may delete files while they are read.
     for _ in 0..LISTINGS_MAX {
         let oldest = series.first_step()?;
-        list = list_series(&series, oldest, reads_all)?;
+        list = list_series(&series, reads_all)?;
         if list.damage.is_empty() || series.first_step()? == oldest && !series.trash().exists() {
             break;
         }
@@ -65,11 +65,10 @@ pub fn moments(directory: &Path, reads_all: bool) -> Result<BackupMoments, Backu
     Ok(list)
 }
 
-fn list_series(series: &BackupSeries, oldest: u64, reads_all: bool) -> Result<BackupMoments, String> {
+fn list_series(series: &BackupSeries, reads_all: bool) -> Result<BackupMoments, String> {
     let mut list = BackupMoments::default();
-    let mut fulls = BTreeSet::from_iter(series.fulls()?);
-    let steps = (oldest..=series.last_step()?).filter_map(|number| StepFile::open(series, number).ok());
-    fulls.extend(steps.filter_map(|step| step.summary.full).filter(|full| *full >= oldest));
+    let SeriesOutline { fulls, mixture, .. } = series.outline()?;
+    list.damage.extend(mixture);
     let mut listed = 0;
     for full in fulls {
         if full > listed {
@@ -94,17 +93,15 @@ impl BackupMoments {
         series.check_lengths(first)?;
         let Some(adoption) = series.adoption(first)? else { return Ok(first) };
         let mut content = load(series, first, adoption.number, None)?;
-        let first_stamp = first_stamp(&content, &adoption);
+        let first_stamp = content.stamps().map(|stamps| *stamps.start());
         let mut last = adoption.clone();
         let mut full = first;
+        let mut adopted = first;
         for number in adoption.number + 1..=series.last_step()? {
             let step = StepFile::open(series, number).and_then(|step| {
                 step.summary.check_follows(&last)?;
-                match step.summary.full.filter(|next| *next != full) {
-                    Some(next) if reads_all => content = load(series, next, number, None)?,
-                    Some(next) => drop(series.check_lengths(next)?),
-                    None if reads_all => step.check()?,
-                    None => {}
+                if reads_all {
+                    step.check()?;
                 }
                 Ok(step.summary)
             });
@@ -116,7 +113,19 @@ impl BackupMoments {
             if last.number < number {
                 break;
             }
-            full = last.full.unwrap_or(full);
+            if let Some(next) = last.full.filter(|next| *next != adopted) {
+                adopted = next;
+                match series
+                    .check_lengths(next)
+                    .and_then(|_| reads_all.then(|| load(series, next, number, None)).transpose())
+                {
+                    Ok(loaded) => {
+                        content = loaded.unwrap_or(content);
+                        full = next;
+                    }
+                    Err(what) => self.damage.push(what),
+                }
+            }
         }
         let last_stamp = match load_rest(series, content, full, last.number) {
             Ok(content) => content.stamps().map(|stamps| *stamps.end()),
@@ -126,7 +135,7 @@ impl BackupMoments {
         };
         let stamps = first_stamp.zip(last_stamp).map(|(first, last)| first..=last).filter(has_transactions);
         self.ranges.push(MomentRange { times: Some(adoption.time()..=last.time()), stamps });
-        Ok(full)
+        Ok(adopted)
     }
 }
 
@@ -153,140 +162,201 @@ fn load_rest(series: &BackupSeries, mut content: BackupContent, full: u64, last:
     Ok(content)
 }
 
-/// Returns the first stamp that belongs to a full backup. The content ends with its adoption.
-fn first_stamp(content: &BackupContent, adoption: &StepSummary) -> Option<Stamp> {
-    let (first, reached) = content.stamps()?.into_inner();
-    let next = reached.timestamp.0.checked_add(1).map(|next| Stamp::new(reached.epoch, Timestamp(next)));
-    Some(if adoption.is_first_full {
-        first
-    } else {
-        first.max(next.unwrap_or(Stamp::epoch_start(reached.epoch.next())))
-    })
-}
-
 impl BackupImage {
     /// Finds a moment of the backup in `directory`, or its last moment. Checks every byte that it needs.
     ///
     /// # Errors
     /// If the backup lacks the moment, or a file that the moment needs is missing or damaged.
     pub fn open(directory: &Path, through: Option<Moment>) -> Result<BackupImage, BackupError> {
-        let stamp = if let Some(Moment::Stamp(stamp)) = through { Some(stamp) } else { None };
-        let content = match (BackupSeries::find(directory), through) {
-            (None, None) => Ok(BackupContent::open(directory, None)?.scanned()?),
-            (Some(series), None) => return Ok(find_last(&series)?),
-            (None, Some(Moment::Time(_))) => Err("only `plimsoll backup --follow` records times".to_owned()),
-            (None, Some(Moment::Stamp(stamp))) => {
+        match (BackupSeries::find(directory), through) {
+            (Some(series), _) => open_series(&series, through),
+            (None, None) => Ok(BackupImage::new(BackupContent::open(directory, None)?.scanned()?, None)?),
+            (None, Some(moment @ Moment::Time(_))) => Err(BackupError::NoSuchMoment {
+                moment,
+                why: "only `plimsoll backup --follow` records times".to_owned(),
+            }),
+            (None, Some(moment @ Moment::Stamp(stamp))) => {
                 let content = BackupContent::open(directory, Some(stamp))?.scanned()?;
-                match content.stamps().filter(has_transactions) {
-                    Some(stamps) if stamps.contains(&stamp) => Ok(content),
-                    Some(stamps) => Err(format!("it has the stamps from {} to {}", stamps.start(), stamps.end())),
-                    None => Err("it has no transactions that an engine can reach".to_owned()),
-                }
+                let why = match content.stamps().filter(has_transactions) {
+                    Some(stamps) if stamps.contains(&stamp) => return Ok(BackupImage::new(content, Some(stamp))?),
+                    Some(stamps) => format!("it has the stamps from {} to {}", stamps.start(), stamps.end()),
+                    None => "it has no transactions that an engine can reach".to_owned(),
+                };
+                Err(BackupError::NoSuchMoment { moment, why })
             }
-            (Some(series), Some(moment)) => find_moment(&series, moment),
-        };
-        let lacks = |why| BackupError::NoSuchMoment { moment: through.expect("only a moment is refused"), why };
-        Ok(BackupImage::new(content.map_err(lacks)?, stamp)?)
+        }
     }
 }
 
-/// Returns the newest whole full backup with all steps that continue it.
-fn find_last(series: &BackupSeries) -> Result<BackupImage, String> {
-    let mut omissions = Vec::new();
-    for full in series.fulls()?.into_iter().rev() {
-        let mut content = match series.check_lengths(full).and_then(|_| load(series, full, 0, None)) {
-            Ok(content) => content,
-            Err(what) => {
-                omissions.push(format!("a full backup is left out: {what}"));
-                continue;
+fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<BackupImage, BackupError> {
+    let outline = series.outline()?.unmixed().map_err(BackupError::Unsuitable)?;
+    let mut search = MomentSearch { series, outline: &outline, warnings: Vec::new(), falls_short: false };
+    let found = match through {
+        None => search.find_last(),
+        Some(Moment::Time(time)) => search.find_time(time),
+        Some(Moment::Stamp(stamp)) => search.find_stamp(stamp),
+    };
+    let (full, content) = found.map_err(|why| match through {
+        Some(moment) => BackupError::NoSuchMoment { moment, why },
+        None => BackupError::Files(why),
+    })?;
+    if content.has_checkpoint && outline.last.as_ref().is_some_and(|last| full <= last.doubted_through) {
+        search.falls_short |= through.is_none();
+        search.warnings.push(format!(
+            "the tables in {} may be wrong, because the engine has diverged or got a resync afterwards; check them",
+            content.directory.display()
+        ));
+    }
+    let stamp = if let Some(Moment::Stamp(stamp)) = through { Some(stamp) } else { None };
+    let mut image = BackupImage::new(content, stamp)?;
+    image.omissions.append(&mut search.warnings);
+    image.falls_short = search.falls_short;
+    Ok(image)
+}
+
+/// The number of a full backup, and the content that begins with it; or the reason why a series lacks a moment.
+type FoundMoment = Result<(u64, BackupContent), String>;
+
+struct MomentSearch<'a> {
+    series: &'a BackupSeries,
+    outline: &'a SeriesOutline,
+    warnings: Vec<String>,
+    falls_short: bool,
+}
+
+impl MomentSearch<'_> {
+    fn leave_out(&mut self, what: &str) {
+        self.warnings.push(format!("a full backup is left out, so restore all nodes from this same copy: {what}"));
+    }
+
+    /// Finds the newest whole full backup with all steps that continue it.
+    fn find_last(&mut self) -> FoundMoment {
+        let mut problems = Vec::new();
+        let fulls = &self.outline.fulls;
+        for &full in fulls.iter().rev() {
+            match self.load_all(full) {
+                Ok(content) => {
+                    // A full backup that is left out may be newer than all steps.
+                    self.falls_short |= fulls.last() > Some(&content.step.as_ref().map_or(full, |step| step.number));
+                    return Ok((full, content));
+                }
+                Err(what) => {
+                    self.leave_out(&what);
+                    problems.push(what);
+                }
             }
-        };
+        }
+        problems.insert(0, format!("{} has no whole full backup", self.series.0.display()));
+        Err(problems.join("; "))
+    }
+
+    fn load_all(&mut self, full: u64) -> Result<BackupContent, String> {
+        let series = self.series;
+        series.check_lengths(full)?;
+        let mut content = load(series, full, 0, None)?;
         for step in series.steps_after(full)? {
             match step.and_then(|step| step.check().map(|()| step)) {
                 Ok(step) => content.add_step(step)?,
                 Err(what) => {
-                    omissions.push(format!("later steps are left out: {what}"));
+                    self.warnings.push(format!("later steps are left out: {what}"));
+                    self.falls_short = true;
                     break;
                 }
             }
         }
-        let mut image = BackupImage::new(content, None)?;
-        image.omissions.append(&mut omissions);
-        return Ok(image);
+        Ok(content)
     }
-    omissions.insert(0, format!("{} has no whole full backup", series.0.display()));
-    Err(omissions.join("; "))
-}
 
-/// Returns the content of a moment, or the reason why the series lacks it.
-fn find_moment(series: &BackupSeries, moment: Moment) -> Result<BackupContent, String> {
-    let mut why = "that is before its first moment".to_owned();
-    // The full backups that begin after the moment. An earlier one serves no moment past any other full backup.
-    let mut later = Vec::new();
-    let mut after_gap = None;
-    let has_stamp = |content: &BackupContent| matches!(moment, Moment::Stamp(stamp) if content.stamps().is_some_and(|stamps| stamps.contains(&stamp)));
-    for full in series.fulls()?.into_iter().rev() {
-        match begin_before(series, full, moment) {
-            // A copy from before the gap may have the stamp, too.
-            Ok(Some(content)) if has_stamp(&content) => after_gap = Some(content),
-            Ok(Some(content)) => return advance(series, content, moment, &later).or_else(|why| after_gap.ok_or(why)),
-            Ok(None) => later.push(full),
-            Err(what) => why = what,
+    fn find_time(&mut self, time: SystemTime) -> FoundMoment {
+        let step = self.series.step_at(time)?;
+        let mut why = None;
+        let fulls = self.outline.fulls.iter().copied().rev();
+        for full in fulls.filter(|full| Some(*full) <= step.full && *full > step.unbroken_from) {
+            match load(self.series, full, step.number, None) {
+                Ok(content) => return Ok((full, content)),
+                Err(what) => {
+                    self.leave_out(&what);
+                    why.get_or_insert(what);
+                }
+            }
         }
+        Err(why.unwrap_or_else(|| "it has no full backup for that time".to_owned()))
     }
-    after_gap.ok_or(why)
+
+    fn find_stamp(&mut self, stamp: Stamp) -> FoundMoment {
+        let mut why = None;
+        let mut damaged = Vec::new();
+        // The oldest full backup that had the stamp at its adoption. It serves only if no sound earlier one does.
+        let mut later: Option<(u64, BackupContent)> = None;
+        let doubted = self.outline.last.as_ref().map_or(0, |last| last.doubted_through);
+        for &full in self.outline.fulls.iter().rev() {
+            if full <= doubted && later.as_ref().is_some_and(|(later, _)| *later > doubted) {
+                break;
+            }
+            match begin_before(self.series, full, stamp) {
+                Ok(Some(content)) if reached(&content) >= stamp => later = Some((full, content)),
+                Ok(Some(content)) => match advance(self.series, content, stamp) {
+                    Ok(content) => {
+                        let adopted = content.step.as_ref().and_then(|step| step.full);
+                        damaged.retain(|(full, _): &(u64, String)| Some(*full) <= adopted);
+                        for (_, what) in &damaged {
+                            self.leave_out(what);
+                        }
+                        return Ok((full, content));
+                    }
+                    Err(what) => {
+                        why = Some(what);
+                        break;
+                    }
+                },
+                Ok(None) => {}
+                Err(what) => damaged.push((full, what)),
+            }
+        }
+        let why = why.or_else(|| Some(damaged.pop()?.1));
+        let (full, content) =
+            later.ok_or_else(|| why.unwrap_or_else(|| "that is before its first moment".to_owned()))?;
+        if let Some(step) = content.step.as_ref().filter(|step| !step.is_first_full) {
+            self.warnings.push(format!(
+                "only a later full backup still has {stamp}, so shards outside the engine are restored as of {}; restore \
+                 all nodes from this same copy",
+                Moment::Time(step.time())
+            ));
+        }
+        Ok((full, content))
+    }
 }
 
-/// Returns the content at the adoption of a full backup, unless the moment is before that.
-fn begin_before(series: &BackupSeries, full: u64, moment: Moment) -> Result<Option<BackupContent>, String> {
+fn reached(content: &BackupContent) -> Stamp {
+    content.stamps().map_or(Stamp::ZERO, |stamps| *stamps.end())
+}
+
+/// Returns the content at the adoption of a full backup, unless that begins after the stamp.
+fn begin_before(series: &BackupSeries, full: u64, stamp: Stamp) -> Result<Option<BackupContent>, String> {
     let Some(adoption) = series.adoption(full)? else { return Ok(None) };
-    match moment {
-        Moment::Time(time) => (adoption.time() <= time).then(|| load(series, full, adoption.number, None)).transpose(),
-        Moment::Stamp(stamp) => {
-            let content = BackupContent::open(&series.full_path(full), Some(stamp))?;
-            if stamp < *content.stamps().ok_or("it has no transactions that an engine can reach")?.start() {
-                return Ok(None);
-            }
-            let content = load_rest(series, content.scanned()?, full, adoption.number)?;
-            Ok(first_stamp(&content, &adoption).filter(|first| *first <= stamp).map(|_| content))
-        }
+    let content = BackupContent::open(&series.full_path(full), Some(stamp))?;
+    if stamp < *content.stamps().ok_or("it has no transactions that an engine can reach")?.start() {
+        return Ok(None);
     }
+    let content = load_rest(series, content.scanned()?, full, adoption.number)?;
+    Ok(content.stamps().is_some_and(|stamps| *stamps.start() <= stamp).then_some(content))
 }
 
-/// Adds steps to the content at an adoption, until it has the moment.
-fn advance(
-    series: &BackupSeries,
-    mut content: BackupContent,
-    moment: Moment,
-    later: &[u64],
-) -> Result<BackupContent, String> {
+/// Adds steps to the content at an adoption, until it has the stamp.
+fn advance(series: &BackupSeries, mut content: BackupContent, stamp: Stamp) -> Result<BackupContent, String> {
     let adoption = content.step.clone().expect("the content has its adoption");
-    let last_step = series.last_step()?;
-    let mut last = adoption.clone();
-    loop {
-        let reached = content.stamps().map_or(Stamp::ZERO, |stamps| *stamps.end());
-        let end = match moment {
-            Moment::Stamp(stamp) if reached < stamp => Moment::Stamp(reached),
-            Moment::Time(time) if last.time() < time => Moment::Time(last.time()),
-            _ => return Ok(content),
-        };
-        let ends = |what: String| format!("its last moment before that is {end}, because {what}");
-        if last.number >= last_step {
-            return Err(format!("its last moment is {end}"));
-        }
-        if let Some(full) = last.full.filter(|full| Some(*full) != adoption.full && !later.contains(full)) {
-            return Err(ends(format!("{} is incomplete or damaged", series.full_path(full).display())));
-        }
-        let step = StepFile::open(series, last.number + 1).map_err(ends)?;
-        step.summary.check_follows(&last).map_err(ends)?;
-        last = step.summary.clone();
-        match moment {
-            _ if last.unbroken_from != adoption.unbroken_from => return Err(ends(last.describe_gap())),
-            Moment::Time(time) if last.time() > time => return Ok(content),
-            Moment::Time(_) if last.full != adoption.full => {
-                return Err(ends("the next full backup is not whole".into()));
+    for number in adoption.number + 1..=series.last_step()? {
+        let end = reached(&content);
+        let added = StepFile::open(series, number).and_then(|step| {
+            if step.summary.unbroken_from != adoption.unbroken_from {
+                return Err(step.summary.describe_gap());
             }
-            _ => step.check().and_then(|()| content.add_step(step)).map_err(ends)?,
+            step.check().and_then(|()| content.add_step(step))
+        });
+        added.map_err(|what| format!("its last moment before that is {end}, because {what}"))?;
+        if reached(&content) >= stamp {
+            return Ok(content);
         }
     }
+    Err(format!("its last moment is {}", reached(&content)))
 }

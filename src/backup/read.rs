@@ -99,7 +99,7 @@ struct BackupWalk {
 }
 
 impl BackupWalk {
-    /// Begins with the newest full backup that is early enough, or else with the oldest.
+    /// Begins with the newest whole full backup that is early enough, or else with the oldest.
     fn open(
         directory: &Path,
         through: Option<Stamp>,
@@ -108,15 +108,23 @@ impl BackupWalk {
         let Some(series) = BackupSeries::find(directory) else {
             return Ok(BackupWalk { content: BackupContent::open(directory, through)?.scanned()?, steps: None });
         };
-        let mut found = None;
-        for full in series.fulls()?.into_iter().rev().filter(|full| series.check_lengths(*full).is_ok()) {
-            if is_early(&found.insert((BackupContent::open(&series.full_path(full), through)?, full)).0) {
-                break;
+        let fulls = series.outline()?.unmixed()?.fulls;
+        let mut damage = None;
+        for &full in fulls.iter().rev() {
+            let opened = BackupContent::open(&series.full_path(full), through).and_then(|content| {
+                (is_early(&content) || fulls.first() == Some(&full)).then(|| content.scanned()).transpose()
+            });
+            match opened {
+                Ok(Some(content)) => {
+                    let steps = full..=series.last_step()?;
+                    return Ok(BackupWalk { content, steps: Some((series, steps)) });
+                }
+                Ok(None) => {}
+                Err(what) => damage = Some(what),
             }
         }
-        let (content, full) = found.ok_or_else(|| format!("{} has no whole full backup", directory.display()))?;
-        let steps = full..=series.last_step()?;
-        Ok(BackupWalk { content: content.scanned()?, steps: Some((series, steps)) })
+        let what = damage.ok_or_else(|| format!("{} has no whole full backup", directory.display()))?;
+        Err(format!("{what}; use another copy, or begin in a later full backup with --from or --from-stamp"))
     }
 
     fn next_piece(&mut self, shard: ShardId) -> Result<Option<Vec<u8>>, String> {

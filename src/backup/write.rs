@@ -120,6 +120,7 @@ pub(super) fn write_once(
         has_streams,
         node,
         attempt,
+        checkpoints: source.checkpoints.as_ref(),
         bases,
         deadline,
         begun: Instant::now(),
@@ -151,6 +152,7 @@ struct Copy<'a> {
     cluster: ClusterId,
     has_streams: bool,
     node: NodeId,
+    checkpoints: Option<&'a CheckpointStore>,
     /// Number of earlier attempts that the log has outrun.
     attempt: u32,
     /// The index before each shard's first entry when the backup began.
@@ -190,7 +192,10 @@ impl Copy<'_> {
         let is_continued = |covered: Index| covered >= dropped && covered > charter.foreign_through();
         let covered = covered.filter(|it| is_continued(*it) || charters::needs_checkpoint(&charter, end));
         let lacks_checkpoint = covered.is_some_and(|it| it < dropped) && charters::needs_checkpoint(&charter, dropped);
-        if lacks_checkpoint || is_base_ahead {
+        if lacks_checkpoint {
+            return Err(self.explain_uncovered(shard, dropped));
+        }
+        if is_base_ahead {
             return Err(Failure::Dropped);
         }
         let unneeded = retention.map_or(Index::ZERO, |retention| {
@@ -222,6 +227,19 @@ impl Copy<'_> {
         }
         self.copied.push(CopiedShard { base: copied_base(last, &state, &charter), last, landmarks: Vec::new() });
         self.copy_entries(output, shard, end)
+    }
+
+    /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries.
+    fn explain_uncovered(&self, shard: ShardId, dropped: Index) -> Failure {
+        let newest = self.checkpoints.and_then(|store| store.newest().ok().flatten());
+        if newest.is_some_and(|newest| newest.covered(shard) >= dropped) {
+            return Failure::Dropped;
+        }
+        Failure::Other(format!(
+            "node {} has dropped shard {shard} up to entry {dropped}, and has no checkpoint that covers these entries; run \
+             `plimsoll checkpoint`, or back up another node",
+            self.node
+        ))
     }
 
     fn copy_entries(&mut self, output: &mut BackupOutput, shard: ShardId, end: Index) -> Result<(), Failure> {

@@ -35,6 +35,12 @@ impl CheckpointStore {
         self.sync()
     }
 
+    /// Returns whether the tables in these checkpoints may be those of an engine that a majority has outvoted.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.standing() == TableStanding::Diverged
+    }
+
     /// Fails if the checkpoints must not be copied.
     pub(crate) fn check_standing(&self) -> io::Result<()> {
         let Some((_, name)) = self.mark() else { return Ok(()) };

@@ -9,6 +9,8 @@ mod child;
 mod embedded;
 mod entries;
 mod histories;
+#[path = "../loop_device/mod.rs"]
+mod loop_device;
 mod nodes;
 mod outcomes;
 mod processes;

@@ -12,6 +12,7 @@ use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::loop_device::LoopDevice;
 use crate::support::{KillOnDrop, temp_dir, wait_for, wait_for_some};
 use crate::{NODE, SHARD, cluster};
 
@@ -37,7 +38,12 @@ pub(crate) fn follow(cluster: &Cluster, series: &Path, arguments: &str) -> KillO
     KillOnDrop(command.stderr(File::create(series.with_extension("log")).unwrap()).spawn().unwrap())
 }
 
-fn messages(series: &Path) -> String {
+fn stop(mut follower: KillOnDrop) -> Option<i32> {
+    kill_process(Pid::from_child(&follower), Signal::TERM).unwrap();
+    follower.wait().unwrap().code()
+}
+
+pub(crate) fn messages(series: &Path) -> String {
     fs::read_to_string(series.with_extension("log")).unwrap()
 }
 
@@ -125,7 +131,7 @@ fn time_restores_the_records_that_the_backup_had_seen() {
     for (time, why) in
         [("2001-01-01T00:00:00Z", "before its first moment"), ("2999-01-01T00:00:00Z", "its last moment")]
     {
-        assert!(on(&restored, 2, &format!("restore {} --through {time}", series.display())).contains(why));
+        assert!(on(&restored, 2, &format!("restore {} --dry-run --through {time}", series.display())).contains(why));
     }
 
     assert!(on(&restored, 2, &again).contains("follows another cluster"));
@@ -147,7 +153,8 @@ fn unpack_fixture(into: &Path) -> PathBuf {
 fn series_of_format_4_restores() {
     let scratch = temp_dir();
     let series = unpack_fixture(scratch.path());
-    assert_eq!(plimsoll(0, &format!("backup --verify {}", series.display())).lines().count(), 1);
+    let printed = plimsoll(0, &format!("backup --verify {}", series.display()));
+    assert!(printed.lines().count() == 2 && printed.contains("are sound"), "{printed}");
     assert_eq!(on(&restore(&series, ""), 0, "read"), "1\n2\n3\n4\n5\n6\n");
 }
 
@@ -268,6 +275,7 @@ fn steps_from_two_copies_do_not_pass_for_one_history() {
     run(&fork, &["six"]);
     copy_series(&fork.join("steps"), &series);
     assert!(plimsoll(1, &format!("backup --verify {}", series.display())).contains("from different copies"));
+    assert!(on(&plain("series-forked"), 2, &format!("restore {}", series.display())).contains("mixes two backups"));
 }
 
 #[test]
@@ -291,10 +299,6 @@ fn stop_succeeds_only_with_all_commits() {
     let mut lost = plain("series-stop");
     start(&mut lost);
     let series = lost.directory().join("series");
-    let stop = |mut follower: KillOnDrop| {
-        kill_process(Pid::from_child(&follower), Signal::TERM).unwrap();
-        follower.wait().unwrap().code()
-    };
     let follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "first");
     append(&lost, "last\n");
@@ -335,4 +339,192 @@ fn failed_full_backup_is_counted_until_one_succeeds() {
     wait_for("a failure", || !metrics(&series).contains("_full_failures 0\n"));
     fs::remove_file(obstacle).unwrap();
     wait_for("no failure", || metrics(&series).contains("_full_failures 0\n"));
+}
+
+#[test]
+fn deleted_files_are_followed_by_a_full_backup() {
+    let mut lost = plain("series-deleted");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "kept");
+    for (round, name) in ["full-0000000002", "steps"].into_iter().enumerate() {
+        fs::rename(series.join(name), lost.directory().join(name)).unwrap();
+        wait_for(name, || messages(&series).matches("can restore the moments from").count() > round + 1);
+    }
+    assert_eq!(stop(follower), Some(0), "{}", messages(&series));
+    assert_eq!(on(&restore(&series, ""), 0, "read"), "kept\n");
+}
+
+#[test]
+fn backup_outlasts_a_removal_of_empty_directories() {
+    let mut lost = plain("series-tidied");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "before");
+    wait_for("the removal", || fs::remove_dir(series.join("unfinished")).is_ok());
+    append_followed(&lost, &series, "after");
+}
+
+fn step_path(series: &Path, number: usize) -> PathBuf {
+    series.join(format!("steps/000000/{number:010}"))
+}
+
+/// Sets keys in the summary of a step.
+fn edit_step(series: &Path, number: usize, values: &[(&str, String)]) {
+    let bytes = fs::read(step_path(series, number)).unwrap();
+    let (rest, end) = bytes.split_at(bytes.len() - 8);
+    let (pieces, text) = rest.split_at(rest.len() - u32::from_le_bytes(*end.first_chunk().unwrap()) as usize);
+    let mut text = str::from_utf8(text).unwrap().to_owned();
+    for (key, value) in values {
+        text = text.replace(&format!("\n{key} ="), &format!("\n{key} = {value} #"));
+    }
+    let end = [text.len() as u32, crc32c::crc32c(text.as_bytes())].map(u32::to_le_bytes);
+    fs::write(step_path(series, number), [pieces, text.as_bytes(), end.as_flattened()].concat()).unwrap();
+}
+
+#[test]
+fn time_restores_only_if_the_clock_has_shown_it_once() {
+    let new = plain("series-clock");
+    let series = unpack_fixture(new.directory());
+    for (seconds, asked, code, expected) in [
+        ([20, 21, 52, 53, 24, 25, 26, 27], 25, 0, "seen at 1970-01-01T00:00:25"),
+        ([20, 21, 22, 23, 24, 5, 6, 27], 22, 0, "seen at 1970-01-01T00:00:22"),
+        ([20, 21, 22, 23, 24, 5, 6, 27], 25, 2, "clock has jumped"),
+        ([20, 21, 22, 23, 21, 22, 23, 24], 22, 2, "that time twice"),
+    ] {
+        for at in 0..seconds.len() {
+            let [previous, time] = [at.saturating_sub(1), at].map(|at| format!("{}000", seconds[at]));
+            edit_step(&series, at + 2, &[("previous_ms", previous), ("time_ms", time)]);
+        }
+        let command = format!("restore {} --dry-run --through 1970-01-01T00:00:{asked}.5Z", series.display());
+        let printed = on(&new, code, &command);
+        assert!(printed.contains(expected), "{printed}");
+    }
+}
+
+#[test]
+fn copy_with_two_series_is_refused() {
+    for (key, value) in [("cluster", "'other'"), ("founding", "'other'"), ("last", "[99, 1]")] {
+        let new = plain("series-mixed");
+        let series = unpack_fixture(new.directory());
+        edit_step(&series, 2, &[(key, value.to_owned())]);
+        fs::remove_file(step_path(&series, 3)).unwrap();
+        assert!(on(&new, 2, &format!("restore {}", series.display())).contains("numbers above 2"));
+        assert!(plimsoll(2, &format!("read --from 7 --backup {}", series.display())).contains("mixes two backups"));
+    }
+}
+
+#[test]
+fn older_full_backup_stands_in_for_a_damaged_one() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    let ranges = backup::moments(&series, true).unwrap().ranges;
+    let file = File::options().write(true).open(series.join("full-0000000008/shard-00000")).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &[0xff; 8], 32).unwrap();
+    assert_eq!(backup::moments(&series, true).unwrap().ranges, ranges);
+    assert_eq!(plimsoll(0, &format!("read --from 7 --backup {}", series.display())), "6\n");
+    let last = Moment::Time(*ranges[0].times.as_ref().unwrap().end());
+    assert_eq!(on(&restore(&series, &format!("--through {last}")), 0, "read"), "1\n2\n3\n4\n5\n6\n");
+}
+
+#[test]
+fn read_names_a_partial_first_full_backup() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    fs::write(series.join("full-0000000002/shard-00000"), "").unwrap();
+    assert!(plimsoll(2, &format!("read --backup {}", series.display())).contains("full-0000000002"));
+    assert_eq!(plimsoll(0, &format!("read --from 7 --backup {}", series.display())), "6\n");
+}
+
+#[test]
+fn restore_that_ends_at_a_gap_or_at_damage_fails() {
+    for (key, why) in [("unbroken_from", "has missed entries"), ("crc", "partial or damaged")] {
+        let new = plain("series-short");
+        let series = unpack_fixture(new.directory());
+        edit_step(&series, 9, &[(key, "9".to_owned())]);
+        for option in ["--dry-run", ""] {
+            assert!(on(&new, 1, &format!("restore {} {option}", series.display())).contains(why));
+        }
+    }
+}
+
+#[test]
+fn unprepared_node_gets_a_dry_run_and_no_restore() {
+    let mut old = plain("series-unprepared");
+    start(&mut old);
+    let series = old.directory().join("series");
+    let _follower = follow(&old, &series, "");
+    let command =
+        format!("restore {} --through {}", series.display(), Moment::Time(append_followed(&old, &series, "1")));
+    let printed = on(&old, 0, &format!("{command} --dry-run"));
+    assert!(["has the id", "another name", "belongs to a node"].iter().all(|it| printed.contains(it)), "{printed}");
+    let printed = on(&restore(&series, ""), 2, &command);
+    assert!(printed.contains("needs an empty data_dir") && !printed.contains("has the id"), "{printed}");
+}
+
+#[test]
+fn window_refuses_an_ambiguous_unit() {
+    assert!(plimsoll(2, "backup unused --follow --window 1m --config missing").contains("minutes or months"));
+}
+
+fn on_device(name: &str, device: &LoopDevice) -> Cluster {
+    let mut cluster = plain(name);
+    cluster.reconfigure(NODE, |config| config.log.device.0 = vec![device.path().to_owned()]).unwrap();
+    cluster.reconfigure(NODE, |config| config.log.capacity_mib = None).unwrap();
+    cluster
+}
+
+#[test]
+fn full_backups_go_by_the_size_of_the_device() {
+    let Some(device) = LoopDevice::attach(38, 512) else { return };
+    let mut lost = on_device("series-device", &device);
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "first");
+    append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(100));
+    wait_for("a second full backup", || messages(&series).matches("is complete").count() > 1);
+}
+
+#[test]
+fn device_is_overwritten_only_by_a_backup_that_fits() {
+    let Some(device) = LoopDevice::attach(30, 512) else { return };
+    start(&mut on_device("series-former", &device));
+    let before = fs::read(device.path()).unwrap();
+    let mut lost = plain("series-large");
+    lost.reconfigure(NODE, |config| config.log.capacity_mib = Some(64)).unwrap();
+    start(&mut lost);
+    let [tight, large] = ["tight", "large"].map(|name| {
+        append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(140));
+        on(&lost, 0, &format!("backup {}/{name}", lost.directory().display()));
+        format!("restore --format {}/{name}", lost.directory().display())
+    });
+    let mut new = on_device("series-small", &device);
+    assert!(on(&new, 1, &format!("{large} --dry-run")).contains("this node has 24 MiB"));
+    assert!(on(&new, 2, &large).contains("does not fit"));
+    assert!(fs::read(device.path()).unwrap() == before);
+    assert!(on(&new, 0, &tight).contains("this node has 24 MiB"));
+    start(&mut new);
+    assert_eq!(on(&new, 0, "read").lines().count(), 140);
+}
+
+#[test]
+fn full_backup_comes_from_members_that_the_file_lacks() {
+    let shape = ClusterOptions { nodes: 3, segment_mib: 8, capacity_mib: 24, chunks: 8, ..ClusterOptions::default() };
+    let mut lost = cluster("series-members", &ClusterOptions { tune: relax_timeouts, ..shape });
+    start(&mut lost);
+    append(&lost, "kept\n");
+    wait_for("node 1", || {
+        command("read --node 1 --config").arg(lost.config_path(NODE)).output().unwrap().status.success()
+    });
+    lost.reconfigure(NODE, |config| config.members.truncate(1)).unwrap();
+    lost.reconfigure(NODE, |config| config.dpdk.peers.truncate(1)).unwrap();
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    lost.kill(NODE).unwrap();
+    fs::remove_dir_all(series.join("full-0000000002")).unwrap();
+    await_moments(&series, |list| !list.ranges.is_empty());
 }

@@ -7,12 +7,14 @@
 //! The steps go on while a full backup is written. The first step that has passed all its entries *adopts* it. Every
 //! step names the last adopted full backup, so the files for a moment are the same in every copy of the series.
 
+mod outline;
 mod step;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub(crate) use self::outline::SeriesOutline;
 pub(crate) use self::step::{PART_BYTES, StepFile, StepSummary, StepWriter};
 use super::files::{file_error, lock_directory, sync};
 use super::{Backup, CHECKPOINT, shard_path, verify};
@@ -145,11 +147,24 @@ impl BackupSeries {
         Ok(backup)
     }
 
+    /// Checks that a full backup and its steps up to `last` still exist. Opens no step.
+    pub(crate) fn check_present(&self, full: u64, last: u64) -> Result<(), String> {
+        self.check_lengths(full)?;
+        let mut next = full;
+        for group in full / STEPS_PER_DIRECTORY..=last / STEPS_PER_DIRECTORY {
+            for number in numbers(&self.group_path(group), "")? {
+                next += u64::from(number == next);
+            }
+        }
+        if next > last { Ok(()) } else { Err(format!("{} is missing", self.step_path(next).display())) }
+    }
+
     /// Gives a durable file or directory its final name.
     pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
         let parent = to.parent().expect("the path is in the series");
         if !parent.exists() {
-            fs::create_dir(parent).map_err(|error| file_error(parent, &error))?;
+            fs::create_dir_all(parent).map_err(|error| file_error(parent, &error))?;
+            sync(&self.0)?;
             sync(&self.steps())?;
         }
         fs::rename(from, to).map_err(|error| file_error(to, &error))?;

@@ -46,6 +46,11 @@ pub(crate) struct StepSummary {
     /// The last full backup that was adopted since that gap, and whether it follows no sound full backup.
     pub(crate) full: Option<u64>,
     pub(crate) is_first_full: bool,
+    /// Identifies the last divergence or resync of the node's engine.
+    pub(crate) table_event: Option<String>,
+    /// The full backups up to this number began before such an event, so their checkpoints may be wrong.
+    #[serde(default)]
+    pub(crate) doubted_through: u64,
     /// The first shard that the node's file reserves for Kafka.
     pub(crate) first_reserved: u32,
     /// The last index of each shard.
@@ -162,6 +167,8 @@ fn read_summary(file: &File, number: u64) -> io::Result<(u64, StepSummary)> {
 
 impl StepWriter {
     pub(crate) fn create(series: &BackupSeries) -> Result<StepWriter, String> {
+        // A clean-up may have removed the empty directory. Opening the file reports a failure.
+        let _ = fs::create_dir(series.unfinished());
         let path = series.unfinished().join("step");
         let file = open_private(&path).and_then(|file| file.set_len(0).map(|()| file));
         let file = file.map_err(|error| file_error(&path, &error))?;

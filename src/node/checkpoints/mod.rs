@@ -30,6 +30,7 @@ use self::fetch::{FetchError, Fetcher};
 use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
+use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, MANIFEST};
@@ -38,6 +39,7 @@ use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
 use crate::logging::{Level, log, log_info};
 use crate::os::affinity::avoid_cores;
+use crate::os::random::random_u64;
 use crate::types::{Index, NodeId, ShardId};
 use crate::watermark::hints::OrderedFetch;
 use crate::watermark::need::CheckpointNeed;
@@ -299,7 +301,11 @@ impl Keeper {
         own.resize(self.config.shards as usize, Index::ZERO);
         let begun = Instant::now();
         let mut while_ordered = |time| pause(time) && self.table.hints.ordered_fetch() == order;
-        let result = match fetcher.replace_from(source, &CheckpointNeed::replacing(own), &mut while_ordered) {
+        let mut fetched = fetcher.replace_from(source, &CheckpointNeed::replacing(own), &mut while_ordered);
+        if matches!(fetched, Ok(Some(_))) {
+            fetched = BackupNote::RESYNC.write(&self.config, random_u64()).and(fetched);
+        }
+        let result = match fetched {
             Ok(fetched) => fetched.map(|it| log_fetched(&it, source, begun.elapsed())).ok_or(ResyncProblem::TooOld),
             Err(error) => {
                 self.report_problem(&format!("cannot fetch the checkpoint of node {source} for a resync: {error}"));

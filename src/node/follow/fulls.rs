@@ -16,6 +16,7 @@ use crate::client::{Client, ClientOptions};
 use crate::config::Config;
 use crate::logging::{Level, log, log_info};
 use crate::node::checkpoints::fetch_newest;
+use crate::node::store::notes::BackupNote;
 use crate::types::{FoundingId, KeepRule, NodeId};
 
 /// The deadline of each request. A node that is behind may need some time.
@@ -23,10 +24,14 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 const AUDIT_PERIOD: Duration = Duration::from_hours(24);
 
+/// The pause after a look for missing files is this many times as long as that look.
+const LOOK_PAUSE_FACTOR: u32 = 100;
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// A restore keeps the place of each piece in memory.
 const PIECES_MAX: u64 = 1 << 20;
 
-/// The assumed length of a log that fills its device.
+/// The assumed length of a log that fills its device, if its node has left no note.
 const DEVICE_BYTES: u64 = 64 << 30;
 
 /// The pause after a failure begins at a second, and doubles at most this often: without any moment, and with moments.
@@ -58,6 +63,8 @@ pub(super) struct FullBackups {
     auditing: Option<(u64, JoinHandle<Result<(), String>>)>,
     audit_at: Instant,
     damaged: Option<u64>,
+    /// The time of the next look for missing files.
+    look_at: Instant,
 }
 
 impl FullBackups {
@@ -85,6 +92,7 @@ impl FullBackups {
             auditing: None,
             audit_at: Instant::now(),
             damaged: None,
+            look_at: Instant::now(),
         }
     }
 
@@ -126,8 +134,10 @@ impl FullBackups {
             && let Ok(Err(what)) = thread.join()
             && last.full == Some(full)
         {
-            log(Level::Error, format_args!("the newest moments are lost, so a full backup follows: {what}"));
-            self.damaged = Some(full);
+            self.give_up(full, &what);
+        }
+        if Instant::now() >= self.look_at {
+            self.look_for_files(last);
         }
         if let Some(full) = last.full.filter(|_| self.auditing.is_none() && Instant::now() >= self.audit_at) {
             let series = self.target.series.clone();
@@ -138,9 +148,38 @@ impl FullBackups {
         }
     }
 
+    /// Checks that the files that the last step needs still exist. A missing file makes a full backup due.
+    pub(super) fn look_for_files(&mut self, last: &StepSummary) {
+        let began = Instant::now();
+        if let Some(full) = last.full.filter(|_| self.is_sound(last))
+            && let Err(what) = self.target.series.check_present(full, last.number)
+        {
+            self.give_up(full, &what);
+        }
+        self.look_at = Instant::now() + (began.elapsed() * LOOK_PAUSE_FACTOR).min(LOOK_PAUSE_MAX);
+    }
+
+    fn give_up(&mut self, full: u64, what: &str) {
+        log(Level::Error, format_args!("the newest moments are lost, so a full backup follows: {what}"));
+        self.damaged = Some(full);
+    }
+
+    /// Lets the next step doubt all earlier checkpoints, if the node's engine has diverged or got a resync.
+    pub(super) fn review_tables(&self, next: &mut StepSummary) {
+        let event = if CheckpointStore::new(self.config.checkpoints()).has_diverged() {
+            Some("diverged".to_owned())
+        } else {
+            BackupNote::RESYNC.read(&self.config).map(|id| format!("resync {id}"))
+        };
+        if event.is_some() && event != next.table_event {
+            next.doubted_through = next.number;
+        }
+        next.table_event = event;
+    }
+
     /// Returns whether a step can be restored, as far as is known.
     pub(super) fn is_sound(&self, step: &StepSummary) -> bool {
-        step.full.is_some() && step.full != self.damaged
+        step.full > Some(step.doubted_through) && step.full != self.damaged
     }
 
     fn fail(&mut self, what: &str) {
@@ -163,7 +202,7 @@ impl FullBackups {
     }
 
     /// Notes a new step, and begins a full backup after it if one is due.
-    pub(super) fn on_step(&mut self, step: &StepSummary, len_bytes: u64) {
+    pub(super) fn on_step(&mut self, step: &StepSummary, len_bytes: u64, cluster: ClientOptions) {
         self.steps_bytes += len_bytes;
         self.pieces += step.pieces;
         if let Some((_, backup)) = self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it) {
@@ -178,7 +217,7 @@ impl FullBackups {
             let config = Arc::clone(&self.config);
             let target = Arc::clone(&self.target);
             let after = step.clone();
-            match crate::os::thread::spawn("backup-full", move || write_full(&config, &target, &after)) {
+            match crate::os::thread::spawn("backup-full", move || write_full(&config, cluster, &target, &after)) {
                 Ok(thread) => self.writing = Some((step.number + 1, thread)),
                 Err(error) => self.fail(&error.to_string()),
             }
@@ -192,7 +231,10 @@ impl FullBackups {
             return false;
         }
         let log = &self.config.log;
-        let log_bytes = log.segments_max().map_or(DEVICE_BYTES, |segments| segments * log.segment_bytes());
+        let log_bytes = match log.segments_max() {
+            Some(segments) => segments * log.segment_bytes(),
+            None => BackupNote::CAPACITY.read(&self.config).map_or(DEVICE_BYTES, |mib| mib << 20),
+        };
         let is_long = self.steps_bytes >= self.adopted_bytes.max(log_bytes / 4)
             && (!self.config.engine.streams
                 || self.steps_bytes >= log_bytes
@@ -207,13 +249,18 @@ impl FullBackups {
 }
 
 /// Writes the full backup after a step, from the own node if that can serve.
-fn write_full(config: &Config, target: &LockedSeries, after: &StepSummary) -> Result<Backup, String> {
+fn write_full(
+    config: &Config,
+    cluster: ClientOptions,
+    target: &LockedSeries,
+    after: &StepSummary,
+) -> Result<Backup, String> {
     let series = &target.series;
     let [directory, fetched] = ["full", "checkpoints"].map(|name| series.unfinished().join(name));
     let _ = fs::remove_dir_all(&directory);
     let founding = after.founding.as_ref().and_then(|text| FoundingId::new(u64::from_str_radix(text, 16).ok()?));
     let source = BackupSource {
-        cluster: ClientOptions { deadline: DEADLINE, founding, ..config.client_options() },
+        cluster: ClientOptions { deadline: DEADLINE, founding, ..cluster },
         node: config.node_id(),
         streams: config.engine.streams,
         checkpoints: config.engine.streams.then(|| CheckpointStore::new(config.checkpoints())),

@@ -81,6 +81,9 @@ pub fn follow(
     crate::os::affinity::avoid_cores(&config.cpu.cores);
     let mut follower = BackupFollower::open(config, options, directory)?;
     let _server = options.metrics.map(|address| serve(address, &follower.figures)).transpose()?;
+    if let Some(window) = options.window.map(humantime::format_duration) {
+        log_info(format_args!("the backup deletes the moments that are older than {window}"));
+    }
     while !must_stop() {
         let began = Instant::now();
         let has_more = match follower.step() {
@@ -173,7 +176,9 @@ impl BackupFollower {
             next.unbroken_from = next.number;
             next.full = None;
         }
+        self.fulls.review_tables(&mut next);
         let is_due = self.is_broken
+            || next.table_event != self.last.table_event
             || self.fulls.wants_step(&self.last)
             || ends.doubt.is_none() && next.time_ms.abs_diff(self.last.time_ms) >= LONG_PERIOD.as_millis() as u64;
         if is_due || ends.are_after(&next.last) {
@@ -216,6 +221,7 @@ impl BackupFollower {
                 return Err(format!("it has not caught up within {CATCH_UP:?}").into());
             }
         }
+        self.fulls.look_for_files(&self.last);
         if self.fulls.is_sound(&self.last) { Ok(()) } else { Err("its full backup is not complete".to_owned().into()) }
     }
 
@@ -232,8 +238,12 @@ impl BackupFollower {
             if self.fulls.is_sound(&next) && !self.fulls.is_sound(&self.last) {
                 log_info(format_args!("the backup can restore the moments from {} on", Moment::Time(next.time())));
             }
+            if next.doubted_through == next.number && next.full.is_some() {
+                let why = "the node's engine has diverged or got a resync";
+                log(Level::Warning, format_args!("the backup's tables may be wrong, so a full backup follows: {why}"));
+            }
             self.is_broken = false;
-            self.fulls.on_step(&next, len_bytes);
+            self.fulls.on_step(&next, len_bytes, self.copier.current_options());
             self.last = next;
         }
         result

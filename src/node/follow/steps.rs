@@ -100,6 +100,12 @@ impl StepCopier {
         Ok(self.client.insert(client.map_err(|error| error.to_string())?))
     }
 
+    /// Returns the options for another client, with the members that have joined since the start.
+    pub(super) fn current_options(&self) -> ClientOptions {
+        let members = self.client.as_ref().map_or(&self.options.members[..], Client::known_members).to_vec();
+        ClientOptions { members, ..self.options.clone() }
+    }
+
     /// Asks one node after another, until one has an answer.
     fn ask_any<T>(
         &mut self,

@@ -34,10 +34,7 @@ impl RestoredDirectory {
     pub(super) fn begin(config: &Config) -> Result<RestoredDirectory, StartError> {
         let path = config.data_dir.clone();
         let marker = path.join(RESTORING);
-        check_unowned(config)?;
-        if !marker.exists() && !marker.with_extension("new").exists() {
-            identity::check_new(config)?;
-        }
+        check_vacant(config)?;
         identity::create(config)?;
         let lock = identity::lock(&path)?;
         // Another restore may have finished meanwhile.
@@ -94,11 +91,28 @@ impl RestoredDirectory {
     }
 }
 
+/// Checks that the data directory is missing, empty, or left by a restore that did not finish. Changes nothing.
+pub(super) fn check_vacant(config: &Config) -> Result<(), StartError> {
+    check_unowned(config)?;
+    let marker = config.data_dir.join(RESTORING);
+    if marker.exists() || marker.with_extension("new").exists() { Ok(()) } else { identity::check_new(config) }
+}
+
+/// Words an error for a restore. The usual text is for a node that starts.
+pub(super) fn describe_refusal(error: StartError) -> String {
+    match error {
+        StartError::DataDirMismatch { path, reason } => {
+            format!("a restore needs an empty data_dir, and cannot use {}: {reason}", path.display())
+        }
+        error => error.to_string(),
+    }
+}
+
 fn check_unowned(config: &Config) -> Result<(), StartError> {
     if identity::inspect(config)?.store.is_none() {
         return Ok(());
     }
-    let reason = "it belongs to a node; restore into an empty directory".to_owned();
+    let reason = "it belongs to a node; stop that node, and move its files away".to_owned();
     Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason })
 }
 

@@ -8,10 +8,11 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT};
+use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_vacant, describe_refusal};
 use self::log_writer::write_log;
 use super::Node;
-use super::store::devices::ClaimedDevices;
+use super::store::closing;
+use super::store::devices::{ClaimedDevices, LogDevices};
 use crate::backup::series::BackupSeries;
 use crate::backup::{Backup, BackupError, BackupImage, Moment};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
@@ -35,6 +36,9 @@ impl Node {
     /// restore accepts it.
     pub fn restore(directory: &Path, config: &Config, may_format: bool) -> Result<Backup, String> {
         let plan = RestorePlan::begin(directory, None, config).map_err(|error| error.to_string())?;
+        if plan.image.falls_short {
+            return Err(format!("{}; restore another copy, or choose a moment", plan.image.omissions.join("; ")));
+        }
         plan.image
             .omissions
             .iter()
@@ -61,6 +65,8 @@ pub struct RestorePlan {
     pub image: BackupImage,
     /// A `log.capacity_mib` that is enough. A smaller one may do if the backup has released entries.
     pub enough_mib: u64,
+    /// Sentences on the preparations that the node still lacks for a restore.
+    pub obstacles: Vec<String>,
     config: Config,
 }
 
@@ -70,41 +76,59 @@ impl RestorePlan {
     /// # Errors
     /// If the configuration does not suit the backup, or the backup lacks the moment or is damaged.
     pub fn new(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
-        RestorePlan::find(directory, through, config, || ())
+        config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
+        let manifest = first_manifest(directory)?;
+        // An operator looks for the right moment before renaming the cluster.
+        if through.is_none() {
+            manifest.iter().try_for_each(|backup| check_name(backup, config)).map_err(BackupError::Unsuitable)?;
+        }
+        RestorePlan::find(directory, through, config, manifest)
     }
 
-    /// Like [`RestorePlan::new`], for a restore that is to follow. If the backup is damaged, no node starts on the
-    /// empty data directory until a restore succeeds.
+    /// Like [`RestorePlan::new`], for a restore that is to follow. No node starts on the empty data directory until a
+    /// restore succeeds, unless `directory` holds no backup and no moment is asked for.
     ///
     /// # Errors
-    /// Like [`RestorePlan::new`].
+    /// Like [`RestorePlan::new`], and if the data directory is not empty.
     pub fn begin(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
-        RestorePlan::find(directory, through, config, || drop(RestoredDirectory::begin(config)))
+        config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
+        let manifest = first_manifest(directory);
+        let marked = (manifest.is_ok() || through.is_some()).then(|| RestoredDirectory::begin(config).map(drop));
+        let manifest = manifest?;
+        manifest.iter().try_for_each(|backup| check_name(backup, config)).map_err(BackupError::Unsuitable)?;
+        marked.transpose().map_err(describe_refusal).map_err(BackupError::Unsuitable)?;
+        RestorePlan::find(directory, through, config, manifest)
     }
 
     fn find(
         directory: &Path,
         through: Option<Moment>,
         config: &Config,
-        on_damage: impl FnOnce(),
+        manifest: Option<Backup>,
     ) -> Result<RestorePlan, BackupError> {
-        config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
         // A wrong configuration need not wait until every byte is read.
-        let manifest = match BackupSeries::find(directory) {
-            Some(series) => series.fulls()?.into_iter().find_map(|full| Backup::load(&series.full_path(full)).ok()),
-            None => Some(Backup::load(directory)?),
-        };
         manifest.map_or(Ok(()), |backup| check_config(&backup, config)).map_err(BackupError::Unsuitable)?;
         let image = BackupImage::open(directory, through).map_err(|error| match error {
-            BackupError::Files(what) => {
-                on_damage();
-                BackupError::Files(format!("{what}; restore another copy, or another backup"))
-            }
+            BackupError::Files(what) => BackupError::Files(format!("{what}; restore another copy, or another backup")),
             error => error,
         })?;
         let checked = check_config(&image.backup, config).and_then(|()| check_kafka_shards(&image, config));
         checked.map_err(BackupError::Unsuitable)?;
-        Ok(RestorePlan { enough_mib: capacity_mib(&image.backup, config), image, config: config.clone() })
+        let checks = [check_name(&image.backup, config), check_vacant(config).map_err(describe_refusal)];
+        let obstacles = checks.into_iter().filter_map(Result::err).collect();
+        Ok(RestorePlan { enough_mib: capacity_mib(&image.backup, config), image, obstacles, config: config.clone() })
+    }
+
+    /// Returns the capacity of the node's smallest log after a restore, in MiB.
+    ///
+    /// # Errors
+    /// [`BackupError::Files`] if a block device cannot be read. [`BackupError::Unsuitable`] if it is too small for the
+    /// configuration.
+    pub fn capacity_mib(&self) -> Result<u64, BackupError> {
+        let devices = ClaimedDevices::peek(&self.config).map_err(|error| error.to_string())?;
+        let mut lanes = (0..self.config.lanes).map(|lane| devices.formatted_mib(&self.config, LaneId(lane)));
+        let least = lanes.try_fold(u64::MAX, |least, mib| mib.map(|mib| mib.min(least)));
+        least.map_err(|error| BackupError::Unsuitable(error.to_string()))
     }
 
     /// Makes the node's data directory, like [`Node::restore`].
@@ -113,13 +137,20 @@ impl RestorePlan {
     /// If the data directory is not empty, the log has no room, or a file cannot be read or written.
     pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
         let RestorePlan { image, config, .. } = self;
-        let restored = RestoredDirectory::begin(config).map_err(|error| error.to_string())?;
+        check_name(&image.backup, config).map_err(BackupError::Unsuitable)?;
+        let restored = RestoredDirectory::begin(config).map_err(describe_refusal)?;
         let last = fill(image, config, restored.store, may_format).inspect_err(|_| {
             // The next restore tries again, and reports a failure.
             let _ = restored.clear(Some(config.cluster_id()));
         })?;
         Ok(restored.finish(config, image.digest, image.backup.checksum(), last).map_err(|error| error.to_string())?)
     }
+}
+
+/// Returns the manifest of a single backup, or the first readable manifest of a series.
+fn first_manifest(directory: &Path) -> Result<Option<Backup>, String> {
+    let Some(series) = BackupSeries::find(directory) else { return Backup::load(directory).map(Some) };
+    Ok(series.fulls()?.into_iter().find_map(|full| Backup::load(&series.full_path(full)).ok()))
 }
 
 /// The room that even an empty shard takes for its votes, its members and its first entries.
@@ -181,26 +212,57 @@ fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, 
     Ok(derive_purpose(shard, image.backup.shard.len() as u32, writer != WriterState::Plain, last.as_deref()))
 }
 
-/// Writes the logs and the checkpoint.
+/// Writes the checkpoint and the logs. Overwrites no device before it knows that both fit.
 /// Returns the last entry of shard 0.
 fn fill(image: &BackupImage, config: &Config, store: StoreId, may_format: bool) -> Result<Index, String> {
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
+    for lane in (0..config.lanes).map(LaneId) {
+        let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
+        if may_format && !claims.are_blank() && mib < capacity_mib(&image.backup, config) {
+            rehearse_lane(image, config, lane, mib).map_err(|what| format!("no device was changed, because {what}"))?;
+        }
+    }
+    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     let mut last = Index::ZERO;
     for lane in (0..config.lanes).map(LaneId) {
-        let written = write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard)));
-        let written = written.map_err(|failure| match failure {
-            RestoreFailure::Full { .. } => {
-                format!("{} to {}", String::from(failure), capacity_mib(&image.backup, config))
-            }
-            RestoreFailure::Other(what) => what,
-        })?;
-        last = written.unwrap_or(last);
+        last = write_lane(image, config, lane, &devices)?.unwrap_or(last);
     }
     super::store::charters::write_restored(config, &image.charters())
         .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
-    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
     Ok(last)
+}
+
+fn write_lane(
+    image: &BackupImage,
+    config: &Config,
+    lane: LaneId,
+    devices: &LogDevices,
+) -> Result<Option<Index>, String> {
+    write_log(config, lane, devices, |shard| Ok(open_shard(image, shard))).map_err(|failure| match failure {
+        RestoreFailure::Full { .. } => {
+            format!("{} to {}, on a disk with that room", String::from(failure), capacity_mib(&image.backup, config))
+        }
+        RestoreFailure::Other(what) => what,
+    })
+}
+
+/// Writes a lane's log to files, and deletes them. Only that shows whether a log can drop enough released entries.
+fn rehearse_lane(image: &BackupImage, config: &Config, lane: LaneId, mib: u64) -> Result<(), String> {
+    let directory = &config.data_dir;
+    if rustix::fs::statvfs(directory).is_ok_and(|found| (found.f_bavail * found.f_frsize) >> 20 <= mib) {
+        return Err(format!(
+            "the backup may not fit a log of {mib} MiB, and {} has no room to try that; use a larger or a blank device",
+            directory.display()
+        ));
+    }
+    let mut in_files = config.clone();
+    in_files.log.device.0.clear();
+    in_files.log.capacity_mib = Some(mib);
+    write_lane(image, &in_files, lane, &LogDevices::default())?;
+    let deleted = fs::remove_dir_all(in_files.log_directory(lane));
+    let deleted = deleted.and_then(|()| fs::remove_file(closing::file(directory, lane)));
+    deleted.map_err(|error| format!("a trial log in {} cannot be deleted: {error}", directory.display()))
 }
 
 /// Opens a shard of the backup, or a further shard.
@@ -210,7 +272,7 @@ fn open_shard(image: &BackupImage, shard: ShardId) -> ShardCopy<impl Iterator<It
     ShardCopy { before, state: state.to_vec(), pieces: held.into_iter().flat_map(|shard| image.pieces(shard)) }
 }
 
-fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
+fn check_name(backup: &Backup, config: &Config) -> Result<(), String> {
     if backup.cluster == format!("{:016x}", config.cluster_id().0) {
         return Err(format!(
             "the backup is of the cluster {:?}; give the new cluster another name, so that nodes and clients of the two never \
@@ -218,6 +280,10 @@ fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
             config.cluster
         ));
     }
+    Ok(())
+}
+
+fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
     let shards = backup.shard.len();
     if shards > config.shards as usize {
         return Err(format!(

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::identity::{self, DataDirState};
+use super::notes::BackupNote;
 use crate::config::Config;
 use crate::disk::DiskLocation;
 use crate::disk::device::{BlockDevice, ClaimedDevice, DeviceContents, LogOwner};
@@ -33,7 +34,7 @@ enum DeviceAction {
 /// The devices of a configuration, locked and inspected but unchanged. Empty if the logs are files.
 pub(crate) struct ClaimedDevices(Vec<(ClaimedDevice, DeviceAction)>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LogDevices(Vec<Arc<BlockDevice>>);
 
 impl ClaimedDevices {
@@ -87,6 +88,26 @@ impl ClaimedDevices {
         Ok(ClaimedDevices(claims))
     }
 
+    /// Looks at devices that may be in use, for [`ClaimedDevices::formatted_mib`] only.
+    pub(crate) fn peek(config: &Config) -> Result<ClaimedDevices, DiskError> {
+        let devices = config.log.device.0.iter().map(|path| Ok((ClaimedDevice::peek(path)?, DeviceAction::Open)));
+        devices.collect::<Result<_, DiskError>>().map(ClaimedDevices)
+    }
+
+    pub(crate) fn are_blank(&self) -> bool {
+        self.0.iter().all(|(claim, _)| *claim.contents() == DeviceContents::Empty)
+    }
+
+    /// Returns the capacity that a lane's log has once the devices are formatted.
+    pub(crate) fn formatted_mib(&self, config: &Config, lane: LaneId) -> Result<u64, StartError> {
+        let log = &config.log;
+        let at = if self.0.len() == 1 { 0 } else { usize::from(lane.0) };
+        let Some((claim, _)) = self.0.get(at) else { return Ok(log.segments_max().unwrap_or(0) * log.segment_mib) };
+        let room = claim.segments_per_lane(owner(config, at, StoreId(0)), log.segment_bytes());
+        let room = room.map_err(|error| StartError::Device { error })?;
+        Ok(log.segments_on(&log.device.0[at], room).map_err(StartError::Config)? * log.segment_mib)
+    }
+
     /// Opens or formats the devices for the data directory with the id `store`.
     pub(crate) fn open(self, config: &Config, store: StoreId) -> Result<LogDevices, StartError> {
         let mut devices = Vec::new();
@@ -99,6 +120,10 @@ impl ClaimedDevices {
                 }
             };
             devices.push(Arc::new(device.map_err(|error| StartError::Device { error })?));
+        }
+        if let Some(segments) = devices.iter().map(|device| device.superblock().segments).min() {
+            // A full filesystem must not keep the node from starting.
+            let _ = BackupNote::CAPACITY.write(config, segments * config.log.segment_mib);
         }
         Ok(LogDevices(devices))
     }

@@ -466,7 +466,7 @@ fn check_empty(path: &Path) -> Result<(), StartError> {
     if path.join(RESTORING).exists() {
         let reason =
             "it is not empty: a restore has not finished there, or an import; run `plimsoll restore` again, or \
-                      `plimsoll import`"
+                      `plimsoll import`, or empty the directory to begin without that data"
                 .to_owned();
         return Err(StartError::DataDirMismatch { path: path.to_owned(), reason });
     }

@@ -9,6 +9,7 @@ pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod identity;
 pub(crate) mod journal;
+pub(crate) mod notes;
 pub(super) mod scrubber;
 pub mod verify;
 pub(super) mod way_back;

@@ -234,7 +234,6 @@ fn import_refuses_a_backup_whose_checkpoint_lacks_transactions() {
     let backup = back_up("late");
     assert_eq!(Backup::load(backup.as_ref()).unwrap().format, 1);
     assert_printed(&run(&new, NODE, &["import", &backup]), 2, &["has transactions after its checkpoint"]);
-    assert_printed(&run(&new, NODE, &["restore", &backup]), 2, &["engine.bundles = false", "`plimsoll import`"]);
 
     let checkpoint = format!("{backup}/checkpoint");
     let tables = fs::read(format!("{checkpoint}/digest")).unwrap();
@@ -245,6 +244,7 @@ fn import_refuses_a_backup_whose_checkpoint_lacks_transactions() {
     assert_printed(&run(&new, NODE, &["import", &checkpoint]), 2, &["give the new cluster another name"]);
     assert!(!new.config(NODE).data_dir.exists());
     new.reconfigure(NODE, |config| config.cluster += "-new").unwrap();
+    assert_printed(&run(&new, NODE, &["restore", &backup]), 2, &["engine.bundles = false", "`plimsoll import`"]);
     assert_printed(&run(&new, NODE, &["import", &checkpoint]), 0, &[]);
     assert_equal_tables(&members(&new), 3);
 }

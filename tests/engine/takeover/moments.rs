@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
 use super::{LONG_BYTES, small};
-use crate::series::{await_moments, command, copy_series, follow, plimsoll};
+use crate::series::{await_moments, command, copy_series, follow, messages, plimsoll};
 use crate::support::{KillOnDrop, temp_dir, wait_for};
 use crate::*;
 
@@ -152,7 +152,8 @@ fn single_backup_restores_a_stamp_before_its_checkpoint() {
     let new = with_streams("refused", small(1, 2));
     let command = format!("restore {} --config {} --through 99/5", single.display(), new.config_path(NODE).display());
     assert!(plimsoll(2, &command).contains("it has the stamps from 0/0 to"));
-    assert!(!new.config(NODE).data_dir.exists());
+    assert!(new.config(NODE).data_dir.join("restoring").exists());
+    assert!(plimsoll(2, &format!("node --config {}", new.config_path(NODE).display())).contains("has not finished"));
 }
 
 /// Gives an early backup the second stream of a later backup, as release 0.1.2 could when the lead moved meanwhile.
@@ -246,4 +247,59 @@ fn series_keeps_the_records_that_a_topic_of_streams_can_serve() {
     await_moments(&series, |list| !list.ranges.is_empty());
     let restored = BackupImage::open(&series, None).unwrap().backup;
     assert!(restored.checkpoint && restored.shard[0].first == 1, "{restored:?}");
+}
+
+#[test]
+fn stamp_outlasts_the_full_backup_that_it_belongs_to() {
+    let lost = with_streams("idle", small(1, 2));
+    let members = start_all(&lost);
+    let series = lost.directory().join("series");
+    let mut history = Vec::new();
+    commit_noted(&members, &mut history, 0, 5, 10);
+    let follower = follow(&lost, &series, "--window 1s");
+    wait_for("the first moment", || messages(&series).contains("can restore"));
+    wait_for("the window", || !series.join("full-0000000002").exists());
+    drop(follower);
+    assert_serves(&restored(&[&series], &format!("--through {}", history[4].0)), history[4].1);
+}
+
+#[test]
+fn resync_gives_the_series_the_right_tables() {
+    let lost = with_streams("resynced", small(3, 2));
+    let members = Vec::from_iter((1..=3).map(|id| Member::start(&lost, id, |it| it.may_lead = id == 2)));
+    let mut history = Vec::new();
+    commit_noted(&members, &mut history, 0, 5, 10);
+    assert_equal_tables(&members, 5);
+    members[0].observed().digest.crc ^= 1;
+    let mut client = Client::connect(lost.client_options()).unwrap();
+    wait_for("a wrong checkpoint", || client.save_checkpoint(NODE, PATIENCE).is_ok());
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    await_stamp(&series, history[4].0);
+    drop(follower);
+    wait_for("the resync", || client.resync_engine(NODE, NodeId(2), PATIENCE).is_ok());
+    let follower = follow(&lost, &series, "");
+    wait_for("a full backup", || messages(&series).contains("can restore"));
+    commit_noted(&members, &mut history, 0, 1, 10);
+    await_stamp(&series, history[5].0);
+    drop(follower);
+    assert_serves(&restored(&[&series], ""), history[5].1);
+
+    // The first full backup stands in for the second, and the restore doubts its tables.
+    let paths = fs::read_dir(&series).unwrap().map(|entry| entry.unwrap().path());
+    fs::remove_dir_all(paths.filter(|path| path.join("checkpoint").exists()).max().unwrap()).unwrap();
+    let warnings = BackupImage::open(&series, Some(Moment::Stamp(history[5].0))).unwrap().omissions.concat();
+    assert!(warnings.contains("is left out") && warnings.contains("may be wrong"), "{warnings}");
+    assert!(BackupImage::open(&series, None).unwrap().falls_short);
+}
+
+#[test]
+fn backup_names_a_missing_checkpoint() {
+    let lost = with_streams("unsaved", small(1, 2));
+    let members = start_all(&lost);
+    commit(&members, 0, 150, LONG_BYTES);
+    members[0].takeover.stop(PATIENCE).unwrap();
+    fs::rename(lost.config(NODE).checkpoints(), lost.directory().join("moved")).unwrap();
+    let command = format!("backup {}/single --config {}", lost.directory().display(), lost.config_path(NODE).display());
+    assert!(plimsoll(2, &command).contains("has no checkpoint that covers"));
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use plimsoll::backup::{self, BackupImage, Moment, StoppedNode};
+use plimsoll::backup::{self, BackupError, BackupImage, Moment, StoppedNode};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::node::restore::RestorePlan;
 
@@ -47,12 +47,22 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let plan = with_progress("checking the backup", || find(directory, *through, &config));
     let plan = plan.map_err(CommandError::new)?;
     let RestorePlan { image, enough_mib, .. } = &plan;
-    image.omissions.iter().for_each(|what| print_error(&format!("warning: {what}")));
-    let result = image.flaw.as_ref().map_or(CommandResult::Passed, |flaw| {
+    image.omissions.iter().chain(&plan.obstacles).for_each(|what| print_error(&format!("warning: {what}")));
+    let mut result = image.flaw.as_ref().map_or(CommandResult::Passed, |flaw| {
         print_error(&format!("{flaw}; restore another backup, or import this backup's checkpoint"));
         CommandResult::Failed
     });
-    let capacity_mib = config.log.segments_max().map(|segments| segments * config.log.segment_mib);
+    if image.falls_short {
+        print_error("this copy cannot restore its newest state; use another copy, or accept the moment that it has");
+        result = CommandResult::Failed;
+    }
+    let capacity_mib = match plan.capacity_mib() {
+        Err(BackupError::Files(what)) => {
+            print_error(&format!("warning: the size of the device is not checked: {what}"));
+            config.log.segments_max().map(|segments| segments * config.log.segment_mib)
+        }
+        known => Some(known.map_err(CommandError::new)?),
+    };
     let is_enough = capacity_mib.is_none_or(|capacity_mib| capacity_mib >= *enough_mib);
     let made = made_at(directory);
     if through.is_some() || backup::is_series(directory) || !image.omissions.is_empty() {

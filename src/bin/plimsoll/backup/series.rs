@@ -21,7 +21,7 @@ pub(super) struct FollowArguments {
     #[arg(long, conflicts_with_all = ["from", "committed_only", "verify", "moments"])]
     pub(super) follow: bool,
     /// Delete the files that only moments older than this need, as in 7d [default: delete nothing]
-    #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_window)]
     window: Option<Duration>,
     /// Time between two files with new entries [default: 500ms]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_time)]
@@ -36,6 +36,14 @@ fn parse_time(text: &str) -> Result<Duration, &'static str> {
         .ok()
         .filter(|time| !time.is_zero())
         .ok_or("give a time with a unit, as in 500ms or 7d")
+}
+
+/// Refuses the unit `m`. If it was meant as months, it would delete nearly all moments.
+fn parse_window(text: &str) -> Result<Duration, &'static str> {
+    if text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "m") {
+        return Err("m could mean minutes or months; write the unit as in 30min, 30d or 1month");
+    }
+    parse_time(text)
 }
 
 pub(super) fn follow(
@@ -92,6 +100,9 @@ pub(super) fn list(directory: &Path, verifies: bool, as_json: bool) -> Result<Co
     } else if verifies && !list.damage.is_empty() {
         print_error("the backup is incomplete or damaged, and restores only these moments; copy the named files again");
     } else {
+        if verifies {
+            print_line("all files of the backup are sound, and it restores these moments");
+        }
         return Ok(CommandResult::Passed);
     }
     Ok(CommandResult::Failed)
