@@ -55,7 +55,7 @@ pub(crate) struct Charter {
     pub(crate) purpose: Purpose,
     /// Whether the files said "saved" when they last agreed.
     pub(crate) files_keep: bool,
-    /// Whether a takeover's checkpoint has set `keeps` since then. It does so once, so it undoes no command.
+    /// Whether a takeover's checkpoint has set `keeps` since then.
     pub(crate) has_saved: bool,
     /// Whether a command has set `keeps`. Only another command then lets records go.
     pub(crate) is_pinned: bool,

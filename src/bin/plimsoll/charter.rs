@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use plimsoll::client::overview::Overview;
 use plimsoll::client::{CharterChange, Client, ClientError, ClientOptions, ShardCharter, SubmitOutcome};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
-use plimsoll::types::{KeepRule, Purpose, ShardId};
+use plimsoll::types::{Index, KeepRule, Purpose, ShardId};
 
 use crate::common::{ClusterArgs, print_error};
 
@@ -85,6 +85,9 @@ fn check(charter: ShardCharter, change: CharterChange, is_forced: bool) -> Resul
         (CharterChange::DropOldest, Purpose::Partition | Purpose::Catalog) => {
             format!("it is for {owner}. Shorten the retention.ms of a topic instead")
         }
+        (CharterChange::DropOldest, Purpose::Takeover) => format!(
+            "it is for {owner}, which needs the records after its checkpoint. To free space, run `plimsoll checkpoint`"
+        ),
         (CharterChange::GiveUp, Purpose::Writer | Purpose::Stream | Purpose::Takeover) => {
             format!("it is for {owner}, and stays so. Choose a shard that `plimsoll charter` shows as open")
         }
@@ -122,6 +125,14 @@ pub(crate) fn describe(overview: &Overview, shards: Range<u32>) -> String {
         }
     });
     lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Explains why `append` is refused, if the cluster is for an engine and the shard is no raw stream.
+pub(crate) fn explain_engine_cluster(client: &mut Client, shard: ShardId) -> Option<String> {
+    let has_streams = client.reader(shard, Index(1)).ok()?.has_streams();
+    (has_streams && client.charter(shard, OWNER_TIMEOUT).ok()??.purpose != Purpose::Stream).then(|| {
+        format!("this cluster is for an engine, and shard {shard} is no raw stream; append to another cluster")
+    })
 }
 
 /// After a failed request, names the shard's owner, unless the shard is open or has an `expected` purpose.

@@ -137,3 +137,27 @@ fn given_up_machine_leaves_its_shard_to_a_writer() {
     assert_eq!((bench.try_use(ShardUse::Writer), bench.purpose()), ('+', Purpose::Writer));
     assert_eq!(bench.try_change(CharterChange::GiveUp), 'I');
 }
+
+#[test]
+fn write_into_a_former_topic_gives_up_none_of_its_records() {
+    let mut bench = Bench::with_purpose(Purpose::Partition, false);
+    bench.lane.reserve_shards(0..0);
+    assert_eq!((bench.try_use(ShardUse::Record), bench.purpose()), ('+', Purpose::Open));
+    assert_eq!(bench.try_change(CharterChange::GiveUp), '+');
+    assert_eq!([bench.lane.log().charter(SHARD).given_up, bench.lane.log().released(SHARD)], [Index::ZERO; 2]);
+}
+
+#[test]
+fn no_command_ends_the_checkpoints_of_a_takeover() {
+    assert_eq!(Bench::with_purpose(Purpose::Takeover, true).try_change(CharterChange::DropOldest), 'I');
+}
+
+#[test]
+fn saved_shard_beside_a_takeover_refuses_plain_records() {
+    let plain = Request::Submit(SubmitRequest { shard: SHARD, timestamp: Timestamp(0), ..submit(1, b"plain") });
+    for (purpose, expected) in [(Purpose::Stream, '+'), (Purpose::Takeover, 'F')] {
+        let mut bench = Bench::with_purpose(purpose, true);
+        assert_eq!([bench.try_request(REMOTE, plain), bench.try_change(CharterChange::Keep)], ['+'; 2]);
+        assert_eq!(bench.try_request(REMOTE, plain), expected);
+    }
+}

@@ -69,12 +69,16 @@ fn status_names_a_store_that_is_in_the_way_or_too_long() {
     let cluster = with_streams("takeover-store-named", small(1, 3));
     let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
     let says = |text: &str| overview(&cluster).problems().iter().any(|line| line.contains(text));
+    // Only a store that an earlier release has begun can take shard 0.
+    open(&cluster, 0).read().unwrap();
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    client.submit(client::Submit::new(SHARD, &put(b"door", b"shut"))).unwrap();
+    while client.poll(PATIENCE, &mut Vec::new()) == 0 {}
     open(&cluster, 0).execute(&put(b"door", b"open")).unwrap();
     let mut options = node.takeover_options();
     one_stream(&mut options);
     let members = [Member::beside(options)];
     wait_for("the advice", || has_problem(&cluster, "shard_taken"));
-    let mut client = Client::connect(cluster.client_options()).unwrap();
     client.change_charter(SHARD, client::CharterChange::GiveUp, PATIENCE).unwrap();
 
     let [mut short, mut long] = [1, 2].map(|shard| open(&cluster, shard));
@@ -98,6 +102,17 @@ fn log_that_drops_its_oldest_keeps_records_from_the_first_save_on() {
     drop(members);
     let members = [Member::start(&cluster, 1, one_stream)];
     assert_equal_tables(&members, LAP as u64 + 1);
+}
+
+#[test]
+fn first_save_overrides_an_earlier_command_to_drop_the_oldest() {
+    let cluster = with_streams("takeover-told-oldest", small(1, 1));
+    let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    client.change_charter(SHARD, client::CharterChange::DropOldest, PATIENCE).unwrap();
+    let members = [Member::beside(node.takeover_options())];
+    commit(&members, 0, 1, 10);
+    wait_for("the first save", || rule(&cluster) == Some(KeepRule::Checkpointed));
 }
 
 #[test]

@@ -174,6 +174,10 @@ fn leader_passes_the_entries_of_other_clients_between_its_own() {
     for _ in 0..20 {
         commit_owned(&members, &mut stream, b"own");
         client.submit(Submit::new(SHARD, b"no stamp")).unwrap();
+        // A cluster with bundles refuses that record, but a change of the charter appends an entry.
+        if cluster.config(NODE).engine.bundles {
+            client.change_charter(SHARD, client::CharterChange::Keep, PATIENCE).unwrap();
+        }
         takeover.confirm_read(PATIENCE).unwrap();
     }
     assert_eq!(members[0].digest().crc, crc32c::crc32c(&b"own".repeat(20)));

@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::charter::name_owner;
+use crate::charter::{explain_engine_cluster, name_owner};
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use plimsoll::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
@@ -86,6 +86,8 @@ struct AppendCounts {
     last: Option<Index>,
     unknown: u64,
     failed: Option<SubmitOutcome>,
+    /// The exact reason for `failed`, if it is known.
+    explanation: Option<String>,
     /// The error that ended the input early.
     input_error: Option<CommandError>,
 }
@@ -127,7 +129,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         counts.poll(&mut client, Duration::from_millis(100));
     }
     bar.finish_and_clear();
-    if counts.failed == Some(SubmitOutcome::Forbidden) {
+    if matches!(counts.failed, Some(SubmitOutcome::Forbidden | SubmitOutcome::Unregistered)) {
+        counts.explanation = explain_engine_cluster(&mut client, ShardId(arguments.shard));
+    }
+    if counts.failed == Some(SubmitOutcome::Forbidden) && counts.explanation.is_none() {
         name_owner(&options, ShardId(arguments.shard), &[]);
     }
     Ok(counts.report(arguments.acks, number, started.elapsed(), &client, interrupt.is_set()))
@@ -261,7 +266,7 @@ impl AppendCounts {
             let cause = client.last_error().map(|error| format!(" ({error})")).unwrap_or_default();
             let why = match client.refusal() {
                 Some(refusal) if !outcome.is_unknown() => format!("most nodes refuse this client: {refusal}"),
-                _ => format!("{outcome}{cause}"),
+                _ => self.explanation.clone().unwrap_or_else(|| format!("{outcome}{cause}")),
             };
             print_error(&format!("stopped with {committed} of {read} records {state}: {why}"));
         }

@@ -142,7 +142,7 @@ impl Shard {
         // Without a charter, another file must confirm "oldest". A node of an earlier release cannot contradict it.
         let is_alone = heard.len() < 2 && !self.has_heard_majority();
         wanted.keeps |= !held.is_declared() && is_alone && self.members_without(cx, Feature::Charters).is_empty();
-        if !wanted.files_keep && !wanted.has_saved && wanted.purpose == Purpose::Takeover && self.is_saved(cx) {
+        if !wanted.keeps && wanted.purpose == Purpose::Takeover && self.is_saved(cx) {
             wanted.keeps = true;
             wanted.has_saved = true;
         }

@@ -12,6 +12,11 @@ use crate::types::{Charter, Epoch, Index, KeepRule, Purpose};
 use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{BusyReason, CharterChange, Outcome, Request, StreamRequest};
 
+/// Returns whether the cluster's engine is a takeover. With bundles, that is known before the first engine starts.
+fn expects_takeover<P: Platform>(cx: &Context<P>) -> bool {
+    cx.has_bundles() || cx.streams.as_ref().is_some_and(|it| it.table.has_takeover())
+}
+
 impl Shard {
     /// Returns the reason to refuse a request that conflicts with the shard's purpose.
     #[inline]
@@ -25,7 +30,7 @@ impl Shard {
         let usage = match request {
             Request::Submit(submit) | Request::Shrink(submit) => match submit.session {
                 STATE_SESSION => ShardUse::State,
-                _ if submit.timestamp.0 > 0 && is_remote() => ShardUse::Stamp,
+                _ if is_remote() && (submit.timestamp.0 > 0 || self.refuses_plain_records(cx)) => ShardUse::Stamp,
                 _ if cx.is_reserved(self.id) => ShardUse::Record,
                 _ if table::accepts(self.charter.in_force.purpose, ShardUse::Record) => return Ok(()),
                 _ => ShardUse::Record,
@@ -57,6 +62,13 @@ impl Shard {
         self.admit_use(cx, if is_gateway { ShardUse::Gateway } else { usage })
     }
 
+    /// Returns whether the shard refuses plain records, because a takeover's checkpoint would drop them unsaved.
+    /// Programs of earlier releases may rely on such records, but know neither bundles nor a pinned rule.
+    fn refuses_plain_records<P: Platform>(&self, cx: &Context<P>) -> bool {
+        let charter = self.charter.in_force;
+        (cx.has_bundles() || charter.is_pinned && expects_takeover(cx)) && charter.rule() == KeepRule::Checkpointed
+    }
+
     /// Looks a use up in the table, and changes the purpose if the use declares another.
     #[inline(never)]
     fn admit_use<P: Platform>(&mut self, cx: &mut Context<P>, usage: ShardUse) -> Result<(), Outcome> {
@@ -68,7 +80,7 @@ impl Shard {
         let owner = match usage {
             ShardUse::Gateway => held.purpose,
             // The takeover may be about to register the shard.
-            ShardUse::Stamp if cx.streams.as_ref().is_some_and(|it| it.table.has_takeover()) => Purpose::Takeover,
+            ShardUse::Stamp if expects_takeover(cx) => Purpose::Takeover,
             _ => self.charter.in_force.purpose,
         };
         let next = match (table::ruling(owner, usage), usage) {
@@ -81,6 +93,10 @@ impl Shard {
             (Ruling::Own, _) if owner == Purpose::Machine && self.accepts_states(cx) => return Ok(()),
             (Ruling::Own, _) => return Err(Outcome::Invalid),
             (Ruling::Takes, ShardUse::State) if !self.accepts_states(cx) => return Err(Outcome::Invalid),
+            // Every engine needs this shard. Only a machine that an earlier release has begun there may keep it.
+            (Ruling::Takes, _) if self.id == REGISTRY_SHARD && (cx.has_bundles() || !cx.log.has_records(self.id)) => {
+                return Err(Outcome::Invalid);
+            }
             (Ruling::Takes, _) if self.may_go_back(cx) => return Ok(()),
             (Ruling::Takes, _) if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
             (Ruling::Takes, _) => Charter { purpose: Purpose::Machine, ..held },
@@ -92,7 +108,8 @@ impl Shard {
                 if would_drop && cx.log.has_records(self.id) {
                     return Err(Outcome::Forbidden);
                 }
-                open
+                // Without an engine, the topic's records stay as plain records, which nobody has given up.
+                if cx.streams.is_some() { open } else { Charter { given_up: held.given_up, ..open } }
             }
         };
         self.amend_charter(cx, next);
@@ -146,8 +163,9 @@ impl Shard {
             _ if self.may_go_back(cx) || cx.log.disk().has_dropped_journal() => return Err(Outcome::Invalid),
             _ if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
             CharterChange::Keep => Charter { keeps: true, is_pinned: true, ..held },
-            CharterChange::DropOldest if !owner.is_kafka() => {
-                Charter { keeps: false, is_pinned: false, has_saved: true, ..held }
+            // A takeover saves checkpoints only for a log that waits for them.
+            CharterChange::DropOldest if !owner.is_kafka() && owner != Purpose::Takeover => {
+                Charter { keeps: false, is_pinned: false, has_saved: false, ..held }
             }
             CharterChange::GiveUp if owner == Purpose::Open => held,
             CharterChange::GiveUp if owner.releases_by_itself() && !self.is_reserved_anywhere(cx) => {

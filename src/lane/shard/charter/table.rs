@@ -7,7 +7,7 @@ use crate::types::Purpose;
 pub(in crate::lane) enum ShardUse {
     /// A plain record, or a record of the engine beside the node. Machines send their commands as plain records.
     Record,
-    /// A request from the network that moves the clock of a stream.
+    /// A request from the network that moves the clock of a stream, or a plain record that a takeover would lose.
     Stamp,
     /// The registration of the shard as a stream.
     Register,
