@@ -80,6 +80,9 @@ fn append_resumes_only_the_input_of_the_earlier_run() {
     assert!(append("", &["--shard", "2", "--resume"]).starts_with("0: "));
     assert!(append("plain\n", &["--shard", "2"]).contains("writer"));
 
+    let said = append("aaaabb", &["--shard", "2", "--resume", "--record-bytes", "4"]);
+    assert!(said.starts_with("0: ") && said.contains("the pipe ends after 2 bytes of record 2"), "{said}");
+
     // A refused input opens no writer.
     assert!(append("hal", &["--shard", "1", "--resume"]).starts_with("1: "));
     assert!(append("", &["--shard", "1", "--resume", "--input", "/"]).starts_with("2: "));

@@ -87,8 +87,13 @@ impl RecordInput {
 
     /// Whether the last record is a line inside which a pipe has ended. Its producer may have died.
     pub(crate) fn is_line_unfinished(&self) -> bool {
+        self.record_bytes.is_none() && self.is_record_unfinished()
+    }
+
+    /// Whether a pipe has ended before the last record had its line feed or its full length.
+    pub(crate) fn is_record_unfinished(&self) -> bool {
         let kind = || self.reader.get_ref().metadata().map(|metadata| metadata.file_type());
-        self.ended && self.record_bytes.is_none() && kind().map_or(true, |kind| kind.is_fifo() || kind.is_socket())
+        self.ended && kind().map_or(true, |kind| kind.is_fifo() || kind.is_socket())
     }
 
     pub(crate) fn fill(&mut self) -> Result<(), CommandError> {

@@ -93,6 +93,14 @@ fn copy(input: &mut NumberedInput<'_>, writer: &mut Writer) -> Result<Result<(),
         if let Err(error) = input.check_finished() {
             return Ok(Err(error));
         }
+        if input.arguments.record_bytes.is_some() && input.input.is_record_unfinished() {
+            print_error(&format!(
+                "warning: the pipe ends after {} bytes of record {}, which is appended as the last record. If the \
+                 pipe's producer has failed, --resume cannot continue; append the whole input to an unused shard",
+                input.record.len(),
+                input.number
+            ));
+        }
         while let Err(error) = writer.submit(input.number, &input.record) {
             if error != WriterError::Submit(SubmitError::Full) {
                 return Err(error);
@@ -159,7 +167,16 @@ impl NumberedInput<'_> {
         if self.interrupt.is_set() {
             return Err(CommandError("interrupted before the first new record".to_owned()));
         }
-        self.skip_through(count, count)
+        let first = self.number + 1;
+        self.skip_through(count, count)?;
+        if first <= count {
+            print_error(&format!(
+                "warning: records {first} to {count} of the input are skipped without a comparison, because shard \
+                 {shard} has dropped its records with these numbers. If this is not the input of the earlier run, they \
+                 are NOT in the log; append this input to an unused shard"
+            ));
+        }
+        Ok(())
     }
 
     /// Reads up to the record with this number. The shard has `count` records.
