@@ -16,6 +16,11 @@ impl StateMachine for Counter {
         self.0
     }
 
+    // Storing the state releases no record that fails this check.
+    fn is_command(record: &[u8]) -> bool {
+        record.len() == 8
+    }
+
     fn save(&self) -> Vec<u8> {
         self.0.to_le_bytes().to_vec()
     }

@@ -11,6 +11,7 @@ use crate::client::after;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::record;
 use crate::types::{Index, NodeId, ShardId};
+use crate::wire::charter::CHARTERS_SINCE;
 use crate::wire::client::{BusyReason, Outcome};
 
 const READ_BYTES: u32 = 1 << 20;
@@ -299,10 +300,17 @@ impl Reader {
         (!self.cursor.is_within_record()).then(|| self.position().previous())
     }
 
-    /// Returns the entries that the present node keeps.
+    /// Returns the entries that the present node keeps. Fails if the node lags, and so may have an old charter.
     pub(crate) fn retention(&mut self) -> Result<Retention, ClientError> {
         let until = Instant::now() + self.client.options.deadline / 4;
-        self.client.retention(self.node(), self.shard, until)
+        let node = self.node();
+        if self.client.wire_version(node, self.shard, until)? >= CHARTERS_SINCE {
+            let status = self.client.status(node, self.shard, until.saturating_duration_since(Instant::now()))?;
+            if status.commit < self.confirmed {
+                return Err(self.behind_error());
+            }
+        }
+        self.client.retention(node, self.shard, until)
     }
 
     /// Waits until a node sends entries, or lets the reader skip some. Returns false if there are none at `until`. The

@@ -27,6 +27,8 @@ pub(super) struct ClusterAccess {
     shard: ShardId,
     deadline: Duration,
     opened_at: Instant,
+    /// Whether the program keeps its state in a file, and so may do without the commands that the log drops.
+    has_file: bool,
     client: Client,
     pub(super) reader: Reader,
 }
@@ -39,6 +41,10 @@ pub(super) fn complete<T>(call: impl Future<Output = T>) -> T {
     }
 }
 
+fn refuse_command(why: impl core::fmt::Display) -> CopyResult<(), ClusterAccess> {
+    Err(CopyError::State(format!("no command is written, because {why}")))
+}
+
 impl From<ClientError> for CopyError<MachineError> {
     fn from(error: ClientError) -> CopyError<MachineError> {
         CopyError::Access(MachineError::Client(error))
@@ -47,16 +53,32 @@ impl From<ClientError> for CopyError<MachineError> {
 
 impl From<Retention> for KeptEntries {
     fn from(Retention { accepts_states, holds_state, released, charter, .. }: Retention) -> KeptEntries {
-        KeptEntries { accepts_states, holds_state, released, given_up: charter.given_up }
+        let is_claimed = charter.purpose == Purpose::Machine;
+        KeptEntries { accepts_states, holds_state, is_claimed, released, given_up: charter.given_up }
     }
 }
 
 impl ClusterAccess {
-    pub(super) fn connect(options: ClientOptions, shard: ShardId) -> Result<ClusterAccess, ClientError> {
+    pub(super) fn connect(
+        options: ClientOptions,
+        shard: ShardId,
+        has_file: bool,
+    ) -> Result<ClusterAccess, ClientError> {
         let deadline = options.deadline;
         let client = Client::connect(options)?;
         let reader = client.reader(shard, Index(1))?.with_state_parts();
-        Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), client, reader })
+        Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), has_file, client, reader })
+    }
+
+    /// Asks the leader to take the shard away from an engine's checkpoints.
+    fn request_claim(&mut self) -> CopyResult<(), ClusterAccess> {
+        match self.client.change_charter(self.shard, CharterChange::Claim, self.deadline) {
+            Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, .. }) if self.shard == ShardId(0) => {
+                refuse_command("an engine needs shard 0; choose a later shard that `plimsoll charter` shows as open")
+            }
+            Err(ClientError::Rejected { outcome, .. }) => Err(CopyError::Rejected(outcome)),
+            claimed => Ok(claimed?),
+        }
     }
 
     /// Submits a command until it is committed. Returns its index.
@@ -170,18 +192,32 @@ impl ShardAccess for ClusterAccess {
         Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
     }
 
-    async fn claim(&mut self, is_shared: bool) -> CopyResult<(), Self> {
-        if self.client.has_streams() != Some(true) {
+    async fn claim(&mut self, foreign: Option<Index>) -> CopyResult<(), Self> {
+        let has_engine = self.client.has_streams() == Some(true);
+        if !has_engine && foreign.is_none() {
             return Ok(());
         }
-        let Some(charter) = self.client.charter(self.shard, self.deadline)? else { return Ok(()) };
-        if charter.purpose == Purpose::Takeover {
-            let owner = charter.purpose.describe_owner(self.shard);
-            return Err(CopyError::State(format!("no command is written, because {owner}")));
+        if has_engine && let Some(charter) = self.client.charter(self.shard, self.deadline)? {
+            if charter.purpose == Purpose::Takeover {
+                return refuse_command(charter.purpose.describe_owner(self.shard));
+            }
+            if foreign.is_none() {
+                self.request_claim()?;
+            }
         }
-        match (!is_shared).then(|| self.client.change_charter(self.shard, CharterChange::Claim, self.deadline)) {
-            Some(Err(ClientError::Rejected { outcome, .. })) => Err(CopyError::Rejected(outcome)),
-            claimed => Ok(claimed.unwrap_or(Ok(()))?),
+        let kept = self.client.leader_retention(self.shard, self.deadline)?;
+        let drops_unreleased = kept.drops_oldest || has_engine && !kept.charter.purpose.releases_by_itself();
+        match foreign.filter(|foreign| *foreign > kept.released) {
+            _ if self.has_file || !drops_unreleased => Ok(()),
+            Some(foreign) => refuse_command(format!(
+                "the log would drop it: entry {foreign} of another program prevents a stored state. Give the machine a \
+                 shard of its own"
+            )),
+            None if kept.accepts_states => Ok(()),
+            None => refuse_command(
+                "the log would drop it: the shard stores no state. Finish any upgrade, and choose a shard after 0 that \
+                 `plimsoll charter` shows as open",
+            ),
         }
     }
 

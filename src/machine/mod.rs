@@ -18,6 +18,10 @@
 //!         self.0
 //!     }
 //!
+//!     fn is_command(record: &[u8]) -> bool {
+//!         record.iter().all(|byte| *byte == b'x')
+//!     }
+//!
 //!     fn save(&self) -> Vec<u8> {
 //!         self.0.to_le_bytes().to_vec()
 //!     }
@@ -79,7 +83,7 @@ pub trait StateMachine: Sized {
     fn restore(saved: &[u8]) -> Option<Self>;
 
     /// Returns whether a record is a command of this machine. [`Replicated::store`] releases no other record,
-    /// because another program may need it.
+    /// because another program may need it. The default accepts every record, and so protects none.
     fn is_command(_record: &[u8]) -> bool {
         true
     }

@@ -66,7 +66,7 @@ impl<M: StateMachine> Replicated<M> {
         if let Some(path) = file.filter(|path| path.exists()) {
             saved = Some(load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
         }
-        let copy = MachineCopy::new(ClusterAccess::connect(options, shard)?, shard, machine, saved);
+        let copy = MachineCopy::new(ClusterAccess::connect(options, shard, file.is_some())?, shard, machine, saved);
         Ok(Replicated { copy, file: file.map(Path::to_owned), cluster, shard })
     }
 
@@ -188,7 +188,7 @@ impl<M: StateMachine> Replicated<M> {
     /// first MiB of the records up to `through`. Otherwise returns false, and releases nothing.
     ///
     /// # Errors
-    /// Like [`Replicated::store`]. Also if those records cannot be read.
+    /// Like [`Replicated::store`]. Also if those records cannot be read, or if another machine has claimed the shard.
     pub fn release_if_machine(&mut self, through: Index) -> Result<bool, MachineError> {
         let result = complete(self.copy.release_if_machine(through));
         self.explain(result)

@@ -54,6 +54,13 @@ impl Sessions {
         true
     }
 
+    /// Forgets the sessions that have no command after this entry.
+    pub(super) fn forget_through(&mut self, through: Index) {
+        while let Some(oldest) = self.by_age.first_entry().filter(|oldest| *oldest.key() <= through) {
+            self.last.remove(&oldest.remove());
+        }
+    }
+
     /// Returns session, serial and index of the last command of all.
     pub(super) fn newest(&self) -> Option<(u64, u64, Index)> {
         self.row(*self.by_age.last_key_value()?.1)

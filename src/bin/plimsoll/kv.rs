@@ -138,7 +138,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     if let Some(path) = file.filter(|path| !path.exists() && store.passed_gaps().is_empty()) {
         store.save(path).map_err(CommandError::new)?;
     }
-    let stored_before = if is_write { prepare_write(&mut store, shard)? } else { Ok(()) };
+    let stored_before = if is_write { prepare_write(&mut store)? } else { Ok(()) };
     let result = match command {
         Command::Get { key, .. } => Ok(get(store.machine(), key)),
         Command::Put { key, value, condition, .. } => write(&mut store, key, Some(value), condition),
@@ -147,6 +147,9 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         Command::Watch { key, count, json, .. } => watch(&mut store, key.as_deref(), *count, *json),
         Command::Store { .. } => store.store().map(|()| CommandResult::Passed).map_err(CommandError::new),
     };
+    if is_write && matches!(result, Ok(CommandResult::Passed)) {
+        warn_without_state(&mut store, shard);
+    }
     // A command that only reads changes nothing in the cluster.
     if is_write
         && result.is_ok()
@@ -161,16 +164,18 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     result.inspect_err(name_owner)
 }
 
-/// Stores the state if that is due, and warns of another program's records. The inner error does not prevent the write.
-fn prepare_write(
-    store: &mut Replicated<KeyValueStore>,
-    shard: ShardId,
-) -> Result<Result<(), MachineError>, CommandError> {
+/// Stores the state if that is due. The inner error does not prevent the write.
+fn prepare_write(store: &mut Replicated<KeyValueStore>) -> Result<Result<(), MachineError>, CommandError> {
     let stored = store.store_if_due().map(drop);
     // Storing may have found that the file is of another history.
     if stored.is_err() {
         store.read().map_err(CommandError::new)?;
     }
+    Ok(stored)
+}
+
+/// Warns after a write if the shard cannot store the state.
+fn warn_without_state(store: &mut Replicated<KeyValueStore>, shard: ShardId) {
     if matches!(store.can_store(), Ok(false)) {
         print_error(&format!(
             "warning: shard {shard} stores no state, so the log may drop the keys or fill up. With engine.streams, choose \
@@ -183,7 +188,6 @@ fn prepare_write(
              keys. Give the store a shard of its own with --shard"
         ));
     }
-    Ok(stored)
 }
 
 /// Commits a write. Returns its result if it has a condition; otherwise the commit alone proves the write.

@@ -158,7 +158,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Commits a command, and returns an index up to which every copy has applied it.
     pub(crate) async fn submit(&mut self, command: &[u8]) -> CopyResult<Index, A> {
         if self.serial == 0 {
-            self.access.claim(self.foreign_record().is_some()).await?;
+            self.access.claim(self.foreign_record()).await?;
         }
         self.serial += 1;
         let mut result = self.access.commit(self.serial, command, false).await;

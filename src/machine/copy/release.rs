@@ -27,7 +27,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     }
 
     /// If the entries up to `through` belong to the shard of such a machine, stores the state and releases them.
-    /// Returns false, and does nothing, only if it has seen neither a state nor a command.
+    /// Returns false, and does nothing, only if it has seen no state, no command and no claim.
     pub(crate) async fn release_if_machine(&mut self, through: Index) -> CopyResult<bool, A> {
         let kept = self.access.kept_by_leader().await?;
         if through <= kept.released {
@@ -42,7 +42,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             }
             self.access.seek(self.state.applied.next());
             if !has_machine? {
-                return Ok(false);
+                let why = "another kind of state machine has claimed the shard";
+                return if kept.is_claimed { Err(CopyError::State(why.into())) } else { Ok(false) };
             }
         }
         self.store_and_release(through).await.map(|()| true)

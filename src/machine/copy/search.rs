@@ -30,8 +30,11 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Continues from a stored state that is ahead of this copy. Looks after the released entries, and then from
     /// `first` on. Returns whether there is such a state.
     pub(super) async fn skip_to_stored(&mut self, first: Option<Index>) -> CopyResult<bool, A> {
-        // Any node will do: a state that it does not know yet is only a shorter way.
-        let kept = self.access.kept_by_any().await.unwrap_or_default();
+        // A state that a node does not know yet is only a shorter way. But the given-up entries must be known.
+        let kept = match self.access.kept_by_any().await {
+            Ok(kept) => kept,
+            Err(_) => self.access.kept_by_leader().await?,
+        };
         self.released = self.released.max(kept.released);
         let has_passed = self.pass_given_up(kept.given_up)?;
         let first = first.filter(|first| !has_passed || *first > kept.given_up.next());
@@ -40,6 +43,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let found = self.find_state(from).await;
             self.access.seek(self.state.applied.next());
             if let Some(found) = found? {
+                self.check_not_given_up(&found.state, kept.given_up)?;
                 self.continue_from(found)?;
                 return Ok(true);
             }
@@ -59,6 +63,10 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 "an operator has given it up at entry {given_up}; open the machine again, without a saved state"
             )));
         }
+        if self.origin == StateOrigin::Shard {
+            // This copy may have read the records of a former topic before the shard was opened.
+            self.state.sessions.forget_through(given_up);
+        }
         let is_behind = self.state.applied < given_up;
         if is_behind {
             self.state.applied = given_up;
@@ -66,6 +74,18 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             self.access.seek(given_up.next());
         }
         Ok(is_behind)
+    }
+
+    /// Fails if a stored state includes given-up commands. Programs before 0.1.3 know no charter, and apply them.
+    fn check_not_given_up(&self, stored: &MachineState<M>, given_up: Index) -> CopyResult<(), A> {
+        if stored.sessions.oldest().is_none_or(|(.., index)| index > given_up) {
+            return Ok(());
+        }
+        Err(CopyError::State(format!(
+            "an operator has given it up at entry {given_up}, but a program of an earlier release has stored it again. \
+             Copy what you need with that program, upgrade it, and repeat `plimsoll charter --shard {} --give-up`",
+            self.shard
+        )))
     }
 
     fn continue_from(&mut self, FoundState { mut state, history }: FoundState<M>) -> CopyResult<(), A> {

@@ -224,6 +224,7 @@ impl SimAccess {
             accepts_states: report.has(Symptom::AcceptsStates),
             holds_state: report.has(Symptom::HoldsState),
             released: Index(report.released),
+            is_claimed: false,
             given_up: Index::ZERO,
         })
     }
@@ -411,7 +412,7 @@ impl ShardAccess for SimAccess {
         self.kept_by(self.leader).await.ok_or(CopyError::Access(NoAnswer))
     }
 
-    async fn claim(&mut self, _: bool) -> CopyResult<(), Self> {
+    async fn claim(&mut self, _: Option<Index>) -> CopyResult<(), Self> {
         // These stores have no engine beside them. `charters` runs the claims.
         Ok(())
     }

@@ -3,10 +3,11 @@
 use plimsoll::client::{Client, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::Reclaim;
-use plimsoll::machine::{KeyWrite, MachineError};
-use plimsoll::types::{Index, NodeId};
+use plimsoll::machine::{KeyWrite, MachineError, Replicated};
+use plimsoll::types::{Index, NodeId, ShardId};
 
-use super::stored::{SHARD, drop_oldest, open, put};
+use super::counter::Counter;
+use super::stored::{SHARD, commit_part, drop_oldest, open, put};
 use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
 use crate::health::await_findings;
 use crate::{PATIENCE, cluster, wait_for};
@@ -144,4 +145,116 @@ fn store_beside_a_small_store_may_fill_a_quarter_of_the_log() {
         store.store_if_due().unwrap();
     }
     run(&cluster, 0, "kv put door shut --shard 1");
+}
+
+#[test]
+fn store_in_a_given_up_shard_begins_empty_although_its_node_fails() {
+    let mut cluster = start("charter-node-fails", &short_log(3));
+    run(&cluster, 0, "kv put old 1");
+    run(&cluster, 0, "charter --shard 0 --give-up --force");
+    for id in cluster.ids() {
+        let mut store = open(&cluster);
+        cluster.kill(id).unwrap();
+        assert_eq!(store.read().unwrap().get(b"old"), None);
+        cluster.start(id).unwrap();
+        cluster.await_leaders().unwrap();
+    }
+}
+
+#[test]
+fn given_up_state_that_is_stored_again_is_refused() {
+    let cluster = start("charter-stored-again", &short_log(1));
+    run(&cluster, 0, "kv put old 1 --state file");
+    run(&cluster, 0, "charter --shard 0 --give-up --force");
+    // A program of release 0.1.2 knows no charter, and stores the same keys and sessions.
+    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let marker = commit_part(client, Index::ZERO, &[], 0..0);
+    let mut state = std::fs::read(cluster.directory().join("file")).unwrap();
+    state[8..16].fill(0);
+    state[16..24].copy_from_slice(&marker.0.to_le_bytes());
+    let crc = plimsoll::types::crc32c(&state[4..]);
+    state[..4].copy_from_slice(&crc.to_le_bytes());
+    commit_part(client, marker, &state, 0..state.len());
+    client.release(SHARD, marker.previous(), PATIENCE).unwrap();
+    assert!(run(&cluster, 2, "kv list").1.contains("--give-up"));
+    run(&cluster, 0, "charter --shard 0 --give-up --force");
+    assert_eq!(run(&cluster, 0, "kv list").0, "");
+}
+
+#[test]
+fn store_refuses_a_write_that_the_log_would_drop() {
+    let cluster = start("charter-stray", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
+    let stray = append_record(&cluster);
+    assert!(run(&cluster, 2, "kv put door open").1.contains("no command is written"));
+    run(&cluster, 0, "kv put window shut --state file");
+    run(&cluster, 0, &format!("release --shard 0 --through {stray}"));
+    run(&cluster, 0, "kv put gate shut");
+    assert_eq!(run(&cluster, 0, "kv list").0, "gate shut\nwindow shut\n");
+}
+
+fn awaiting_engine(name: &str, has_bundles: bool) -> Cluster {
+    let mut cluster = cluster(name, &short_log(1));
+    cluster.reconfigure(NodeId(1), |config| config.engine.streams = true).unwrap();
+    cluster.reconfigure(NodeId(1), |config| config.engine.bundles = has_bundles).unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    cluster
+}
+
+#[test]
+fn new_store_leaves_shard_0_to_the_first_engine() {
+    for has_bundles in [false, true] {
+        let cluster = awaiting_engine("charter-first", has_bundles);
+        for command in ["kv put door open", "kv put door open --state file"] {
+            assert!(run(&cluster, 2, command).1.contains("an engine needs shard 0"));
+        }
+        assert!(run(&cluster, 0, "charter --shard 0").0.starts_with("shard 0: open"));
+        run(&cluster, 0, "kv put door open --shard 1");
+    }
+}
+
+#[test]
+fn cluster_with_bundles_refuses_plain_records_that_a_checkpoint_would_drop() {
+    let cluster = awaiting_engine("charter-plain", true);
+    let mut client = Client::connect(options(&cluster)).unwrap();
+    for shard in [SHARD, ShardId(1)] {
+        client.submit(Submit::new(shard, b"plain")).unwrap();
+        let mut completions = Vec::new();
+        while client.poll(PATIENCE, &mut completions) == 0 {}
+        assert_eq!(completions[0].outcome, SubmitOutcome::Forbidden);
+    }
+    std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
+    let (_, error) = run(&cluster, 1, "append --shard 1 --input lines");
+    assert!(error.contains("this cluster is for an engine") && !error.contains("TLS"), "{error}");
+    run(&cluster, 0, "charter --shard 1 --reclaim oldest --force");
+    commit(&mut client, Submit::new(ShardId(1), b"may be dropped"));
+}
+
+#[test]
+fn release_spares_a_machine_that_only_the_charter_knows() {
+    let cluster = awaiting_engine("charter-claimed", false);
+    let mut counter = Replicated::open(options(&cluster), ShardId(1), Counter::default(), None).unwrap();
+    let last = counter.submit(&1_i64.to_le_bytes()).unwrap();
+    assert!(run(&cluster, 2, &format!("release --shard 1 --through {last}")).1.contains("holds a state machine"));
+}
+
+#[test]
+fn example_counter_releases_no_plain_record() {
+    let cluster = start("charter-counter", &short_log(1));
+    commit(&mut Client::connect(options(&cluster)).unwrap(), Submit::new(SHARD, b"a first order"));
+    let mut counter = Replicated::open(options(&cluster), SHARD, Counter::default(), None).unwrap();
+    counter.execute(&1_i64.to_le_bytes()).unwrap();
+    assert!(counter.store_if_due().unwrap_err().to_string().contains("another program"));
+}
+
+#[test]
+fn resume_warns_of_records_that_it_cannot_compare() {
+    let cluster = start("charter-resume", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
+    std::fs::write(cluster.directory().join("lines"), "one\ntwo\n").unwrap();
+    for _ in 0..2 {
+        assert_eq!(run(&cluster, 0, "append --resume --input lines").1, "");
+    }
+    wrap_around(&cluster);
+    let (_, warning) = run(&cluster, 0, "append --resume --input lines");
+    assert_eq!(warning.matches("records 1 to 2 of the input are skipped").count(), 1, "{warning}");
 }
