@@ -96,6 +96,7 @@ pub(super) fn write_once(
         source.checkpoints.as_ref().map(|store| store.check_standing().and_then(|()| store.newest())).transpose();
     let checkpoint = newest.map_err(|error| error.to_string())?.flatten();
     if let Some(checkpoint) = &checkpoint {
+        checkpoint.check_cluster(source.cluster.cluster).map_err(|error| error.to_string())?;
         checkpoint.verify().map_err(|error| error.to_string())?;
     }
     let deadline = source.cluster.deadline;

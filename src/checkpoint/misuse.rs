@@ -1,9 +1,10 @@
-//! Finds the mistakes of an engine that would leave a checkpoint without its tables.
+//! Finds the mistakes that would leave a checkpoint without its tables, or give an engine wrong tables.
 
 use std::time::SystemTime;
 use std::{fs, io};
 
 use super::{AtPath as _, Checkpoint, CheckpointWriter, MANIFEST, REPLICA};
+use crate::types::ClusterId;
 
 impl CheckpointWriter {
     /// Fails if the engine has written its tables beside the directory, where they would be deleted. An engine with
@@ -31,6 +32,16 @@ impl CheckpointWriter {
 }
 
 impl Checkpoint {
+    /// Fails if the checkpoint is from a cluster with another name.
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> io::Result<()> {
+        if self.manifest.cluster == cluster {
+            return Ok(());
+        }
+        let what =
+            format!("{} belongs to another cluster; mount the right volume, or move it away", self.path.display());
+        Err(io::Error::new(io::ErrorKind::InvalidInput, what))
+    }
+
     /// Runs a function that must only read the files. Returns its result, and the damage that it has done. Reads the
     /// files only if a length or a time of modification has changed.
     pub(crate) fn lend<T>(&self, reader: impl FnOnce() -> T) -> (T, Option<io::Error>) {

@@ -158,6 +158,8 @@ impl Node {
         let kafka_listener = kafka::listen(&config, None)?;
         let claims = ClaimedDevices::claim(&config, may_format)?;
         let data_dir = DataDir::open(&config)?;
+        let founding = data_dir.peers.founding.clone();
+        checkpoints::check_owner(&config, &founding)?;
         descriptors::report_low_limit(&config);
         descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;
@@ -181,7 +183,8 @@ impl Node {
         supervisor.await_ready()?;
         if let Some(table) = &watermarks {
             let identity = supervisor.data_dir.identity(&config, LaneId(0));
-            let threads = CheckpointThreads::start(&roster, identity, Arc::clone(table), connections, security.clone());
+            let threads =
+                CheckpointThreads::start(&roster, identity, founding, Arc::clone(table), connections, security.clone());
             let failed = |error| StartError::data_dir(&config.checkpoints(), "cannot keep checkpoints there", error);
             supervisor.checkpoints = Some(threads.map_err(failed)?);
         }

@@ -155,14 +155,15 @@ impl Replica {
     /// [`Replica::poll`] returns [`ReadError::Compacted`].
     ///
     /// # Errors
-    /// If the checkpoint is damaged or cannot be read. The replica is then unchanged. The node replaces a damaged
-    /// checkpoint by a peer's.
+    /// If the checkpoint is damaged, cannot be read, or is another cluster's. The replica is then unchanged. The node
+    /// replaces a damaged checkpoint by a peer's.
     pub fn resume(&mut self) -> io::Result<Option<Checkpoint>> {
         let store = self.checkpoints()?;
         let newest = store.newest().map_err(|error| store.report_damage(error))?;
         let is_too_old =
             |checkpoint: &Checkpoint| self.is_resumed_too_old && self.resumed.as_ref() == Some(checkpoint.manifest());
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
+        checkpoint.check_cluster(self.rings[0].options.cluster)?;
         checkpoint.verify().map_err(|error| store.report_damage(error))?;
         self.continue_after(&checkpoint, checkpoint.read_replica(self.bytes_max)?);
         Ok(Some(checkpoint))

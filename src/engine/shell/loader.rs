@@ -9,7 +9,7 @@ use crate::client::ring::Replica;
 use crate::engine::applier::Applier;
 use crate::engine::ledger::lock;
 use crate::engine::origins::OriginChoice;
-use crate::engine::{Engine, TakeoverError};
+use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::{Level, log};
 use crate::watermark::replay::ReplayQueue;
 
@@ -84,6 +84,8 @@ impl Loader {
                 self.choice.on_chosen(&[], &newest, !self.refused.is_empty());
                 return Ok(FoundOrigin::Beginning);
             };
+            let checked = checkpoint.check_cluster(shared.options.client.cluster);
+            checked.map_err(|error| TakeoverErrorKind::Invalid.error(error.to_string()))?;
             let is_usable = applier.keeps_tables(replay.epochs())
                 || self.refused.iter().all(|(refused, _)| refused != checkpoint.manifest())
                     && self.check(store.as_ref(), checkpoint.verify_while(&mut |_| !shared.is_overdue())).is_some();

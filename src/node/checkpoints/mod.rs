@@ -12,6 +12,7 @@
 //! The *server* sends the newest checkpoint to peers. A lane hands over their connections.
 
 mod fetch;
+mod owner;
 mod problems;
 mod scrub;
 mod serve;
@@ -27,9 +28,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
+pub(super) use self::owner::check_owner;
 use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
+use super::store::founding::SharedFounding;
 use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
@@ -70,6 +73,7 @@ pub(super) type ConnectionSender = SyncSender<SecuredConnection>;
 struct Keeper {
     config: Arc<Config>,
     roster: Arc<Roster>,
+    founding: SharedFounding,
     store: CheckpointStore,
     table: Arc<WatermarkTable>,
     /// `None` during a transfer.
@@ -90,6 +94,7 @@ impl CheckpointThreads {
     pub(super) fn start(
         roster: &Arc<Roster>,
         identity: Identity,
+        founding: SharedFounding,
         table: Arc<WatermarkTable>,
         connections: Receiver<SecuredConnection>,
         security: Option<SharedSecurity>,
@@ -105,6 +110,7 @@ impl CheckpointThreads {
         let keeper = Keeper {
             config: Arc::clone(config),
             roster: Arc::clone(roster),
+            founding,
             fetcher: Some(Fetcher::new(identity, Vec::new(), store.clone(), security)),
             store: store.clone(),
             table: Arc::clone(&table),
@@ -218,11 +224,11 @@ impl Keeper {
             Err(error) => return self.report_problem(&error.to_string()),
         };
         if let Some(checkpoint) = &checkpoint
-            && checkpoint.manifest().cluster != self.config.cluster_id()
+            && let Err(error) = checkpoint.check_cluster(self.config.cluster_id())
         {
-            let path = checkpoint.path().display();
-            return self.report_problem(&format!("{path} belongs to another cluster; delete it"));
+            return self.report_problem(&error.to_string());
         }
+        owner::label(&self.store, &self.founding);
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         self.table.set_saved((0..self.config.shards).map(ShardId).map(|shard| (shard, covered(shard))));
         self.table.fetch_lacks_space.store(false, Ordering::Relaxed);

@@ -69,3 +69,60 @@ fn stop_ends_a_batch_and_stores_its_bookmark() {
     assert_equal_tables(&next, RECORDS as u64);
     assert_eq!(next[0].digest(), digest);
 }
+
+/// Runs a node and an engine until `is_done` holds after a checkpoint.
+fn save_and_stop(cluster: &Cluster, is_done: impl Fn() -> bool) {
+    let members = [Member::start(cluster, 1, |_| {})];
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("a checkpoint", || {
+        commit(&members, 0, 1, 10);
+        client.save_checkpoint(NODE, PATIENCE).is_ok() && is_done()
+    });
+}
+
+#[test]
+fn checkpoint_of_a_cluster_with_another_name_is_not_loaded() {
+    let mut cluster = with_streams("takeover-foreign", small(1, 1));
+    save_and_stop(&cluster, || true);
+    let foreign = CheckpointStore::new(cluster.config(NODE).checkpoints()).newest().unwrap().unwrap().path().to_owned();
+    let other = |config: &mut Config| {
+        config.cluster = "other".to_owned();
+        config.data_dir.set_extension("other");
+    };
+    cluster.reconfigure(NODE, other).unwrap();
+    commit(&[Member::start(&cluster, 1, |_| {})], 0, 20, 10);
+    std::fs::rename(foreign, cluster.config(NODE).checkpoints().join("0000000009")).unwrap();
+
+    let member = Member::start(&cluster, 1, |_| {});
+    wait_for("the start", || member.takeover.has_ended() || member.observed().loads > 0);
+    assert!(member.takeover.failure().unwrap().to_string().contains("belongs to another cluster"));
+}
+
+#[test]
+fn node_refuses_the_checkpoints_of_an_earlier_cluster_with_its_name() {
+    let cluster = with_streams("takeover-namesake", small(1, 1));
+    let config = cluster.config(NODE);
+    let has_label = || {
+        let found = rustix::fs::getxattr(config.checkpoints(), "user.plimsoll.founding", &mut [0_u8; 8][..]);
+        found.is_ok()
+    };
+    let probe = rustix::fs::setxattr(cluster.directory(), "user.probe", b"1", rustix::fs::XattrFlags::empty());
+    if crate::support::require("extended attributes", probe).is_none() {
+        return;
+    }
+    save_and_stop(&cluster, has_label);
+    let volume = cluster.directory().join("volume");
+    std::fs::rename(config.checkpoints(), &volume).unwrap();
+    std::fs::remove_dir_all(&config.data_dir).unwrap();
+    save_and_stop(&cluster, has_label);
+    drop(Node::start(config.clone()).unwrap());
+
+    std::fs::remove_dir_all(config.checkpoints()).unwrap();
+    std::os::unix::fs::symlink(&volume, config.checkpoints()).unwrap();
+    assert!(Node::start(config.clone()).unwrap_err().to_string().contains("checkpoints of another cluster"));
+    for checkpoint in volume.read_dir().unwrap() {
+        std::fs::remove_dir_all(checkpoint.unwrap().path()).unwrap();
+    }
+    save_and_stop(&cluster, has_label);
+    Node::start(config.clone()).expect("the emptied volume has become its own");
+}
