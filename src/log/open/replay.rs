@@ -226,12 +226,17 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
         }
     }
 
-    /// Returns the first segment that is missing although the log needs it. Call it at the end of the log.
+    /// Returns a segment that is missing although the log needs it. Call it at the end of the log.
     pub(in crate::log) fn find_gap(&self) -> Result<Option<Gap>, OpenError> {
         let disk = &*self.scanner.disk;
-        let gap = Gap::find(disk, self.first_segment()).map_err(OpenError::Disk)?;
-        let Some(last) = self.scanner.previous.filter(|_| gap.is_none()) else { return Ok(gap) };
-        Gap::find_after(disk, &last, self.is_last_indexed, &self.shards).map_err(OpenError::Disk)
+        // The lost batches may have let the first segment go, so a gap at the end is the better explanation.
+        if let Some(last) = &self.scanner.previous
+            && let Some(gap) =
+                Gap::find_after(disk, last, self.is_last_indexed, &self.shards).map_err(OpenError::Disk)?
+        {
+            return Ok(Some(gap));
+        }
+        Gap::find(disk, self.first_segment()).map_err(OpenError::Disk)
     }
 }
 

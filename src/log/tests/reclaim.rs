@@ -354,3 +354,15 @@ fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
         }
     }
 }
+
+#[test]
+fn wrapped_log_names_its_missing_newest_segment_and_no_reused_segment() {
+    let pool = BufferPool::new(4);
+    let (mut log, _) = start(Image::default(), &pool, circular(4)).unwrap();
+    advance(&mut log, |log| first_segment(log) == 2 && log.is_flushed());
+    let newest = last_segment(&log);
+    let mut image = close(log);
+    image.0.retain(|segment, _| *segment < newest);
+    let error = start(image, &pool, circular(4)).map(drop).unwrap_err();
+    assert!(matches!(&error, OpenError::Missing(gap) if gap.segment.0 == newest), "{newest}: {error}");
+}
