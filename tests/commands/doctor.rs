@@ -161,3 +161,16 @@ fn doctor_fails_beside_a_running_node_for_what_its_next_start_refuses() {
     let printed = run_expecting(1, &["doctor", "--config", &config]);
     assert!(printed.contains("NOT MET          the log of lane 0 is gone"), "{printed}");
 }
+
+#[test]
+fn doctor_names_a_filesystem_that_is_too_small_for_the_log() {
+    let (mut cluster, config) = configured("doctor-space");
+    let space = rustix::fs::statvfs(cluster.directory()).unwrap();
+    let capacity_mib = ((space.f_blocks * space.f_frsize) >> 20).next_multiple_of(1024) + 1024;
+    cluster.reconfigure(NODE_1, |config| config.log.capacity_mib = Some(capacity_mib)).unwrap();
+    let printed = run_expecting(0, &["doctor", "--config", &config]);
+    assert!(
+        printed.contains(&format!("grow by {capacity_mib} MiB")) && !printed.contains("has everything"),
+        "{printed}"
+    );
+}

@@ -52,7 +52,11 @@ fn print_report(report: &Report, is_configured: bool) {
     }
     if is_configured && report.unmet.is_empty() {
         let mut missing = report.findings.iter().filter(|finding| finding.standing == Rating::Missing);
-        if missing.any(|finding| finding.topic.starts_with("RDMA") || finding.topic.starts_with("DPDK")) {
+        if missing.clone().any(|finding| finding.topic == "free space") {
+            print_line(
+                "the configuration is usable, but the log does not fit its filesystem; see the lines with \"missing\"",
+            );
+        } else if missing.any(|finding| finding.topic.starts_with("RDMA") || finding.topic.starts_with("DPDK")) {
             print_line("the node can start, but cannot use every link of `link`; see the lines with \"missing\"");
         } else {
             print_line("this machine has everything that the configuration needs");
