@@ -7,6 +7,9 @@ use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 /// Set bits in the unused edges of a formatted device that count as damage. Every signature has more.
 const FLIPPED_BITS_MAX: u32 = 7;
 
+/// Length up to which noise that spreads from a destroyed superblock counts as damage.
+const NOISE_BYTES_MAX: usize = 64 << 10;
+
 /// Signature: name of the format, offset from the beginning of the device, and bytes.
 type Signature = (&'static str, usize, &'static [u8]);
 
@@ -96,12 +99,30 @@ pub(super) fn inspect(head: &[u8], tail: &[u8]) -> DeviceContents {
         {
             DeviceContents::Log(superblock)
         }
+        // Noise that spreads from one copy.
+        (DecodedSuperblock::Unknown | DecodedSuperblock::Damaged, DecodedSuperblock::Good(superblock))
+            if is_unclaimed && is_short_noise(rest_of_head.chunks(8).chain(rest_of_tail.chunks(8))) =>
+        {
+            DeviceContents::Log(superblock)
+        }
+        (DecodedSuperblock::Good(superblock), DecodedSuperblock::Unknown | DecodedSuperblock::Damaged)
+            if is_unclaimed && is_short_noise(rest_of_tail.rchunks(8).chain(rest_of_head.rchunks(8))) =>
+        {
+            DeviceContents::Log(superblock)
+        }
         (DecodedSuperblock::Good(superblock), _) => {
             let name = describe_head(head, block).or_else(|| describe_tail(tail)).unwrap_or_default();
             DeviceContents::Other(written_over(&superblock, &name))
         }
         _ => DeviceContents::Other(describe_head(head, 0).or_else(|| describe_tail(tail)).unwrap_or_default()),
     }
+}
+
+/// Returns whether these words of 8 bytes are a short run without a zero word, and then only zeros. The data of an
+/// unknown format is longer, or has zeros between its fields.
+fn is_short_noise<'a>(words: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut used = words.enumerate().filter(|(_, word)| *word != [0; 8]).enumerate();
+    used.all(|(count, (place, _))| place == count && 8 * place < NOISE_BYTES_MAX)
 }
 
 /// Returns the only good superblock among any noise, unless another format has claimed the device. That is enough for
@@ -241,6 +262,25 @@ mod tests {
         let crc = crc32c(&head[12..512]);
         head[8..12].copy_from_slice(&crc.to_le_bytes());
         assert!(other(&head, &tail).contains("version 9"));
+    }
+
+    #[test]
+    fn short_noise_at_one_end_hides_no_log_but_other_data_does() {
+        let (superblock, block) = ours();
+        for (noise, other_byte, is_log) in [
+            (0..8192, None, true),
+            (2 * EDGE - 8192..2 * EDGE, None, true),
+            (0..EDGE / 2, None, false),
+            (0..8192, Some(9000), false),
+            (1024..2048, Some(5120), false),
+        ] {
+            let mut edges = [&block[..], &vec![0; 2 * EDGE - 8192], &block].concat();
+            edges[noise.clone()].fill(7);
+            if let Some(at) = other_byte {
+                edges[at] = 0xff;
+            }
+            assert_eq!(inspect(&edges[..EDGE], &edges[EDGE..]) == DeviceContents::Log(superblock), is_log, "{noise:?}");
+        }
     }
 
     #[test]
