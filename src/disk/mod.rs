@@ -314,6 +314,14 @@ impl SegmentReader {
     pub(crate) fn check_file(&self, segment: SegmentId) -> Result<(), DiskError> {
         self.0.open_segment(segment).err().filter(|error| !error.no_space).map_or(Ok(()), Err)
     }
+
+    /// Fails if the log is on a raw device that would no longer open.
+    pub(crate) fn check_device(&self) -> Result<(), DiskError> {
+        match &*self.0 {
+            Medium::Files(_) => Ok(()),
+            Medium::Device(region) => region.check_layout(),
+        }
+    }
 }
 
 impl SegmentSource for SegmentReader {

@@ -159,6 +159,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         (Problem::CheckpointNoSpace, Symptom::SaveLacksSpace),
         (Problem::CheckpointNoDescriptors, Symptom::SaveLacksDescriptors),
         (Problem::CheckpointUnwritable, Symptom::SaveCannotWrite),
+        (Problem::PossibleLoss, Symptom::PossibleLoss),
         (Problem::LogWorn, Symptom::LogWorn),
         (Problem::NoJournal, Symptom::NoJournal),
         (Problem::Recovering, Symptom::Suspended),

@@ -77,7 +77,7 @@ problems! {
 
     EntriesLost NodeOutage "entries_lost" "holds committed entries that the leader lacks, and no longer follows it. Keep its data directory; its log names the entries"
     DiskStalled NodeOutage "disk_stalled" "has a disk that has finished no write for an election timeout. See `dmesg` there"
-    DirectoryLost NodeOutage "directory_lost" "has lost its data directory, and its log ends with its process. Stop no node before you have moved the directory back, or made a backup"
+    DirectoryLost NodeOutage "directory_lost" "has lost its data directory, a segment file or the content of its raw device, and its log ends with its process. Stop no node before you have moved the files back, or made a backup"
     Rejected NodeOutage "rejected" "is rejected by its peers, and does not count. Its log has the reason and the remedy"
     OtherDirectory NodeOutage "other_directory" "runs on another data directory than the members name, and does not count. Run `plimsoll members replace` for it"
     NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members add`; after a lost disk, with `plimsoll members replace`"
@@ -85,6 +85,7 @@ problems! {
     Recovering NodeOutage "recovering" "has started with a hole in its log, and does not count until the other nodes have told it what it has lost. If this lasts although no node is awaited, its log says what to do"
     LacksEntries NodeOutage "lacks_entries" "may have lost entries that no voter has, and starts no election. Start all members. If that gives no leader, back up each disk, and restore the backup with the most entries"
 
+    PossibleLoss Warning "possible_loss" "has found that a majority of the voters started with holes in their logs, so the newest records may be lost. Check that your last acknowledged record can be read. This warning ends after a day, or when the node restarts"
     TablesDiffer Warning "tables_differ" "has an engine whose tables differ from another engine's, and no majority says which are right. Its checkpoints may be withheld from its peers. Examine the tables, and run `plimsoll resync --node WRONG --from RIGHT`"
     EngineHalted Warning "engine_halted" "has an engine that `plimsoll resync` has halted, and its log drops nothing meanwhile. Wait for that command, or end it"
     Awaited Warning "awaited" "must answer before a node with a hole in its log goes on. Start, connect or upgrade it. If it is gone for good and is no voter, delete its [[member]] table on the waiting node, and run `plimsoll reload` there. A voter must first leave by `plimsoll members remove`, which needs a leader; without one, restore a surviving disk"

@@ -84,6 +84,13 @@ impl<P: Platform> Lane<P> {
         self.context.log.closing_mark()
     }
 
+    /// Returns whether this node is the only voter of some shard.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_only_voter(&self) -> bool {
+        let own = crate::types::NodeSet::from_iter([self.context.options.node]);
+        self.shards.iter().any(|shard| shard.raft.members().electors() == own)
+    }
+
     /// Returns the segments that the log has.
     #[cfg(feature = "node")]
     pub(crate) fn segments(&self) -> core::ops::Range<u64> {

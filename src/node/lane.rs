@@ -24,7 +24,7 @@ use super::memory::MemoryBudget;
 use super::observe::collect;
 use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
-use super::store::identity::SharedPeerRecords;
+use super::store::identity::{SharedPeerRecords, is_older_copy, older_voter_error};
 use super::store::scrubber::Scrubber;
 use super::store::{closing, doubts};
 use super::tls::credentials::SharedSecurity;
@@ -101,6 +101,8 @@ struct LanePeerRegistry {
     announced: Cell<u32>,
     /// Peers whose last greeting was rejected. A greeting can be forged, so this is only a hint for operators.
     rejected: Rc<Cell<NodeSet>>,
+    /// Whether a peer has rejected this node as an older copy since the last turn.
+    is_newly_rejected: Cell<bool>,
     lifelines: Lifelines,
 }
 
@@ -166,6 +168,7 @@ impl PeerRegistry for LanePeerRegistry {
     }
 
     fn rejected_as_older(&self) {
+        self.is_newly_rejected.set(true);
         let _ = self.event_sender.send(LaneEvent::RejectedAsOlder);
     }
 
@@ -242,12 +245,16 @@ impl LaneBuilder {
         let clients = ClientMux::new(tcp, rings);
         let host = self.host(&registry, &link, doubtful_starts);
         let logger = self.logger(host);
+        self.peers.founding.restart_delay();
         let mut lane: Lane<Production> = Lane::new(self.lane_options(), log, link, clients, clock, reactor, logger);
+        if lane.is_only_voter() && is_older_copy(&self.config) {
+            return Err(log_failed(OpenError::Disk(older_voter_error(&self.config))));
+        }
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
-        let scrubber = Scrubber::start(reader, log_options, &self.config.log, lane.durable_write());
-        Ok(self.serve(&mut lane, &registry, &scrubber, metrics_writer))
+        let scrubber = Scrubber::start(reader, log_options, &self.config, &lane);
+        Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer))
     }
 
     fn open_journal(
@@ -270,13 +277,14 @@ impl LaneBuilder {
         &self,
         lane: &mut Lane<Production>,
         registry: &LanePeerRegistry,
-        scrubber: &Scrubber,
+        scrubber: Scrubber,
         mut metrics_writer: Option<LaneMetricsWriter>,
     ) -> Result<(), NodeError> {
         if self.config.cpu.busy_poll {
             crate::os::heap::reserve();
         }
         let mut roster = RosterView::new(Arc::clone(&self.roster), Arc::clone(&self.config));
+        let mut is_older_voter = false;
         let stopped = lane.run(|lane| {
             #[cfg(test)]
             super::tests::panic_if_doomed(&self.config.data_dir, self.lane);
@@ -300,10 +308,16 @@ impl LaneBuilder {
             scrubber.report_to(lane);
             lane.observer().summarise();
             registry.announce_incarnation(lane.link_mut());
-            self.stopping.load(Ordering::Acquire)
+            is_older_voter |= registry.is_newly_rejected.take() && lane.is_only_voter();
+            is_older_voter || self.stopping.load(Ordering::Acquire)
         });
         if matches!(stopped, StopReason::Drained(_)) && lane.is_log_proven() {
+            // Its watcher must not overwrite the last mark.
+            drop(scrubber);
             closing::write_mark(&self.config.data_dir, self.lane, lane.closing_mark());
+        }
+        if is_older_voter {
+            return Err(NodeError::Disk { lane: self.lane, error: older_voter_error(&self.config) });
         }
         self.log_end(stopped, lane.is_log_proven())
     }
@@ -345,6 +359,7 @@ impl LaneBuilder {
             number: Arc::clone(&self.number),
             announced: Cell::default(),
             rejected: Rc::default(),
+            is_newly_rejected: Cell::default(),
             lifelines: Lifelines::start(&self.roster, self.identity, self.security.clone()),
         })
     }
@@ -525,62 +540,5 @@ impl Platform for Production {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::sync::mpsc::channel;
-
-    use super::*;
-    use crate::io::{Full, PeerEvent};
-    use crate::types::Time;
-    use crate::wire::hello::Versions;
-
-    /// Records the recipients and the numbers that they are sent.
-    #[derive(Default)]
-    struct SentNumbers(Vec<(u32, u32)>);
-
-    impl PeerTransport for SentNumbers {
-        fn poll(&mut self, _now: Time, _sink: &mut impl FnMut(PeerEvent<'_>)) -> usize {
-            0
-        }
-
-        fn send(&mut self, to: NodeId, parts: &[&[u8]]) -> Result<(), Full<()>> {
-            self.0.push((to.0, wire::incarnation::decode(&parts.concat()).unwrap().number));
-            Ok(())
-        }
-
-        fn next_wake(&self) -> Time {
-            Time::NEVER
-        }
-    }
-
-    #[test]
-    fn only_peers_that_support_it_are_sent_the_risen_incarnation() {
-        let registry = LanePeerRegistry {
-            records: SharedPeerRecords::default(),
-            event_sender: channel().0,
-            run: 7,
-            number: Arc::default(),
-            announced: Cell::default(),
-            rejected: Rc::default(),
-            lifelines: Lifelines::default(),
-        };
-        let connect = |peer, wire_max| {
-            let versions = Versions { wire_max, ..Versions::OWN };
-            registry.connected(NodeId(peer), StoreId(2), Extensions { versions, ..Extensions::CLIENT });
-        };
-        let announce = |number| {
-            let mut link = SentNumbers::default();
-            registry.number.store(number, Ordering::Relaxed);
-            registry.announce_incarnation(&mut link);
-            link.0
-        };
-        connect(1, 1);
-        connect(2, 2);
-        assert_eq!(announce(4), [(2, 4)]);
-        assert_eq!(announce(4), [], "it has not risen");
-        connect(3, 3);
-        assert_eq!(announce(4), [(2, 4), (3, 4)], "a peer has connected");
-        connect(2, 1);
-        assert_eq!(announce(5), [(3, 5)], "a peer has returned with an earlier build");
-    }
-}
+#[path = "lane_tests.rs"]
+mod tests;

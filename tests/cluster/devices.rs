@@ -1,5 +1,6 @@
 //! Nodes whose logs are on raw block devices.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use plimsoll::config::DevicePaths;
@@ -144,5 +145,26 @@ fn logs_on_devices_overwrite_their_oldest_entries() {
         ledger.await_outcomes();
         let found = ledger.check(&cluster, &ids);
         assert!((50..1000).contains(&found), "{found} of {} records are left", ledger.acknowledged.len());
+    }
+}
+
+#[test]
+fn status_names_a_device_that_has_lost_its_superblocks_or_its_tables() {
+    const MIB: u64 = 1 << 20;
+    for (name, copies) in [("no-superblocks", [0, 48 * MIB - 4096]), ("no-tables", [MIB, 47 * MIB - 4096])] {
+        let Some(device) = LoopDevice::attach(48, 512) else { return };
+        let mut cluster = cluster(name, &ClusterOptions { nodes: 1, segment_mib: 8, capacity_mib: 32, ..small() });
+        cluster.reconfigure(NodeId(1), |config| config.log.device = DevicePaths(vec![device.path().into()])).unwrap();
+        cluster.start_all().unwrap();
+        cluster.await_leaders().unwrap();
+        let file = std::fs::File::options().write(true).open(device.path()).unwrap();
+        crate::wait_for_nodes(&cluster, "status names the loss", || {
+            // Each new segment renews the table.
+            for at in copies {
+                file.write_all_at(&[0; 4096], at).unwrap();
+            }
+            String::from_utf8_lossy(&crate::health::run(&cluster, &["status", "--json"]).stdout)
+                .contains("directory_lost")
+        });
     }
 }

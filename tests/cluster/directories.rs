@@ -330,3 +330,56 @@ fn only_voter_with_an_empty_directory_founds_no_cluster_beside_its_learner() {
     crate::wait_for_nodes(&cluster, "the voter decides", || said("founds no cluster") || said("leads term"));
     assert!(!said("leads term"), "{}", cluster.log_tail(voter));
 }
+
+#[test]
+fn status_names_a_segment_that_has_vanished_until_it_is_back() {
+    let cluster = crate::health::started("vanished-segment", ClusterOptions { nodes: 1, ..stable() });
+    let segment = cluster.lane_directories(NodeId(1))[0].join("segment-00000000.log");
+    let moved = cluster.directory().join("moved");
+    fs::rename(&segment, &moved).unwrap();
+    crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
+    fs::rename(&moved, &segment).unwrap();
+    crate::health::await_findings(&cluster, &[]);
+}
+
+#[test]
+fn advice_for_a_damaged_history_brings_the_node_back() {
+    let mut cluster = started_with_records("damaged-history");
+    let node = NodeId(1);
+    let founding = await_founding(&cluster, node);
+    cluster.kill(node).unwrap();
+    let file = cluster.config(node).data_dir.join("history.toml");
+    fs::write(&file, [0xff; 100]).unwrap();
+    assert!(refused_start(&mut cluster, node).contains("Remove this file"), "{}", cluster.log_tail(node));
+    fs::remove_file(file).unwrap();
+    cluster.start(node).unwrap();
+    assert_eq!(await_founding(&cluster, node), founding);
+}
+
+#[test]
+fn older_copy_of_an_only_voter_stops_and_does_not_start_again() {
+    fn tune(config: &mut plimsoll::node::Config) {
+        config.members[1].role = plimsoll::config::MemberRole::Learner;
+    }
+    let [voter, learner] = [1, 2].map(NodeId);
+    let mut cluster = crate::health::started("older-voter", ClusterOptions { nodes: 2, tune, ..crate::small() });
+    let data_dir = cluster.config(voter).data_dir.clone();
+    let older = data_dir.with_extension("older");
+    cluster.kill(voter).unwrap();
+    copy(&data_dir, &older);
+    cluster.start(voter).unwrap();
+    let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
+    ledger.load(1, |ledger| !ledger.acknowledged.is_empty());
+    crate::sectors::check(&cluster, &mut ledger);
+    let newest = restore(&mut cluster, voter, &older, learner);
+    crate::wait_for("the copy stops", || cluster.try_wait(voter).unwrap().is_some());
+    assert!(!cluster.wait(voter).unwrap().success());
+
+    cluster.kill(learner).unwrap();
+    let earlier_bytes = cluster.log(voter).len();
+    assert!(refused_start(&mut cluster, voter)[earlier_bytes..].contains("Put the newest directory back"));
+    fs::remove_dir_all(&data_dir).unwrap();
+    fs::rename(newest, data_dir).unwrap();
+    cluster.start_all().unwrap();
+    crate::sectors::check(&cluster, &mut ledger);
+}

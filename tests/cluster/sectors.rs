@@ -212,6 +212,20 @@ fn node_that_loses_the_end_of_its_log_after_a_clean_stop_asks_its_peers() {
 }
 
 #[test]
+fn node_whose_log_is_zeroed_after_a_crash_asks_its_peers() {
+    let (mut cluster, mut ledger) = filled("zeroed", None);
+    let data_dir = cluster.config(ONE).data_dir.clone();
+    wait_for_nodes(&cluster, "the mark", || data_dir.join("closed-0000").metadata().is_ok_and(|it| it.len() > 0));
+    cluster.kill(ONE).unwrap();
+    File::options().write(true).open(place_of(&cluster, ONE)).unwrap().write_all_at(&vec![0; USED_BYTES], 0).unwrap();
+    let end = verify_directory(&data_dir).unwrap().remove(0).1.end;
+    assert!(matches!(&end, LogEnd::Corrupt { what } if what.contains("was longer")), "{end:?}");
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
+    restart_whole(&mut cluster, &mut ledger);
+}
+
+#[test]
 fn running_node_reports_a_segment_file_that_is_gone() {
     let (cluster, _) = filled("lost-file", None);
     std::fs::remove_file(place_of(&cluster, ONE)).unwrap();
@@ -227,8 +241,8 @@ fn lack_of_descriptors_is_not_taken_for_a_lost_file() {
     let (cluster, _) = filled("scrub-without-descriptors", None);
     let node = Pid::from_raw(cluster.pid(ONE).unwrap() as i32);
     let before = prlimit(node, Resource::Nofile, Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) }).unwrap();
-    // The files are checked between two searches.
-    wait_for_nodes(&cluster, "two searches fail", || cluster.log(ONE).matches("cannot search the log").count() >= 2);
+    // The files are checked as often as the log is searched here, and a loss is reported at the second check.
+    wait_for_nodes(&cluster, "four searches fail", || cluster.log(ONE).matches("cannot search the log").count() >= 4);
     prlimit(node, Resource::Nofile, before).unwrap();
     assert!(!cluster.log(ONE).contains("will not start again without this file"), "{}", cluster.log(ONE));
 }
@@ -353,7 +367,15 @@ fn voters_with_holes_wait_for_a_dead_learner_until_a_reload_deletes_its_table() 
     }
     wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
     ledger.check(&cluster, &voters);
-    assert!(voters.iter().any(|node| cluster.log(*node).contains("a majority of the voters has started with a hole")));
+    assert!(
+        voters.iter().any(|node| cluster.log(*node).contains("a majority of the voters has started with a hole")),
+        "{}",
+        cluster.all_log_tails()
+    );
+    wait_for_nodes(&cluster, "status warns of the possible loss", || {
+        let status = plimsoll("status", cluster.config_path(ONE)).unwrap().stdout;
+        String::from_utf8_lossy(&status).contains("the newest records may be lost")
+    });
 }
 
 #[test]

@@ -285,8 +285,9 @@ fn node_with_the_last_copy_reports_the_loss_and_keeps_the_record() {
     await_records(&cluster, "everywhere\nprecious\n");
     stop_cleanly(&mut cluster, ONE);
     cluster.kill(forgetful).unwrap();
-    // The disk loses the record with every batch that could prove it.
+    // The disk loses the record with every batch that could prove it, and with the log's mark.
     erase(&cluster, forgetful, "precious", 0, 1 << 20);
+    let _ = fs::remove_file(cluster.config(forgetful).data_dir.join("closed-0000"));
     for id in [forgetful, absent] {
         cluster.start(id).unwrap();
     }

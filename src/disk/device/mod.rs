@@ -173,27 +173,9 @@ impl ClaimedDevice {
             block_bytes: block,
             contents: DeviceContents::Empty,
         };
-        claim.contents = claim.read_contents().map_err(|error| disk_error("read signatures", path.display(), error))?;
+        claim.contents = read_contents(&claim.file, device_bytes, block, writes)
+            .map_err(|error| disk_error("read signatures", path.display(), error))?;
         Ok(claim)
-    }
-
-    fn read_contents(&self) -> io::Result<DeviceContents> {
-        let mut head = AlignedBuffer::zeroed(EDGE_BYTES as usize);
-        let mut tail = AlignedBuffer::zeroed(EDGE_BYTES as usize);
-        read_what_is_left(&self.file, head.bytes(), 0, self.block_bytes)?;
-        // The second superblock is at the end that the device had when it was formatted. If the device has grown, old
-        // data may follow. If it has shrunk, `open` returns an error.
-        let formatted_bytes = inspect::formatted_bytes(head.bytes()).unwrap_or(self.device_bytes);
-        if formatted_bytes <= self.device_bytes {
-            let end = Superblock::second_at(formatted_bytes) + META_BLOCK;
-            read_what_is_left(&self.file, tail.bytes(), end - EDGE_BYTES, self.block_bytes)?;
-        }
-        if let Some(superblock) =
-            inspect::surviving_superblock(head.bytes(), tail.bytes()).filter(|_| self.zeroing.is_none())
-        {
-            return Ok(DeviceContents::Log(superblock));
-        }
-        inspect::inspect_readable(head.bytes(), tail.bytes()).ok_or_else(|| io::Error::from_raw_os_error(libc::EIO))
     }
 
     /// Returns the path, as it was given.
@@ -289,23 +271,27 @@ impl ClaimedDevice {
             return Err(device_error(&self.path, &why));
         }
         let failed = |error| disk_error("read superblock", self.path.display(), error);
-        if self.zeroing.is_some() && !self.has_both(&superblock).map_err(failed)? {
-            write_superblocks(&self.file, &superblock).map_err(failed)?;
+        if self.zeroing.is_some() {
+            if count_superblocks(&self.file, &superblock, self.block_bytes).map_err(failed)? < 2 {
+                write_superblocks(&self.file, &superblock).map_err(failed)?;
+            }
+            // Best effort: the log needs nothing of the new part.
+            let _ = self.mark_new_end(&superblock);
         }
         Ok(self.into_device(superblock))
     }
 
-    fn has_both(&self, superblock: &Superblock) -> io::Result<bool> {
+    /// Copies the superblock to the last block of a device that has grown, if that block is blank. Only the first copy
+    /// says where the second copy is.
+    fn mark_new_end(&self, superblock: &Superblock) -> io::Result<()> {
         let mut block = AlignedBuffer::zeroed(META_BLOCK as usize);
-        let mut expected = vec![0; META_BLOCK as usize];
-        superblock.encode(&mut expected);
-        for at in [0, Superblock::second_at(superblock.device_bytes)] {
-            read_what_is_left(&self.file, block.bytes(), at, self.block_bytes)?;
-            if block.bytes() != expected {
-                return Ok(false);
-            }
+        let at = Superblock::second_at(self.device_bytes);
+        self.file.read_exact_at(block.bytes(), at)?;
+        if block.bytes().iter().any(|byte| *byte != 0) {
+            return Ok(());
         }
-        Ok(true)
+        superblock.encode(block.bytes());
+        self.file.write_all_at(block.bytes(), at)
     }
 
     fn into_device(self, superblock: Superblock) -> BlockDevice {
@@ -332,13 +318,56 @@ impl BlockDevice {
         self.block_bytes
     }
 
+    /// Fails if a start would no longer recognise the log.
+    fn check_superblocks(&self) -> Result<(), DiskError> {
+        let failed = |error| disk_error("read superblock", self.path.display(), error);
+        if count_superblocks(&self.file, &self.superblock, self.block_bytes).map_err(failed)? == 2 {
+            return Ok(());
+        }
+        let device_bytes = (&*self.file).seek(SeekFrom::End(0)).map_err(failed)?.max(self.superblock.device_bytes);
+        match read_contents(&self.file, device_bytes, self.block_bytes, true).map_err(failed)? {
+            DeviceContents::Log(found) if found == self.superblock => Ok(()),
+            _ => Err(device_error(&self.path, "its superblock was erased or overwritten")),
+        }
+    }
+
     fn zeroing(&self) -> &File {
         self.zeroing.as_ref().expect("a read-only device creates no segments")
     }
 }
 
+fn read_contents(file: &File, device_bytes: u64, block_bytes: usize, writes: bool) -> io::Result<DeviceContents> {
+    let mut head = AlignedBuffer::zeroed(EDGE_BYTES as usize);
+    let mut tail = AlignedBuffer::zeroed(EDGE_BYTES as usize);
+    read_what_is_left(file, head.bytes(), 0, block_bytes)?;
+    // The second superblock is at the end that the device had when it was formatted. If the device has grown, old
+    // data may follow. If it has shrunk, `open` returns an error.
+    let formatted_bytes = inspect::formatted_bytes(head.bytes()).unwrap_or(device_bytes);
+    if formatted_bytes <= device_bytes {
+        let end = Superblock::second_at(formatted_bytes) + META_BLOCK;
+        read_what_is_left(file, tail.bytes(), end - EDGE_BYTES, block_bytes)?;
+    }
+    if let Some(superblock) = inspect::surviving_superblock(head.bytes(), tail.bytes()).filter(|_| !writes) {
+        return Ok(DeviceContents::Log(superblock));
+    }
+    inspect::inspect_readable(head.bytes(), tail.bytes()).ok_or_else(|| io::Error::from_raw_os_error(libc::EIO))
+}
+
 fn table_block_at(superblock: &Superblock, copy: usize, lane: u16, number: u32) -> u64 {
     superblock.table_at(copy, lane) + u64::from(number) * META_BLOCK
+}
+
+/// Returns the number of intact copies of the superblock.
+fn count_superblocks(file: &File, superblock: &Superblock, block_bytes: usize) -> io::Result<usize> {
+    let mut block = AlignedBuffer::zeroed(META_BLOCK as usize);
+    let mut expected = vec![0; META_BLOCK as usize];
+    superblock.encode(&mut expected);
+    let mut count = 0;
+    for at in [0, Superblock::second_at(superblock.device_bytes)] {
+        read_what_is_left(file, block.bytes(), at, block_bytes)?;
+        count += usize::from(block.bytes() == expected);
+    }
+    Ok(count)
 }
 
 fn write_superblocks(file: &File, superblock: &Superblock) -> io::Result<()> {

@@ -128,6 +128,12 @@ impl LaneRegion {
         }
     }
 
+    /// Reads the superblocks and the table again. Fails if the region would no longer open.
+    pub(in crate::disk) fn check_layout(&self) -> Result<(), DiskError> {
+        self.device.check_superblocks()?;
+        read_table(&self.device, self.lane).map(drop)
+    }
+
     pub(in crate::disk) fn may_have_room(&self) -> bool {
         #[cfg(test)]
         if self.is_full.load(Ordering::Relaxed) {
@@ -249,14 +255,18 @@ impl Drop for LaneRegion {
     }
 }
 
-fn load(device: &BlockDevice, lane: u16, notes: &mut Vec<String>) -> Result<SegmentTable, DiskError> {
+fn read_table(device: &BlockDevice, lane: u16) -> Result<(SegmentTable, Vec<Repair>), DiskError> {
     let superblock = &device.superblock;
     let mut block = AlignedBuffer::zeroed(META_BLOCK as usize);
     let read = |copy: usize, number: u32, into: &mut [u8]| {
         device.file.read_exact_at(into, table_block_at(superblock, copy, lane, number))
     };
-    let (table, repairs) = SegmentTable::load(superblock, lane, read, block.bytes())
-        .map_err(|cause| disk_failure("read the table of segments", device.path.display(), cause))?;
+    SegmentTable::load(superblock, lane, read, block.bytes())
+        .map_err(|cause| disk_failure("read the table of segments", device.path.display(), cause))
+}
+
+fn load(device: &BlockDevice, lane: u16, notes: &mut Vec<String>) -> Result<SegmentTable, DiskError> {
+    let (table, repairs) = read_table(device, lane)?;
     if device.zeroing.is_none() || repairs.is_empty() {
         return Ok(table);
     }

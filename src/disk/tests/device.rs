@@ -289,3 +289,14 @@ fn first_batch_after_an_index_owes_no_zeros() {
         bench.events(2);
     });
 }
+
+#[test]
+fn grown_device_survives_the_loss_of_its_first_sector() {
+    let Some(device) = attach() else { return };
+    claim(device.path());
+    let grown = LoopDevice::attach(60, 512).unwrap();
+    raw(&grown).write_all_at(&whole(&device), 0).unwrap();
+    ClaimedDevice::new(grown.path()).unwrap().open().unwrap();
+    raw(&grown).write_all_at(&[0; 512], 0).unwrap();
+    assert_eq!(held(&grown), held(&device));
+}

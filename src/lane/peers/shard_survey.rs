@@ -15,6 +15,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::survey::WARNING_TICKS;
 use crate::lane::context::Context;
@@ -32,6 +33,9 @@ const BASE_TICKS: u32 = 2;
 
 /// Ticks without a copy after which a sketch names an uncommitted entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
+
+/// Time for which health reports show a possible loss. No event can rule the loss out.
+const LOSS_WARNING: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A rare course of a survey. The simulator checks that its runs take each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -272,10 +276,17 @@ impl ShardSurvey {
     }
 
     /// Tells the operator once if entries after `last` may have been committed. A leader would still have them.
-    fn warn_of_lost_ends<P: Platform>(&mut self, shard: &Shard, cx: &mut Context<P>, surveyor: &Surveyor, last: Index) {
+    fn warn_of_lost_ends<P: Platform>(
+        &mut self,
+        shard: &mut Shard,
+        cx: &mut Context<P>,
+        surveyor: &Surveyor,
+        last: Index,
+    ) {
         let may_have_lost =
             self.answers.is_majority_in_doubt(surveyor) && self.answers.end_of_leader(surveyor).is_none();
         if may_have_lost && !core::mem::replace(&mut self.has_warned, true) {
+            shard.possible_loss_until = cx.now.plus(LOSS_WARNING);
             let what = format!(
                 "a majority of the voters has started with a hole, and no node has an entry after {last}. If the holes \
                  held later entries, they are lost. Check that your last acknowledged record can be read"

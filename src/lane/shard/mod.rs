@@ -70,6 +70,8 @@ pub(super) struct Shard {
     pub(super) is_suspended: bool,
     /// The nodes for whose answer a shard with a hole waits.
     pub(super) awaited: crate::types::NodeSet,
+    /// The end of the warning that the last committed entries may be lost.
+    pub(super) possible_loss_until: Time,
     /// Submits that wait for a quorum, ascending by index.
     pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,
     /// Submits that wait for this node's own disk, ascending by index.
@@ -128,6 +130,7 @@ impl Shard {
             rest: Rest::default(),
             is_suspended: false,
             awaited: Default::default(),
+            possible_loss_until: Time(0),
             awaiting_commit: VecDeque::with_capacity(1024),
             awaiting_durable: VecDeque::new(),
             durable: last.get().index,

@@ -140,7 +140,8 @@ impl Shard {
         }
         self.report_room(cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
-        report.note(Symptom::DirectoryLost, cx.host().has_lost_directory());
+        report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
+        report.note(Symptom::PossibleLoss, cx.now < self.possible_loss_until);
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
         report.note(Symptom::LogWorn, cx.log.is_worn());

@@ -3,7 +3,7 @@
 //! A later batch *proves* that the expected batch had been durable if it is whole, and its header says that the
 //! expected batch was durable when the later batch was sealed. The payloads of a torn write stay after the end, and may
 //! hold any header. So nothing but a proof, or a header that names the checksum of the last good batch, keeps a log
-//! from opening there. The exception is the [mark](crate::log::ClosingMark) of a log that was closed.
+//! from opening there. The exception is the log's [mark](crate::log::ClosingMark).
 //!
 //! A proof counts only if it names its own place, and its incarnation is at least the last good batch's. Within a torn
 //! batch it needs a higher incarnation than that batch.

@@ -67,7 +67,7 @@ pub(in crate::log) struct Evidence {
     pub(in crate::log) first: bool,
     /// Position of a later batch that proves that the expected one was durable.
     pub(in crate::log) proof: Option<ScanPosition>,
-    /// Whether the log had the expected batch when it was closed, or shows [traces](super::lost_end) of it.
+    /// Whether the log's mark covers the expected batch, or the log shows [traces](super::lost_end) of it.
     pub(in crate::log) is_short: bool,
 }
 

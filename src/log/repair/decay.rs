@@ -173,6 +173,13 @@ impl<D: SegmentSource> Scanner<'_, D> {
     }
 }
 
+impl<D: crate::io::Disk> crate::log::Log<D> {
+    /// Returns whether a segment's file or the raw device would no longer open.
+    pub(crate) fn has_lost_files(&self) -> bool {
+        self.repairs.has_lost_files
+    }
+}
+
 #[cfg(feature = "node")]
 impl<D: crate::io::Disk> crate::log::Log<D> {
     /// Returns the segments that exist.

@@ -82,7 +82,7 @@ pub enum RepairNote {
 pub(in crate::log) struct Repairs {
     /// Whether other nodes may have copies of entries.
     has_peers: bool,
-    /// Whether a segment's file is missing or has the wrong length. No repair brings it back.
+    /// Whether a segment's file or the raw device would no longer open. No repair brings it back.
     has_lost_files: bool,
     jobs: Vec<RepairJob>,
     holes: Vec<LogHole>,

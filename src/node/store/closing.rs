@@ -1,10 +1,11 @@
-//! The file that says where a lane's log has ended when its node last stopped cleanly.
+//! The file that says how far a lane's log has reached. A clean stop writes it, and a running node every second.
 //!
 //! It holds one line of four decimal numbers: the version of this format, the two numbers of a [`ClosingMark`], and
 //! the CRC32C of the text before the last space. It stays true while the log grows. A missing or damaged file says
 //! nothing, and neither does a file of another version.
 
 use std::fs;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::log::ClosingMark;
@@ -42,6 +43,18 @@ pub(crate) fn write_mark(data_dir: &Path, lane: LaneId, mark: ClosingMark) {
     }
 }
 
+/// Writes the mark of a running log. It flushes nothing, because a flush would delay commits. A power cut may leave
+/// an earlier mark, or a damaged file.
+pub(super) fn overwrite_mark(file: &Path, mark: ClosingMark) -> io::Result<()> {
+    let text = encode(mark);
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(file)?;
+    file.write_all(text.as_bytes())?;
+    if file.metadata()?.len() > text.len() as u64 {
+        file.set_len(text.len() as u64)?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,6 +65,21 @@ mod tests {
     fn file_of_version_1_is_read() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/closed-1");
         assert_eq!(read_mark(&directory, LaneId(0)), MARK);
+    }
+
+    #[test]
+    fn running_mark_names_only_a_new_batch_before_the_last_durable_batch() {
+        assert_eq!([0, 1207, 1208].map(|durable| MARK.advanced(durable)), [None; 3]);
+        assert_eq!(MARK.advanced(1209), Some(ClosingMark { sequence: 1208, ..MARK }));
+    }
+
+    #[test]
+    fn shorter_mark_replaces_a_longer_mark() {
+        let directory = crate::support::temp_dir();
+        for mark in [ClosingMark { sequence: u64::MAX, ..MARK }, MARK] {
+            assert!(overwrite_mark(&file(directory.path(), LaneId(0)), mark).is_ok());
+            assert_eq!(read_mark(directory.path(), LaneId(0)), mark);
+        }
     }
 
     #[test]

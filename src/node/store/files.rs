@@ -13,6 +13,9 @@ use crate::types::{StoreId, crc32c};
 /// The start of an optional first line with the checksum of the others. Releases before 0.1.2 see a comment.
 const CHECKSUM: &str = "# checksum ";
 
+/// The file whose content a node can learn anew.
+pub(super) const HISTORY_FILE: &str = "history.toml";
+
 /// Returns `None` instead of an error if there is no such file or directory.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -23,8 +26,8 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Returns the contents of a file, or `None` if there is no such file.
 pub(crate) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, StartError> {
-    let text = if_exists(fs::read_to_string(file));
-    let text = text.map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
+    let bytes = if_exists(fs::read(file)).map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
+    let text = bytes.map(String::from_utf8).transpose().map_err(|error| damaged(file, error))?;
     if let Some((line, rest)) = text.as_deref().and_then(|text| text.split_once('\n'))
         && line.starts_with(CHECKSUM)
         && line != checksum_line(rest)
@@ -47,8 +50,12 @@ fn checksum_line(text: &str) -> String {
 
 /// Returns the error for a small file that cannot be parsed.
 pub(crate) fn damaged(file: &Path, what: impl std::fmt::Display) -> StartError {
-    let advice = "Treat this node's disk as lost, and replace it with `plimsoll members replace`; if it is the last \
-                  disk, save its records with `plimsoll backup --from`";
+    let advice = if file.ends_with(HISTORY_FILE) {
+        "Remove this file, and start the node again; it learns the content from its log and its peers"
+    } else {
+        "Treat this node's disk as lost, and replace it with `plimsoll members replace`; if it is the last disk, save \
+         its records with `plimsoll backup --from`"
+    };
     StartError::data_dir(file, "it is damaged", io::Error::other(format!("{what}. {advice}")))
 }
 

@@ -26,7 +26,7 @@ use crate::wire::features::PeerFeatures;
 use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
 
-pub(crate) const FILE: &str = "history.toml";
+pub(crate) const FILE: &str = super::files::HISTORY_FILE;
 
 /// A second copy of the founding of a restored directory. Its log cannot tell its founding anew.
 pub(crate) const RESTORED_FILE: &str = "history.restored.toml";
@@ -234,6 +234,11 @@ impl SharedFounding {
 
     pub(crate) fn features(&self) -> PeerFeatures {
         self.lock().state.features
+    }
+
+    /// Begins the wait for the peers again. A lane greets no peer while it creates its log, which may take seconds.
+    pub(crate) fn restart_delay(&self) {
+        self.lock().started_at = Some(Instant::now());
     }
 
     /// Implements [`LaneHost::allows_founding`](crate::lane::LaneHost::allows_founding).

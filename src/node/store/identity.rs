@@ -10,7 +10,7 @@
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
 //! data_dir/way-back        the earlier release that must still open the directory: see `way_back.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
-//! data_dir/closed-0000     the end of a lane's log at its last clean stop: see `closing.rs`
+//! data_dir/closed-0000     how far a lane's log has reached: see `closing.rs`
 //! data_dir/doubts-0000     the number of starts at which a lane was in doubt: see `doubts.rs`
 //! data_dir/journal-0000-a  the votes, terms and members of a lane's log, and again in `-b`: see `journal.rs`
 //! data_dir/complete        there once every lane has made its log: from then on a lane without one has lost it
@@ -38,6 +38,7 @@ use crate::checkpoint::CheckpointStore;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
 use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
+use crate::io::DiskError;
 use crate::node::error::{READERS, StartError};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
@@ -430,6 +431,24 @@ pub(super) fn increment_incarnation(path: &Path, step: u32) -> Result<u32, Start
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)?;
     }
     Ok(number)
+}
+
+/// Returns whether a peer has rejected the opened directory as an older copy, and the node still has peers.
+pub(crate) fn is_older_copy(config: &Config) -> bool {
+    config.members.len() > 1 && config.data_dir.join(OLDER_COPY).exists()
+}
+
+/// Returns the error that ends an older copy of an only voter. That node needs no peer, so rejection does not stop it.
+pub(crate) fn older_voter_error(config: &Config) -> DiskError {
+    let cause = "a peer has rejected it as an older copy, and as the only voter it would lead without the later records. \
+                 Put the newest directory back. If that is gone, replace this node like a lost disk, or restore a \
+                 surviving disk if the cluster has no other voters";
+    DiskError {
+        operation: "run".to_owned(),
+        location: format!("data directory {}", config.data_dir.display()),
+        cause: cause.to_owned(),
+        no_space: false,
+    }
 }
 
 /// Creates a missing data directory. With `engine.socket` the node's group may pass through it, whatever the umask, so

@@ -12,4 +12,5 @@ pub(crate) mod journal;
 pub(crate) mod notes;
 pub(super) mod scrubber;
 pub mod verify;
+mod watcher;
 pub(super) mod way_back;

@@ -4,20 +4,21 @@
 //! The lane repairs the damage that it reports.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use crate::config::LogConfig;
+use super::closing;
+use super::watcher::{ScrubSignals, StorageWatcher};
+use crate::config::Config;
 use crate::disk::SegmentReader;
-use crate::io::SegmentId;
 use crate::io::pool::BufferPool;
 use crate::lane::{Lane, Platform};
-use crate::log::LogOptions;
 use crate::log::decay::{FoundDamage, scrub};
+use crate::log::{ClosingMark, LogOptions};
 use crate::logging::{Level, log};
 use crate::os::affinity::use_all_cores;
 
@@ -30,29 +31,13 @@ pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Bytes that are read between two pauses. A pause after each short batch would take longer than intended.
 const PAUSE_BYTES: usize = 64 << 10;
 
-/// Time after which a segment's file is checked again before it counts as lost.
-const RECHECK_PAUSE: Duration = Duration::from_secs(1);
-
-/// Searches one lane's log. Dropping it ends its thread.
+/// Searches one lane's log, and runs its [`StorageWatcher`]. Dropping it ends both threads.
 #[derive(Debug)]
 pub(crate) struct Scrubber {
-    /// Dropping it stops the search.
-    stop: Option<Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    /// Each thread stops when its sender is dropped.
+    threads: Vec<(Sender<()>, JoinHandle<()>)>,
     found: Receiver<FoundDamage>,
     shared: Arc<CachePadded<ScrubSignals>>,
-}
-
-#[derive(Debug, Default)]
-struct ScrubSignals {
-    /// Whether the channel may hold damage.
-    has_found: AtomicBool,
-    /// The sequence up to which the log is durable.
-    durable: AtomicU64,
-    /// The log's first segment, and the segment after its last.
-    segments: [AtomicU64; 2],
-    /// Whether one of them did not open in the last search.
-    has_lost_files: AtomicBool,
 }
 
 struct Search {
@@ -62,34 +47,53 @@ struct Search {
     interval: Duration,
     found: Sender<FoundDamage>,
     shared: Arc<CachePadded<ScrubSignals>>,
-    stopped: Receiver<()>,
 }
 
 impl Scrubber {
-    /// Starts the search of a log that is durable up to this sequence. Without a thread for it, the log is used
-    /// unchecked.
-    pub(crate) fn start(reader: SegmentReader, options: LogOptions, config: &LogConfig, durable: u64) -> Scrubber {
-        let (stop, stopped) = channel();
+    /// Starts both threads for a lane that has not run yet.
+    pub(crate) fn start(
+        reader: SegmentReader,
+        options: LogOptions,
+        config: &Config,
+        lane: &Lane<impl Platform>,
+    ) -> Scrubber {
         let (sender, found) = channel();
+        let durable = lane.durable_write();
         let shared = Arc::new(CachePadded::new(ScrubSignals { durable: durable.into(), ..ScrubSignals::default() }));
-        let lane = options.lane;
+        let id = options.lane;
+        let watcher = StorageWatcher {
+            reader: reader.clone(),
+            lane: id,
+            mark_file: closing::file(&config.data_dir, id),
+            opened: ClosingMark { sequence: durable, ..lane.closing_mark() },
+            shared: Arc::clone(&shared),
+        };
         let search = Search {
             reader,
             options,
-            bytes_per_second: config.scrub_mib_per_s.map_or(BYTES_PER_SECOND, |mib| (mib << 20) as f64),
-            interval: config.scrub_interval_s.map_or(SEARCH_INTERVAL, Duration::from_secs),
+            bytes_per_second: config.log.scrub_mib_per_s.map_or(BYTES_PER_SECOND, |mib| (mib << 20) as f64),
+            interval: config.log.scrub_interval_s.map_or(SEARCH_INTERVAL, Duration::from_secs),
             found: sender,
             shared: Arc::clone(&shared),
-            stopped,
         };
-        let thread = crate::os::thread::spawn(&format!("scrubber-{lane}"), move || {
+        let mut scrubber = Scrubber { threads: Vec::new(), found, shared };
+        scrubber.spawn(&format!("scrubber-{id}"), move |stopped| search.run(stopped));
+        scrubber.spawn(&format!("watcher-{id}"), move |stopped| watcher.run(stopped));
+        scrubber
+    }
+
+    fn spawn(&mut self, name: &str, run: impl FnOnce(&Receiver<()>) + Send + 'static) {
+        let (stop, stopped) = channel();
+        let thread = crate::os::thread::spawn(name, move || {
             use_all_cores();
-            search.run();
+            run(&stopped);
         });
-        let thread = thread.inspect_err(|error| {
-            log(Level::Warning, format_args!("lane {lane}: cannot look for decay in the log: {error}"));
-        });
-        Scrubber { stop: Some(stop), thread: thread.ok(), found, shared }
+        match thread {
+            Ok(thread) => self.threads.push((stop, thread)),
+            Err(error) => {
+                log(Level::Warning, format_args!("cannot start the thread {name}: {error}; the log is used unchecked"))
+            }
+        }
     }
 
     /// Passes the damage that was found since the last call to the lane.
@@ -110,46 +114,25 @@ impl Scrubber {
 
 impl Drop for Scrubber {
     fn drop(&mut self) {
-        self.stop = None;
-        if let Some(thread) = self.thread.take() {
+        for (stop, thread) in self.threads.drain(..) {
+            drop(stop);
             let _ = thread.join();
         }
     }
 }
 
 impl Search {
-    fn run(mut self) {
+    fn run(mut self, stopped: &Receiver<()>) {
         loop {
-            self.search();
-            self.check_files();
-            if self.stopped.recv_timeout(self.interval) != Err(RecvTimeoutError::Timeout) {
+            self.search(stopped);
+            if stopped.recv_timeout(self.interval) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
     }
 
-    /// Reports a segment whose file is missing or has the wrong length. The lane may still have it open.
-    fn check_files(&self) {
-        let segments =
-            || self.shared.segments[0].load(Ordering::Relaxed)..self.shared.segments[1].load(Ordering::Relaxed);
-        let is_lost = |segment: &u64| self.reader.check_file(SegmentId(*segment)).is_err();
-        let suspects: Vec<u64> = segments().filter(is_lost).collect();
-        // The lane tells of a segment that it overwrites only after its turn.
-        if !suspects.is_empty() && self.stopped.recv_timeout(RECHECK_PAUSE) != Err(RecvTimeoutError::Timeout) {
-            return;
-        }
-        let mut suspects = suspects.into_iter().filter(|segment| segments().contains(segment));
-        let error = suspects.find_map(|segment| self.reader.check_file(SegmentId(segment)).err());
-        let is_news = self.shared.has_lost_files.swap(error.is_some(), Ordering::Relaxed) != error.is_some();
-        if let Some(error) = error.filter(|_| is_news) {
-            let advice = "The node will not start again without this file. Treat its disk as lost, and replace it";
-            log(Level::Warning, format_args!("lane {}: {error}. {advice}", self.options.lane));
-        }
-        self.shared.has_found.fetch_or(is_news, Ordering::Release);
-    }
-
-    fn search(&mut self) {
-        let Search { reader, options, bytes_per_second, found, shared, stopped, .. } = self;
+    fn search(&mut self, stopped: &Receiver<()>) {
+        let Search { reader, options, bytes_per_second, found, shared, .. } = self;
         let mut unpaused_bytes = 0;
         let mut pause = |len_bytes: usize| {
             unpaused_bytes += len_bytes;

@@ -50,7 +50,7 @@ pub(crate) enum Symptom {
     ServesKafka = 21,
     /// The node drops the oldest entries of the shard without a release.
     DropsOldest = 22,
-    /// The data directory was deleted or moved while the node runs.
+    /// The data directory, a segment's file or the content of the raw device has vanished while the node runs.
     DirectoryLost = 23,
     /// The cluster has `engine.bundles`.
     HasBundles = 24,
@@ -94,6 +94,8 @@ pub(crate) enum Symptom {
     MachineFull = 43,
     /// The node's engine needs a shard that a state machine or Kafka has.
     ShardTaken = 44,
+    /// A majority of the voters has recently started with a hole, so the last committed entries may be lost.
+    PossibleLoss = 45,
 }
 
 impl From<SaveProblem> for Symptom {

@@ -90,6 +90,8 @@ fn power_cut_during_a_rewrite_loses_nothing() {
     drop(replay);
 
     use_device(&mut cluster, &path);
+    // The node may have marked its log after the cut.
+    let _ = std::fs::remove_file(cluster.config(NODE).data_dir.join("closed-0000"));
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     assert!(quiet.check(&cluster, &[NODE]) > QUIET_RECORDS - RELEASED.0 as usize);

@@ -1,0 +1,60 @@
+//! The incarnation that a lane sends to its peers.
+#![allow(clippy::unwrap_used)]
+
+use std::sync::mpsc::channel;
+
+use super::*;
+use crate::io::{Full, PeerEvent};
+use crate::types::Time;
+use crate::wire::hello::Versions;
+
+/// Records the recipients and the numbers that they are sent.
+#[derive(Default)]
+struct SentNumbers(Vec<(u32, u32)>);
+
+impl PeerTransport for SentNumbers {
+    fn poll(&mut self, _now: Time, _sink: &mut impl FnMut(PeerEvent<'_>)) -> usize {
+        0
+    }
+
+    fn send(&mut self, to: NodeId, parts: &[&[u8]]) -> Result<(), Full<()>> {
+        self.0.push((to.0, wire::incarnation::decode(&parts.concat()).unwrap().number));
+        Ok(())
+    }
+
+    fn next_wake(&self) -> Time {
+        Time::NEVER
+    }
+}
+
+#[test]
+fn only_peers_that_support_it_are_sent_the_risen_incarnation() {
+    let registry = LanePeerRegistry {
+        records: SharedPeerRecords::default(),
+        event_sender: channel().0,
+        run: 7,
+        number: Arc::default(),
+        announced: Cell::default(),
+        rejected: Rc::default(),
+        is_newly_rejected: Cell::default(),
+        lifelines: Lifelines::default(),
+    };
+    let connect = |peer, wire_max| {
+        let versions = Versions { wire_max, ..Versions::OWN };
+        registry.connected(NodeId(peer), StoreId(2), Extensions { versions, ..Extensions::CLIENT });
+    };
+    let announce = |number| {
+        let mut link = SentNumbers::default();
+        registry.number.store(number, Ordering::Relaxed);
+        registry.announce_incarnation(&mut link);
+        link.0
+    };
+    connect(1, 1);
+    connect(2, 2);
+    assert_eq!(announce(4), [(2, 4)]);
+    assert_eq!(announce(4), [], "it has not risen");
+    connect(3, 3);
+    assert_eq!(announce(4), [(2, 4), (3, 4)], "a peer has connected");
+    connect(2, 1);
+    assert_eq!(announce(5), [(3, 5)], "a peer has returned with an earlier build");
+}
