@@ -124,7 +124,7 @@ groups:
         labels: { severity: critical }
         annotations: { summary: "The engine of node {{ $labels.member }} of {{ $labels.job }} has other tables than its peers. Run `plimsoll status`." }
       - alert: PlimsollDataAtRisk
-        expr: max by (job, problem, member) (plimsoll_health_problem{problem=~"entries_lost|directory_lost|checkpoint_lost"})
+        expr: max by (job, problem, member) (plimsoll_health_problem{problem=~"entries_lost|directory_lost|checkpoint_lost|possible_loss"})
         for: 15s
         labels: { severity: critical }
         annotations: { summary: "Node {{ $labels.member }} of {{ $labels.job }} reports {{ $labels.problem }}. Stop no node or engine, and run `plimsoll status`." }
