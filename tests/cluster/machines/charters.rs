@@ -152,13 +152,17 @@ fn store_in_a_given_up_shard_begins_empty_although_its_node_fails() {
     let mut cluster = start("charter-node-fails", &short_log(3));
     run(&cluster, 0, "kv put old 1");
     run(&cluster, 0, "charter --shard 0 --give-up --force");
-    for id in cluster.ids() {
-        let mut store = open(&cluster);
-        cluster.kill(id).unwrap();
-        assert_eq!(store.read().unwrap().get(b"old"), None);
-        cluster.start(id).unwrap();
-        cluster.await_leaders().unwrap();
+    // A store reads from the first node that answers.
+    for id in [2, 3] {
+        cluster.kill(NodeId(id)).unwrap();
     }
+    let mut store = open(&cluster);
+    for id in [2, 3] {
+        cluster.start(NodeId(id)).unwrap();
+    }
+    cluster.await_leaders().unwrap();
+    cluster.kill(NodeId(1)).unwrap();
+    assert_eq!(store.read().unwrap().get(b"old"), None);
 }
 
 #[test]
