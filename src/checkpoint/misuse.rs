@@ -8,13 +8,15 @@ use crate::types::ClusterId;
 
 impl CheckpointWriter {
     /// Fails if the engine has written its tables beside the directory, where they would be deleted. An engine with
-    /// files in the directory may leave directories and empty files there, such as a lock.
+    /// files in the directory may leave directories, empty files, and files such as `DIRECTORY.tmp` there.
     pub(crate) fn check_strays(&self) -> io::Result<()> {
         let Some(wrapper) = self.path.parent() else { return Ok(()) };
         for entry in fs::read_dir(wrapper).at("read", wrapper)? {
             let stray = entry.at("read", wrapper)?.path();
             let has_content = stray.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
-            if stray != self.path && (has_content || !self.has_engine_file()) {
+            let suffix = stray.as_os_str().as_encoded_bytes().strip_prefix(self.path.as_os_str().as_encoded_bytes());
+            let lacks_slash = suffix.and_then(<[u8]>::first).is_some_and(u8::is_ascii_alphanumeric);
+            if stray != self.path && (has_content && lacks_slash || !self.has_engine_file()) {
                 let what = format!(
                     "{} lies outside of the checkpoint's directory; put a slash between the directory and the name",
                     stray.display()

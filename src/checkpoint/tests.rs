@@ -325,9 +325,15 @@ fn abandoned_path_is_not_used_again_and_a_replaced_directory_stays() {
 #[test]
 fn file_beside_the_directory_fails_the_checkpoint() {
     let store = TestStore::new();
-    for (stray, has_other_file, is_saved) in [("rows", false, false), ("rows", true, false), ("", true, true)] {
+    for (suffix, stray, has_other_file, is_saved) in [
+        ("tables", "rows", false, false),
+        ("tables", "rows", true, false),
+        (".db", "rows", false, false),
+        ("tables", "", true, true),
+        (".tmp", "rows", true, true),
+    ] {
         let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
-        fs::write(format!("{}tables", writer.path().display()), stray).unwrap();
+        fs::write(format!("{}{suffix}", writer.path().display()), stray).unwrap();
         if has_other_file {
             fs::write(writer.path().join("index"), "keys").unwrap();
         }

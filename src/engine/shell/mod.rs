@@ -282,9 +282,9 @@ impl Takeover {
         self.0.state.board.applied()
     }
 
-    /// Whether the engine leads, or has applied the records that were committed a moment ago. A follower asks the leader
-    /// how far it is only from the first call on, so that call returns false. The answer is a hint, which holds for
-    /// [`TakeoverOptions::patience`].
+    /// Whether the engine leads, or has applied the records that were committed a moment ago. A follower asks the
+    /// leader how far it is only from the first call on, so that call returns false. The answer is a hint, which holds
+    /// for [`TakeoverOptions::patience`].
     pub fn is_caught_up(&self) -> bool {
         let mut ledger = lock(&self.0.state.ledger);
         let is_caught_up =

@@ -24,7 +24,7 @@ pub(super) fn label(store: &CheckpointStore, founding: &SharedFounding) {
 }
 
 /// Fails if a starting node finds checkpoints of another founding.
-pub(in crate::node) fn check_owner(config: &Config, founding: &SharedFounding) -> Result<(), StartError> {
+pub(crate) fn check_owner(config: &Config, founding: &SharedFounding) -> Result<(), StartError> {
     let store = CheckpointStore::new(config.checkpoints());
     let own = own_label(founding);
     let mut found = [0; 8];
