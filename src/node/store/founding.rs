@@ -36,6 +36,9 @@ const TAKEOVER_FILE: &str = "takeover";
 
 const FORMAT: u32 = 1;
 
+/// The format of a file with a `founding_entry`. An earlier release would take its `founding` as the whole id.
+const RESTORED_FORMAT: u32 = 2;
+
 /// Time after its start for which an empty node waits for all peers before it founds a cluster with a majority. A peer
 /// that runs dials at least once per second.
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
@@ -49,7 +52,7 @@ struct HistoryFile {
     /// Hexadecimal; 0 if it is not known.
     founding: String,
     /// The entry of shard 0 that will complete the founding of a restored cluster. `founding` is then the digest of the
-    /// backup, which an earlier release takes as the whole id.
+    /// backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     founding_entry: Option<u64>,
     cluster_exists: bool,
@@ -95,7 +98,13 @@ impl TimedFounding {
 pub(crate) fn write_restored(config: &Config, digest: u64, last: Index) -> io::Result<()> {
     let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
     let founding_entry = Some(last.next().0);
-    let file = HistoryFile { format: FORMAT, founding, founding_entry, cluster_exists: true, ..HistoryFile::default() };
+    let file = HistoryFile {
+        format: RESTORED_FORMAT,
+        founding,
+        founding_entry,
+        cluster_exists: true,
+        ..HistoryFile::default()
+    };
     let text = to_checked_toml(&file)?;
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
@@ -107,7 +116,7 @@ fn complete_restored(directory: &Path, founding: FoundingId) -> io::Result<()> {
     let Ok(Some(file @ HistoryFile { founding_entry: Some(_), .. })) = read_toml::<HistoryFile>(&path) else {
         return Ok(());
     };
-    let file = HistoryFile { founding: hex(founding.get()), founding_entry: None, ..file };
+    let file = HistoryFile { format: FORMAT, founding: hex(founding.get()), founding_entry: None, ..file };
     durable_file::replace(&path, to_checked_toml(&file)?.as_bytes())
 }
 
@@ -126,8 +135,11 @@ impl SharedFounding {
         let path = config.data_dir.join(if config.data_dir.join(FILE).exists() { FILE } else { RESTORED_FILE });
         let mut saved = SavedFounding::default();
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
-            if file.format != FORMAT {
-                let reason = format!("{FILE} has format {}, and this build reads {FORMAT}; upgrade it", file.format);
+            if !(FORMAT..=RESTORED_FORMAT).contains(&file.format) {
+                let reason = format!(
+                    "{FILE} has format {}, and this build reads up to {RESTORED_FORMAT}; upgrade it",
+                    file.format
+                );
                 return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
             }
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
@@ -174,7 +186,7 @@ impl SharedFounding {
         let writer_peers = writer_peers.iter().map(|node| node.0).collect();
         let founding = hex(founding.or(restored.map(|start| start.source)).map_or(0, FoundingId::get));
         let mut file = HistoryFile {
-            format: FORMAT,
+            format: if restored.is_some() { RESTORED_FORMAT } else { FORMAT },
             founding,
             founding_entry: restored.map(|start| start.entry.0),
             cluster_exists: exists,
@@ -256,5 +268,32 @@ impl SharedFounding {
             log(Level::Warning, warning);
         }
         false
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn history_has_format_2_until_its_founding_is_whole() {
+        const FIXTURE: &str = include_str!("../../../tests/formats/history-2");
+        let directory = crate::support::temp_dir();
+        let mut config =
+            Config::load(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/example/node1.toml").as_ref()).unwrap();
+        config.data_dir = directory.path().to_owned();
+        fs::write(config.data_dir.join(RESTORED_FILE), FIXTURE).unwrap();
+        let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
+        founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
+        assert_eq!(fs::read_to_string(config.data_dir.join(FILE)).unwrap(), FIXTURE);
+
+        founding.lock().state.adopt(FoundingId::new(0x1234_5678_0000_0007).unwrap());
+        founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
+        for name in [FILE, RESTORED_FILE] {
+            assert_eq!(read_toml::<HistoryFile>(&config.data_dir.join(name)).unwrap().unwrap().format, 1);
+        }
     }
 }
