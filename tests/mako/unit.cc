@@ -1,4 +1,7 @@
 // Functions of the drop-in that need no node: encoded results, requests over the network, Mako's files.
+#include <sys/wait.h>
+#include <unistd.h>
+
 #include <cstdio>
 #include <cstdlib>
 
@@ -85,6 +88,30 @@ void split_of_a_full_queue() {
     partition.split_deferred(19);
     partition.offer_again(false);
     CHECK(partition.deferred() == 9 && partition.deferred_bytes == deferred_bytes_max + 8);
+}
+
+/// Returns the exit code of a child that takes over after two logs with these commit ids.
+int take_over_after(uint32_t first, uint32_t second) {
+    const pid_t child = fork();
+    if (child == 0) {
+        Listeners listeners;
+        const auto replay_all = [](const char *&log, int len, int, int, Unreplayed &) {
+            return static_cast<int>(trailer_timestamp(log, len).value() * 10 + 4);
+        };
+        listeners.set(0, false, Callback::watermark(replay_all));
+        Replay replay(2, listeners);
+        for (const uint32_t id : {first, second}) replay.add(0, transaction(id, "") + word(id) + "time", 0, false);
+        replay.after_backlog([] { std::_Exit(0); });
+        for (;;) pause();
+    }
+    int status = 0;
+    CHECK(waitpid(child, &status, 0) == child && WIFEXITED(status));
+    return WEXITSTATUS(status);
+}
+
+void wrapped_ids() {
+    CHECK(take_over_after(4'294'967'290, 4'294'967'280) == 0);
+    CHECK(take_over_after(4'294'967'290, 4) == 1);
 }
 
 /// Returns a socket connected to the first partition's listener.
@@ -191,6 +218,7 @@ int main(int argc, char **argv) {
     if (argc != 2) return 2;
     packed_answers();
     split_logs();
+    wrapped_ids();
     split_of_a_full_queue();
     requests();
     files(argv[1]);

@@ -181,6 +181,8 @@ class Partition {
     std::atomic<bool> is_waiting{false};
     /// Whether logs of an earlier leader are still deferred, because another partition had not passed them.
     bool owes_replay = false;
+    /// Whether the commit ids have wrapped around in the engine's epoch, so that they give no cut.
+    bool has_lapped_ids = false;
     Worker worker;
 
   private:
@@ -226,6 +228,8 @@ class Partition {
                    "under \"Take over\" in docs/mako.md");
         }
         if (len == 0) return true;
+        const bool is_commit_id = answer.timestamp > 0 && trailer_timestamp(log, len) == answer.timestamp;
+        has_lapped_ids |= is_commit_id && newest != UINT32_MAX && newest > uint64_t{answer.timestamp} + INT32_MAX;
         newest = std::max(newest.load(), answer.timestamp);
         if (answer.status != static_cast<uint8_t>(Status::safety_fail)) return true;
         const auto bytes = static_cast<size_t>(len);

@@ -78,6 +78,10 @@ class Replay {
         const std::lock_guard<std::mutex> lock(mutex_);
         for (Partition &partition : partitions_) {
             partition.worker.post([this, &partition, then] {
+                if (partition.has_lapped_ids && partitions_.size() > 1) {
+                    end_process("partition ", partition.number(), ": its commit ids have wrapped around, so a takeover ",
+                                "would keep the wrong transactions; begin a new run");
+                }
                 if (meet_at_cut(partition) && &partition == &partitions_.front()) then();
             });
         }
@@ -188,6 +192,7 @@ class Replay {
             if (is_own) partition.discard_deferred(std::nullopt, "the engine left them at the end of their epoch");
             partition.newest = 0;
             partition.owes_replay = false;
+            partition.has_lapped_ids = false;
             barrier_.wait();
         });
     }
