@@ -140,7 +140,7 @@ fn one_surviving_disk_becomes_a_serving_cluster() {
             ["systemctl", "enable"] => drop(new.start_all().and_then(|()| new.await_leaders()).unwrap()),
             ["plimsoll", "status"] => drop(follow(command, &new, ONE)),
             // The new nodes have their own directories, which belong to the user of the test.
-            ["mv" | "chown", _] => {}
+            ["mkdir" | "chown", _] => {}
             _ => panic!("the test does not know `{command}`"),
         }
     }
