@@ -5,9 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use plimsoll::{
-    CheckpointStore, Client, Cluster, ClusterOptions, Config, NodeId, ShardId, Stamp, Submit, SubmitOutcome,
-};
+use plimsoll::{CheckpointStore, Client, Cluster, ClusterOptions, Config, NodeId, ShardId, Stamp};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -28,8 +26,11 @@ const PAUSE: Duration = Duration::from_millis(600);
 /// The size of each lane's log.
 const LOG_MIB: u64 = 48;
 
-/// Records that make a log wrap around.
-const FILLER_BYTES: usize = 512 << 10;
+/// The pause between two records that make a log wrap around.
+const FILLER_PAUSE: Duration = Duration::from_millis(10);
+
+/// A margin for the entries that a killed process has beyond the commit index.
+const UNCOMMITTED_MAX: u64 = 100;
 
 /// Two ticks of the default length.
 const FAULT_DELAY_US_MAX: u64 = 4000;
@@ -205,7 +206,7 @@ impl FaultRun<'_> {
         self.kill(at)?;
         let checkpoints = self.members.cluster.config(NodeId(at as u32 + 1)).checkpoints();
         std::fs::remove_dir_all(&checkpoints).map_err(EngineError::context(checkpoints.display()))?;
-        wrap_log(self.members.cluster)?;
+        wrap_log(&mut self.members, at)?;
         self.members.restart(at)?;
         self.members
             .wait_for("a process loads no checkpoint of a peer", |states| states[at].has_resumed.then_some(()))?;
@@ -234,23 +235,19 @@ impl FaultStats {
     }
 }
 
-/// Overwrites the log of shard 0 with records that have no stamp. Engines skip them.
-fn wrap_log(cluster: &Cluster) -> Result<(), EngineError> {
-    let mut client = Client::connect(cluster.client_options()).map_err(EngineError::new)?;
-    let filler = vec![0; FILLER_BYTES];
+/// Lets the running processes fill shard 0, until their logs have dropped everything that the `killed` process has.
+fn wrap_log(members: &mut ProcessGroup<'_>, killed: usize) -> Result<(), EngineError> {
+    let mut client = Client::connect(members.cluster.client_options()).map_err(EngineError::new)?;
+    let (_, end) = client.read_index(ShardId(0), TIMEOUT).map_err(EngineError::new)?;
+    let running: Vec<usize> = (0..PROCESSES as usize).filter(|at| *at != killed).collect();
     let until = Instant::now() + TIMEOUT;
-    let mut written_bytes = 0;
-    while written_bytes <= LOG_MIB << 20 {
-        client.submit(Submit::new(ShardId(0), &filler)).map_err(EngineError::new)?;
-        let mut completions = Vec::new();
-        while completions.is_empty() {
-            client.poll(TIMEOUT, &mut completions);
-        }
-        match &completions[0].outcome {
-            SubmitOutcome::Committed { .. } => written_bytes += FILLER_BYTES as u64,
-            outcome if Instant::now() > until => return Err(EngineError(format!("the log does not wrap: {outcome}"))),
-            // A full log waits for the next checkpoint.
-            _ => std::thread::park_timeout(Duration::from_millis(20)),
+    for node in running.iter().map(|at| NodeId(*at as u32 + 1)) {
+        while client.base(node, ShardId(0)).map_err(EngineError::new)?.next.0 <= end.0 + UNCOMMITTED_MAX {
+            if Instant::now() > until {
+                return Err(EngineError(format!("the log of node {node} does not wrap")));
+            }
+            running.iter().try_for_each(|at| members.send_command(*at, "fill"))?;
+            std::thread::park_timeout(FILLER_PAUSE);
         }
     }
     Ok(())

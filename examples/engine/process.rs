@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use plimsoll::{Config, Node, ShardId, Takeover};
+use plimsoll::{Acks, AttachOptions, Attachment, Config, Epoch, Node, ShardId, Takeover, Timestamp};
 
 use crate::bank::Random;
 use crate::common::{EngineError, Settings, lock};
@@ -22,6 +22,9 @@ const REPORT_PERIOD: Duration = Duration::from_millis(10);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Records that make a log wrap around. They have no stamp, so engines skip them.
+const FILLER_BYTES: usize = 512 << 10;
+
 type WorkerThread = JoinHandle<Result<(), EngineError>>;
 
 pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Result<(), EngineError> {
@@ -29,6 +32,7 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
         .map_err(EngineError::context("requesting SIGKILL when the coordinator ends"))?;
     let config = Config::load(config).map_err(EngineError::new)?;
     let id = config.node_id();
+    let filler = AttachOptions::new(config.cluster_id(), ShardId(0), id.0.into());
     let node = Node::start(config).map_err(EngineError::new)?;
     let mut options = node.takeover_options();
     options.streams = settings.workers;
@@ -57,7 +61,8 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
         let worker = Worker::new(stream, load, Arc::clone(&shared));
         workers.push(spawn(&format!("worker-{index}"), move || worker.run())?);
     }
-    serve_coordinator(&shared, &workers)?;
+    let filler = Attachment::embedded(&node.attach_point(), filler).map_err(EngineError::new)?;
+    serve_coordinator(&shared, &workers, filler)?;
     shared.stop.store(true, Ordering::Relaxed);
     for worker in workers {
         worker.join().map_err(|_| EngineError("a worker has panicked".to_owned()))??;
@@ -97,13 +102,22 @@ fn commands() -> Result<Receiver<String>, EngineError> {
 }
 
 /// Follows the coordinator's commands and reports the state, until the process is to stop or a worker has failed.
-fn serve_coordinator(shared: &SharedState, workers: &[WorkerThread]) -> Result<(), EngineError> {
+fn serve_coordinator(
+    shared: &SharedState,
+    workers: &[WorkerThread],
+    mut filler: Attachment,
+) -> Result<(), EngineError> {
     let commands = commands()?;
     let mut last_report = String::new();
     while !workers.iter().any(JoinHandle::is_finished) {
         match commands.recv_timeout(REPORT_PERIOD).as_deref() {
             Ok("quiet") => shared.quiet.store(true, Ordering::Relaxed),
             Ok("lead") => shared.takeover.request_lead(),
+            Ok("fill") => {
+                // A follower, a full ring and a full log refuse the record. The coordinator asks again.
+                filler.poll(|_| {});
+                let _ = filler.submit(&vec![0; FILLER_BYTES], Timestamp(0), Epoch(0), Acks::Quorum);
+            }
             Ok(line) if let Some(path) = line.strip_prefix("dump ") => {
                 std::fs::write(path, lock(&shared.safe_tables).dump()).map_err(EngineError::context(path))?;
                 send_line("dumped");
