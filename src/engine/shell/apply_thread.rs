@@ -104,7 +104,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         }
         // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
         if found == FoundOrigin::Beginning && (!options.checkpoints || self.may_begin_empty()?) {
-            if !self.applier.is_ahead() {
+            if options.checkpoints && !self.applier.is_ahead() {
                 self.loader.announce_empty_tables();
             }
             self.applier.load(None, self.replica.replay().epochs(), &shared.state)?;
