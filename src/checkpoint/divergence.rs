@@ -35,7 +35,7 @@ impl CheckpointStore {
         self.sync()
     }
 
-    /// Returns whether the tables in these checkpoints may be those of an engine that a majority has outvoted.
+    /// Returns whether these checkpoints may hold the tables of an engine that a majority has outvoted.
     #[cfg(feature = "node")]
     pub(crate) fn has_diverged(&self) -> bool {
         self.standing() == TableStanding::Diverged
