@@ -129,11 +129,11 @@ impl Broker {
 
     /// Passes the retentions of this node's file to the catalog, from which all partitions take them.
     async fn store_declared_retentions(self: Rc<Broker>) {
-        while !self.options.topics.is_empty() {
+        loop {
             sleep(RETENTION_PERIOD).await;
             self.catalog.note_files(self.has_equal_files());
-            for name in self.options.topics.keys() {
-                let Some(action) = self.retention_action(name) else { continue };
+            for (name, _) in self.catalog.topics() {
+                let Some(action) = self.retention_action(&name) else { continue };
                 let request = TopicRequest { name: name.clone(), action, validate_only: false };
                 if let Err((error, what)) = self.cluster.change_topic(request).await
                     && !error.is_retriable()
@@ -153,9 +153,20 @@ impl Broker {
         if replaced_ms.is_none() && retention_ms > topic.retention_ms {
             return Some(TopicAction::Lengthen { retention_ms });
         }
-        let ends_setting = replaced_ms.is_some_and(|replaced_ms| replaced_ms != self.options.topics[name].retention_ms);
-        let is_due = (ends_setting || retention_ms != topic.retention_ms) && self.coordinator().is_ok();
+        let changes_setting = match self.options.topics.get(name) {
+            Some(declared) => replaced_ms.is_some_and(|replaced_ms| replaced_ms != declared.retention_ms),
+            None => replaced_ms.is_none() && self.protects_retention(&topic),
+        };
+        let is_due = (changes_setting || retention_ms != topic.retention_ms) && self.coordinator().is_ok();
         (is_due && self.has_equal_files()).then_some(TopicAction::AdoptFiles)
+    }
+
+    /// Returns whether the retention of a topic outside the file is stored as a client's setting, which outlasts a
+    /// declaration without a retention. Settings need version 2, which would close the way back to release 0.1.0, so
+    /// a catalog that an earlier release has begun must have that version already.
+    pub(super) fn protects_retention(&self, topic: &Topic) -> bool {
+        let is_new = self.catalog.state().cluster_id.is_some_and(|id| id != 0);
+        topic.retention_ms > 0 && (is_new || self.catalog.has_version_2()) && self.outdated_member().is_none()
     }
 
     pub(super) fn has_equal_files(&self) -> bool {

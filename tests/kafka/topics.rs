@@ -221,13 +221,17 @@ fn declare_retention(cluster: &mut Cluster, topic: &str, retention_ms: u64) {
 
 /// Waits until the catalog has committed the retention [`MARKED_MS`].
 fn await_marked_retention(cluster: &Cluster) {
+    await_in_catalog(cluster, &MARKED_MS.to_be_bytes());
+}
+
+fn await_in_catalog(cluster: &Cluster, wanted: &[u8]) {
     let catalog = ShardId(cluster.config(NodeId(1)).shards - 1);
     let mut reader = wait_for(cluster, "a node answers", || {
         plimsoll::Reader::open_any(cluster.client_options(), catalog, plimsoll::Index(1)).ok()
     });
     wait_for(cluster, "the catalog has the retention", || {
         let record = reader.next_record(Duration::from_secs(1)).ok()??;
-        record.payload.windows(8).any(|bytes| bytes == MARKED_MS.to_be_bytes()).then_some(())
+        record.payload.windows(wanted.len()).any(|bytes| bytes == wanted).then_some(())
     });
 }
 
@@ -262,6 +266,39 @@ fn mended_file_of_the_controller_ends_no_retention_of_a_client() {
     declare_retention(&mut cluster, "orders", 8000);
     restart(&mut cluster);
     wait_for(&cluster, "the files' new value", || (retention_of_orders(&cluster) == 8000).then_some(()));
+}
+
+#[test]
+fn missing_retention_in_the_file_ends_only_a_retention_from_the_file() {
+    let mut cluster = create(&shape(1));
+    declare_retention(&mut cluster, "orders", 7000);
+    restart(&mut cluster);
+    leader(&cluster, "quiet");
+    retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "5000"))).unwrap();
+    let declared = TopicConfig { partitions: 1, ..TopicConfig::default() };
+    cluster.reconfigure(NodeId(1), |it| drop(it.kafka.topics.insert("kept".to_owned(), declared))).unwrap();
+    declare_retention(&mut cluster, "orders", 0);
+    restart(&mut cluster);
+    wait_for(&cluster, "the file counts", || (retention_of_orders(&cluster) == 0).then_some(()));
+    assert_eq!(retry(&cluster, |it| setting(it, "kept", "retention.ms")).unwrap(), "5000");
+}
+
+/// The catalog has such a topic in the same form as a client's topic of release 0.1.2.
+#[test]
+fn topic_that_returns_to_the_file_keeps_its_retention() {
+    let mut cluster = create(&shape(1));
+    declare_retention(&mut cluster, "orders", 7000);
+    declare_retention(&mut cluster, "quiet", MARKED_MS + (1 << 56));
+    restart(&mut cluster);
+    leader(&cluster, "quiet");
+    cluster.reconfigure(NodeId(1), |it| drop(it.kafka.topics.remove("orders"))).unwrap();
+    restart(&mut cluster);
+    await_in_catalog(&cluster, b"Settings");
+    cluster.reconfigure(NodeId(1), declare_topics).unwrap();
+    declare_retention(&mut cluster, "quiet", MARKED_MS);
+    restart(&mut cluster);
+    await_marked_retention(&cluster);
+    assert_eq!(retention_of_orders(&cluster), 7000);
 }
 
 #[test]

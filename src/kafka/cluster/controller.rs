@@ -54,7 +54,7 @@ pub(in crate::kafka) enum TopicAction {
     Lengthen {
         retention_ms: u64,
     },
-    /// Takes the retention from the files, if all are equal.
+    /// Takes the retention from the files, if all are equal. A topic outside the files keeps its retention.
     AdoptFiles,
 }
 
@@ -280,7 +280,10 @@ impl<'a> Controller<'a> {
             return Err((ResponseError::InvalidConfig, what));
         }
         if sets_retention {
-            after.replaced_retention_ms = declared_ms.and_then(|it| self.replaced_ms(it, topic.retention_ms));
+            after.replaced_retention_ms = match declared_ms {
+                Some(declared_ms) => self.replaced_ms(declared_ms, topic.retention_ms),
+                None => self.broker.protects_retention(&topic).then_some(0),
+            };
         }
         let mut changes = vec![set_topic(name, topic)];
         if after != before {

@@ -69,7 +69,8 @@ pub(in crate::kafka) enum CatalogValue {
 pub(in crate::kafka) struct TopicSettings {
     /// All settings by name, except the retention.
     pub(in crate::kafka) values: BTreeMap<String, String>,
-    /// The retention in `kafka.topics` that a client has replaced. Another value there counts again.
+    /// The retention in `kafka.topics` that a client has replaced. Another value there counts again. A topic outside
+    /// the file replaces 0, so that a later declaration without a retention does not end the topic's retention.
     pub(in crate::kafka) replaced_retention_ms: Option<u64>,
 }
 
