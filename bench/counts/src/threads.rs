@@ -17,6 +17,9 @@ const AWAKE: u32 = 0;
 static THREADS: Mutex<Vec<SteppedThread>> = Mutex::new(Vec::new());
 static CHANGED: Condvar = Condvar::new();
 
+/// Number of looks, a millisecond apart, after which all new threads must be asleep.
+const START_LOOKS: u32 = 120_000;
+
 thread_local! {
     static OWN: OnceCell<ThreadNumber> = const { OnceCell::new() };
     static STEP: Cell<Option<StepMeter>> = const { Cell::new(None) };
@@ -81,7 +84,9 @@ pub(crate) fn adopt(start: impl FnOnce() -> Result<(), String>) -> Result<Vec<(S
     let others = count()? - known;
     start()?;
     // A thread that is asleep starts no other thread, so the sleepers are counted first.
+    let mut looks = 0..START_LOOKS;
     while sleepers() + others < count()? {
+        looks.next().ok_or("a new thread never sleeps on a ring; a takeover must log no line at its start")?;
         std::thread::sleep(Duration::from_millis(1));
     }
     let mut adopted: Vec<_> = threads().iter().map(|thread| thread.name.clone()).zip(0..).skip(known).collect();
