@@ -247,7 +247,7 @@ fn node_that_was_away_for_two_laps_begins_with_a_checkpoint() {
     }
 }
 
-fn back_up(config: &Config, directory: &Path) -> Result<backup::Backup, String> {
+pub(crate) fn back_up(config: &Config, directory: &Path) -> Result<backup::Backup, String> {
     let checkpoints = Some(CheckpointStore::new(config.checkpoints()));
     let (node, first_reserved) = (config.node_id(), config.first_reserved_shard());
     backup::write(

@@ -1,6 +1,6 @@
 //! Engines that are killed, frozen or hung beside nodes that keep running, and what operators see of them.
 
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Command, Stdio};
 
 use plimsoll::client::overview::Overview;
@@ -15,12 +15,15 @@ use crate::*;
 
 const CHILD_VARIABLE: &str = "PLIMSOLL_TEST_TAKEOVER_CHILD";
 
+const HANGS: &str = "the submit hangs";
+
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 also_with_bundles!(
     frozen_engine_is_replaced_and_returns_as_a_follower,
     epoch_of_a_killed_engine_ends_without_a_successor,
     hung_apply_is_replaced,
+    hung_submit_is_replaced,
     silent_node_ends_the_tenure_of_its_engine,
 );
 
@@ -58,7 +61,7 @@ fn leading_child(cluster: &Cluster, timeout: Duration) -> KillOnDrop {
         .args(["takeover::failures::child", "--exact", "--ignored"])
         .env(CHILD_VARIABLE, format!("{} {}", timeout.as_millis(), cluster.config_path(NODE).display()))
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .spawn();
     let child = KillOnDrop(child.unwrap());
     await_state(cluster, 1, EngineState::Leading);
@@ -75,7 +78,32 @@ fn child() {
     let member = Member::beside(options);
     member.takeover.request_lead();
     // Blocks until it is killed, or until its parent has ended.
-    let _ = std::io::stdin().read(&mut [0; 1]);
+    while std::io::stdin().read_exact(&mut [0]).is_ok() {
+        let takeover = member.takeover.clone();
+        std::thread::spawn(move || hang_in_submit(&takeover));
+    }
+}
+
+/// Submits a record whose page never arrives, as from a mapped file on a stalled disk. Prints a line once it hangs.
+#[allow(unsafe_code, reason = "maps a page without access, and handles the fault")]
+fn hang_in_submit(takeover: &Takeover) {
+    extern "C" fn hang(_: libc::c_int) {
+        let _ = std::io::stdout().write_all(format!("\n{HANGS}\n").as_bytes());
+        loop {
+            std::thread::sleep(LONG_TIMEOUT);
+        }
+    }
+    // SAFETY: no read of the page ever returns. The fault interrupts a copy, which holds no lock that `hang` needs.
+    let record = unsafe {
+        libc::signal(libc::SIGSEGV, hang as *const () as libc::sighandler_t);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        let page = libc::mmap(std::ptr::null_mut(), 100, libc::PROT_NONE, flags, -1, 0);
+        std::slice::from_raw_parts(page.cast::<u8>(), 100)
+    };
+    wait_for("a submit that hangs", || {
+        takeover.request_lead();
+        takeover.leading().is_some_and(|epoch| takeover.submit(SHARD, epoch, record).is_ok())
+    });
 }
 
 fn signal(child: &KillOnDrop, signal: Signal) {
@@ -181,6 +209,17 @@ fn hung_apply_is_replaced() {
     members.push(hung);
     assert_equal_tables(&members, 4);
     await_problems(&cluster, &[]);
+}
+
+#[test]
+fn hung_submit_is_replaced() {
+    let cluster = running("takeover-hung-submit", 3);
+    let mut child = leading_child(&cluster, SHORT_TIMEOUT);
+    child.0.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+    assert!(BufReader::new(child.0.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == HANGS));
+    let members = [Member::attach(&cluster, 2, |_| {})];
+    commit(&members, 1, 3, 10);
+    assert_equal_tables(&members, 3);
 }
 
 #[test]

@@ -96,6 +96,14 @@ fn checkpoint_of_a_cluster_with_another_name_is_not_loaded() {
     let member = Member::start(&cluster, 1, |_| {});
     wait_for("the start", || member.takeover.has_ended() || member.observed().loads > 0);
     assert!(member.takeover.failure().unwrap().to_string().contains("belongs to another cluster"));
+    drop(member);
+
+    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let ring = Attachment::embedded(&node.attach_point(), options(&cluster, 8)).unwrap();
+    let refusal = plimsoll::Replica::new([ring], 1 << 20).resume().unwrap_err();
+    assert!(refusal.to_string().contains("belongs to another cluster"), "{refusal}");
+    let refusal = crate::checkpoints::back_up(cluster.config(NODE), &cluster.directory().join("backup")).unwrap_err();
+    assert!(refusal.contains("belongs to another cluster"), "{refusal}");
 }
 
 #[test]
