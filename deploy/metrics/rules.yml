@@ -82,7 +82,8 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "1 % of the writes of {{ $labels.instance }} take over {{ $value | humanizeDuration }}. `plimsoll why` shows whether commits wait for it." }
       - alert: PlimsollFollowerBehind
-        expr: max by (job, shard) (plimsoll_raft_commit_index) - on (job, shard) group_right () plimsoll_raft_last_index > 10000
+        # Nodes are scraped at different moments, so the offset must be longer than the interval between scrapes.
+        expr: max by (job, shard) (plimsoll_raft_commit_index offset 30s) - on (job, shard) group_right () plimsoll_raft_last_index > 10000
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }} lacks {{ $value }} entries of shard {{ $labels.shard }}." }

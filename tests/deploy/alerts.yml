@@ -186,19 +186,21 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: plimsoll, instance: a, lane: "0" }
             exp_annotations: { summary: "1 % of the writes of a take over 96ms. `plimsoll why` shows whether commits wait for it." }
-  # A follower stops to receive entries.
+  # A follower stops to receive entries of shard 0. In shard 1, it is only scraped earlier than its leader.
   - interval: 5s
     input_series:
       - { series: 'plimsoll_raft_commit_index{job="plimsoll", instance="a", lane="0", shard="0"}', values: "0+1000x72" }
       - { series: 'plimsoll_raft_last_index{job="plimsoll", instance="a", lane="0", shard="0"}', values: "0+1000x72" }
       - { series: 'plimsoll_raft_commit_index{job="plimsoll", instance="b", lane="0", shard="0"}', values: "0x72" }
       - { series: 'plimsoll_raft_last_index{job="plimsoll", instance="b", lane="0", shard="0"}', values: "0x72" }
+      - { series: 'plimsoll_raft_commit_index{job="plimsoll", instance="a", lane="0", shard="1"}', values: "40000+50000x72" }
+      - { series: 'plimsoll_raft_last_index{job="plimsoll", instance="b", lane="0", shard="1"}', values: "0+50000x72" }
     alert_rule_test:
       - eval_time: 3m
         alertname: PlimsollFollowerBehind
         exp_alerts:
           - exp_labels: { severity: warning, job: plimsoll, instance: b, lane: "0", shard: "0" }
-            exp_annotations: { summary: "b lacks 36000 entries of shard 0." }
+            exp_annotations: { summary: "b lacks 30000 entries of shard 0." }
   # A backup has each of its problems.
   - interval: 5s
     input_series:
