@@ -64,7 +64,11 @@ fn check(own: &mut Option<FoundingId>, origin: Origin) -> Result<(), String> {
         (None, Some(rival)) => {
             Err(format!("it belongs to founding {found}, and one of its peers to founding {rival}: {advice}"))
         }
-        (Some(_), _) if found.is_provisional() => Ok(()),
+        // The node may be part of a repeated restore, and would accept records before it states its whole id.
+        (Some(own), _) if found.is_provisional() && !own.is_provisional() => Err(format!(
+            "it was restored, and has not joined founding {own} yet: check its links, or restart this client if the \
+             restore was repeated"
+        )),
         _ => {
             *own = Some(found);
             Ok(())
@@ -92,9 +96,9 @@ mod tests {
     }
 
     #[test]
-    fn client_completes_a_provisional_id_once() {
+    fn client_accepts_a_provisional_id_only_until_it_knows_the_whole_id() {
         let own = &mut None;
-        let stated = [0x7_0000_0000, 0x8_0000_0000, 0x7_0000_0001, 0x7_0000_0000, 0x7_0000_0002];
-        assert_eq!(stated.map(|id| check(own, origin(id, 0)).is_ok()), [true, false, true, true, false]);
+        let stated = [0x7_0000_0000, 0x8_0000_0000, 0x7_0000_0000, 0x7_0000_0001, 0x7_0000_0000, 0x7_0000_0002];
+        assert_eq!(stated.map(|id| check(own, origin(id, 0)).is_ok()), [true, false, true, true, false, false]);
     }
 }

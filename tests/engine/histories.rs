@@ -129,6 +129,21 @@ fn each_restore_of_one_backup_has_its_own_founding() {
 }
 
 #[test]
+fn running_client_uses_no_node_of_a_repeated_restore_before_its_election() {
+    let (mut cluster, backup) = with_backup("history-running-client");
+    let restore = |config: &Config| drop(Node::restore(&backup, config, false).unwrap());
+    replace_data(&mut cluster, restore);
+    cluster.start_all().unwrap();
+    let mut client = wait_for_some("a node", || Client::connect(cluster.client_options()).ok());
+    wait_for("the founding", || client.status(NODE, SHARD, PATIENCE).is_ok() && client.founding(NODE).is_some());
+    replace_data(&mut cluster, restore);
+    cluster.start(NODE).unwrap();
+    wait_for("the refusal", || {
+        client.status(NODE, SHARD, Duration::from_secs(1)).unwrap_err().to_string().contains("has not joined founding")
+    });
+}
+
+#[test]
 fn each_import_of_the_same_files_has_its_own_founding() {
     let mut cluster = with_socket("history-imports", 3);
     let database = cluster.directory().join("database");
