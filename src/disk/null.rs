@@ -1,4 +1,4 @@
-//! A disk that stores nothing, for benchmarks of everything except the disk.
+//! A disk that stores nothing, for benchmarks of everything except the disk, and for the trial of a restore.
 
 use std::collections::VecDeque;
 
@@ -9,13 +9,18 @@ use crate::types::{FlushProof, WriteSequence};
 #[derive(Debug)]
 pub struct NullDisk {
     segment_bytes: u64,
+    block_bytes: usize,
     events: VecDeque<DiskEvent>,
 }
 
 impl NullDisk {
     /// Creates a disk without segments.
     pub fn new(segment_bytes: u64) -> NullDisk {
-        NullDisk { segment_bytes, events: VecDeque::new() }
+        NullDisk::with_block(segment_bytes, 512)
+    }
+
+    pub(crate) fn with_block(segment_bytes: u64, block_bytes: usize) -> NullDisk {
+        NullDisk { segment_bytes, block_bytes, events: VecDeque::new() }
     }
 
     fn read_error(&self, segment: SegmentId) -> DiskError {
@@ -26,7 +31,7 @@ impl NullDisk {
 
 impl SegmentSource for NullDisk {
     fn block_bytes(&self) -> usize {
-        512
+        self.block_bytes
     }
 
     fn segment_bytes(&self) -> u64 {

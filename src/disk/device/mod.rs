@@ -222,6 +222,11 @@ impl ClaimedDevice {
         self.new_superblock(owner, segment_bytes, 0).map(|superblock| superblock.segments)
     }
 
+    /// Returns the unit in which a log would write to the device.
+    pub(crate) fn write_block_bytes(&self) -> usize {
+        super::geometry::choose_block(&self.file, self.block_bytes, None).unwrap_or(self.block_bytes)
+    }
+
     fn new_superblock(&self, owner: LogOwner, segment_bytes: u64, format_id: u64) -> Result<Superblock, DiskError> {
         Superblock::for_device(owner, self.device_bytes, self.block_bytes, segment_bytes, format_id)
             .map_err(|why| device_error(&self.path, &why))

@@ -69,10 +69,7 @@ impl Node {
         let files = list_files(directory)?;
         check_checkpoint(directory, config)?;
         let target = RestoredDirectory::begin(config).map_err(ImportError::storage)?;
-        let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| {
-            // The next import tries again, and reports a failure.
-            let _ = target.clear(Some(config.cluster_id()));
-        })?;
+        let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| target.abandon())?;
         let checksum = ((imported.id >> 48) as u16).max(1);
         target.finish(config, imported.id, checksum, IMPORTED.index).map_err(ImportError::storage)?;
         Ok(imported)

@@ -1,7 +1,9 @@
 //! Writes the log of one lane, for a node that has never run.
 
 use crate::config::{Config, MemberRole};
+use crate::disk::null::NullDisk;
 use crate::disk::{DiskBackend, DiskOptions, FileDisk};
+use crate::io::Disk;
 use crate::io::pool::BufferPool;
 use crate::log::restore::{RestoreFailure, RestoredLog, ShardCopy};
 use crate::log::{Log, OpenError};
@@ -27,15 +29,40 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     let options = DiskOptions { location, segment_bytes: config.log.segment_bytes() };
     let disk = FileDisk::open(DiskBackend::Blocking, &options, &reactor, &pool)
         .map_err(|error| failed(&OpenError::Disk(error)))?;
-    let (mut log, _) =
-        Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
+    let (log, _) = Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
+    let log = fill_log(config, lane, log, reactor, open)?;
+    closing::write_mark(&config.data_dir, lane, log.closing_mark());
+    Ok(config.shards_of(lane).any(|shard| shard == REGISTRY_SHARD).then(|| log.last(REGISTRY_SHARD).index))
+}
+
+/// Like [`write_log`], but discards all writes. Shows whether the shards fit a log of `mib` with such blocks.
+pub(super) fn rehearse_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
+    config: &Config,
+    lane: LaneId,
+    mib: u64,
+    block_bytes: usize,
+    open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
+) -> Result<(), RestoreFailure> {
+    let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| error.to_string())?;
+    let pool = BufferPool::new(config.memory.buffers());
+    let disk = NullDisk::with_block(config.log.segment_bytes(), block_bytes);
+    let options = log_options(config, lane, mib / config.log.segment_mib);
+    let (log, _) = Log::open(disk, pool, options).map_err(|error| error.to_string())?;
+    fill_log(config, lane, log, reactor, open).map(drop)
+}
+
+fn fill_log<D: Disk, P: Iterator<Item = Result<Vec<u8>, String>>>(
+    config: &Config,
+    lane: LaneId,
+    mut log: Log<D>,
+    reactor: Reactor,
+    open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
+) -> Result<Log<D>, RestoreFailure> {
     let learners = config.members_as(MemberRole::Learner).collect();
     let members = Members { learners, ..Members::of_voters(config.members_as(MemberRole::Voter)) };
     let shards: Vec<ShardId> = config.shards_of(lane).collect();
     if config.engine.bundles && shards.contains(&REGISTRY_SHARD) {
         log.expect_bundles();
     }
-    let log = RestoredLog { log, parker: reactor, members }.fill(&shards, open)?;
-    closing::write_mark(&config.data_dir, lane, log.closing_mark());
-    Ok(shards.contains(&REGISTRY_SHARD).then(|| log.last(REGISTRY_SHARD).index))
+    RestoredLog { log, parker: reactor, members }.fill(&shards, open)
 }

@@ -6,13 +6,12 @@ mod log_writer;
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_vacant, describe_refusal};
-use self::log_writer::write_log;
+use self::log_writer::{rehearse_log, write_log};
 use super::Node;
-use super::store::closing;
-use super::store::devices::{ClaimedDevices, LogDevices};
+use super::store::devices::ClaimedDevices;
 use crate::backup::series::BackupSeries;
 use crate::backup::{Backup, BackupError, BackupImage, Moment};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
@@ -68,6 +67,7 @@ pub struct RestorePlan {
     /// Sentences on the preparations that the node still lacks for a restore.
     pub obstacles: Vec<String>,
     config: Config,
+    directory: PathBuf,
 }
 
 impl RestorePlan {
@@ -85,18 +85,27 @@ impl RestorePlan {
         RestorePlan::find(directory, through, config, manifest)
     }
 
-    /// Like [`RestorePlan::new`], for a restore that is to follow. No node starts on the empty data directory until a
-    /// restore succeeds, unless `directory` holds no backup and no moment is asked for.
+    /// Keeps nodes from starting on the empty data directory until a restore or an import succeeds there.
+    ///
+    /// # Errors
+    /// If the data directory is not empty, or cannot be written.
+    pub fn mark(config: &Config) -> Result<(), BackupError> {
+        let marked = directory::mark(config).and_then(|_lock| check_vacant(config));
+        marked.map_err(describe_refusal).map_err(BackupError::Unsuitable)
+    }
+
+    /// Like [`RestorePlan::new`], for a restore that is to follow. First [marks](RestorePlan::mark) the data directory,
+    /// unless `directory` is missing or empty and no moment is asked for.
     ///
     /// # Errors
     /// Like [`RestorePlan::new`], and if the data directory is not empty.
     pub fn begin(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
         config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
-        let manifest = first_manifest(directory);
-        let marked = (manifest.is_ok() || through.is_some()).then(|| RestoredDirectory::begin(config).map(drop));
-        let manifest = manifest?;
+        // A program may try a restore before every start, including the first start of its cluster.
+        let marked = (through.is_some() || !holds_nothing(directory)).then(|| RestorePlan::mark(config));
+        let manifest = first_manifest(directory)?;
         manifest.iter().try_for_each(|backup| check_name(backup, config)).map_err(BackupError::Unsuitable)?;
-        marked.transpose().map_err(describe_refusal).map_err(BackupError::Unsuitable)?;
+        marked.transpose()?;
         RestorePlan::find(directory, through, config, manifest)
     }
 
@@ -116,7 +125,13 @@ impl RestorePlan {
         checked.map_err(BackupError::Unsuitable)?;
         let checks = [check_name(&image.backup, config), check_vacant(config).map_err(describe_refusal)];
         let obstacles = checks.into_iter().filter_map(Result::err).collect();
-        Ok(RestorePlan { enough_mib: capacity_mib(&image.backup, config), image, obstacles, config: config.clone() })
+        Ok(RestorePlan {
+            enough_mib: capacity_mib(&image.backup, config),
+            image,
+            obstacles,
+            config: config.clone(),
+            directory: directory.to_owned(),
+        })
     }
 
     /// Returns the capacity of the node's smallest log after a restore, in MiB.
@@ -134,16 +149,21 @@ impl RestorePlan {
     /// Makes the node's data directory, like [`Node::restore`].
     ///
     /// # Errors
-    /// If the data directory is not empty, the log has no room, or a file cannot be read or written.
+    /// If the data directory is not empty, the log has no room, or a file cannot be read or written. Also if the image
+    /// falls short or has a flaw, and would overwrite a used device.
     pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
         let RestorePlan { image, config, .. } = self;
         check_name(&image.backup, config).map_err(BackupError::Unsuitable)?;
         let restored = RestoredDirectory::begin(config).map_err(describe_refusal)?;
-        let last = fill(image, config, restored.store, may_format).inspect_err(|_| {
-            // The next restore tries again, and reports a failure.
-            let _ = restored.clear(Some(config.cluster_id()));
-        })?;
+        let last = fill(self, restored.store, may_format).inspect_err(|_| restored.abandon())?;
         Ok(restored.finish(config, image.digest, image.backup.checksum(), last).map_err(|error| error.to_string())?)
+    }
+}
+
+fn holds_nothing(directory: &Path) -> bool {
+    match fs::read_dir(directory) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
@@ -214,55 +234,51 @@ fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, 
 
 /// Writes the checkpoint and the logs. Overwrites no device before it knows that both fit.
 /// Returns the last entry of shard 0.
-fn fill(image: &BackupImage, config: &Config, store: StoreId, may_format: bool) -> Result<Index, String> {
+fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<Index, String> {
+    let RestorePlan { image, config, .. } = plan;
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
-    for lane in (0..config.lanes).map(LaneId) {
-        let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
-        if may_format && !claims.are_blank() && mib < capacity_mib(&image.backup, config) {
-            rehearse_lane(image, config, lane, mib).map_err(|what| format!("no device was changed, because {what}"))?;
-        }
+    if may_format && !claims.are_blank() {
+        check_overwrite(plan, &claims).map_err(|what| format!("no device was changed, because {what}"))?;
     }
     image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     let mut last = Index::ZERO;
     for lane in (0..config.lanes).map(LaneId) {
-        last = write_lane(image, config, lane, &devices)?.unwrap_or(last);
+        let written = write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard)));
+        last = written.map_err(|failure| describe_failure(plan, failure))?.unwrap_or(last);
     }
     super::store::charters::write_restored(config, &image.charters())
         .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
     Ok(last)
 }
 
-fn write_lane(
-    image: &BackupImage,
-    config: &Config,
-    lane: LaneId,
-    devices: &LogDevices,
-) -> Result<Option<Index>, String> {
-    write_log(config, lane, devices, |shard| Ok(open_shard(image, shard))).map_err(|failure| match failure {
+fn describe_failure(plan: &RestorePlan, failure: RestoreFailure) -> String {
+    match failure {
         RestoreFailure::Full { .. } => {
-            format!("{} to {}, on a disk with that room", String::from(failure), capacity_mib(&image.backup, config))
+            format!("{} to {}, on a disk with that room", String::from(failure), plan.enough_mib)
         }
         RestoreFailure::Other(what) => what,
-    })
+    }
 }
 
-/// Writes a lane's log to files, and deletes them. Only that shows whether a log can drop enough released entries.
-fn rehearse_lane(image: &BackupImage, config: &Config, lane: LaneId, mib: u64) -> Result<(), String> {
-    let directory = &config.data_dir;
-    if rustix::fs::statvfs(directory).is_ok_and(|found| (found.f_bavail * found.f_frsize) >> 20 <= mib) {
-        return Err(format!(
-            "the backup may not fit a log of {mib} MiB, and {} has no room to try that; use a larger or a blank device",
-            directory.display()
-        ));
+/// Checks that the restore will succeed, because a used device may hold the only better copy of the data.
+fn check_overwrite(plan: &RestorePlan, claims: &ClaimedDevices) -> Result<(), String> {
+    let RestorePlan { image, config, directory, .. } = plan;
+    if image.falls_short || image.flaw.is_some() {
+        let mut moments = image.time.map(Moment::Time).into_iter().chain(image.stamp.map(Moment::Stamp));
+        let sound = moments.find(|it| BackupImage::open(directory, Some(*it)).is_ok_and(|image| image.flaw.is_none()));
+        let means = sound.map_or("a blank device".to_owned(), |moment| format!("`--through {moment}`"));
+        let why = image.flaw.as_deref().unwrap_or("this copy cannot restore its newest state");
+        return Err(format!("{why}; restore another backup, or accept this backup with {means}"));
     }
-    let mut in_files = config.clone();
-    in_files.log.device.0.clear();
-    in_files.log.capacity_mib = Some(mib);
-    write_lane(image, &in_files, lane, &LogDevices::default())?;
-    let deleted = fs::remove_dir_all(in_files.log_directory(lane));
-    let deleted = deleted.and_then(|()| fs::remove_file(closing::file(directory, lane)));
-    deleted.map_err(|error| format!("a trial log in {} cannot be deleted: {error}", directory.display()))
+    for lane in (0..config.lanes).map(LaneId) {
+        let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
+        if mib < plan.enough_mib {
+            rehearse_log(config, lane, mib, claims.block_bytes(), |shard| Ok(open_shard(image, shard)))
+                .map_err(|failure| describe_failure(plan, failure))?;
+        }
+    }
+    Ok(())
 }
 
 /// Opens a shard of the backup, or a further shard.

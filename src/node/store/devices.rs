@@ -98,6 +98,11 @@ impl ClaimedDevices {
         self.0.iter().all(|(claim, _)| *claim.contents() == DeviceContents::Empty)
     }
 
+    /// Returns the largest unit in which a log would write to any of the devices.
+    pub(crate) fn block_bytes(&self) -> usize {
+        self.0.iter().map(|(claim, _)| claim.write_block_bytes()).max().unwrap_or(crate::limits::BLOCK_BYTES_MAX)
+    }
+
     /// Returns the capacity that a lane's log has once the devices are formatted.
     pub(crate) fn formatted_mib(&self, config: &Config, lane: LaneId) -> Result<u64, StartError> {
         let log = &config.log;

@@ -21,8 +21,8 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Last stamp or time to restore, as in 3/1500 or 2027-03-01T12:00:00Z [default: all that the backup has]
-    #[arg(long, value_name = "MOMENT", value_parser = parse_moment)]
-    through: Option<Moment>,
+    #[arg(long, value_name = "MOMENT")]
+    through: Option<String>,
     /// Overwrite the block devices for the log, whatever they hold
     #[arg(long)]
     format: bool,
@@ -32,20 +32,27 @@ pub(crate) struct RestoreArguments {
 }
 
 /// A time must name UTC, because an operator may mean the local time otherwise.
-fn parse_moment(text: &str) -> Result<Moment, &'static str> {
+fn parse_moment(text: &str) -> Result<Moment, String> {
     let time = || humantime::parse_rfc3339(text).ok().map(Moment::Time);
     let moment = parse_stamp(text).ok().map(Moment::Stamp).or_else(time);
-    moment.ok_or("give a stamp, as in 3/1500, or a time in UTC, as in 2027-03-01T12:00:00Z")
+    let remedy = "give a stamp, as in 3/1500, or a time in UTC, as in 2027-03-01T12:00:00Z";
+    moment.ok_or_else(|| format!("--through {text:?} is no moment; {remedy}"))
 }
 
 pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, CommandError> {
     let begun = Instant::now();
     let RestoreArguments { directory, through, .. } = arguments;
     let config = crate::places::load_node(arguments.config.as_deref())?;
-    let stopped = StoppedNode::load(directory).map_err(CommandError)?;
+    let through = through.as_deref().map(parse_moment).transpose();
+    if through.is_err() && !arguments.dry_run {
+        // The next attempt reports a failure.
+        let _ = RestorePlan::mark(&config);
+    }
+    let through = through.map_err(CommandError)?;
     let find = if arguments.dry_run { RestorePlan::new } else { RestorePlan::begin };
-    let plan = with_progress("checking the backup", || find(directory, *through, &config));
+    let plan = with_progress("checking the backup", || find(directory, through, &config));
     let plan = plan.map_err(CommandError::new)?;
+    let stopped = StoppedNode::load(directory).map_err(CommandError)?;
     let RestorePlan { image, enough_mib, .. } = &plan;
     image.omissions.iter().chain(&plan.obstacles).for_each(|what| print_error(&format!("warning: {what}")));
     let mut result = image.flaw.as_ref().map_or(CommandResult::Passed, |flaw| {
