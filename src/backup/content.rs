@@ -22,6 +22,7 @@ pub(super) struct BackupContent {
     /// The full backup.
     pub(super) directory: PathBuf,
     pub(super) backup: Backup,
+    founding: Option<String>,
     pub(super) digest: u64,
     pub(super) origin: CutOrigin,
     /// Whether the origin is the backup's checkpoint.
@@ -80,6 +81,7 @@ impl BackupContent {
         let origin = saved.unwrap_or_else(CutOrigin::empty);
         Ok(BackupContent {
             directory: directory.to_owned(),
+            founding: Backup::founding(directory),
             digest: 0,
             has_checkpoint,
             first: first_empty.or(first_saved).filter(|_| backup.streams),
@@ -105,7 +107,7 @@ impl BackupContent {
     pub(super) fn add_step(&mut self, step: StepFile) -> Result<(), String> {
         let summary = &step.summary;
         let foreign = format!("step {} does not continue {}", summary.number, self.directory.display());
-        if summary.cluster != self.backup.cluster || summary.last.len() != self.shards.len() {
+        if !summary.shares_history(&self.backup, self.founding.as_deref()) {
             return Err(foreign);
         }
         self.step.iter().try_for_each(|previous| summary.check_follows(previous))?;

@@ -76,6 +76,9 @@ const MANIFEST: &str = "manifest.toml";
 /// The beginning of the manifest's line with its date. It is a comment, because earlier releases refuse further keys.
 const MADE_AT: &str = "# made at ";
 
+/// The beginning of the manifest's comment with the id of the founding. Only the full backups of a series have it.
+const FOUNDING: &str = "# founding ";
+
 /// The reason why a backup cannot be followed, read or restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -159,8 +162,12 @@ impl Backup {
 
     /// Returns when the backup in this directory was completed, in UTC as in RFC 3339. Earlier releases wrote no date.
     pub fn made_at(directory: &Path) -> Option<String> {
-        let text = fs::read_to_string(directory.join(MANIFEST)).ok()?;
-        text.lines().find_map(|line| line.strip_prefix(MADE_AT)).map(str::to_owned)
+        read_comment(directory, MADE_AT)
+    }
+
+    /// Returns the id of the founding, as hex digits, if the backup in this directory states it.
+    pub(crate) fn founding(directory: &Path) -> Option<String> {
+        read_comment(directory, FOUNDING)
     }
 
     /// Creates the manifest of a backup whose shards are still being written.
@@ -185,6 +192,11 @@ impl Backup {
     pub fn bytes(&self) -> u64 {
         self.shard.iter().map(|shard| shard.bytes).sum()
     }
+}
+
+fn read_comment(directory: &Path, prefix: &str) -> Option<String> {
+    let text = fs::read_to_string(directory.join(MANIFEST)).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(prefix)).map(str::to_owned)
 }
 
 /// Returns the first line of a manifest with this text. Builds that do not check the line take it for a comment.

@@ -33,6 +33,8 @@ pub struct BackupMoments {
     pub ranges: Vec<MomentRange>,
     /// A sentence for each time in which the backup has missed entries.
     pub gaps: Vec<String>,
+    /// A sentence for each span within a range whose times cannot be restored. Its stamps can.
+    pub exceptions: Vec<String>,
     /// A sentence for each missing, partial or damaged file.
     pub damage: Vec<String>,
 }
@@ -67,8 +69,9 @@ pub fn moments(directory: &Path, reads_all: bool) -> Result<BackupMoments, Backu
 
 fn list_series(series: &BackupSeries, reads_all: bool) -> Result<BackupMoments, String> {
     let mut list = BackupMoments::default();
-    let SeriesOutline { fulls, mixture, .. } = series.outline()?;
+    let SeriesOutline { fulls, strays, mixture, .. } = series.outline()?;
     list.damage.extend(mixture);
+    list.damage.extend(strays.into_iter().map(|full| series.describe_stray(full)));
     let mut listed = 0;
     for full in fulls {
         if full > listed {
@@ -97,6 +100,7 @@ impl BackupMoments {
         let mut last = adoption.clone();
         let mut full = first;
         let mut adopted = first;
+        let mut exceptions = Vec::new();
         for number in adoption.number + 1..=series.last_step()? {
             let step = StepFile::open(series, number).and_then(|step| {
                 step.summary.check_follows(&last)?;
@@ -106,7 +110,10 @@ impl BackupMoments {
                 Ok(step.summary)
             });
             match step {
-                Ok(summary) if summary.unbroken_from < full => last = summary,
+                Ok(summary) if summary.unbroken_from < full => {
+                    exceptions.extend(last.describe_jump(&summary));
+                    last = summary;
+                }
                 Ok(summary) => self.gaps.push(summary.describe_gap()),
                 Err(what) => self.damage.push(what),
             }
@@ -135,6 +142,7 @@ impl BackupMoments {
         };
         let stamps = first_stamp.zip(last_stamp).map(|(first, last)| first..=last).filter(has_transactions);
         self.ranges.push(MomentRange { times: Some(adoption.time()..=last.time()), stamps });
+        self.exceptions.append(&mut exceptions);
         Ok(adopted)
     }
 }
@@ -191,6 +199,11 @@ impl BackupImage {
 fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<BackupImage, BackupError> {
     let outline = series.outline()?.unmixed().map_err(BackupError::Unsuitable)?;
     let mut search = MomentSearch { series, outline: &outline, warnings: Vec::new(), falls_short: false };
+    for &full in &outline.strays {
+        search.leave_out(&series.describe_stray(full));
+        // The steps may be the older part of the copy.
+        search.falls_short |= through.is_none() && outline.last.as_ref().is_some_and(|last| full > last.number);
+    }
     let found = match through {
         None => search.find_last(),
         Some(Moment::Time(time)) => search.find_time(time),
@@ -231,7 +244,7 @@ impl MomentSearch<'_> {
 
     /// Finds the newest whole full backup with all steps that continue it.
     fn find_last(&mut self) -> FoundMoment {
-        let mut problems = Vec::new();
+        let mut problems = Vec::from_iter(self.outline.strays.iter().map(|full| self.series.describe_stray(*full)));
         let fulls = &self.outline.fulls;
         for &full in fulls.iter().rev() {
             match self.load_all(full) {

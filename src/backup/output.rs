@@ -9,15 +9,15 @@ use std::time::SystemTime;
 use super::files::{DIRECTORY_MODE, file_error, lock_directory, open_private, sync, to_toml};
 use super::stopped::STOPPED;
 use super::{
-    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_BUNDLES, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, MADE_AT, MANIFEST,
-    ShardContent, StoppedNode, checksum_line, decode_base, shard_path, verify,
+    Backup, CHECKPOINT, FORMAT, FORMAT_WITH_BUNDLES, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, FOUNDING, MADE_AT,
+    MANIFEST, ShardContent, StoppedNode, checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, WriterState};
 use crate::os::background::write_behind;
 use crate::os::flock::LockedFile;
-use crate::types::{Charter, Index, ShardId};
+use crate::types::{Charter, FoundingId, Index, ShardId};
 
 /// Length up to which entries are joined to one piece.
 const PIECE_BYTES: usize = 1 << 20;
@@ -42,6 +42,8 @@ pub(crate) struct BackupOutput {
     pub(crate) has_bundles: bool,
     /// The charter of each shard.
     pub(crate) charters: Vec<Charter>,
+    /// Set this for a full backup of a series.
+    pub(super) founding: Option<FoundingId>,
 }
 
 struct ShardFile {
@@ -67,6 +69,7 @@ impl BackupOutput {
             alignment,
             has_bundles: false,
             charters: Vec::new(),
+            founding: None,
         })
     }
 
@@ -146,7 +149,9 @@ impl BackupOutput {
             // The restored cluster gives the later indexes to other entries.
             charter.given_up = charter.given_up.min(Index(content.last));
         }
-        let manifest = format!("{MADE_AT}{now}\n{}{}", super::charters::encode(&self.charters), to_toml(&backup)?);
+        let founding = self.founding.map(|id| format!("{FOUNDING}{id}\n")).unwrap_or_default();
+        let manifest =
+            format!("{MADE_AT}{now}\n{founding}{}{}", super::charters::encode(&self.charters), to_toml(&backup)?);
         write_text(&unfinished, &format!("{}\n{manifest}", checksum_line(&self.directory, &manifest)?))?;
         sync(&self.directory)?;
         fs::rename(&unfinished, self.directory.join(MANIFEST)).map_err(|error| file_error(&unfinished, &error))?;

@@ -102,7 +102,9 @@ pub(super) fn write_once(
     let deadline = source.cluster.deadline;
     output.charters = read_charters(client, source)?;
     let first_of_kafka = charters::first_of_kafka(&output.charters, source.first_reserved.0);
-    if !is_continued {
+    if is_continued {
+        output.founding = source.cluster.founding;
+    } else {
         output.alignment = CatalogAlignment::new(first_of_kafka..client.shards());
     }
     let origin = checkpoint.as_ref().map_or_else(|| Ok(CutOrigin::empty()), |it| read_origin(it.path()))?;

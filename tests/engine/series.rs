@@ -1,5 +1,7 @@
 //! `plimsoll backup --follow` with plain records: times, partial copies, gaps and the window.
 
+mod slips;
+
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::ops::ControlFlow;

@@ -12,7 +12,9 @@ mod step;
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 pub(crate) use self::outline::SeriesOutline;
 pub(crate) use self::step::{PART_BYTES, StepFile, StepSummary, StepWriter};
@@ -162,7 +164,7 @@ impl BackupSeries {
     /// Gives a durable file or directory its final name.
     pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
         let parent = to.parent().expect("the path is in the series");
-        if !parent.exists() {
+        if !parent.exists() && from.exists() {
             fs::create_dir_all(parent).map_err(|error| file_error(parent, &error))?;
             sync(&self.0)?;
             sync(&self.steps())?;
@@ -193,7 +195,7 @@ impl BackupSeries {
 /// A series that only this process writes. Its threads share the lock.
 pub(crate) struct LockedSeries {
     pub(crate) series: BackupSeries,
-    _lock: LockedFile,
+    lock: Mutex<LockedFile>,
 }
 
 impl LockedSeries {
@@ -205,6 +207,35 @@ impl LockedSeries {
         let created = fs::create_dir_all(series.steps()).and_then(|()| fs::create_dir(series.unfinished()));
         let created = created.and_then(|()| fs::File::open(directory)?.sync_all());
         created.map_err(|error| format!("cannot write to {}: {error}", directory.display()))?;
-        Ok(LockedSeries { series, _lock: lock })
+        Ok(LockedSeries { series, lock: Mutex::new(lock) })
+    }
+
+    /// Checks that the path still leads to the locked directory. After an unmount it leads to the filesystem below.
+    pub(crate) fn check_place(&self) -> Result<(), String> {
+        let locked = self.lock.lock().unwrap_or_else(PoisonError::into_inner).metadata();
+        match (locked, fs::metadata(&self.series.0)) {
+            (Ok(locked), Ok(found)) if locked.dev() == found.dev() && locked.ino() == found.ino() => Ok(()),
+            _ => Err(format!(
+                "{} no longer leads to the backup's directory; mount its disk there again, or restart the backup to use \
+                 another directory",
+                self.series.0.display()
+            )),
+        }
+    }
+
+    /// Prepares for the step after `last`. Accepts another directory at the path only if that ends with `last`, as a
+    /// disk does that was attached again.
+    pub(crate) fn prepare_step(&self, last: &StepSummary) -> Result<(), String> {
+        let series = &self.series;
+        if let Err(what) = self.check_place() {
+            let found = series.last_step().and_then(|number| StepFile::open(series, number));
+            if !found.is_ok_and(|step| step.summary.number == last.number && step.summary.time_ms == last.time_ms) {
+                return Err(what);
+            }
+            *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = lock_directory(&series.0, false)?;
+        }
+        // A clean-up may have removed the empty directory. Opening the step's file reports a failure.
+        let _ = fs::create_dir(series.unfinished());
+        Ok(())
     }
 }

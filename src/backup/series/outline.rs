@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use super::{BackupSeries, StepFile, StepSummary};
-use crate::backup::Moment;
+use crate::backup::{Backup, Moment};
 
-/// The most by which the clock may outrun a follower's own time between two steps.
-const CLOCK_SLACK_MS: u64 = 2000;
+const SHOWN_TWICE: &str = "its clock was set back, and has shown that time twice; give a stamp or another time";
 
 pub(crate) struct SeriesOutline {
     /// The full backups that exist, or should exist.
     pub(crate) fulls: BTreeSet<u64>,
+    /// The full backups that another series has left in a copy. They are not among `fulls`.
+    pub(crate) strays: Vec<u64>,
     /// The last readable step.
     pub(crate) last: Option<StepSummary>,
     /// A sentence on the place where the files of another series begin.
@@ -33,7 +34,8 @@ impl BackupSeries {
 
     pub(crate) fn outline(&self) -> Result<SeriesOutline, String> {
         let oldest = self.first_step()?;
-        let mut outline = SeriesOutline { fulls: BTreeSet::from_iter(self.fulls()?), last: None, mixture: None };
+        let mut outline =
+            SeriesOutline { fulls: BTreeSet::from_iter(self.fulls()?), strays: Vec::new(), last: None, mixture: None };
         for step in self.summaries()? {
             outline.fulls.extend(step.full.filter(|full| *full >= oldest));
             if let Some(earlier) =
@@ -51,7 +53,24 @@ impl BackupSeries {
             }
             outline.last = Some(step);
         }
+        if let Some(last) = outline.last.as_ref().filter(|_| outline.mixture.is_none()) {
+            outline.strays.extend(outline.fulls.iter().filter(|full| self.is_stray(**full, last)));
+            outline.fulls.retain(|full| !outline.strays.contains(full));
+        }
         Ok(outline)
+    }
+
+    /// Returns whether a full backup has another history than the last step, or follows it with fewer entries.
+    fn is_stray(&self, full: u64, last: &StepSummary) -> bool {
+        let path = self.full_path(full);
+        Backup::load(&path).is_ok_and(|backup| {
+            !last.shares_history(&backup, Backup::founding(&path).as_deref())
+                || full > last.number && backup.shard.iter().zip(&last.last).any(|(shard, last)| shard.last < *last)
+        })
+    }
+
+    pub(crate) fn describe_stray(&self, full: u64) -> String {
+        format!("{} is part of another backup than the steps; move it away", self.full_path(full).display())
     }
 
     /// Returns the step that was the newest when the clock showed a time. Fails unless the follower saw that time once.
@@ -61,6 +80,11 @@ impl BackupSeries {
         let mut steps = self.summaries()?.peekable();
         while let Some(step) = steps.next() {
             let next = steps.peek();
+            if let Some(next) = next
+                && step.time_before_jump(next).is_some_and(|end| step.time().max(next.time()) <= time && time < end)
+            {
+                return Err(SHOWN_TWICE.to_owned());
+            }
             let is_superseded = next.is_some_and(|next| next.time() == time || step.time().max(next.time()) < time);
             if step.time() > time || is_superseded {
                 continue;
@@ -68,9 +92,7 @@ impl BackupSeries {
             if let Some(what) = self.describe_break(&step, next).filter(|_| step.time() < time) {
                 why = what;
             } else if found.replace(step).is_some() {
-                return Err(
-                    "its clock was set back, and has shown that time twice; give a stamp or another time".to_owned()
-                );
+                return Err(SHOWN_TWICE.to_owned());
             }
         }
         found.ok_or(why)
@@ -80,13 +102,12 @@ impl BackupSeries {
     fn describe_break(&self, step: &StepSummary, next: Option<&StepSummary>) -> Option<String> {
         let end = Moment::Time(step.time());
         let Some(next) = next else { return Some(format!("its last moment is {end}")) };
-        let followed_ms = next.followed_ms.saturating_sub(step.followed_ms);
         let what = if next.number != step.number + 1 {
             format!("{} is missing or damaged", self.step_path(step.number + 1).display())
         } else if next.unbroken_from != step.unbroken_from {
             next.describe_gap()
-        } else if next.time_ms > step.time_ms + followed_ms + CLOCK_SLACK_MS {
-            format!("it did not run until {}, or its clock has jumped there", Moment::Time(next.time()))
+        } else if step.time_before_jump(next).is_some_and(|expected| expected < next.time()) {
+            step.describe_jump(next)?
         } else {
             next.check_follows(step).err()?
         };

@@ -15,13 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupSeries;
 use crate::backup::files::{file_error, open_private, to_toml};
-use crate::backup::{FORMAT_WITH_BUNDLES, Moment, charters};
+use crate::backup::{Backup, FORMAT_WITH_BUNDLES, Moment, charters};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::os::background::write_behind;
 use crate::types::{Charter, crc32c, crc32c_append};
 
 /// Longer than the summary of the most shards.
 const SUMMARY_BYTES_MAX: u32 = 16 << 20;
+
+/// The most by which the clock may differ from a follower's own time between two steps.
+const CLOCK_SLACK_MS: u64 = 2000;
 
 /// A long step is read and written in parts of about this length.
 pub(crate) const PART_BYTES: u64 = 128 << 10;
@@ -85,6 +88,31 @@ pub(crate) struct StepWriter {
 impl StepSummary {
     pub(crate) fn time(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.time_ms)
+    }
+
+    /// Returns the time that the next step should have, if the clock has jumped or no follower ran in between.
+    pub(crate) fn time_before_jump(&self, next: &StepSummary) -> Option<SystemTime> {
+        let expected_ms = self.time_ms + next.followed_ms.saturating_sub(self.followed_ms);
+        let has_jumped = expected_ms.abs_diff(next.time_ms) > CLOCK_SLACK_MS;
+        has_jumped.then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(expected_ms))
+    }
+
+    /// Returns a sentence on the times that a jump before the next step puts in doubt.
+    pub(crate) fn describe_jump(&self, next: &StepSummary) -> Option<String> {
+        let expected = self.time_before_jump(next)?;
+        let [last, from, to] = [self.time(), expected, next.time()].map(Moment::Time);
+        Some(if expected > next.time() {
+            format!("the backup's clock was set back from {from} to {to}, and may have shown that time twice")
+        } else {
+            format!("the backup has no times between {last} and {to}: it was interrupted, or its clock has jumped")
+        })
+    }
+
+    /// Returns whether a full backup with this founding is of the step's cluster. Old nodes state no founding.
+    pub(crate) fn shares_history(&self, full: &Backup, founding: Option<&str>) -> bool {
+        self.cluster == full.cluster
+            && self.last.len() == full.shard.len()
+            && self.founding.as_deref().zip(founding).is_none_or(|(own, other)| own == other)
     }
 
     /// Fails if another run has written the previous step, in another copy of the series.
@@ -167,8 +195,6 @@ fn read_summary(file: &File, number: u64) -> io::Result<(u64, StepSummary)> {
 
 impl StepWriter {
     pub(crate) fn create(series: &BackupSeries) -> Result<StepWriter, String> {
-        // A clean-up may have removed the empty directory. Opening the file reports a failure.
-        let _ = fs::create_dir(series.unfinished());
         let path = series.unfinished().join("step");
         let file = open_private(&path).and_then(|file| file.set_len(0).map(|()| file));
         let file = file.map_err(|error| file_error(&path, &error))?;

@@ -255,6 +255,7 @@ fn write_full(
     target: &LockedSeries,
     after: &StepSummary,
 ) -> Result<Backup, String> {
+    target.check_place()?;
     let series = &target.series;
     let [directory, fetched] = ["full", "checkpoints"].map(|name| series.unfinished().join(name));
     let _ = fs::remove_dir_all(&directory);
@@ -267,9 +268,9 @@ fn write_full(
         first_reserved: config.first_reserved_shard(),
     };
     let drops_oldest = after.charters[0].is_declared() && after.charters[0].rule() == KeepRule::Oldest;
-    let write = |source: &BackupSource| match backup::write_for_series(source, &directory) {
+    let write = |source: &BackupSource| match write_in_place(target, source, &directory) {
         Err(why) if source.streams && drops_oldest => {
-            let backup = backup::write_for_series(&BackupSource { checkpoints: None, ..source.clone() }, &directory)?;
+            let backup = write_in_place(target, &BackupSource { checkpoints: None, ..source.clone() }, &directory)?;
             log(
                 Level::Warning,
                 format_args!("the backup has no checkpoint, so an engine may not start from it: {why}"),
@@ -279,12 +280,19 @@ fn write_full(
         written => written,
     };
     let written = write(&source).or_else(|why| {
+        target.check_place()?;
         write_from_peer(config, &source, &fetched, write).map_err(|other| format!("{why}; from another node: {other}"))
     });
+    target.check_place()?;
     let _ = fs::remove_dir_all(&fetched);
     let backup = written?;
     series.publish(&directory, &series.full_path(after.number + 1))?;
     Ok(backup)
+}
+
+fn write_in_place(target: &LockedSeries, source: &BackupSource, directory: &Path) -> Result<Backup, String> {
+    target.check_place()?;
+    backup::write_for_series(source, directory)
 }
 
 /// Fetches a peer's checkpoint into `fetched`, and writes the backup from the first peer that can serve.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use self::fulls::FullBackups;
 use self::steps::{OpenStep, StepCopier, StepFailure};
 use crate::backup::series::{LockedSeries, StepFile, StepSummary, StepWriter};
-use crate::backup::{BackupError, Moment};
+use crate::backup::{Backup, BackupError, Moment};
 use crate::config::Config;
 use crate::logging::{Level, log, log_info};
 use crate::metrics::{BackupFigures, MetricRegistry, Server, ServerLimits};
@@ -86,7 +86,7 @@ pub fn follow(
     }
     while !must_stop() {
         let began = Instant::now();
-        let has_more = match follower.step() {
+        let has_more = match follower.step(LONG_PERIOD) {
             Ok(has_more) => has_more,
             Err(StepFailure::OtherCluster(what)) => return Err(other_cluster(directory, &what)),
             Err(StepFailure::Dropped(what)) => follower.break_off(&what),
@@ -133,7 +133,8 @@ impl BackupFollower {
         }
         let current_at = found.as_ref().map_or_else(SystemTime::now, StepSummary::time);
         let first_reserved = config.first_reserved_shard().0;
-        let last = StepSummary { number, cluster, first_reserved, ..found.unwrap_or_default() };
+        let mut last = StepSummary { number, cluster, first_reserved, ..found.unwrap_or_default() };
+        last.founding = last.founding.or_else(|| Backup::founding(&series.full_path(newest?)));
         let mut follower = BackupFollower {
             copier: StepCopier::new(config),
             fulls: FullBackups::new(config, &target, options.window, last.followed_ms),
@@ -158,11 +159,12 @@ impl BackupFollower {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a step if there is any news. Returns whether more entries wait.
-    fn step(&mut self) -> Result<bool, StepFailure> {
+    /// Adds a step if there is any news, or the last step is `idle_max` old. Returns whether more entries wait.
+    fn step(&mut self, idle_max: Duration) -> Result<bool, StepFailure> {
         let mut next =
             StepSummary { number: self.last.number + 1, previous_ms: self.last.time_ms, ..self.last.clone() };
         let early = self.early.take().filter(|_| !self.is_broken);
+        self.target.prepare_step(&self.last)?;
         self.fulls.collect();
         self.fulls.audit(&self.last);
         self.figures().failed_fulls = self.fulls.failures;
@@ -177,10 +179,11 @@ impl BackupFollower {
             next.full = None;
         }
         self.fulls.review_tables(&mut next);
+        let idle = Duration::from_millis(next.followed_ms - self.last.followed_ms);
         let is_due = self.is_broken
             || next.table_event != self.last.table_event
             || self.fulls.wants_step(&self.last)
-            || ends.doubt.is_none() && next.time_ms.abs_diff(self.last.time_ms) >= LONG_PERIOD.as_millis() as u64;
+            || ends.doubt.is_none() && (idle >= idle_max || self.last.time_before_jump(&next).is_some());
         if is_due || ends.are_after(&next.last) {
             let mut step = early.map_or_else(|| OpenStep::after(&self.target.series, &next.last), Ok)?;
             let failure = self.copier.copy(&ends, &mut step, &mut next, is_due)?;
@@ -216,16 +219,19 @@ impl BackupFollower {
     /// Adds the last steps. Succeeds only if they restore all that was committed before.
     fn catch_up(&mut self) -> Result<(), StepFailure> {
         let began = Instant::now();
-        while self.step()? {
+        while self.step(LONG_PERIOD)? {
             if began.elapsed() >= CATCH_UP {
                 return Err(format!("it has not caught up within {CATCH_UP:?}").into());
             }
         }
+        // This step only records until when the follower ran. No commit depends on it.
+        let _ = self.step(Duration::ZERO);
         self.fulls.look_for_files(&self.last);
         if self.fulls.is_sound(&self.last) { Ok(()) } else { Err("its full backup is not complete".to_owned().into()) }
     }
 
     fn finish_step(&mut self, writer: StepWriter, mut next: StepSummary) -> Result<(), String> {
+        self.target.check_place()?;
         if let Some(full) = self.fulls.adoptable(&next) {
             next.is_first_full = !self.fulls.is_sound(&next);
             next.full = Some(full);
@@ -273,7 +279,7 @@ impl BackupFollower {
         let is_busy = |(thread, at): &(JoinHandle<()>, Instant)| {
             !thread.is_finished() || at.elapsed() < LONG_PERIOD.min(window / 4)
         };
-        if self.deletion.as_ref().is_some_and(is_busy) {
+        if self.deletion.as_ref().is_some_and(is_busy) || self.target.check_place().is_err() {
             return;
         }
         let target = Arc::clone(&self.target);

@@ -85,13 +85,15 @@ pub(super) fn list(directory: &Path, verifies: bool, as_json: bool) -> Result<Co
     let ranges = list.ranges.iter().map(ends);
     if as_json {
         let ranges = Vec::from_iter(ranges.map(|[times, stamps]| json!({ "times": times, "stamps": stamps })));
-        print_line(&json!({ "ranges": ranges, "gaps": list.gaps, "damage": list.damage }).to_string());
+        let all = json!({ "ranges": ranges, "exceptions": list.exceptions, "gaps": list.gaps, "damage": list.damage });
+        print_line(&all.to_string());
     } else {
         for range in ranges {
             let named = ["times", "stamps"].into_iter().zip(range);
             let parts = named.filter_map(|(name, ends)| Some(format!("{name} from {}", ends?.join(" to "))));
             print_line(&Vec::from_iter(parts).join(", "));
         }
+        list.exceptions.iter().for_each(|what| print_line(&format!("EXCEPT: {what}")));
         list.gaps.iter().for_each(|what| print_line(&format!("GAP: {what}")));
         list.damage.iter().for_each(|what| print_line(&format!("DAMAGED: {what}")));
     }
