@@ -164,6 +164,7 @@ const UNSAFE_FILES: &[&str] = &[
     "tests/bundle_allocations.rs",
     "tests/engine/seccomp.rs",
     "tests/engine/strict.rs",
+    "tests/engine/takeover/failures.rs",
     "tests/forks.rs",
 ];
 
