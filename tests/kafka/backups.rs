@@ -104,3 +104,31 @@ fn member_of_the_old_cluster_must_join_again() {
     assert!(retry(&restored, |it| it.join(None)).unwrap().1 > generation);
     assert_eq!(retry(&restored, |it| it.committed("audit")), Ok(Some(2)));
 }
+
+/// aiokafka commits its position without a generation when it learns that it is no member.
+#[test]
+fn member_of_the_old_cluster_cannot_commit_from_outside_its_group() {
+    const UNKNOWN: Result<(), ResponseError> = Err(ResponseError::UnknownMemberId);
+    let source = start(&shape(1));
+    let (id, generation) = retry(&source, |it| it.join(None)).unwrap();
+    let restored = restored_from(&source, 0);
+    let mut tool = leader(&restored, "orders");
+    wait_for(&restored, "the empty group", || tool.commit("audit", ("", -1), 0, "").ok());
+
+    let [mut beating, mut committing] = [NODE; 2].map(|node| Connection::open(&restored, node));
+    let heartbeat = HeartbeatRequest::default().with_group_id(name("audit")).with_member_id(name(&id));
+    assert_eq!(check(beating.call(1, &heartbeat.with_generation_id(generation)).error_code), UNKNOWN);
+    assert_eq!(committing.commit("audit", (&id, generation), 9, ""), UNKNOWN);
+    for member in [&mut beating, &mut committing] {
+        assert_eq!(member.commit("audit", ("", -1), 9, ""), UNKNOWN);
+        assert_eq!(member.commit("other", ("", -1), 9, ""), Ok(()));
+    }
+    assert_eq!(tool.committed("audit"), Ok(Some(0)));
+    assert_eq!(tool.commit("audit", ("", -1), 1, ""), Ok(()));
+
+    // A member that this cluster has removed keeps its progress.
+    let (id, generation) = beating.join(None).unwrap();
+    tool.call(1, &LeaveGroupRequest::default().with_group_id(name("audit")).with_member_id(name(&id)));
+    assert_eq!(beating.commit("audit", (&id, generation), 2, ""), UNKNOWN);
+    assert_eq!(beating.commit("audit", ("", -1), 2, ""), Ok(()));
+}

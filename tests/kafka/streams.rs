@@ -108,3 +108,49 @@ fn only_a_leader_that_has_decided_all_earlier_entries_names_the_end() {
     engine.cut(0);
     assert!(retry(&engine.cluster, |it| it.offset("ledger", LATEST)).unwrap() > undecided);
 }
+
+/// Returns an engine whose stream has a transaction and then a gap of 3 offsets, and the gap's first offset.
+fn engine_with_gap() -> (Engine, i64) {
+    let mut engine = Engine::start();
+    let gap = engine.submit(0, 10, b"lives") + 1;
+    for (stream, timestamp) in [(0, 20), (0, 30), (0, 40), (1, 90)] {
+        engine.advance(stream, 0, timestamp);
+    }
+    let mut client = leader(&engine.cluster, "ledger");
+    wait_for(&engine.cluster, "the watermark", || client.offset("ledger", LATEST).ok().filter(|it| *it == gap + 3));
+    (engine, gap)
+}
+
+#[test]
+fn client_that_knows_no_markers_passes_a_gap_without_a_record() {
+    let (engine, gap) = engine_with_gap();
+    let mut client = leader(&engine.cluster, "ledger");
+    // kafka-python 2.0 needs a record, and drops it if it lies before the requested offset.
+    for (version, offsets) in [(4, &[gap - 1][..]), (5, &[]), (10, &[])] {
+        let response = client.call(version, &fetch_request("ledger", gap));
+        let mut batch = response.responses[0].partitions[0].records.clone().unwrap();
+        let base_offset = i64::from_be_bytes(batch[..8].try_into().unwrap());
+        let last_delta = i32::from_be_bytes(batch[23..27].try_into().unwrap());
+        assert_eq!(base_offset + i64::from(last_delta), gap + 2);
+        let records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
+        assert_eq!(Vec::from_iter(records.iter().map(|it| it.offset)), offsets);
+    }
+}
+
+/// kafka-go moves its position only for a record.
+#[test]
+fn client_that_stays_before_a_long_gap_gets_the_next_transaction() {
+    let (mut engine, gap) = engine_with_gap();
+    let next = engine.submit(0, 50, b"next");
+    let mut request = fetch_request("ledger", gap);
+    request.topics[0].partitions[0].partition_max_bytes = 1;
+    let first_offset = |client: &mut Connection, request: &FetchRequest| {
+        let batches = client.call(10, request).responses[0].partitions[0].records.clone().unwrap();
+        decode(batches).first().map(|record| record.offset)
+    };
+    let waiting = request.clone().with_min_bytes(1).with_max_wait_ms(600_000);
+    assert_eq!(first_offset(&mut leader(&engine.cluster, "ledger"), &waiting), Some(next));
+    let mut client = leader(&engine.cluster, "ledger");
+    assert_eq!((0..4).find_map(|_| first_offset(&mut client, &request)), Some(next));
+    assert_eq!(first_offset(&mut client, &fetch_request("ledger", gap - 1)), Some(gap - 1));
+}

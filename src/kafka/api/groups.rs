@@ -1,5 +1,6 @@
 //! Requests about the members of consumer groups. [`crate::kafka::groups`] has their rules.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -22,6 +23,38 @@ use crate::kafka::broker::Broker;
 use crate::kafka::groups::{JoinAnswer, JoinTerms, MemberClaim, subscription};
 use crate::kafka::store::catalog::StoredMember;
 use crate::types::Access;
+
+/// The answers that the group member on one connection has received.
+///
+/// aiokafka commits its positions from outside the group when it learns that it is no member. After a restore, those
+/// positions would skip new records. Only its connection distinguishes that commit from the commit of a tool.
+#[derive(Default)]
+pub(super) enum MemberStanding {
+    #[default]
+    Unheard,
+    /// A group has known the member, so its positions are from this cluster.
+    Known,
+    /// The group with this name did not know the member when it arrived.
+    Stranger(String),
+}
+
+impl MemberStanding {
+    /// Notes the answer to a member's request.
+    pub(super) fn note(&mut self, group: &str, error_code: i16) {
+        match ResponseError::try_from_code(error_code) {
+            None | Some(ResponseError::RebalanceInProgress) => *self = MemberStanding::Known,
+            Some(ResponseError::UnknownMemberId) if !matches!(self, MemberStanding::Known) => {
+                *self = MemberStanding::Stranger(group.to_owned());
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns whether the client must join this group before it commits.
+    pub(super) fn must_join(&self, group: &str) -> bool {
+        matches!(self, MemberStanding::Stranger(name) if name == group)
+    }
+}
 
 pub(super) async fn join(
     broker: &Broker,
@@ -84,11 +117,16 @@ pub(super) async fn sync(broker: &Broker, request: SyncGroupRequest) -> SyncGrou
     SyncGroupResponse::default().with_error_code(error_code(&synced)).with_assignment(synced.unwrap_or_default())
 }
 
-pub(super) fn heartbeat(broker: &Broker, request: &HeartbeatRequest) -> HeartbeatResponse {
+pub(super) fn heartbeat(
+    broker: &Broker,
+    standing: &RefCell<MemberStanding>,
+    request: &HeartbeatRequest,
+) -> HeartbeatResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
     let result = broker.coordinator().and_then(|coordinator| {
         coordinator.with_group(&request.group_id, |group, now| group.heartbeat(claim, request.generation_id, now))
     });
+    standing.borrow_mut().note(&request.group_id, error_code(&result));
     HeartbeatResponse::default().with_error_code(error_code(&result))
 }
 

@@ -22,7 +22,9 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::fetch::PassedGaps;
 use self::fetch_session::FetchSession;
+use self::groups::MemberStanding;
 use self::login::Login;
 use self::metadata::Directions;
 use self::produce::UnsettledBatches;
@@ -59,6 +61,8 @@ pub(super) struct KafkaSession<'a> {
     address: SocketAddr,
     login: RefCell<Login>,
     fetch: RefCell<FetchSession>,
+    gaps: PassedGaps,
+    standing: RefCell<MemberStanding>,
     unsettled: RefCell<UnsettledBatches>,
     phase: watch::Sender<ConnectionPhase>,
 }
@@ -71,6 +75,8 @@ impl KafkaSession<'_> {
             address,
             login: RefCell::new(Login::new(access)),
             fetch: RefCell::default(),
+            gaps: PassedGaps::default(),
+            standing: RefCell::default(),
             unsettled: RefCell::default(),
             phase: watch::Sender::new(ConnectionPhase::Open),
         }
@@ -143,9 +149,11 @@ impl KafkaSession<'_> {
         match body {
             RequestBody::Produce(_) => unreachable!("`begin` handles it"),
             RequestBody::InitProducerId(request) => respond!(produce::init_producer_id(&request)),
-            RequestBody::Fetch(request) => respond!(fetch::fetch(broker, &self.fetch, &request).await),
+            RequestBody::Fetch(request) => {
+                respond!(fetch::fetch(broker, &self.fetch, &self.gaps, &request, version).await)
+            }
             RequestBody::ListOffsets(request) => respond!(offsets::list(broker, request).await),
-            RequestBody::OffsetCommit(request) => respond!(offsets::commit(broker, request).await),
+            RequestBody::OffsetCommit(request) => respond!(offsets::commit(broker, &self.standing, request).await),
             RequestBody::OffsetFetch(request) => respond!(offsets::fetch(broker, request).await),
             RequestBody::OffsetDelete(request) => respond!(offsets::delete(broker, request, is_admin).await),
             RequestBody::ApiVersions(_request) => respond!(cluster::api_versions(true)),
@@ -168,9 +176,14 @@ impl KafkaSession<'_> {
             RequestBody::DescribeConfigs(request) => respond!(configs::describe(broker, request).await),
             RequestBody::AlterConfigs(request) => respond!(configs::replace(broker, request, is_admin).await),
             RequestBody::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, request, is_admin).await),
-            RequestBody::JoinGroup(request) => respond!(groups::join(broker, header, self.address, request).await),
+            RequestBody::JoinGroup(request) => {
+                let group = request.group_id.to_string();
+                let response = groups::join(broker, header, self.address, request).await;
+                self.standing.borrow_mut().note(&group, response.error_code);
+                respond!(response)
+            }
             RequestBody::SyncGroup(request) => respond!(groups::sync(broker, request).await),
-            RequestBody::Heartbeat(request) => respond!(groups::heartbeat(broker, &request)),
+            RequestBody::Heartbeat(request) => respond!(groups::heartbeat(broker, &self.standing, &request)),
             RequestBody::LeaveGroup(request) => respond!(groups::leave(broker, request, version)),
             RequestBody::ListGroups(request) => respond!(groups::list(broker, &request).await),
             RequestBody::DescribeGroups(request) => respond!(groups::describe(broker, request, access)),

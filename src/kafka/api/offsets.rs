@@ -1,5 +1,6 @@
 //! `ListOffsets`, `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::ResponseError;
@@ -14,6 +15,7 @@ use kafka_protocol::messages::{
     OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 
+use super::groups::MemberStanding;
 use super::{error_code, text};
 use crate::kafka::broker::Broker;
 use crate::kafka::groups::MemberClaim;
@@ -60,13 +62,22 @@ async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) ->
     }
 }
 
-pub(super) async fn commit(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
+pub(super) async fn commit(
+    broker: &Broker,
+    standing: &RefCell<MemberStanding>,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
     let coordinator = broker.coordinator().and_then(|coordinator| {
-        coordinator.with_group(&request.group_id, |group, now| {
-            group.check_commit(claim, request.generation_id_or_member_epoch, now)
-        })?;
-        Ok(coordinator)
+        let generation = request.generation_id_or_member_epoch;
+        let checked =
+            coordinator.with_group(&request.group_id, |group, now| group.check_commit(claim, generation, now));
+        if generation >= 0 {
+            standing.borrow_mut().note(&request.group_id, error_code(&checked));
+        } else if standing.borrow().must_join(&request.group_id) {
+            return Err(ResponseError::UnknownMemberId);
+        }
+        checked.map(|()| coordinator)
     });
     let (mut response, mut changes) = (OffsetCommitResponse::default(), Vec::new());
     for topic in request.topics {

@@ -253,21 +253,40 @@ impl BatchBuilder {
         self.count > 0
     }
 
-    /// Returns the batch, or no bytes if it covers no offset.
+    /// Returns the offset after the last covered offset.
+    pub(in crate::kafka) fn end_offset(&self) -> i64 {
+        self.offsets.end
+    }
+
+    /// Returns a batch that moves a consumer over offsets without records. The gap begins at the requested offset.
     ///
-    /// A batch without records becomes a commit marker at its last offset, which consumers skip. librdkafka takes an
-    /// empty batch for a record that was too large, and aiokafka can fail on an empty control batch.
-    pub(in crate::kafka) fn finish(mut self) -> Vec<u8> {
-        if !self.has_offsets() {
-            return Vec::new();
+    /// No form suits all libraries, so the version of the `Fetch` request selects the form.
+    pub(in crate::kafka) fn gap(offsets: std::ops::Range<i64>, fetch_version: i16) -> Vec<u8> {
+        let last = (offsets.end - 1).min(offsets.start + i64::from(i32::MAX - 1));
+        let marker = match fetch_version {
+            // kafka-python 2.0 fails on an empty batch. It delivers a marker, unless that precedes its position.
+            ..=4 => Some(offsets.start - 1),
+            // kafka-go's `Batch.Read` delivers a marker at any offset.
+            5..=10 => None,
+            // librdkafka takes an empty batch for too large a record, and aiokafka can fail on an empty control batch.
+            _ => Some(last),
+        };
+        let mut batch = BatchBuilder::new(marker.unwrap_or(offsets.start));
+        batch.cover(last);
+        if marker.is_none() {
+            return batch.finish();
         }
-        let mut attributes = 0;
-        if !self.has_records() {
-            attributes = CONTROL;
-            put_field(&mut self.bytes, &COMMIT_MARKER);
-            self.offsets.start = self.offsets.end - 1;
-            self.count = 1;
-        }
+        put_field(&mut batch.bytes, &COMMIT_MARKER);
+        batch.count = 1;
+        batch.finish_with(CONTROL)
+    }
+
+    /// Returns the batch. It must cover an offset.
+    pub(in crate::kafka) fn finish(self) -> Vec<u8> {
+        self.finish_with(0)
+    }
+
+    fn finish_with(mut self, attributes: i16) -> Vec<u8> {
         let (len_bytes, (base_timestamp, highest)) = (self.bytes.len(), self.timestamps.unwrap_or((-1, -1)));
         let mut header = &mut self.bytes[..HEADER_BYTES];
         header.put_i64(self.offsets.start);

@@ -38,7 +38,8 @@ pub(super) enum PartitionReader {
 #[derive(Debug, Default)]
 pub(super) struct FetchedBatches {
     pub(super) bytes: Vec<u8>,
-    pub(super) has_records: bool,
+    /// The offset at which to read on, if the read has passed only offsets without records.
+    pub(super) gap_end: Option<i64>,
     /// Whether the limit of bytes has ended the read.
     pub(super) has_more: bool,
     /// The offset after the last record that consumers may read.

@@ -403,8 +403,8 @@ impl PartitionLeader {
         };
         let next = self.scan(from, high_watermark, bytes_max, append).await?;
         self.positions.borrow_mut().insert(offset, next);
-        let (has_records, has_more) = (!bytes.is_empty(), offset < high_watermark);
-        Ok(FetchedBatches { bytes, has_records, has_more, high_watermark, ..FetchedBatches::default() })
+        let has_more = offset < high_watermark;
+        Ok(FetchedBatches { bytes, has_more, high_watermark, ..FetchedBatches::default() })
     }
 
     /// Passes the batches from the entry `from` on to `each`, until that returns false, or up to `end_offset`. Expects

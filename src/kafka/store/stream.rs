@@ -161,8 +161,8 @@ impl StreamPartition {
 
 fn fetched(batch: BatchBuilder, high_watermark: i64, has_more: bool) -> FetchedBatches {
     FetchedBatches {
-        has_records: batch.has_records(),
-        bytes: batch.finish(),
+        gap_end: (batch.has_offsets() && !batch.has_records()).then(|| batch.end_offset()),
+        bytes: if batch.has_records() { batch.finish() } else { Vec::new() },
         has_more,
         high_watermark,
         start_offset: 0,
