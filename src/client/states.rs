@@ -23,6 +23,8 @@ pub(crate) struct Retention {
     pub(crate) holds_state: bool,
     /// Whether the node drops the shard's oldest entries without a release.
     pub(crate) drops_oldest: bool,
+    /// Whether the node knows of a takeover or a checkpoint. Before 0.1.3, only shard 0 reports a takeover.
+    pub(crate) expects_checkpoints: bool,
     /// The last released index.
     pub(crate) released: Index,
     #[cfg_attr(not(feature = "node"), allow(dead_code))]
@@ -66,6 +68,7 @@ impl Client {
             accepts_shrinks: report.has(Symptom::AcceptsShrinks),
             holds_state: report.has(Symptom::HoldsState),
             drops_oldest: report.has(Symptom::DropsOldest),
+            expects_checkpoints: report.has(Symptom::ExpectsCheckpoints) || report.has(Symptom::HasTakeover),
             released: Index(report.released),
             charter: Charter::decode(report.charter).unwrap_or_default(),
         }))

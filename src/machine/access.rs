@@ -50,6 +50,8 @@ pub(crate) struct KeptEntries {
     pub(crate) holds_state: bool,
     /// Whether the charter names a machine as the shard's owner.
     pub(crate) is_claimed: bool,
+    /// Whether the log drops its oldest entries, or leaves the shard to the checkpoints of any engine.
+    pub(crate) may_drop: bool,
     /// The last released index.
     pub(crate) released: Index,
     /// The last entry of an owner that has left the shard.

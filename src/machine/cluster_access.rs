@@ -51,13 +51,6 @@ impl From<ClientError> for CopyError<MachineError> {
     }
 }
 
-impl From<Retention> for KeptEntries {
-    fn from(Retention { accepts_states, holds_state, released, charter, .. }: Retention) -> KeptEntries {
-        let is_claimed = charter.purpose == Purpose::Machine;
-        KeptEntries { accepts_states, holds_state, is_claimed, released, given_up: charter.given_up }
-    }
-}
-
 impl ClusterAccess {
     pub(super) fn connect(
         options: ClientOptions,
@@ -68,6 +61,30 @@ impl ClusterAccess {
         let client = Client::connect(options)?;
         let reader = client.reader(shard, Index(1))?.with_state_parts();
         Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), has_file, client, reader })
+    }
+
+    /// Returns whether the checkpoints of an engine would let the log drop the shard's entries.
+    fn is_left_to_engine(&self, retention: &Retention) -> bool {
+        self.client.has_streams() == Some(true) && !retention.charter.purpose.releases_by_itself()
+    }
+
+    fn kept_entries(&self, retention: Retention) -> KeptEntries {
+        KeptEntries {
+            accepts_states: retention.accepts_states,
+            holds_state: retention.holds_state,
+            is_claimed: retention.charter.purpose == Purpose::Machine,
+            may_drop: retention.drops_oldest || self.is_left_to_engine(&retention),
+            released: retention.released,
+            given_up: retention.charter.given_up,
+        }
+    }
+
+    /// Returns whether the log is going to drop entries that nobody has released, as far as the leaders know.
+    fn drops_unreleased(&mut self, kept: &Retention) -> Result<bool, ClientError> {
+        if kept.drops_oldest || !self.is_left_to_engine(kept) {
+            return Ok(kept.drops_oldest);
+        }
+        Ok(kept.expects_checkpoints || self.client.leader_retention(ShardId(0), self.deadline)?.expects_checkpoints)
     }
 
     /// Asks the leader to take the shard away from an engine's checkpoints.
@@ -185,11 +202,13 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn kept_by_any(&mut self) -> CopyResult<KeptEntries, Self> {
-        Ok(self.reader.retention()?.into())
+        let retention = self.reader.retention()?;
+        Ok(self.kept_entries(retention))
     }
 
     async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self> {
-        Ok(self.client.leader_retention(self.shard, self.deadline)?.into())
+        let retention = self.client.leader_retention(self.shard, self.deadline)?;
+        Ok(self.kept_entries(retention))
     }
 
     async fn claim(&mut self, foreign: Option<Index>) -> CopyResult<(), Self> {
@@ -197,28 +216,39 @@ impl ShardAccess for ClusterAccess {
         if !has_engine && foreign.is_none() {
             return Ok(());
         }
-        if has_engine && let Some(charter) = self.client.charter(self.shard, self.deadline)? {
-            if charter.purpose == Purpose::Takeover {
-                return refuse_command(charter.purpose.describe_owner(self.shard));
-            }
-            if foreign.is_none() {
-                self.request_claim()?;
-            }
+        let charter = if has_engine { self.client.charter(self.shard, self.deadline)? } else { None };
+        if charter.is_some_and(|charter| charter.purpose == Purpose::Takeover) {
+            return refuse_command(Purpose::Takeover.describe_owner(self.shard));
         }
-        let kept = self.client.leader_retention(self.shard, self.deadline)?;
-        let drops_unreleased = kept.drops_oldest || has_engine && !kept.charter.purpose.releases_by_itself();
-        match foreign.filter(|foreign| *foreign > kept.released) {
-            _ if self.has_file || !drops_unreleased => Ok(()),
-            Some(foreign) => refuse_command(format!(
-                "the log would drop it: entry {foreign} of another program prevents a stored state. Give the machine a \
-                 shard of its own"
-            )),
-            None if kept.accepts_states => Ok(()),
-            None => refuse_command(
-                "the log would drop it: the shard stores no state. Finish any upgrade, and choose a shard after 0 that \
-                 `plimsoll charter` shows as open",
-            ),
+        let mut kept = self.client.leader_retention(self.shard, self.deadline)?;
+        let foreign = foreign.filter(|foreign| *foreign > kept.released);
+        // A machine whose command is refused anyway must not keep an engine from the shard.
+        let is_futile = kept.drops_oldest && !kept.accepts_states && !self.has_file;
+        if charter.is_some() && foreign.is_none() && !is_futile {
+            self.request_claim()?;
+            kept = self.client.leader_retention(self.shard, self.deadline)?;
         }
+        if self.has_file || foreign.is_none() && kept.accepts_states || !self.drops_unreleased(&kept)? {
+            return Ok(());
+        }
+        let obstacle = match foreign {
+            Some(foreign) => {
+                format!(
+                    "entry {foreign} of another program prevents a stored state. Give the machine a shard of its own"
+                )
+            }
+            None if self.shard != ShardId(0) && charter.is_none_or(|charter| charter.awaits_upgrade) => {
+                "with engine.streams, no state is stored during an upgrade or a hold. Upgrade all nodes, run `plimsoll \
+                 way-back unhold` on each, and restart them"
+                    .to_owned()
+            }
+            None => {
+                "the shard stores no state. Choose a shard after 0 that `plimsoll charter` shows as open".to_owned()
+            }
+        };
+        refuse_command(format!(
+            "the log would drop it: {obstacle}. Or keep the state in a file, with `--state FILE` or `Replicated::open`"
+        ))
     }
 
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self> {

@@ -94,7 +94,8 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Commits a command without applying anything, for a caller that needs no answer. Returns an index up to which
-    /// every copy has applied it, once.
+    /// every copy has applied it, once. If the log may drop unreleased entries, the first call searches them for
+    /// [records of other programs](Replicated::foreign_record).
     ///
     /// # Errors
     /// Like [`Replicated::execute`].

@@ -99,6 +99,8 @@ pub(crate) struct MachineCopy<M, A> {
     awaited_part: (Index, Duration),
     /// Whether the log was full for the last command.
     is_short_of_room: bool,
+    /// Whether a claim has succeeded although the shard had a record of another program.
+    may_share: bool,
     /// Number of this copy's last command.
     serial: u64,
     /// The index of this copy's last command, and the length of the commands that it has submitted on top of unapplied
@@ -129,6 +131,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             current_at: None,
             awaited_part: (Index::ZERO, Duration::ZERO),
             is_short_of_room: false,
+            may_share: false,
             serial: 0,
             submitted: Index::ZERO,
             backlog_bytes: 0,
@@ -139,7 +142,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Commits a command, applies everything up to it, and returns its answer.
     pub(crate) async fn execute(&mut self, command: &[u8]) -> CopyResult<M::Answer, A> {
         // A copy that cannot catch up must find that out before its command takes effect.
-        if self.current_at.is_none_or(|at| self.access.now() >= at + STALE_AFTER) {
+        if self.is_stale() {
             self.catch_up().await?;
         }
         let index = self.submit(command).await?;
@@ -157,9 +160,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Commits a command, and returns an index up to which every copy has applied it.
     pub(crate) async fn submit(&mut self, command: &[u8]) -> CopyResult<Index, A> {
-        if self.serial == 0 {
-            self.access.claim(self.foreign_record()).await?;
-        }
+        self.claim().await?;
         self.serial += 1;
         let mut result = self.access.commit(self.serial, command, false).await;
         if is_log_full(&result) && M::shrinks(command) {
@@ -174,6 +175,22 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             self.backlog_bytes = if is_behind { self.backlog_bytes + HEADER_BYTES + command.len() as u64 } else { 0 };
         }
         result
+    }
+
+    fn is_stale(&self) -> bool {
+        self.current_at.is_none_or(|at| self.access.now() >= at + STALE_AFTER)
+    }
+
+    /// Claims the shard before the first command, and again once this copy has read a record of another program.
+    async fn claim(&mut self) -> CopyResult<(), A> {
+        let is_first = self.serial == 0;
+        let unread = if is_first && self.is_stale() { self.find_unread_foreign().await? } else { None };
+        let foreign = unread.or(self.foreign_record());
+        if is_first || foreign.is_some() && !self.may_share {
+            self.access.claim(foreign).await?;
+        }
+        self.may_share = foreign.is_some();
+        Ok(())
     }
 
     async fn store_before_shrink(&mut self) -> CopyResult<bool, A> {

@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::origin::StateOrigin;
 use super::{ANY_CLUSTER, MachineCopy, MachineState};
 use crate::machine::StateMachine;
-use crate::machine::access::{CopyError, CopyResult, ShardAccess};
+use crate::machine::access::{CopyError, CopyResult, KeptEntries, ShardAccess};
 use crate::machine::history::History;
 use crate::machine::parts::{Part, StateAssembler};
 use crate::types::Index;
@@ -31,10 +31,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// `first` on. Returns whether there is such a state.
     pub(super) async fn skip_to_stored(&mut self, first: Option<Index>) -> CopyResult<bool, A> {
         // A state that a node does not know yet is only a shorter way. But the given-up entries must be known.
-        let kept = match self.access.kept_by_any().await {
-            Ok(kept) => kept,
-            Err(_) => self.access.kept_by_leader().await?,
-        };
+        let kept = self.kept_entries().await?;
         self.released = self.released.max(kept.released);
         let has_passed = self.pass_given_up(kept.given_up)?;
         let first = first.filter(|first| !has_passed || *first > kept.given_up.next());
@@ -53,6 +50,28 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             self.initial = Some(self.state.machine.save());
         }
         Ok(has_passed)
+    }
+
+    /// Asks the node that is being read, or else the leader.
+    async fn kept_entries(&mut self) -> CopyResult<KeptEntries, A> {
+        match self.access.kept_by_any().await {
+            Ok(kept) => Ok(kept),
+            Err(_) => self.access.kept_by_leader().await,
+        }
+    }
+
+    /// Returns the last record of another program that this copy has not read, if the log may drop unreleased entries.
+    /// Applies nothing, because a watcher must miss no command.
+    pub(super) async fn find_unread_foreign(&mut self) -> CopyResult<Option<Index>, A> {
+        let kept = self.kept_entries().await?;
+        if !kept.may_drop {
+            return Ok(None);
+        }
+        let from = self.state.applied.max(kept.released).max(kept.given_up).next();
+        let through = self.access.confirm().await?;
+        let history = self.read_history(from, through).await;
+        self.access.seek(self.state.applied.next());
+        Ok(Some(history?.last_foreign).filter(|foreign| *foreign >= from))
     }
 
     /// Skips the entries of the shard's former owner, and returns whether there were any. Fails if this copy is of
@@ -207,21 +226,20 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Reads the entries after the released ones again, unless the history covers them.
     pub(super) async fn complete_history(&mut self) -> CopyResult<(), A> {
         if self.history.from > self.released.next() && self.foreign_record().is_none() {
-            let history = self.read_history().await;
+            let history = self.read_history(self.released.next(), self.state.applied).await;
             self.access.seek(self.state.applied.next());
             self.history = history?;
         }
         Ok(())
     }
 
-    async fn read_history(&mut self) -> CopyResult<History, A> {
-        let applied = self.state.applied;
-        let mut history = History::new(self.released.next());
-        self.access.seek(history.from);
-        self.access.expect(applied);
-        while self.access.position() <= applied {
+    async fn read_history(&mut self, from: Index, through: Index) -> CopyResult<History, A> {
+        let mut history = History::new(from);
+        self.access.seek(from);
+        self.access.expect(through);
+        while self.access.position() <= through {
             match self.access.next_entry(Duration::ZERO).await {
-                Ok(Some(entry)) if entry.index <= applied => history.note::<M>(&entry),
+                Ok(Some(entry)) if entry.index <= through => history.note::<M>(&entry),
                 Ok(_) => break,
                 Err(CopyError::Dropped { first }) => self.access.seek(first),
                 Err(CopyError::Lost { index, .. }) => history.note_lost(index),

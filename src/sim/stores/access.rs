@@ -225,6 +225,7 @@ impl SimAccess {
             holds_state: report.has(Symptom::HoldsState),
             released: Index(report.released),
             is_claimed: false,
+            may_drop: report.has(Symptom::DropsOldest),
             given_up: Index::ZERO,
         })
     }

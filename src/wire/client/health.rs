@@ -96,6 +96,8 @@ pub(crate) enum Symptom {
     ShardTaken = 44,
     /// A majority of the voters has recently started with a hole, so the last committed entries may be lost.
     PossibleLoss = 45,
+    /// The cluster has bundles or a takeover, or the node has a checkpoint.
+    ExpectsCheckpoints = 46,
 }
 
 impl From<SaveProblem> for Symptom {

@@ -1,6 +1,8 @@
 //! The rule for keeping records, under unequal files, commands, restarts and restores.
 
+use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::client::{Client, Submit, SubmitOutcome};
+use plimsoll::config::CompatibleRelease;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::Reclaim;
 use plimsoll::machine::{KeyWrite, MachineError, Replicated};
@@ -196,6 +198,27 @@ fn store_refuses_a_write_that_the_log_would_drop() {
     assert_eq!(run(&cluster, 0, "kv list").0, "gate shut\nwindow shut\n");
 }
 
+#[test]
+fn submit_refuses_a_command_that_the_log_would_drop() {
+    let cluster = start("charter-submit", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
+    let write = KeyWrite { key: b"door", value: Some(b"open"), expected: None }.encode();
+    let first = open(&cluster).submit(&write).unwrap();
+    let mut running = open(&cluster);
+    running.submit(&write).unwrap();
+    assert_eq!(running.apply_next(PATIENCE).unwrap().unwrap().0, first, "a submit applies nothing");
+
+    let stray = append_record(&cluster);
+    running.read().unwrap();
+    let mut copies = [open(&cluster), running];
+    for copy in &mut copies {
+        assert!(copy.submit(&write).unwrap_err().to_string().contains("no command is written"));
+    }
+    run(&cluster, 0, &format!("release --shard 0 --through {stray}"));
+    for copy in &mut copies {
+        copy.submit(&write).unwrap();
+    }
+}
+
 fn awaiting_engine(name: &str, has_bundles: bool) -> Cluster {
     let mut cluster = cluster(name, &short_log(1));
     cluster.reconfigure(NodeId(1), |config| config.engine.streams = true).unwrap();
@@ -208,13 +231,47 @@ fn awaiting_engine(name: &str, has_bundles: bool) -> Cluster {
 #[test]
 fn new_store_leaves_shard_0_to_the_first_engine() {
     for has_bundles in [false, true] {
-        let cluster = awaiting_engine("charter-first", has_bundles);
+        let mut cluster = awaiting_engine("charter-first", has_bundles);
+        if !has_bundles {
+            save_checkpoint(&mut cluster);
+        }
         for command in ["kv put door open", "kv put door open --state file"] {
             assert!(run(&cluster, 2, command).1.contains("an engine needs shard 0"));
         }
         assert!(run(&cluster, 0, "charter --shard 0").0.starts_with("shard 0: open"));
         run(&cluster, 0, "kv put door open --shard 1");
     }
+}
+
+/// Saves a checkpoint as an engine with raw streams does, and restarts the node, which then knows it.
+fn save_checkpoint(cluster: &mut Cluster) {
+    let config = cluster.config(NodeId(1));
+    let store = CheckpointStore::new(config.data_dir.join("checkpoints"));
+    store.begin(config.cluster_id(), vec![Index(1); config.shards as usize]).unwrap().save().unwrap();
+    restart_with(cluster, 1, Reclaim::Saved);
+}
+
+#[test]
+fn new_store_takes_shard_0_while_no_engine_is_known() {
+    let cluster = awaiting_engine("charter-no-engine", false);
+    run(&cluster, 0, "charter --shard 0 --reclaim oldest --force");
+    assert!(run(&cluster, 2, "kv put door open").1.contains("--state FILE"));
+    assert!(run(&cluster, 0, "charter --shard 0").0.starts_with("shard 0: open"));
+    run(&cluster, 0, "charter --shard 0 --reclaim saved");
+    run(&cluster, 0, "kv put door open");
+    assert!(run(&cluster, 0, "charter --shard 0").0.contains("until they are released"));
+}
+
+#[test]
+fn store_under_a_hold_writes_until_a_checkpoint_exists() {
+    let mut cluster = awaiting_engine("charter-hold", false);
+    plimsoll::node::hold_way_back(cluster.config(NodeId(1)), CompatibleRelease::V0_1_2).unwrap();
+    restart_with(&mut cluster, 1, Reclaim::Saved);
+    run(&cluster, 0, "kv put door open --shard 1");
+    save_checkpoint(&mut cluster);
+    let (_, refusal) = run(&cluster, 2, "kv put door shut --shard 1");
+    assert!(refusal.contains("way-back unhold") && refusal.contains("--state FILE"), "{refusal}");
+    run(&cluster, 0, "kv put door shut --shard 1 --state file");
 }
 
 #[test]

@@ -65,11 +65,21 @@ fn store_beside_the_streams_keeps_its_keys_and_frees_its_room() {
 }
 
 #[test]
+fn store_beside_a_takeover_refuses_writes_under_a_hold() {
+    let cluster = with_streams("takeover-store-held", small(1, 2));
+    plimsoll::node::hold_way_back(cluster.config(NODE), plimsoll::config::CompatibleRelease::V0_1_2).unwrap();
+    let members = [Member::start(&cluster, 1, one_stream)];
+    leader(&members);
+    let refusal = open(&cluster, 1).submit(&put(b"door", b"open")).unwrap_err().to_string();
+    assert!(refusal.contains("way-back unhold"), "{refusal}");
+}
+
+#[test]
 fn status_names_a_store_that_is_in_the_way_or_too_long() {
     let cluster = with_streams("takeover-store-named", small(1, 3));
     let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
     let says = |text: &str| overview(&cluster).problems().iter().any(|line| line.contains(text));
-    // Only a store that an earlier release has begun can take shard 0.
+    // A program of an earlier release has begun the store.
     open(&cluster, 0).read().unwrap();
     let mut client = Client::connect(cluster.client_options()).unwrap();
     client.submit(client::Submit::new(SHARD, &put(b"door", b"shut"))).unwrap();

@@ -93,10 +93,7 @@ impl Shard {
             (Ruling::Own, _) if owner == Purpose::Machine && self.accepts_states(cx) => return Ok(()),
             (Ruling::Own, _) => return Err(Outcome::Invalid),
             (Ruling::Takes, ShardUse::State) if !self.accepts_states(cx) => return Err(Outcome::Invalid),
-            // Every engine needs this shard. Only a machine that an earlier release has begun there may keep it.
-            (Ruling::Takes, _) if self.id == REGISTRY_SHARD && (cx.has_bundles() || !cx.log.has_records(self.id)) => {
-                return Err(Outcome::Invalid);
-            }
+            (Ruling::Takes, _) if self.is_needed_by_engine(cx) => return Err(Outcome::Invalid),
             (Ruling::Takes, _) if self.may_go_back(cx) => return Ok(()),
             (Ruling::Takes, _) if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
             (Ruling::Takes, _) => Charter { purpose: Purpose::Machine, ..held },
@@ -114,6 +111,18 @@ impl Shard {
         };
         self.amend_charter(cx, next);
         self.admit_use(cx, usage)
+    }
+
+    /// Returns whether the node knows of an engine that saves checkpoints. `engine.streams` alone only permits engines.
+    pub(super) fn expects_checkpoints<P: Platform>(&self, cx: &Context<P>) -> bool {
+        let saved = cx.streams.as_ref().map(|it| it.table.saved(self.id).max(it.table.saved(REGISTRY_SHARD)));
+        expects_takeover(cx) || saved.is_some_and(|saved| saved > Index::ZERO)
+    }
+
+    /// Returns whether no machine may take this shard, because it is shard 0 and an engine is known. Without bundles, a
+    /// machine that has begun there may keep the shard.
+    fn is_needed_by_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
+        self.id == REGISTRY_SHARD && self.expects_checkpoints(cx) && (cx.has_bundles() || !cx.log.has_records(self.id))
     }
 
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, earlier
