@@ -179,7 +179,8 @@ fn warn_without_state(store: &mut Replicated<KeyValueStore>, shard: ShardId) {
     if matches!(store.can_store(), Ok(false)) {
         print_error(&format!(
             "warning: shard {shard} stores no state, so the log may drop the keys or fill up. With engine.streams, choose \
-             an open shard other than 0, which an engine needs, after the end of any upgrade; see `plimsoll charter`"
+             an open shard other than 0, which an engine needs, after the end of any upgrade or hold; see \
+             `plimsoll charter`. Until then, keep the keys with `--state FILE`"
         ));
     } else if let Some(foreign) = store.foreign_record() {
         print_error(&format!(
