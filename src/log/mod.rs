@@ -419,6 +419,7 @@ impl<D: Disk> Log<D> {
                 if self.complete_sweep(token, &bytes) {
                     return true;
                 }
+                self.finish_reread(token, &bytes);
                 for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &mut self.shards) {
                     if place.is_none_or(|place| self.repairs.add_from_read(place)) {
                         sink(LogEvent::Damaged(error));

@@ -17,6 +17,7 @@ pub(super) mod doubts;
 mod holes;
 pub(super) mod mend;
 mod patch;
+mod reread;
 pub(super) mod unreadable;
 mod unwritten;
 mod window;
@@ -87,6 +88,7 @@ pub(in crate::log) struct Repairs {
     jobs: Vec<RepairJob>,
     holes: Vec<LogHole>,
     patching: PatchProgress,
+    rereads: reread::RereadProgress,
     io: RepairIo,
     /// Position in the list of all wanted entries at which the next tick repeats requests.
     next_repeat: usize,
@@ -275,6 +277,7 @@ impl<D: Disk> Log<D> {
         self.read_cache.damaged.tick(&self.shards.logs);
         self.repairs.holes.retain(|hole| u64::from(hole.segment()) >= first);
         self.tick_patches(sink);
+        self.tick_rereads();
         let mut jobs = core::mem::take(&mut self.repairs.jobs);
         for job in &mut jobs {
             match &mut job.stage {

@@ -1,4 +1,4 @@
-//! Entries that the disk has lost or damaged. The log does not read them again before their repair.
+//! Entries that the disk has lost or damaged. Only [`super::reread`] reads them again before their repair.
 
 use alloc::vec::Vec;
 use core::ops::Range;

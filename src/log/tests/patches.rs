@@ -3,6 +3,7 @@
 use super::*;
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::salvage::SalvagedLog;
+use crate::log::shards::chain::ChainMeans;
 use crate::log::verify::{LogEnd, verify};
 use crate::log::write::rewrite::StagedRun;
 
@@ -141,4 +142,39 @@ fn entry_that_is_read_in_its_first_place_again_survives_a_restart() {
 
     let mut disk = MemDisk::with(close(log), 512, SEGMENT_BYTES);
     assert_eq!(verify(&mut disk, &pool, &options()).unwrap().end, LogEnd::Clean);
+}
+
+#[test]
+fn entries_return_when_their_sector_reads_again() {
+    for (has_peers, is_at_start) in [(false, false), (true, false), (true, true)] {
+        let pool = BufferPool::new(12);
+        let mut log = empty(&pool);
+        for shard in options().shards {
+            log.append_vote(shard, vote(1, 2));
+        }
+        for payload in [b"short".as_slice(), PAYLOAD, b"short", b"short"] {
+            append_durably(&mut log, SHARD.0, 1, payload);
+        }
+        log.write_last_proof().unwrap();
+        poll(&mut log);
+        let whole = close(log);
+        let at = whole.0[&0].windows(PAYLOAD.len()).position(|bytes| bytes == PAYLOAD).unwrap() / 512 * 512;
+        let mut failing = whole.clone();
+        crate::io::unreadable::fill(&mut failing.0.get_mut(&0).unwrap()[at..at + 512]);
+        let disk = MemDisk::with(if is_at_start { failing.clone() } else { whole.clone() }, 512, SEGMENT_BYTES);
+        let mut log = Log::open_as(disk, pool.clone(), options(), has_peers, ClosingMark::default()).unwrap().0;
+        if log.is_unlinked(SHARD) {
+            let chain = log.find_chain(SHARD, &[], ChainMeans::All).unwrap();
+            log.link(SHARD, &chain, &[]);
+        }
+        for (image, is_damaged) in [(failing, true), (whole, false)] {
+            log.disk_mut().image.0.get_mut(&0).unwrap()[at..at + 512].copy_from_slice(&image.0[&0][at..at + 512]);
+            for _ in 0..2 {
+                super::holes::scrub_and_repair(&mut log, &Image::default());
+            }
+            let found = [log.is_unreadable(SHARD, Index(2)), log.is_damaged()];
+            assert_eq!(found, [is_damaged; 2], "peers: {has_peers}, at the start: {is_at_start}");
+        }
+        assert_eq!(read_all(&mut log, SHARD.0, 1 << 20)[1].1, PAYLOAD);
+    }
 }

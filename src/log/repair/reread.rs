@@ -1,0 +1,141 @@
+//! Reads damaged entries from the log's own disk again while no peer sends them, because a read error may pass.
+//!
+//! One such read runs at a time. A pause follows a read that finds nothing, since a failing device answers slowly.
+
+use alloc::vec::Vec;
+
+use super::OVERDUE_TICKS;
+use super::unreadable::DamagedRead;
+use crate::io::Disk;
+use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
+use crate::log::format::batch::{BLOCK_BYTES_MIN, HEADER_BYTES};
+use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
+use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::rewritten::push_copy;
+use crate::log::{Log, record};
+use crate::types::{EntryId, Index, ShardId, Term};
+
+const PAUSE_TICKS: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct RereadProgress {
+    /// The last region that was read: an extent, or a part of a hole as an extent without entries.
+    last: Option<DiskExtent>,
+    /// The token of the read in flight, and the position of its shard.
+    in_flight: Option<(u64, usize)>,
+    idle_ticks: u32,
+}
+
+impl<D: Disk> Log<D> {
+    pub(super) fn tick_rereads(&mut self) {
+        let progress = &mut self.repairs.rereads;
+        progress.idle_ticks = progress.idle_ticks.saturating_add(progress.in_flight.is_none().into());
+        if progress.idle_ticks >= PAUSE_TICKS {
+            self.start_reread();
+        }
+    }
+
+    /// Returns the patch or the disk extent in which the log reads these entries.
+    fn source_of(&self, read: &DamagedRead) -> Option<DiskExtent> {
+        let log = &self.shards.logs[read.shard];
+        let index = Index(read.held(log).next()?);
+        log.patches.find(EntryId { term: Term(read.term), index }).or(log.on_disk_from(index).first()).copied()
+    }
+
+    /// Returns the regions that may have overdue entries, each with the position of a shard.
+    fn overdue_regions(&self) -> Vec<(usize, DiskExtent)> {
+        let overdue = self.read_cache.damaged.0.iter().filter(|read| read.ticks >= OVERDUE_TICKS);
+        let sources = overdue.filter_map(|read| Some((read.shard, self.source_of(read)?)));
+        let (lost, mut regions): (Vec<_>, Vec<_>) = sources.partition(|(_, source)| source.is_lost());
+        // A start has never seen the lost entries, so any hole may have them. The parts overlap by the longest batch.
+        let Some(&(shard, _)) = lost.first() else { return regions };
+        for hole in self.repairs.hole_places() {
+            let begin = hole.start.offset - hole.start.offset % BLOCK_BYTES_MAX as u32;
+            for offset in (begin..hole.end.offset).step_by(BATCH_BYTES_MAX) {
+                let len_bytes = (self.head.segment_bytes - u64::from(offset)).min(CHUNK_BYTES as u64) as u32;
+                let part = DiskExtent::lost(0, 0..0, LogPosition { offset, ..hole.start });
+                regions.push((shard, DiskExtent { len_bytes, ..part }));
+            }
+        }
+        regions
+    }
+
+    /// Starts to read the region after the last region, or else the first region.
+    fn start_reread(&mut self) {
+        let last = self.repairs.rereads.last.map(|last| (last.place, last.first));
+        let segments = self.head.first..self.head.end;
+        let regions = self.overdue_regions().into_iter().filter(|(_, it)| segments.contains(&it.place.segment.into()));
+        let next = regions.min_by_key(|(_, it)| (Some((it.place, it.first)) <= last, it.place, it.first));
+        // The cache gets an extent without entries, so that it neither keeps nor reports anything.
+        if let Some((shard, region)) = next
+            && self.spare_chunk.is_some()
+            && self.read_cache.check(&mut self.disk, &self.pool, shard, &region.with_count(0), None)
+        {
+            let in_flight = Some((self.read_cache.last_token(), shard));
+            self.repairs.rereads = RereadProgress { last: Some(region), in_flight, idle_ticks: 0 };
+        }
+    }
+
+    /// Takes the whole entries of a finished read, if this module has started it.
+    pub(in crate::log) fn finish_reread(&mut self, token: u64, bytes: &[u8]) {
+        let progress = &mut self.repairs.rereads;
+        let finished = progress.in_flight.take_if(|(own, _)| *own == token);
+        let Some(((_, shard), source)) = finished.zip(progress.last) else { return };
+        let offset = source.place.offset - source.place.offset % self.disk.block_bytes() as u32;
+        let region = ReadRegion { begin: LogPosition { offset, ..source.place }, bytes };
+        let has_found =
+            if source.count == 0 { self.keep_lost_entries(&region) } else { self.clear_damage(shard, source, &region) };
+        if has_found {
+            self.repairs.rereads.idle_ticks = PAUSE_TICKS;
+            self.start_reread();
+        }
+    }
+
+    /// Forgets the damage of the entries that are whole in their source again. Returns whether there were any.
+    fn clear_damage(&mut self, shard: usize, source: DiskExtent, region: &ReadRegion<'_>) -> bool {
+        let found = region.find(&self.head.identity, self.shards.logs[shard].shard, &[source]);
+        let mut whole = Vec::new();
+        for read in &self.read_cache.damaged.0 {
+            if read.shard == shard && self.source_of(read).is_some_and(|it| it.place == source.place) {
+                let parts = found.extents.iter().filter_map(|it| source.part(it.term, &(it.first..it.end())));
+                whole.extend(parts.filter_map(|part| part.part(read.term, &read.indexes)));
+            }
+        }
+        for part in &whole {
+            self.read_cache.damaged.remove(shard, part);
+        }
+        !whole.is_empty()
+    }
+
+    /// Keeps the lost entries in the batches of a region as loose entries, which the next tick turns into patches.
+    /// Returns whether there were any.
+    fn keep_lost_entries(&mut self, region: &ReadRegion<'_>) -> bool {
+        let mut has_found = false;
+        for at in (0..region.bytes.len()).step_by(BLOCK_BYTES_MIN) {
+            let Some(batch) = region.own_header(&self.head.identity, region.begin.plus(at)) else { continue };
+            let BatchRange { begin, end } = BatchRange::new(&batch);
+            let mut place = begin.plus(HEADER_BYTES);
+            while place < end
+                && let Ok((entry, span_bytes)) = record::decode(region.bytes_from(place))
+            {
+                let id = entry.header.id();
+                if let Some(shard) = self.shards.find(ShardId(entry.header.shard))
+                    && entry.header.is_entry()
+                    && self.has_no_place(shard, id)
+                {
+                    push_copy(&mut self.shards.logs[shard].patches.loose, id, place, span_bytes as u32);
+                    has_found = true;
+                }
+                place = place.plus(span_bytes);
+            }
+        }
+        has_found
+    }
+
+    /// Returns whether the shard has this entry, and knows no place of it.
+    fn has_no_place(&self, shard: usize, id: EntryId) -> bool {
+        let log = &self.shards.logs[shard];
+        let source = self.damaged_read(log.shard, id.index).and_then(|read| self.source_of(read));
+        source.is_some_and(|it| it.is_lost() && it.contains(id)) && !log.patches.loose.iter().any(|it| it.contains(id))
+    }
+}
