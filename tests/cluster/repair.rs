@@ -100,6 +100,8 @@ fn entry_that_is_damaged_everywhere_is_named_and_hides_no_other() {
     let (before, Some((index, error))) = found else { unreachable!("there was an error") };
     assert_eq!(before, [RECORDS[0]]);
     assert!(error.contains(&format!("entry {index} of shard 0 is damaged")), "{error}");
+    let advice = String::from_utf8(crate::health::run(&cluster, &["read", "--timeout", "60"]).stderr).unwrap();
+    assert!(advice.contains("skip this entry with --from"), "{advice}");
     wait_for("the records behind the damage", || read(&cluster, node, index.next()).0 == [RECORDS[2], "later"]);
     cluster.check_running().unwrap();
 }

@@ -218,7 +218,13 @@ fn copy(
 }
 
 /// Adds the index at which reading can go on.
-fn advise(error: &ClientError, reader: &Reader, next: Index) -> CommandError {
+fn advise(error: &ClientError, reader: &mut Reader, next: Index) -> CommandError {
+    if error.first_index().is_none() && reader.index_after_loss().is_none() && reader.skip_damaged() {
+        let after = reader.position();
+        return CommandError(format!(
+            "{error}. Retry with --from {next} after a repair, or skip this entry with --from {after}"
+        ));
+    }
     let from = reader.index_after_loss().or(error.first_index()).unwrap_or(next);
     CommandError(format!("{error}. Continue with --from {from}"))
 }
