@@ -204,6 +204,13 @@ fn check_end(end: &ReplayEnd, identity: LogIdentity) -> Result<(), OpenError> {
             Err(OpenError::Foreign { found: format!("{found}"), expected: format!("{identity}") })
         }
         (EndKind::Version, BatchStatus::Version(found)) => Err(OpenError::Version { found }),
+        _ if evidence.is_short && evidence.proof.is_none() => {
+            let advice = "Either the disk has lost writes, or the files were copied while their node ran. Start on the \
+                          original files, or continue without the missing records by `plimsoll backup` and \
+                          `plimsoll restore`";
+            let what = format!("{}. {advice}", describe_end(evidence));
+            Err(OpenError::Corrupt { segment: at.segment, offset: at.offset, what })
+        }
         _ => Err(OpenError::Corrupt { segment: at.segment, offset: at.offset, what: describe_end(evidence) }),
     }
 }
