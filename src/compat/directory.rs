@@ -39,15 +39,22 @@ pub(super) fn may_have_identity(directory: &Path) -> bool {
 /// Returns the file with the whole identity of a directory.
 pub(crate) fn identity_file(directory: &Path) -> PathBuf {
     let (short, full) = (directory.join(IDENTITY), full_file(directory, IDENTITY));
-    if is_legacy(directory) && full.exists() { full } else { short }
+    if is_legacy(directory) && full.try_exists().unwrap_or(true) { full } else { short }
 }
 
 /// Returns the file with all that is known about the peers. After a return to the legacy release, only that release's
 /// file may name every peer.
 pub(crate) fn peers_file(directory: &Path) -> PathBuf {
     let (short, full) = (directory.join(PEERS), full_file(directory, PEERS));
-    let is_current = is_legacy(directory) && read_table(&full).is_some_and(|full| names_all(&full, read_table(&short)));
-    if is_current { full } else { short }
+    // The caller reports a read error. With the short file, it would overwrite or delete the full file.
+    let is_current = match fs::read(&full) {
+        Ok(bytes) => str::from_utf8(&bytes)
+            .ok()
+            .and_then(|text| text.parse::<Table>().ok())
+            .is_some_and(|full| names_all(&full, read_table(&short))),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    if is_current && is_legacy(directory) { full } else { short }
 }
 
 /// Replaces the identity of a directory, durably.

@@ -34,18 +34,14 @@ impl DiskCommon {
         Ok(DiskCommon { medium, open, events, is_failed: false, creator, opener, schedule: None, last_written: None })
     }
 
-    /// Returns the next segment that `opener` has opened. If one does not open, the disk fails.
-    pub(super) fn next_opened(&mut self) -> Option<(SegmentId, Arc<OpenSegment>)> {
+    /// Returns the next segment that `opener` has opened, or has failed to open.
+    pub(super) fn next_opened(&mut self) -> Option<(SegmentId, Result<Arc<OpenSegment>, DiskError>)> {
         loop {
             let (segment, outcome) = self.opener.next_result()?;
             match outcome {
-                Ok(file) => return Some((segment, self.open.insert(segment, file))),
                 // The worker keeps trying.
                 Err(error) if error.no_space => {}
-                Err(error) => {
-                    self.fail(error);
-                    return None;
-                }
+                outcome => return Some((segment, outcome.map(|file| self.open.insert(segment, file)))),
             }
         }
     }
@@ -56,6 +52,7 @@ impl DiskCommon {
             return Ok((open, false));
         }
         let file = self.medium.open_segment(segment)?;
+        self.medium.hold(segment, &file);
         Ok((self.open.insert(segment, file), true))
     }
 

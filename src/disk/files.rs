@@ -9,12 +9,14 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
 use rustix::process::{Resource, getrlimit};
 
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
+use super::replaced::{HeldSegments, is_replaced};
 use super::segment_worker::{Pace, PauseFn};
 use super::{await_writers, geometry};
 use crate::io::{DiskError, SegmentId};
@@ -60,6 +62,7 @@ pub(super) struct SegmentDirectory {
     pub(super) segment_bytes: u64,
     pub(super) block_bytes: usize,
     is_direct: bool,
+    held: Mutex<HeldSegments>,
     /// Simulates a filesystem without space for another segment.
     #[cfg(test)]
     pub(super) is_full: std::sync::atomic::AtomicBool,
@@ -98,6 +101,7 @@ impl SegmentDirectory {
             segment_bytes,
             block_bytes: BLOCK_BYTES_MAX,
             is_direct: true,
+            held: Mutex::default(),
             #[cfg(test)]
             is_full: false.into(),
         };
@@ -124,6 +128,22 @@ impl SegmentDirectory {
         let mut segments: Vec<SegmentId> = self.names()?.iter().filter_map(|name| parse_segment_name(name)).collect();
         segments.sort_unstable();
         Ok(segments)
+    }
+
+    /// Locks the list of open segments. That may wait for the filesystem, so a running lane never does it.
+    pub(super) fn held(&self) -> MutexGuard<'_, HeldSegments> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if a copy has replaced the directory, or an open segment from `first` on.
+    pub(super) fn check_originals(&self, first: SegmentId) -> Result<(), DiskError> {
+        let segment = self.held().find_replaced(&self.path, first);
+        let path = match segment {
+            _ if is_replaced(&self.directory, &self.path) => self.path.clone(),
+            Some(segment) => self.path_of(segment),
+            None => return Ok(()),
+        };
+        Err(disk_failure("check the log", path.display(), "a copy has replaced the original that the node writes to"))
     }
 
     /// Opens a segment. Every write to it is durable when the call returns.

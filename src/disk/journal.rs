@@ -4,11 +4,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::direct_io::disk_error;
-use super::spawn_thread;
+use super::{is_replaced, spawn_thread};
 use crate::io::{DiskError, JournalWrite};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::logging::{Level, log};
@@ -19,6 +20,9 @@ const COPY_BYTES_MIN: usize = 256 << 10;
 
 /// The content of the missing and unreadable parts of a copy. Zeros would state that no frame was written there.
 const UNKNOWN: u8 = 0xff;
+
+/// Longest pause between two checks that the copies have not been replaced.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// The open copies of a journal. There are none after they were removed.
 #[derive(Debug)]
@@ -55,6 +59,28 @@ impl JournalFiles {
             Some(disk_error("write the journal", self.paths[copy].display(), error))
         });
         failure.map_or(Ok(()), |error| self.give_up(error))
+    }
+
+    /// Returns the next write, or `None` if the disk is being dropped. Checks the copies meanwhile.
+    fn await_write(&self, writes: &Receiver<JournalWrite>) -> Option<JournalWrite> {
+        loop {
+            let received = writes.recv_timeout(CHECK_PAUSE);
+            self.remove_replaced();
+            if !matches!(received, Err(RecvTimeoutError::Timeout)) {
+                return received.ok();
+            }
+        }
+    }
+
+    /// Removes each file that has replaced an open copy, so that no start trusts a journal that lacks a write. The next
+    /// call repeats a failed removal.
+    fn remove_replaced(&self) {
+        for (file, path) in self.files.iter().zip(&self.paths) {
+            if is_replaced(file, path) && fs::remove_file(path).and_then(|()| sync_directory_of(path)).is_ok() {
+                let cause = "it has replaced the open journal, and would lack later votes. The next start renews it";
+                log(Level::Warning, format_args!("removed {}: {cause}", path.display()));
+            }
+        }
     }
 
     /// Removes both copies if a shortage has caused the error, so that a node with a full filesystem goes on, and no
@@ -137,7 +163,7 @@ impl JournalThread {
         let (finished, results) = channel();
         let place = files.paths[0].display().to_string();
         let thread = spawn_thread("plimsoll-vote", &place, move || {
-            for write in receiver {
+            while let Some(write) = files.await_write(&receiver) {
                 // Fails if the disk is being dropped.
                 let _ = finished.send(files.write(&write).map(|()| files.files.is_empty()));
                 waker.wake();

@@ -89,6 +89,13 @@ impl Medium {
         }
     }
 
+    /// Notes the file through which the lane uses a segment from now on.
+    pub(super) fn hold(&self, segment: SegmentId, file: &SegmentFile) {
+        if let Medium::Files(directory) = self {
+            directory.held().add(segment, &file.file);
+        }
+    }
+
     /// Reads from a segment, which is open as `file`.
     pub(super) fn read(
         &self,

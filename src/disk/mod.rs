@@ -24,6 +24,7 @@ pub(crate) mod lane_write;
 mod medium;
 #[doc(hidden)]
 pub mod null;
+mod replaced;
 mod schedule;
 mod segment_worker;
 #[cfg(test)]
@@ -50,6 +51,7 @@ use self::journal::JournalThread;
 pub(crate) use self::journal::{JournalFiles, read_journal_copy, remove_journal};
 pub use self::medium::OPEN_SEGMENTS_MAX;
 use self::medium::{Medium, OpenSegment};
+pub(crate) use self::replaced::is_replaced;
 use self::segment_worker::SegmentOrder;
 use self::uring::UringDriver;
 use crate::io::pool::BufferPool;
@@ -259,7 +261,8 @@ impl FileDisk {
 
     /// Starts requests whose segments have been opened.
     fn start_opened(&mut self) {
-        while let Some((segment, open)) = self.common.next_opened() {
+        while let Some((segment, opened)) = self.common.next_opened() {
+            let Ok(open) = opened.inspect_err(|error| self.end_waiting(segment, error)) else { continue };
             self.driver.register_segment(&open);
             for request in self.waiting.extract_if(.., |waiting| waiting.segment() == segment) {
                 self.driver.start(request, Arc::clone(&open));
@@ -270,6 +273,25 @@ impl FileDisk {
                 *self.in_flight(&request) -= 1;
             }
         }
+    }
+
+    /// Ends the requests for a segment that does not open. Only a write fails the disk.
+    #[cold]
+    fn end_waiting(&mut self, segment: SegmentId, error: &DiskError) {
+        for request in Vec::from_iter(self.waiting.extract_if(.., |waiting| waiting.segment() == segment)) {
+            *self.in_flight(&request) -= 1;
+            match request {
+                DiskRequest::Read(read) => self.report_unreadable(read),
+                DiskRequest::Write(_) => self.common.fail(error.clone()),
+            }
+        }
+    }
+
+    /// Ends the read of a missing or truncated file as damage. The process may hold the last copy of other entries.
+    #[cold]
+    fn report_unreadable(&mut self, mut read: DiskRead) {
+        crate::io::unreadable::fill(read.into.spare_mut(0..read.len_bytes));
+        self.common.push_event(DiskEvent::Read { token: read.token, chunk: read.into });
     }
 
     fn complete(&mut self, done: CompletedRequest) {
@@ -284,6 +306,9 @@ impl FileDisk {
             }
             (DiskRequest::Read(read), Ok(())) => {
                 self.common.push_event(DiskEvent::Read { token: read.token, chunk: read.into });
+            }
+            (DiskRequest::Read(read), Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                self.report_unreadable(read);
             }
             (request, Err(error)) => {
                 let place = self.common.medium.location_of(request.segment());
@@ -313,6 +338,14 @@ impl SegmentReader {
     /// about the file.
     pub(crate) fn check_file(&self, segment: SegmentId) -> Result<(), DiskError> {
         self.0.open_segment(segment).err().filter(|error| !error.no_space).map_or(Ok(()), Err)
+    }
+
+    /// Fails if a copy has replaced the log's directory, or an open segment from `first` on.
+    pub(crate) fn check_originals(&self, first: SegmentId) -> Result<(), DiskError> {
+        match &*self.0 {
+            Medium::Files(directory) => directory.check_originals(first),
+            Medium::Device(_) => Ok(()),
+        }
     }
 
     /// Fails if the log is on a raw device that would no longer open.

@@ -139,11 +139,12 @@ impl Job {
         pause: PauseFn<'_>,
     ) -> Result<Option<SegmentFile>, DiskError> {
         let SegmentOrder { segment, old } = order;
-        match (self, old) {
+        let opened = match (self, old) {
             (Job::Create, Some(old)) => medium.renumber(old, segment).map(Some),
             (Job::Create, None) => medium.create(segment, pause),
             (Job::Open, _) => medium.open_segment(segment).map(Some),
-        }
+        };
+        Ok(opened?.inspect(|file| medium.hold(segment, file)))
     }
 
     /// Returns whether another attempt may succeed. Each attempt to create a segment briefly takes scarce space.

@@ -92,7 +92,7 @@ pub enum StartError {
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum NodeError {
     /// The disk of a lane has failed.
-    #[error("the disk of lane {lane} failed: {error}; this node stops, and acknowledged records stay durable")]
+    #[error("the disk of lane {lane} failed: {error}; this node stops. Check its log with `plimsoll log verify`")]
     Disk {
         lane: LaneId,
         #[source]

@@ -15,8 +15,8 @@
 //! succeeds when all lanes are ready.
 //!
 //! A supervising thread then handles the lanes' events, whether or not the program calls [`Node::wait`]. If a lane's
-//! disk fails or its thread panics, it stops the whole node. Acknowledged records stay durable, the other lanes stop
-//! cleanly, and [`Node::wait`] returns the reason.
+//! disk fails or its thread panics, it stops the whole node. The other lanes stop cleanly, and [`Node::wait`]
+//! returns the reason.
 //!
 //! # Resources shared with the embedding program
 //! - Standard error: one thread of the process writes the log lines of all its nodes. Logging never blocks.

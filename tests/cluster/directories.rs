@@ -383,3 +383,33 @@ fn older_copy_of_an_only_voter_stops_and_does_not_start_again() {
     cluster.start_all().unwrap();
     crate::sectors::check(&cluster, &mut ledger);
 }
+
+/// Gives a file a new inode, as a move to another filesystem and back does.
+fn replace_by_copy(file: &Path) {
+    fs::copy(file, file.with_extension("copy")).unwrap();
+    fs::rename(file.with_extension("copy"), file).unwrap();
+}
+
+#[test]
+fn files_that_copies_replace_are_lost_and_a_backup_saves_their_records() {
+    let node = NodeId(1);
+    let mut cluster = crate::health::started("replaced-files", ClusterOptions { nodes: 1, ..stable() });
+    let data_dir = cluster.config(node).data_dir.clone();
+    replace_by_copy(&data_dir.join("lock"));
+    crate::health::await_findings(&cluster, &[("directory_lost", &[1])]);
+    replace_by_copy(&cluster.lane_directories(node)[0].join("segment-00000000.log"));
+    crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
+    replace_by_copy(&data_dir.join("journal-0000-a"));
+    crate::wait_for("the outdated journal is removed", || !data_dir.join("journal-0000-a").exists());
+
+    Ledger::open(&cluster, 0).load(1, |ledger| ledger.acknowledged.len() >= 10);
+    let backup = crate::health::run(&cluster, &["backup", cluster.directory().join("saved").to_str().unwrap()]);
+    assert!(backup.status.success(), "{backup:?}");
+
+    cluster.signal(node, rustix::process::Signal::TERM).unwrap();
+    cluster.wait(node).unwrap();
+    assert!(refused_start(&mut cluster, node).contains("copied while their node ran"), "{}", cluster.log_tail(node));
+    fs::remove_file(data_dir.join("closed-0000")).unwrap();
+    cluster.start(node).unwrap();
+    cluster.await_leaders().unwrap();
+}

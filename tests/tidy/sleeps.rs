@@ -37,6 +37,7 @@ const BESIDE_LANES: &[&str] = &[
     // In `plimsoll doctor`.
     "src/disk/lane_write.rs::count_hand_offs",
     // On threads of their own.
+    "src/disk/journal.rs::await_write",
     "src/disk/segment_worker.rs::await_retry",
     "src/disk/segment_worker.rs::wait",
     "src/link/dpdk/host/mod.rs::monitor_links",

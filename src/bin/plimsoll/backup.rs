@@ -71,6 +71,10 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
         return back_up_running(&arguments.directory, &config);
     }
     if has_leaders(&config) {
+        // A running node does not hold the lock of a copy that has replaced its directory.
+        if is_answering(&config) {
+            return back_up_running(&arguments.directory, &config);
+        }
         // A scheduled backup must not go on copying the disk of a node that has failed.
         return Err(CommandError(format!(
             "node {} is stopped, and the cluster commits without it; back up a running node, or add `--from {}` to copy \
@@ -84,6 +88,14 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
         config.node
     ));
     back_up_stopped(arguments, &config)
+}
+
+/// Returns whether the configuration's own node answers.
+fn is_answering(config: &Config) -> bool {
+    let mut options = config.client_options();
+    options.deadline = LEADER_DEADLINE;
+    Client::connect(options)
+        .is_ok_and(|mut client| client.status(config.node_id(), ShardId(0), LEADER_DEADLINE).is_ok())
 }
 
 /// Returns whether a leader confirms its commit index in every shard.

@@ -8,10 +8,11 @@ fn first_failure_is_reported_once_and_is_the_last_event() {
     over_files(|case| {
         let (fresh, mut bench) = case.start();
         bench.prepare(0);
-        // The segment loses its second half, so a read there finds nothing.
+        // A file that is open only for writing fails every read.
         let path = fresh.path().join("segment-00000000.log");
         let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-        file.set_len(SEGMENT_BYTES / 2).unwrap();
+        let open = bench.disk.common.open.insert(SegmentId(0), direct_io::SegmentFile::new(file));
+        bench.disk.driver.register_segment(&open);
         bench.read(1, 0, SEGMENT_BYTES / 2, BLOCK);
         match bench.events(1).pop() {
             Some(DiskEvent::Failed(error)) => {
@@ -269,5 +270,22 @@ fn early_segment_is_urgent_once_the_lane_enters_its_last_segment() {
             assert_eq!(bench.disk.common.creator.pacing.is_urgent.load(Ordering::Relaxed), segment == 1);
         }
         bench.events(3);
+    });
+}
+
+#[test]
+fn truncated_or_missing_file_reads_as_damage() {
+    over_files(|case| {
+        let (fresh, mut bench) = case.start();
+        bench.prepare(0);
+        // Segment 0 is open, segment 1 is closed, and segment 2 is missing.
+        for segment in 0..2 {
+            std::fs::write(segment_path(fresh.path(), SegmentId(segment)), "").unwrap();
+        }
+        for segment in 0..3 {
+            bench.read(1, segment, 0, BLOCK);
+            let Some(DiskEvent::Read { chunk, .. }) = bench.events(1).pop() else { panic!("segment {segment}") };
+            assert!(crate::io::unreadable::is_unreadable(&chunk.spare()[..BLOCK]));
+        }
     });
 }

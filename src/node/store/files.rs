@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::config::parse;
 use crate::node::error::StartError;
+use crate::os::errno::is_lost_data;
 use crate::types::{StoreId, crc32c};
 
 /// The start of an optional first line with the checksum of the others. Releases before 0.1.2 see a comment.
@@ -24,10 +25,21 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Returns the text of a file, or `None` if there is no such file.
+pub(super) fn read_text(file: &Path) -> Result<Option<String>, StartError> {
+    match if_exists(fs::read(file)) {
+        Ok(bytes) => bytes.map(String::from_utf8).transpose().map_err(|error| damaged(file, error)),
+        Err(error) if is_lost_data(&error) => {
+            let what = format!("{error}. Check the disk, and try again. If the error stays: {}", advice_for(file));
+            Err(StartError::data_dir(file, "cannot read it", io::Error::new(error.kind(), what)))
+        }
+        Err(error) => Err(StartError::data_dir(file, "cannot read it", error)),
+    }
+}
+
 /// Returns the contents of a file, or `None` if there is no such file.
 pub(crate) fn read_toml<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, StartError> {
-    let bytes = if_exists(fs::read(file)).map_err(|error| StartError::data_dir(file, "cannot read it", error))?;
-    let text = bytes.map(String::from_utf8).transpose().map_err(|error| damaged(file, error))?;
+    let text = read_text(file)?;
     if let Some((line, rest)) = text.as_deref().and_then(|text| text.split_once('\n'))
         && line.starts_with(CHECKSUM)
         && line != checksum_line(rest)
@@ -50,13 +62,17 @@ fn checksum_line(text: &str) -> String {
 
 /// Returns the error for a small file that cannot be parsed.
 pub(crate) fn damaged(file: &Path, what: impl std::fmt::Display) -> StartError {
-    let advice = if file.ends_with(HISTORY_FILE) {
+    StartError::data_dir(file, "it is damaged", io::Error::other(format!("{what}. {}", advice_for(file))))
+}
+
+/// Returns the remedy for the loss of a small file.
+fn advice_for(file: &Path) -> &'static str {
+    if file.ends_with(HISTORY_FILE) {
         "Remove this file, and start the node again; it learns the content from its log and its peers"
     } else {
         "Treat this node's disk as lost, and replace it with `plimsoll members replace`; if it is the last disk, save \
          its records with `plimsoll backup --from`"
-    };
-    StartError::data_dir(file, "it is damaged", io::Error::other(format!("{what}. {advice}")))
+    }
 }
 
 pub(crate) fn parse_store(file: &Path, text: &str) -> Result<StoreId, StartError> {

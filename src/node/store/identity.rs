@@ -31,7 +31,7 @@ use crossbeam_utils::CachePadded;
 use crossbeam_utils::atomic::AtomicCell;
 use serde::{Deserialize, Serialize};
 
-use super::files::{damaged, hex, if_exists, parse_store, read_toml, to_checked_toml};
+use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::SharedFounding;
 use super::journal;
 use crate::checkpoint::CheckpointStore;
@@ -78,7 +78,7 @@ pub(crate) struct DataDir {
     pub(crate) first_learners: Vec<NodeId>,
     /// Checksum of the backup with which the cluster began; 0: none.
     pub(crate) backup: u16,
-    _lock: LockedFile,
+    lock: LockedFile,
 }
 
 /// The known data directories of the peers, behind a lock that is held only for a look-up. Lanes check them at each
@@ -112,7 +112,13 @@ pub(crate) fn inspect(config: &Config) -> Result<DataDirState, StartError> {
     let path = &config.data_dir;
     let found = read_identity(path)?;
     let store = found.map(|found| parse_store(path, &found.store)).transpose()?;
-    Ok(DataDirState { store, is_complete: path.join(COMPLETE).exists() })
+    Ok(DataDirState { store, is_complete: is_complete(path)? })
+}
+
+/// Returns whether every lane has had a log. An error must not count as "no", which allows a new, empty log.
+fn is_complete(path: &Path) -> Result<bool, StartError> {
+    let file = path.join(COMPLETE);
+    file.try_exists().map_err(|error| StartError::data_dir(&file, "cannot read it", error))
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,7 +224,7 @@ impl DataDir {
             first_voters,
             first_learners,
             backup: identity.backup,
-            _lock: lock,
+            lock,
         })
     }
 
@@ -244,9 +250,10 @@ impl DataDir {
             .map_err(|error| StartError::data_dir(&self.path, "cannot complete it", error))
     }
 
-    /// Checks that the directory still exists. Writes to its open files succeed even after its deletion.
+    /// Checks that the directory still exists, and is no copy. Writes to its open files succeed in either case.
     pub(crate) fn check_presence(&self) {
-        self.peers.is_directory_lost.store(matches!(self.path.join("identity.toml").try_exists(), Ok(false)));
+        let is_missing = matches!(self.path.join("identity.toml").try_exists(), Ok(false));
+        self.peers.is_directory_lost.store(is_missing || crate::disk::is_replaced(&self.lock, &self.path.join("lock")));
     }
 
     /// Raises the number of the directory, so that peers can tell copies made until now from the directory itself.
@@ -382,7 +389,10 @@ pub(crate) fn lost_log(path: &Path, lanes: u16) -> Result<Option<LaneId>, StartE
             Err(error) => Err(error),
         }
     };
-    for lane in (0..lanes).map(LaneId).filter(|_| path.join(COMPLETE).exists()) {
+    if !is_complete(path)? {
+        return Ok(None);
+    }
+    for lane in (0..lanes).map(LaneId) {
         if !has_segment(lane).map_err(|error| StartError::data_dir(&lane_directory(path, lane), "read", error))? {
             return Ok(Some(lane));
         }
@@ -413,8 +423,7 @@ fn read_peers(path: &Path) -> Result<PeerRecords, StartError> {
 pub(super) fn increment_incarnation(path: &Path, step: u32) -> Result<u32, StartError> {
     let file = path.join("incarnation");
     let failed = |error| StartError::data_dir(&file, "cannot increment the number of the directory", error);
-    let text = if_exists(fs::read_to_string(&file)).map_err(failed)?.unwrap_or_else(|| "0".to_owned());
-    let before: u32 = text.trim().parse().map_err(|error| damaged(&file, format!("{error}: {text:?}")))?;
+    let (before, _) = journal::read_incarnation(path)?;
     if let Some(marker) = if_exists(fs::read_to_string(path.join(OLDER_COPY))).map_err(failed)? {
         if marker.parse().ok().is_none_or(|rejected: u32| before <= rejected) {
             return Ok(before);

@@ -4,6 +4,9 @@
 use super::*;
 use crate::support::temp_dir;
 
+/// A file whose first read fails with `EIO`, because nothing is mapped at address 0.
+const UNREADABLE_FILE: &str = "/proc/self/mem";
+
 fn opened(path: &Path) -> DataDir {
     DataDir {
         path: path.to_owned(),
@@ -14,7 +17,7 @@ fn opened(path: &Path) -> DataDir {
         first_voters: Vec::new(),
         first_learners: Vec::new(),
         backup: 0,
-        _lock: lock(path).unwrap(),
+        lock: lock(path).unwrap(),
     }
 }
 
@@ -95,4 +98,38 @@ fn incarnation_rises_again_in_a_newer_copy_that_was_written_over_a_rejected_copy
     fs::write(path.join("incarnation"), "7").unwrap();
     assert_eq!(increment_incarnation(path, 1).unwrap(), 8);
     assert!(!path.join(OLDER_COPY).exists());
+}
+
+#[test]
+fn journals_outlast_an_incarnation_that_is_unreadable_or_damaged() {
+    let directory = temp_dir();
+    let path = directory.path();
+    let [copy, _] = journal::files(path, LaneId(0));
+    fs::write(&copy, "facts").unwrap();
+    fs::write(path.join("zeros"), [0; 12]).unwrap();
+    for target in [Path::new(UNREADABLE_FILE), &path.join("zeros")] {
+        std::os::unix::fs::symlink(target, path.join("incarnation")).unwrap();
+        assert!(journal::remove_stale(path, 1).unwrap_err().to_string().contains("members replace"));
+        assert!(copy.exists());
+        fs::remove_file(path.join("incarnation")).unwrap();
+    }
+}
+
+#[test]
+fn unreadable_history_gets_the_advice_for_damage() {
+    let directory = temp_dir();
+    let file = directory.path().join("history.toml");
+    std::os::unix::fs::symlink(UNREADABLE_FILE, &file).unwrap();
+    assert!(read_toml::<PeersFile>(&file).unwrap_err().to_string().contains("Remove this file"));
+}
+
+#[test]
+fn unreadable_files_do_not_count_as_absent() {
+    let directory = temp_dir();
+    let path = directory.path();
+    fs::write(path.join("identity.toml"), "").unwrap();
+    for name in [COMPLETE, "peers.full.toml"] {
+        std::os::unix::fs::symlink(name, path.join(name)).unwrap();
+    }
+    assert_eq!([lost_log(path, 1).is_err(), directory::leave_legacy(path).is_err()], [true; 2]);
 }

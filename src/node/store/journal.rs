@@ -3,9 +3,9 @@
 //! Releases up to 0.1.2 write the logs without their journals. They also rewrite the file `incarnation` at each start,
 //! and drop the [`MARK`] with which later releases begin that file. So the journals count only while the mark is there.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::files::{damaged, read_text};
 use crate::disk;
 use crate::node::error::StartError;
 use crate::types::LaneId;
@@ -17,13 +17,22 @@ pub(crate) fn files(data_dir: &Path, lane: LaneId) -> [PathBuf; 2] {
     ["a", "b"].map(|copy| data_dir.join(format!("journal-{:04}-{copy}", lane.0)))
 }
 
+/// Returns the number in the file `incarnation`, and whether it has the [`MARK`]. A missing file counts as 0.
+pub(super) fn read_incarnation(data_dir: &Path) -> Result<(u32, bool), StartError> {
+    let file = data_dir.join("incarnation");
+    let Some(text) = read_text(&file)? else { return Ok((0, false)) };
+    let number = text.trim().parse().map_err(|error| damaged(&file, format!("{error}: {text:?}")))?;
+    Ok((number, text.starts_with(MARK)))
+}
+
 /// Removes the journals of all lanes if a release without journals has run last. Call it before the mark is written.
 pub(super) fn remove_stale(data_dir: &Path, lanes: u16) -> Result<(), StartError> {
-    if fs::read_to_string(data_dir.join("incarnation")).is_ok_and(|text| text.starts_with(MARK)) {
+    let (_, is_marked) = read_incarnation(data_dir)?;
+    if is_marked {
         return Ok(());
     }
     let journals = (0..lanes).map(|lane| files(data_dir, LaneId(lane)));
-    for copies in journals.filter(|copies| copies.iter().any(|copy| copy.exists())) {
+    for copies in journals.filter(|copies| copies.iter().any(|copy| copy.try_exists().unwrap_or(true))) {
         disk::remove_journal(&copies)
             .map_err(|error| StartError::data_dir(&copies[0], "cannot remove an outdated journal", error))?;
     }
@@ -33,6 +42,8 @@ pub(super) fn remove_stale(data_dir: &Path, lanes: u16) -> Result<(), StartError
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::fs;
+
     use super::super::identity::increment_incarnation;
     use super::*;
     use crate::support::temp_dir;

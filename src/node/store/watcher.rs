@@ -33,7 +33,7 @@ pub(super) struct ScrubSignals {
     pub(super) durable: AtomicU64,
     /// The log's first segment, and the segment after its last.
     pub(super) segments: [AtomicU64; 2],
-    /// Whether a segment or the device would no longer open.
+    /// Whether a segment or the device would no longer open, or a copy has replaced an open segment.
     pub(super) has_lost_files: AtomicBool,
 }
 
@@ -51,6 +51,8 @@ pub(super) struct StorageWatcher {
 enum StoragePart {
     Device,
     File(SegmentId),
+    /// An open file or directory that a copy has replaced.
+    Original,
 }
 
 impl StorageWatcher {
@@ -59,6 +61,7 @@ impl StorageWatcher {
         let mut marked = self.opened;
         let mut next_segment = 0;
         let mut suspect = None;
+        let mut reported = None;
         while stopped.recv_timeout(ROUND_PAUSE) == Err(RecvTimeoutError::Timeout) {
             // The next round repeats a failed write. The earlier mark stays true meanwhile.
             if let Some(mark) = marked.advanced(self.shared.durable.load(Ordering::Acquire))
@@ -69,7 +72,8 @@ impl StorageWatcher {
             let failure = self.check(&mut next_segment).err();
             // A part must fail twice, because the lane tells of a segment that it overwrites only after its turn.
             let earlier = std::mem::replace(&mut suspect, failure.as_ref().map(|(part, _)| *part));
-            if suspect == earlier {
+            if suspect == earlier && suspect != reported {
+                reported = suspect;
                 self.report(failure);
             }
         }
@@ -84,6 +88,7 @@ impl StorageWatcher {
     fn check(&self, next_segment: &mut u64) -> Result<(), (StoragePart, DiskError)> {
         self.reader.check_device().map_err(|error| (StoragePart::Device, error))?;
         let segments = self.segments();
+        self.reader.check_originals(SegmentId(segments.start)).map_err(|error| (StoragePart::Original, error))?;
         if !segments.contains(next_segment) {
             *next_segment = segments.start;
         }
@@ -95,15 +100,14 @@ impl StorageWatcher {
     }
 
     fn report(&self, loss: Option<(StoragePart, DiskError)>) {
-        if self.shared.has_lost_files.swap(loss.is_some(), Ordering::Relaxed) == loss.is_some() {
-            return;
-        }
+        self.shared.has_lost_files.store(loss.is_some(), Ordering::Relaxed);
         if let Some((part, error)) = loss {
             let effect = match part {
                 StoragePart::Device => "The node will not start again with this device",
                 StoragePart::File(_) => "The node will not start again without this file",
+                StoragePart::Original => "The next start will lack the records since that copy was made",
             };
-            let advice = "Stop no node before you have made a backup. Then treat this disk as lost, and replace it";
+            let advice = "Stop no node before you have paused the writers and made a backup. Then treat this disk as lost, and replace it";
             log(Level::Error, format_args!("lane {}: {error}. {effect}. {advice}", self.lane));
         }
         self.shared.has_found.store(true, Ordering::Release);
