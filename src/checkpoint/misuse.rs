@@ -1,30 +1,51 @@
 //! Finds the mistakes that would leave a checkpoint without its tables, or give an engine wrong tables.
 
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
 use super::{AtPath as _, Checkpoint, CheckpointWriter, MANIFEST, REPLICA};
 use crate::types::ClusterId;
 
+/// The length and the time of modification of each listed file, and then of the manifest. `None` for a missing file.
+pub(super) type LengthsAndTimes = Vec<Option<(u64, SystemTime)>>;
+
+/// Returns whether a path is a file that is not empty, or a directory with such a file at any depth.
+fn has_content(path: &Path) -> bool {
+    if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        return fs::read_dir(path).into_iter().flatten().flatten().any(|entry| has_content(&entry.path()));
+    }
+    path.metadata().is_ok_and(|found| found.len() > 0)
+}
+
 impl CheckpointWriter {
     /// Fails if the engine has written its tables beside the directory, where they would be deleted. An engine with
-    /// files in the directory may leave directories, empty files, and files such as `DIRECTORY.tmp` there.
-    pub(crate) fn check_strays(&self) -> io::Result<()> {
-        let Some(wrapper) = self.path.parent() else { return Ok(()) };
+    /// files in the directory may leave anything empty there, and names such as `DIRECTORY.tmp`. Returns a tolerated
+    /// path that has content.
+    pub(crate) fn check_strays(&self) -> io::Result<Option<PathBuf>> {
+        let Some(wrapper) = self.path.parent() else { return Ok(None) };
+        let mut tolerated = None;
         for entry in fs::read_dir(wrapper).at("read", wrapper)? {
             let stray = entry.at("read", wrapper)?.path();
-            let has_content = stray.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+            if stray == self.path {
+                continue;
+            }
+            let has_content = has_content(&stray);
             let suffix = stray.as_os_str().as_encoded_bytes().strip_prefix(self.path.as_os_str().as_encoded_bytes());
             let lacks_slash = suffix.and_then(<[u8]>::first).is_some_and(u8::is_ascii_alphanumeric);
-            if stray != self.path && (has_content && lacks_slash || !self.has_engine_file()) {
+            if has_content && lacks_slash || !self.has_engine_file() {
                 let what = format!(
-                    "{} lies outside of the checkpoint's directory; put a slash between the directory and the name",
+                    "{} lies outside of the checkpoint's directory; put a slash between the directory and the name, \
+                     or delete it before `save` returns if it is temporary",
                     stray.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
             }
+            if has_content {
+                tolerated = Some(stray);
+            }
         }
-        Ok(())
+        Ok(tolerated)
     }
 
     /// Returns whether the engine has written any file into the directory.
@@ -55,7 +76,7 @@ impl Checkpoint {
         (result, Checkpoint::open_verified(&self.path, &mut |_| true).err())
     }
 
-    fn lengths_and_times(&self) -> Vec<Option<(u64, SystemTime)>> {
+    pub(super) fn lengths_and_times(&self) -> LengthsAndTimes {
         let names = self.manifest.files.iter().map(|file| file.name.as_str()).chain([MANIFEST]);
         names.map(|name| self.path.join(name).metadata().and_then(|it| Ok((it.len(), it.modified()?))).ok()).collect()
     }

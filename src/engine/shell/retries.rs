@@ -23,12 +23,26 @@ pub(super) struct RetryLog(Vec<(String, Instant)>);
 impl RetryLog {
     /// Logs a sentence that begins with "the takeover".
     pub(super) fn report(&mut self, problem: fmt::Arguments<'_>) {
-        let problem = problem.to_string();
-        self.0.retain(|(_, logged_at)| logged_at.elapsed() < REPEAT_INTERVAL);
-        if self.0.len() < REMEMBERED && self.0.iter().all(|(known, _)| *known != problem) {
+        if self.is_due(&problem.to_string()) {
             log(Level::Warning, format_args!("the takeover {problem}"));
-            self.0.push((problem, Instant::now()));
         }
+    }
+
+    /// Logs a problem and its cause. Another text of the cause is no news, because it may name a temporary path.
+    pub(super) fn report_cause(&mut self, problem: &str, cause: &str) {
+        if self.is_due(problem) {
+            log(Level::Warning, format_args!("the takeover {problem} {cause}"));
+        }
+    }
+
+    /// Returns whether to log a problem now, and remembers it if so.
+    fn is_due(&mut self, problem: &str) -> bool {
+        self.0.retain(|(_, logged_at)| logged_at.elapsed() < REPEAT_INTERVAL);
+        let is_due = self.0.len() < REMEMBERED && self.0.iter().all(|(known, _)| known != problem);
+        if is_due {
+            self.0.push((problem.to_owned(), Instant::now()));
+        }
+        is_due
     }
 
     /// Logs a failed attempt to attach again. Returns the error instead if no later attempt can succeed.
@@ -67,5 +81,19 @@ pub(super) fn kind_of(error: &AttachError) -> TakeoverErrorKind {
             ErrorKind::InvalidData => TakeoverErrorKind::ForeignTables,
             _ => TakeoverErrorKind::System,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_with_a_changing_path_is_logged_once() {
+        let mut retries = RetryLog::default();
+        for path in ["1.unfinished/a7", "2.unfinished/3f"] {
+            retries.report_cause("repeats a failed checkpoint:", path);
+        }
+        assert_eq!(retries.0.len(), 1);
     }
 }

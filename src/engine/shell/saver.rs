@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::SharedTakeover;
 use super::retries::RetryLog;
-use crate::checkpoint::{CheckpointWriter, READ_ONLY_REMEDY};
+use crate::checkpoint::{CheckpointWriter, READ_ONLY_REMEDY, is_path_error};
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
 use crate::engine::lease::SAVE_TIMEOUTS;
@@ -60,6 +60,10 @@ impl SaveAttempt {
     }
 
     fn of_library(error: &io::Error, store: &Path) -> SaveAttempt {
+        if error.kind() == ErrorKind::InvalidInput && !is_path_error(error) {
+            // The library has refused the engine's files.
+            return SaveAttempt(SaveEnd::Failed(SaveProblem::Engine), error.to_string());
+        }
         let problem = shortage(error).or_else(|| probe(store)).unwrap_or(SaveProblem::Files);
         let why = match error.kind() {
             ErrorKind::ReadOnlyFilesystem => format!("{error} (under systemd, {READ_ONLY_REMEDY})"),
@@ -100,9 +104,18 @@ fn warn_of_no_file() {
         .call_once(|| log(Level::Warning, format_args!("the engine has written no file into a checkpoint; {advice}")));
 }
 
+/// Warns once of content beside a checkpoint's directory. Only the engine's developer knows whether it is temporary.
+fn warn_of_stray(stray: &Path) {
+    static WARNED: Once = Once::new();
+    let what = "lies outside of the checkpoint's directory, and is deleted; if `load` needs it, mend `save` at once";
+    WARNED.call_once(|| log(Level::Warning, format_args!("{} {what}", stray.display())));
+}
+
 fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
-    if !writer.has_engine_file() && writer.check_strays().is_ok() {
-        warn_of_no_file();
+    match writer.check_strays() {
+        Ok(Some(stray)) => warn_of_stray(&stray),
+        Ok(None) if !writer.has_engine_file() => warn_of_no_file(),
+        _ => {}
     }
     let covered = writer.covered().to_vec();
     match writer.save() {
@@ -214,7 +227,7 @@ impl Saver<'_> {
         }
         lock(&self.shared.state.ledger).has_blocking_save = true;
         let writer = replica.checkpoint()?;
-        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays());
+        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays().map(drop));
         writer.discard();
         saved
     }
@@ -267,7 +280,7 @@ impl Saver<'_> {
         drop(ledger);
         shared.leadership_waker.wake();
         if matches!(end, SaveEnd::Failed(_)) && applier.saves.is_invited {
-            self.retries.report(format_args!("cannot restart once the log has dropped a record, because {why}"));
+            self.retries.report_cause("cannot restart once the log has dropped a record, because", &why);
         } else if let SaveEnd::Failed(problem) = end {
             let advice = match problem {
                 SaveProblem::NoSpace => "free space on the filesystem of the checkpoints",
@@ -277,7 +290,8 @@ impl Saver<'_> {
             if before != Some(problem) {
                 self.retries.clear();
             }
-            self.retries.report(format_args!("repeats a failed checkpoint: {why}; {advice} before the log is full"));
+            self.retries
+                .report_cause("repeats a failed checkpoint:", &format!("{why}; {advice} before the log is full"));
         } else if end == SaveEnd::Saved && before.is_some() {
             log_info(format_args!("the takeover saves checkpoints again"));
         }
