@@ -101,6 +101,9 @@ pub(super) fn write_once(
     }
     let deadline = source.cluster.deadline;
     output.charters = read_charters(client, source)?;
+    if let Some(store) = &source.checkpoints {
+        store.check_founding(client.founding(source.node)).map_err(|error| error.to_string())?;
+    }
     let first_of_kafka = charters::first_of_kafka(&output.charters, source.first_reserved.0);
     if is_continued {
         output.founding = source.cluster.founding;

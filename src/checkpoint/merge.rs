@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{AtPath as _, Checkpoint, CheckpointStore, FETCHED, Manifest, REPLICA};
+use super::{AtPath as _, Checkpoint, CheckpointStore, FETCHED, MANIFEST, Manifest, REPLICA};
 use super::{remove, sync, sync_file, write_manifest};
 use crate::types::ShardId;
 
@@ -58,6 +58,10 @@ impl CheckpointStore {
             names.sync_all().at("flush", &self.directory)?;
             remove(path)?;
             return Ok(Adoption::Newest(merged));
+        }
+        // A file that is newer than its manifest would make the scrubber read the checkpoint again.
+        if let Some(last_write) = fetched.lengths_and_times().into_iter().flatten().map(|(_, time)| time).max() {
+            let _ = fetched.open_file(MANIFEST).and_then(|manifest| manifest.set_modified(last_write));
         }
         self.share(path)?;
         fetched.path = self.path_of(self.next_number()?);

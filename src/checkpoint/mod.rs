@@ -6,6 +6,8 @@
 //!             0000000042/
 //!             0000000043.unfinished/   being written, in a subdirectory with a random name
 //!             fetched.unfinished/      being fetched from another node
+//!             founding                 the founding of the cluster that the checkpoints belong to
+//!             0000000007.of-FOUNDING/  set aside, because it may belong to another cluster
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
 //!             diverged/ or disputed/   empty: the engine's tables differ from the majority, or from a peer
 //! ```
@@ -24,12 +26,16 @@
 mod access;
 mod damage;
 mod divergence;
+#[cfg(feature = "node")]
+mod label;
 mod manifest;
 mod merge;
 mod misuse;
 mod path_error;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "node")]
+mod watch;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -45,6 +51,8 @@ pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
 use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
+#[cfg(feature = "node")]
+pub(crate) use self::watch::ChangeWatch;
 use crate::os::errno::is_lost_data;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
@@ -245,6 +253,11 @@ impl CheckpointStore {
 
     /// Returns the numbered directories, ascending.
     fn entries(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        self.numbered(UNFINISHED)
+    }
+
+    /// Returns the directories whose name is a number, with or without this suffix, ascending.
+    fn numbered(&self, suffix: &str) -> io::Result<Vec<(u64, PathBuf)>> {
         let entries = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.at("read", &self.directory)?,
@@ -253,7 +266,7 @@ impl CheckpointStore {
         for entry in entries {
             let name = entry.at("read", &self.directory)?.file_name();
             let name = name.to_string_lossy();
-            if let Ok(number) = name.trim_end_matches(UNFINISHED).parse() {
+            if let Ok(number) = name.trim_end_matches(suffix).parse() {
                 numbered.push((number, self.directory.join(&*name)));
             }
         }

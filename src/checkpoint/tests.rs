@@ -344,6 +344,59 @@ fn file_beside_the_directory_fails_the_checkpoint() {
 }
 
 #[test]
+fn directory_beside_the_directory_counts_like_a_file() {
+    let store = TestStore::new();
+    for (suffix, content, warns) in [("db", "rows", None), ("db", "", Some(false)), (".tmp", "rows", Some(true))] {
+        let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
+        fs::write(writer.path().join("version"), "1").unwrap();
+        let inner = PathBuf::from(format!("{}{suffix}/inner", writer.path().display()));
+        fs::create_dir_all(&inner).unwrap();
+        fs::write(inner.join("tables"), content).unwrap();
+        assert_eq!(writer.check_strays().ok().map(|stray| stray.is_some()), warns);
+        assert_eq!(writer.save().is_ok(), warns.is_some());
+    }
+}
+
+#[test]
+#[cfg(feature = "node")]
+fn label_of_version_1_counts_while_it_is_whole_and_has_checkpoints() {
+    const FIXTURE: &str = include_str!("../../tests/formats/founding-1");
+    let ids = [0x1234_5678_0000_0007, 0x1234_5678_0000_0000, 0x1234_5678_0000_0008, 9];
+    let ids = ids.map(crate::types::FoundingId::new);
+    let store = TestStore::new();
+    let accepted = || ids.map(|own| store.0.check_founding(own).is_ok());
+    let checkpoint = store.save(1).path;
+    let label = store.0.directory.join("founding");
+    store.0.label(ids[1].unwrap()).unwrap();
+    assert_eq!(accepted(), [true, true, true, false]);
+    for own in ids {
+        store.0.label(own.unwrap()).unwrap();
+        assert_eq!(fs::read_to_string(&label).unwrap(), FIXTURE);
+    }
+    assert_eq!(accepted(), [true, false, false, false]);
+    fs::write(&label, FIXTURE.replace("1234", "1235")).unwrap();
+    assert_eq!(accepted(), [true; 4]);
+    fs::write(&label, FIXTURE).unwrap();
+    remove(&checkpoint).unwrap();
+    assert_eq!(accepted(), [true; 4]);
+}
+
+#[test]
+#[cfg(feature = "node")]
+fn write_is_noticed_once_even_before_the_first_look() {
+    let store = TestStore::new();
+    let mut watch = ChangeWatch::default();
+    for looks_first in [true, false] {
+        let tables = File::open(store.save(1).path.join("tables")).unwrap();
+        assert!(!(looks_first && watch.has_changed(&store.0)));
+        let written = tables.metadata().unwrap().modified().unwrap();
+        tables.set_modified(written + std::time::Duration::from_secs(3600)).unwrap();
+        assert!(watch.has_changed(&store.0));
+        assert!(!watch.has_changed(&store.0));
+    }
+}
+
+#[test]
 fn checksum_errors_of_the_filesystem_are_damage() {
     for errno in [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::NODATA, Errno::ILSEQ] {
         assert!(is_damage(&errno.into()), "{errno}");

@@ -159,7 +159,6 @@ impl Node {
         let claims = ClaimedDevices::claim(&config, may_format)?;
         let data_dir = DataDir::open(&config)?;
         let founding = data_dir.peers.founding.clone();
-        checkpoints::check_owner(&config, &founding)?;
         descriptors::report_low_limit(&config);
         descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;

@@ -294,7 +294,12 @@ fn damaged_checkpoint_is_found_by_backup_restore_verify_and_scrubber() {
     back_up(&config, &first).unwrap();
     let store = CheckpointStore::new(config.checkpoints());
     for checkpoint in [&first.join("checkpoint"), store.newest().unwrap().unwrap().path()] {
-        fs::write(checkpoint.join("table"), "decayed").unwrap();
+        // Decay changes neither the length nor the time.
+        let sound = checkpoint.join("table").metadata().unwrap();
+        let decayed = fs::File::create(checkpoint.join("decayed")).unwrap();
+        decayed.set_len(sound.len()).unwrap();
+        decayed.set_modified(sound.modified().unwrap()).unwrap();
+        fs::rename(checkpoint.join("decayed"), checkpoint.join("table")).unwrap();
     }
     let restored = EngineCluster::create("from-damaged", 1);
     for error in

@@ -306,3 +306,19 @@ impl Drop for Saver<'_> {
         }
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::checkpoint::CheckpointStore;
+    use crate::types::ClusterId;
+
+    #[test]
+    fn missing_slash_is_a_problem_of_the_engine() {
+        let directory = crate::support::temp_dir();
+        let writer = CheckpointStore::new(directory.path().to_owned()).begin(ClusterId(7), Vec::new()).unwrap();
+        std::fs::write(format!("{}tables", writer.path().display()), "rows").unwrap();
+        assert!(make_durable(writer, directory.path()).0 == SaveEnd::Failed(SaveProblem::Engine));
+    }
+}

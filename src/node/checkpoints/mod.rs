@@ -12,7 +12,6 @@
 //! The *server* sends the newest checkpoint to peers. A lane hands over their connections.
 
 mod fetch;
-mod owner;
 mod problems;
 mod scrub;
 mod serve;
@@ -28,11 +27,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
-pub(super) use self::owner::check_owner;
 use self::problems::{ProblemLog, REPORT_INTERVAL};
 use self::scrub::DamageReport;
 use super::roster::Roster;
-use super::store::founding::SharedFounding;
+use super::store::founding::{SharedFounding, set_aside_foreign};
 use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
@@ -87,6 +85,7 @@ struct Keeper {
     /// The number of the last ordered fetch that has begun.
     ordered: u32,
     problems: ProblemLog,
+    label_problems: ProblemLog,
 }
 
 impl CheckpointThreads {
@@ -120,6 +119,7 @@ impl CheckpointThreads {
             next_fetch: Instant::now(),
             ordered: 0,
             problems: ProblemLog::default(),
+            label_problems: ProblemLog::default(),
         };
         threads.spawn(config, "checkpoints", move || keeper.run(&stopped))?;
         let scrubbed = store.clone();
@@ -207,6 +207,14 @@ impl Keeper {
         {
             self.report_problem(&error.to_string());
         }
+        // A volume may be mounted at any time.
+        let founding = self.founding.durable();
+        if let Err(error) = set_aside_foreign(&self.store, founding) {
+            return self.report_problem(&format!("cannot set aside the checkpoints of another cluster: {error}"));
+        }
+        if let Some(Err(error)) = founding.map(|own| self.store.take_back(own).and(self.store.label(own))) {
+            self.label_problems.report(&format!("cannot mark the checkpoints as this cluster's: {error}"));
+        }
         if let Err(error) = self.store.remove_unused() {
             self.report_problem(&format!("cannot delete old checkpoints: {error}"));
         }
@@ -228,7 +236,6 @@ impl Keeper {
         {
             return self.report_problem(&error.to_string());
         }
-        owner::label(&self.store, &self.founding);
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         self.table.set_saved((0..self.config.shards).map(ShardId).map(|shard| (shard, covered(shard))));
         self.table.fetch_lacks_space.store(false, Ordering::Relaxed);
@@ -254,7 +261,8 @@ impl Keeper {
             && Some(&path) == newest
         {
             self.report_problem(&format!(
-                "{error}. The node replaces it by a peer's checkpoint, or by the engine's next one. Check the disk"
+                "{error}. The node replaces it by a peer's checkpoint, or by the engine's next one. Check the disk, \
+                 and that the engine never writes to the files of a finished checkpoint"
             ));
             self.table.set_saved((0..self.config.shards).map(|shard| (ShardId(shard), Index::ZERO)));
             self.damaged = Some(path);

@@ -3,7 +3,7 @@
 //! They are in `history.toml`. Earlier releases ignore that file, and a directory without it learns its content anew.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::files::{hex, parse_store, read_toml, to_checked_toml};
+use crate::checkpoint::CheckpointStore;
 use crate::config::{Config, Member};
 use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
@@ -66,6 +67,14 @@ struct HistoryFile {
     run: Vec<RunEntry>,
 }
 
+impl HistoryFile {
+    /// Returns the founding, which is provisional until a restored cluster has completed it.
+    fn founding(&self) -> Option<FoundingId> {
+        let founding = FoundingId::new(u64::from_str_radix(&self.founding, 16).ok()?)?;
+        Some(if self.founding_entry.is_some() { founding.provisional() } else { founding })
+    }
+}
+
 /// The newest run of a peer's data directory that has connected.
 #[derive(Debug, Serialize, Deserialize)]
 struct RunEntry {
@@ -82,6 +91,8 @@ pub(crate) struct SharedFounding(Arc<Mutex<TimedFounding>>);
 #[derive(Debug, Default)]
 struct TimedFounding {
     state: FoundingState,
+    /// The founding in the file.
+    durable: Option<FoundingId>,
     started_at: Option<Instant>,
     rival_seen_at: Option<Instant>,
     has_warned: bool,
@@ -107,7 +118,43 @@ pub(crate) fn write_restored(config: &Config, digest: u64, last: Index) -> io::R
     };
     let text = to_checked_toml(&file)?;
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
-    durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())
+    durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())?;
+    let checkpoints = CheckpointStore::new(config.checkpoints());
+    checkpoints.remove_label()?;
+    file.founding().map_or(Ok(()), |own| checkpoints.label(own))
+}
+
+fn file_in(directory: &Path) -> PathBuf {
+    directory.join(if directory.join(FILE).exists() { FILE } else { RESTORED_FILE })
+}
+
+/// Returns the founding of a data directory, which may be provisional. `None` if no readable file names it.
+pub(crate) fn read_founding(directory: &Path) -> Option<FoundingId> {
+    read_toml::<HistoryFile>(&file_in(directory)).ok()??.founding()
+}
+
+/// Hides the checkpoints that a starting node does not know to be its own, before an engine can load them.
+pub(super) fn sort_checkpoints(config: &Config, is_new: bool) -> Result<(), StartError> {
+    let store = CheckpointStore::new(config.checkpoints());
+    let sorted = if is_new || file_in(&config.data_dir).exists() {
+        set_aside_foreign(&store, read_founding(&config.data_dir))
+    } else {
+        // An operator has removed a damaged file. The cluster may now draw another founding for the same log.
+        store.remove_label()
+    };
+    sorted.map_err(|error| StartError::data_dir(store.directory(), "cannot keep checkpoints there", error))
+}
+
+/// Calls [`CheckpointStore::set_aside_foreign`], and logs the new paths.
+pub(crate) fn set_aside_foreign(store: &CheckpointStore, own: Option<FoundingId>) -> io::Result<()> {
+    let why = match own {
+        Some(_) => "because it belongs to another cluster; check that the right volume is mounted",
+        None => "until this node knows that it belongs to its cluster",
+    };
+    for path in store.set_aside_foreign(own)? {
+        log(Level::Warning, format_args!("checkpoints: set {} aside {why}", path.display()));
+    }
+    Ok(())
 }
 
 /// Puts the whole id into the [`RESTORED_FILE`], if that file still waits for it.
@@ -132,7 +179,7 @@ impl SharedFounding {
         restored: Option<u32>,
         records: &mut PeerRecords,
     ) -> Result<SharedFounding, StartError> {
-        let path = config.data_dir.join(if config.data_dir.join(FILE).exists() { FILE } else { RESTORED_FILE });
+        let path = file_in(&config.data_dir);
         let mut saved = SavedFounding::default();
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
             if !(FORMAT..=RESTORED_FORMAT).contains(&file.format) {
@@ -161,6 +208,7 @@ impl SharedFounding {
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));
         state.held_format = config.compatible_with.map_or(0, |release| release.format_max());
+        let durable = state.origin().founding;
         // The first entry of a restored log names the founding that the backup is from.
         if let Some(founding) = restored.and_then(|sum| FoundingId::new(mix(config.cluster_id().0 ^ mix(sum.into())))) {
             if saved.restored.is_none() {
@@ -168,7 +216,7 @@ impl SharedFounding {
             }
             state.has_entries = true;
         }
-        let timed = TimedFounding { state, started_at: Some(Instant::now()), ..TimedFounding::default() };
+        let timed = TimedFounding { state, durable, started_at: Some(Instant::now()), ..TimedFounding::default() };
         Ok(SharedFounding(Arc::new(Mutex::new(timed))))
     }
 
@@ -206,7 +254,14 @@ impl SharedFounding {
             }
         }
         let text = to_checked_toml(&file)?;
-        durable_file::replace(&directory.join(FILE), text.as_bytes())
+        durable_file::replace(&directory.join(FILE), text.as_bytes())?;
+        self.lock().durable = file.founding();
+        Ok(())
+    }
+
+    /// Returns the founding that the node will know after a crash. It may be provisional.
+    pub(crate) fn durable(&self) -> Option<FoundingId> {
+        self.lock().durable
     }
 
     fn lock(&self) -> MutexGuard<'_, TimedFounding> {

@@ -32,7 +32,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use serde::{Deserialize, Serialize};
 
 use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
-use super::founding::SharedFounding;
+use super::founding::{SharedFounding, sort_checkpoints};
 use super::journal;
 use crate::checkpoint::CheckpointStore;
 use crate::compat::directory;
@@ -180,7 +180,9 @@ impl DataDir {
         };
         found.check_config(config, path)?;
         parse_store(path, &found.store)?;
-        SharedFounding::load(config, None, &mut read_peers(path)?).map(drop)
+        let founding = SharedFounding::load(config, None, &mut read_peers(path)?)?;
+        let checked = CheckpointStore::new(config.checkpoints()).check_founding(founding.durable());
+        checked.map_err(|error| StartError::data_dir(path, "cannot start with it", error))
     }
 
     /// Opens the data directory of a configuration. Formats it if it is empty or missing.
@@ -210,6 +212,7 @@ impl DataDir {
         let settings = cluster_settings(config, &first_voters);
         let restored = (identity.backup != 0).then(|| settings.restored_from(identity.backup).checksum());
         let founding = SharedFounding::load(config, restored, &mut peers)?;
+        sort_checkpoints(config, false)?;
         journal::remove_stale(&path, config.lanes)?;
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
@@ -550,6 +553,7 @@ fn format(config: &Config, path: &Path) -> Result<StoreId, StartError> {
             crate::logging::log_info(format_args!("moved the checkpoint of an earlier log to {}", to.display()));
         }
     }
+    sort_checkpoints(config, true)?;
     write_identity(path, &IdentityFile::of(config, store))?;
     // With a wrong configuration the node seems to have lost everything. This line explains it.
     let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());

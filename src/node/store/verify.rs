@@ -153,6 +153,12 @@ impl StoppedDirectory {
         CheckpointStore::new(self.path.join("checkpoints"))
     }
 
+    /// Fails if the checkpoints must not be copied.
+    pub(crate) fn check_checkpoints(&self) -> io::Result<()> {
+        self.checkpoints().check_founding(super::founding::read_founding(&self.path))?;
+        self.checkpoints().check_standing()
+    }
+
     /// Returns the log of each lane. `device_advice` says what to do if the logs are on a block device.
     pub(crate) fn logs(&self, device_advice: &str) -> Result<Vec<ReadOnlyLog>, String> {
         let lanes = &self.identity.lanes;

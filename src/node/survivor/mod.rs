@@ -60,7 +60,7 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let needs_checkpoint =
         config.engine.streams && rule.map_or(config.log.reclaim == Reclaim::Saved, |rule| rule != KeepRule::Oldest);
     let store = data_dir.as_ref().map(StoppedDirectory::checkpoints);
-    store.iter().try_for_each(CheckpointStore::check_standing).map_err(|error| error.to_string())?;
+    data_dir.iter().try_for_each(StoppedDirectory::check_checkpoints).map_err(|error| error.to_string())?;
     // A stream that ends earlier may need an older checkpoint, which covers fewer lost entries.
     let checkpoint = loop {
         let streams = &mut shards[..stream_count];

@@ -248,7 +248,8 @@ fn interrupted_import_starts_no_node_and_can_be_repeated() {
 
     imported(&cluster, 1, &database);
     let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
-    assert_eq!(fs::read_dir(store.directory()).unwrap().count(), 1, "the remains are deleted");
+    assert!(store.directory().join("founding").exists());
+    assert_eq!(fs::read_dir(store.directory()).unwrap().count(), 2, "the remains are deleted");
     assert_eq!(fs::read_to_string(store.newest().unwrap().unwrap().path().join(TABLE)).unwrap(), "1000");
     drop(Node::start(cluster.config(NODE).clone()).unwrap());
 }

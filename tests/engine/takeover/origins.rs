@@ -7,6 +7,8 @@ use super::{LONG_BYTES, small};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
+const FOREIGN_LABEL: &str = include_str!("../../formats/founding-1");
+
 also_with_bundles!(
     engine_loads_the_newest_checkpoint_that_it_accepts_or_reads_the_whole_log,
     stop_ends_a_batch_and_stores_its_bookmark,
@@ -110,14 +112,7 @@ fn checkpoint_of_a_cluster_with_another_name_is_not_loaded() {
 fn node_refuses_the_checkpoints_of_an_earlier_cluster_with_its_name() {
     let cluster = with_streams("takeover-namesake", small(1, 1));
     let config = cluster.config(NODE);
-    let has_label = || {
-        let found = rustix::fs::getxattr(config.checkpoints(), "user.plimsoll.founding", &mut [0_u8; 8][..]);
-        found.is_ok()
-    };
-    let probe = rustix::fs::setxattr(cluster.directory(), "user.probe", b"1", rustix::fs::XattrFlags::empty());
-    if crate::support::require("extended attributes", probe).is_none() {
-        return;
-    }
+    let has_label = || config.checkpoints().join("founding").exists();
     save_and_stop(&cluster, has_label);
     let volume = cluster.directory().join("volume");
     std::fs::rename(config.checkpoints(), &volume).unwrap();
@@ -128,9 +123,70 @@ fn node_refuses_the_checkpoints_of_an_earlier_cluster_with_its_name() {
     std::fs::remove_dir_all(config.checkpoints()).unwrap();
     std::os::unix::fs::symlink(&volume, config.checkpoints()).unwrap();
     assert!(Node::start(config.clone()).unwrap_err().to_string().contains("checkpoints of another cluster"));
-    for checkpoint in volume.read_dir().unwrap() {
-        std::fs::remove_dir_all(checkpoint.unwrap().path()).unwrap();
+    let backup = cluster.directory().join("backup");
+    for arguments in [&["doctor"][..], &["backup", backup.to_str().unwrap()]] {
+        let mut command = std::process::Command::new(cluster.program());
+        let output = command.args(arguments).arg("--config").arg(cluster.config_path(NODE)).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && text.contains("checkpoints of another cluster"), "{text}");
+    }
+    for checkpoint in volume.read_dir().unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
+        std::fs::remove_dir_all(checkpoint).unwrap();
     }
     save_and_stop(&cluster, has_label);
-    Node::start(config.clone()).expect("the emptied volume has become its own");
+    drop(Node::start(config.clone()).expect("the emptied volume has become its own"));
+
+    std::fs::remove_file(config.data_dir.join("history.toml")).unwrap();
+    let _node = Node::start(config.clone()).unwrap();
+    assert!(CheckpointStore::new(volume).newest().unwrap().is_some(), "a lost history.toml hides no checkpoint");
+}
+
+#[test]
+fn joining_node_uses_a_kept_volume_only_if_it_is_from_its_cluster() {
+    for is_own in [true, false] {
+        let mut cluster = with_streams("takeover-kept-volume", small(3, 1));
+        super::fixture::start_with_sockets(&mut cluster);
+        let config = cluster.config(NODE).clone();
+        let store = CheckpointStore::new(config.checkpoints());
+        let label = store.directory().join("founding");
+        let save = || drop(store.begin(config.cluster_id(), vec![plimsoll::types::Index(1)]).unwrap().save().unwrap());
+        wait_for("the node's start", || store.directory().exists());
+        save();
+        wait_for("the label", || label.exists());
+        cluster.kill(NODE).unwrap();
+        let own_label = std::fs::read(&label).unwrap();
+        if !is_own {
+            std::fs::write(&label, FOREIGN_LABEL).unwrap();
+        }
+        let volume = cluster.directory().join("volume");
+        std::fs::rename(store.directory(), &volume).unwrap();
+        std::fs::remove_dir_all(&config.data_dir).unwrap();
+        std::fs::create_dir(&config.data_dir).unwrap();
+        std::os::unix::fs::symlink(&volume, store.directory()).unwrap();
+        cluster.reconfigure(NODE, |config| config.join = true).unwrap();
+        let _node = Node::start(cluster.config(NODE).clone()).unwrap();
+        if !is_own {
+            assert!(store.newest().unwrap().is_none());
+            save();
+        }
+        let mut replace = std::process::Command::new(cluster.program());
+        replace.args(["members", "replace", "1", "--config"]).arg(cluster.config_path(NodeId(2)));
+        wait_for("the replacement", || replace.output().unwrap().status.success());
+        wait_for("the cluster's label", || std::fs::read(&label).is_ok_and(|found| found == own_label));
+        assert!(store.newest().unwrap().is_some());
+        assert_eq!(volume.join("0000000001.of-1234567800000007").exists(), !is_own);
+    }
+}
+
+#[test]
+fn running_node_sets_foreign_checkpoints_aside() {
+    let cluster = with_streams("takeover-late-volume", small(1, 1));
+    let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
+    let label = store.directory().join("founding");
+    save_and_stop(&cluster, || label.exists());
+    let _node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let aside = store.newest().unwrap().unwrap().path().with_extension("of-1234567800000007");
+    std::fs::write(label.with_extension("foreign"), FOREIGN_LABEL).unwrap();
+    std::fs::rename(label.with_extension("foreign"), &label).unwrap();
+    wait_for("the new name", || aside.exists());
 }

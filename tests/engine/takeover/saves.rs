@@ -175,6 +175,18 @@ fn checkpoint_that_load_has_changed_is_replaced() {
 }
 
 #[test]
+fn checkpoint_that_changes_later_is_replaced() {
+    let cluster = with_streams("takeover-changed-files", small(1, 1));
+    let members = [Member::start(&cluster, 1, |_| {})];
+    // The log wraps around.
+    commit(&members, 0, 150, LONG_BYTES);
+    assert_command(&cluster, &[], 0, "node 1 has saved");
+    let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
+    fs::write(store.newest().unwrap().unwrap().path().join("digest"), "changed").unwrap();
+    wait_for("a whole checkpoint", || store.newest().unwrap().unwrap().verify().is_ok());
+}
+
+#[test]
 fn hung_view_is_reported_until_it_is_written() {
     let mut cluster = with_streams("takeover-hung-view", small(1, 1));
     start_with_sockets(&mut cluster);

@@ -126,7 +126,7 @@ fn node_deletes_checkpoints_of_another_user_who_cannot_read_the_log() {
     let mut engine = deployment.start_engine(1);
     assert_eq!(engine.next_line(), "loaded 3");
     deployment.save_at(&mut engine, 4);
-    wait_for("only the two newest checkpoints", || fs::read_dir(deployment.checkpoints(1)).unwrap().count() == 2);
+    wait_for("only two checkpoints and their label", || fs::read_dir(deployment.checkpoints(1)).unwrap().count() == 3);
 }
 
 #[test]
