@@ -1,6 +1,6 @@
 //! Nodes whose logs are on raw block devices.
 
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use plimsoll::config::DevicePaths;
@@ -150,6 +150,8 @@ fn logs_on_devices_overwrite_their_oldest_entries() {
 
 #[test]
 fn status_names_a_device_that_has_lost_its_superblocks_or_its_tables() {
+    #[repr(align(4096))]
+    struct AlignedPage([u8; 4096]);
     const MIB: u64 = 1 << 20;
     for (name, copies) in [("no-superblocks", [0, 48 * MIB - 4096]), ("no-tables", [MIB, 47 * MIB - 4096])] {
         let Some(device) = LoopDevice::attach(48, 512) else { return };
@@ -157,11 +159,13 @@ fn status_names_a_device_that_has_lost_its_superblocks_or_its_tables() {
         cluster.reconfigure(NodeId(1), |config| config.log.device = DevicePaths(vec![device.path().into()])).unwrap();
         cluster.start_all().unwrap();
         cluster.await_leaders().unwrap();
-        let file = std::fs::File::options().write(true).open(device.path()).unwrap();
+        // A dirty page in the cache could fail the node's direct write of that page.
+        let file = std::fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(device.path()).unwrap();
+        let zeros = AlignedPage([0; 4096]);
         crate::wait_for_nodes(&cluster, "status names the loss", || {
             // Each new segment renews the table.
             for at in copies {
-                file.write_all_at(&[0; 4096], at).unwrap();
+                file.write_all_at(&zeros.0, at).unwrap();
             }
             String::from_utf8_lossy(&crate::health::run(&cluster, &["status", "--json"]).stdout)
                 .contains("directory_lost")
