@@ -163,8 +163,7 @@ impl Node {
         descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;
 
-        let table = || WatermarkTable::new(config.shards).with_bundles(config.engine.bundles);
-        let watermarks = config.engine.streams.then(table).map(Arc::new);
+        let watermarks = config.engine.streams.then(|| checkpoints::new_table(&config));
         let (event_sender, events) = channel();
         let store = data_dir.store;
         let lane_metrics: Vec<Arc<LaneMetrics>> =

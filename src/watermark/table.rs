@@ -54,6 +54,8 @@ pub struct WatermarkTable {
     pub(crate) hints: CachePadded<EngineHints>,
     /// Whether an engine of the cluster has held a lease. The lane of shard 0 sets it for all lanes.
     pub(crate) has_takeover: AtomicBool,
+    /// Whether the node has had a checkpoint since its start, even one that is damaged or not yet reported.
+    pub(crate) has_had_checkpoint: AtomicBool,
     /// Whether the cluster has `engine.bundles`.
     has_bundles: bool,
 }
@@ -142,6 +144,7 @@ impl WatermarkTable {
             has_bundles: false,
             hints: CachePadded::default(),
             has_takeover: AtomicBool::default(),
+            has_had_checkpoint: AtomicBool::default(),
         }
     }
 
@@ -209,6 +212,7 @@ impl WatermarkTable {
         for (shard, index) in through {
             if let Some(cells) = self.streams.get(shard.0 as usize) {
                 cells.saved.store(index.0, Ordering::Relaxed);
+                self.has_had_checkpoint.fetch_or(index > Index::ZERO, Ordering::Relaxed);
                 self.note_once_saved(shard, index);
             }
         }

@@ -168,6 +168,14 @@ fn create_store(config: &Config, store: &CheckpointStore) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates the table that the lanes and the keeper share. The lanes serve before the keeper's first look.
+pub(super) fn new_table(config: &Config) -> Arc<WatermarkTable> {
+    let table = WatermarkTable::new(config.shards).with_bundles(config.engine.bundles);
+    let is_empty = CheckpointStore::new(config.checkpoints()).finished().is_ok_and(|found| found.is_empty());
+    table.has_had_checkpoint.store(!is_empty, Ordering::Relaxed);
+    Arc::new(table)
+}
+
 /// Creates the way for connections from a lane to the server.
 pub(super) fn connections() -> (ConnectionSender, Receiver<SecuredConnection>) {
     sync_channel(WAITING_MAX)

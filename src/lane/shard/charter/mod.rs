@@ -230,7 +230,7 @@ impl Shard {
         report.charter = held.encode();
         report.note(Symptom::DropsOldest, rule == KeepRule::Oldest);
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && cx.streams.is_some());
-        report.note(Symptom::ExpectsCheckpoints, self.expects_checkpoints(cx));
+        report.note(Symptom::ExpectsCheckpoints, requests::expects_checkpoints(cx));
         report.note(Symptom::CharterWaits, self.may_go_back(cx));
         report.note(Symptom::AcceptsStates, self.accepts_states(cx) && !cx.has_legacy_peer());
         if self.raft.role() == Role::Leader {

@@ -1,5 +1,7 @@
 //! A leader's check of each request against the [table](super::table), and the requests that change a charter.
 
+use core::sync::atomic::Ordering;
+
 use super::table::{self, Ruling, ShardUse};
 use crate::io::{ClientTransport as _, Disk as _};
 use crate::lane::Platform;
@@ -15,6 +17,11 @@ use crate::wire::client::{BusyReason, CharterChange, Outcome, Request, StreamReq
 /// Returns whether the cluster's engine is a takeover. With bundles, that is known before the first engine starts.
 fn expects_takeover<P: Platform>(cx: &Context<P>) -> bool {
     cx.has_bundles() || cx.streams.as_ref().is_some_and(|it| it.table.has_takeover())
+}
+
+/// Returns whether the node knows of an engine that saves checkpoints. `engine.streams` alone only permits engines.
+pub(super) fn expects_checkpoints<P: Platform>(cx: &Context<P>) -> bool {
+    expects_takeover(cx) || cx.streams.as_ref().is_some_and(|it| it.table.has_had_checkpoint.load(Ordering::Relaxed))
 }
 
 impl Shard {
@@ -113,16 +120,10 @@ impl Shard {
         self.admit_use(cx, usage)
     }
 
-    /// Returns whether the node knows of an engine that saves checkpoints. `engine.streams` alone only permits engines.
-    pub(super) fn expects_checkpoints<P: Platform>(&self, cx: &Context<P>) -> bool {
-        let saved = cx.streams.as_ref().map(|it| it.table.saved(self.id).max(it.table.saved(REGISTRY_SHARD)));
-        expects_takeover(cx) || saved.is_some_and(|saved| saved > Index::ZERO)
-    }
-
     /// Returns whether no machine may take this shard, because it is shard 0 and an engine is known. Without bundles, a
     /// machine that has begun there may keep the shard.
     fn is_needed_by_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
-        self.id == REGISTRY_SHARD && self.expects_checkpoints(cx) && (cx.has_bundles() || !cx.log.has_records(self.id))
+        self.id == REGISTRY_SHARD && expects_checkpoints(cx) && (cx.has_bundles() || !cx.log.has_records(self.id))
     }
 
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, earlier
