@@ -165,7 +165,8 @@ impl TableAudit {
             return;
         }
         let caught_up = answer.engines.ready.union(answer.engines.leading).without(options.node);
-        let partners = if self.own.round.exists() { caught_up.intersection(tally.comparable) } else { caught_up };
+        let candidates = tally.comparable.union(tally.newcomers);
+        let partners = if self.own.round.exists() { caught_up.intersection(candidates) } else { caught_up };
         self.has_partner = self.round.exists() && answer.round.exists() && !partners.is_empty();
         self.differing = self.differing.intersection(tally.comparable).difference(tally.equal).union(tally.different);
         let is_compared = !tally.equal.union(tally.different).is_empty();

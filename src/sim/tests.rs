@@ -36,6 +36,14 @@ fn last_copy_of_a_base_keeps_its_whole_batch() {
     assert!(clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
 }
 
+/// The leader's tables go wrong in this run before it has learned a digest of the other engines, which have restarted.
+#[test]
+fn checkpoint_waits_for_the_first_digests_of_restarted_engines() {
+    let plan = Plan::draw(65_091_757_247_096, &Bounds::default());
+    assert!(plan.engine && plan.needs_checkpoints());
+    assert!(clean(plan.seed, &Bounds::default()).counts.crashes > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());

@@ -184,7 +184,10 @@ impl<P: Platform> Context<P> {
         let own = self.engines.report.card.digest;
         let trusted = self.engines_where(|note| !note.has_diverged).intersection(members);
         let all = self.engines.notes.iter().map(|it| (it.peer, it.card.digest)).chain([(self.options.node, own)]);
-        DigestTally::count(self.options.node, own, all.filter(|(node, _)| trusted.contains(*node)), voters)
+        let tally = DigestTally::count(self.options.node, own, all.filter(|(node, _)| trusted.contains(*node)), voters);
+        let new = self.engines.notes.iter().filter(|it| it.card.round.exists() && !it.card.digest.round.exists());
+        let able = self.engines_where(|note| !note.fails_digests).intersection(trusted);
+        DigestTally { newcomers: able.intersection(new.map(|it| it.peer).collect()), ..tally }
     }
 
     /// Returns the figures of the engine beside this node. They are zeros outside of the lane of shard 0.

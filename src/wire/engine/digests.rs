@@ -36,6 +36,8 @@ pub(crate) struct DigestTally {
     pub(crate) different: NodeSet,
     /// The voters that share one value in that round, if they are a majority and at least two.
     pub(crate) majority: NodeSet,
+    /// The peers that take part in the rounds, but have had no digest since they loaded their tables.
+    pub(crate) newcomers: NodeSet,
 }
 
 impl DigestRound {
@@ -72,6 +74,7 @@ impl DigestTally {
             equal: holders(own.value).without(node),
             different: nodes_of(of_round.clone()).difference(holders(own.value)),
             majority: groups.find(|group| group.len() >= voters.majority().max(2)).unwrap_or_default(),
+            newcomers: NodeSet::default(),
         }
     }
 
