@@ -35,6 +35,11 @@ fn first_segment(cluster: &Cluster, id: u32) -> PathBuf {
     cluster.lane_directories(NodeId(id))[0].join("segment-00000000.log")
 }
 
+/// Returns the highest version of the batches in a segment. `None` if the segment has no batch.
+fn highest_version(segment: &[u8]) -> Option<u8> {
+    segment.chunks_exact(512).filter(|block| block[4..8] == *b"PLMB").map(|header| header[8]).max()
+}
+
 /// Checks that a stopped node's data is sound, and that only the log of shard 0 has version 5.
 #[track_caller]
 fn assert_sound_with_version_5(cluster: &Cluster, id: u32) {
@@ -43,8 +48,7 @@ fn assert_sound_with_version_5(cluster: &Cluster, id: u32) {
     assert_printed(&verified.unwrap(), 0, &[]);
     let versions = cluster.lane_directories(NodeId(id)).into_iter().map(|lane| {
         let segments = fs::read_dir(lane).unwrap().map(|segment| fs::read(segment.unwrap().path()).unwrap());
-        let of_batch = |block: &[u8]| (block[4..8] == *b"PLMB").then_some(block[8]);
-        segments.filter_map(|segment| segment.chunks_exact(512).filter_map(of_batch).max()).max().unwrap()
+        segments.filter_map(|segment| highest_version(&segment)).max().expect("the lane has written a batch")
     });
     assert_eq!(versions.map(|version| version == 5).collect::<Vec<_>>(), [true, false]);
 }
@@ -152,6 +156,9 @@ fn damaged_bundles_are_repaired_from_peers() {
     }
     commit(&running, LABEL, 1, 10);
     assert_equal_tables(&running, 22);
+    // The engines do not wait for the first election of the shard in lane 1.
+    let other_log = cluster.lane_directories(NODE)[1].join("segment-00000000.log");
+    wait_for("a batch in lane 1", || fs::read(&other_log).is_ok_and(|segment| highest_version(&segment).is_some()));
     running.clear();
     assert_sound_with_version_5(&cluster, 1);
 }
