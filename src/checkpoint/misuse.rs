@@ -19,9 +19,8 @@ fn has_content(path: &Path) -> bool {
 }
 
 impl CheckpointWriter {
-    /// Fails if the engine has written its tables beside the directory, where they would be deleted. An engine with
-    /// files in the directory may leave anything empty there, and names such as `DIRECTORY.tmp`. Returns a tolerated
-    /// path that has content.
+    /// Fails if the engine has written only beside the directory, where its files would be deleted. An engine with
+    /// files in the directory may leave temporary files beside it. Returns the path of such a file that has content.
     pub(crate) fn check_strays(&self) -> io::Result<Option<PathBuf>> {
         let Some(wrapper) = self.path.parent() else { return Ok(None) };
         let mut tolerated = None;
@@ -30,10 +29,7 @@ impl CheckpointWriter {
             if stray == self.path {
                 continue;
             }
-            let has_content = has_content(&stray);
-            let suffix = stray.as_os_str().as_encoded_bytes().strip_prefix(self.path.as_os_str().as_encoded_bytes());
-            let lacks_slash = suffix.and_then(<[u8]>::first).is_some_and(u8::is_ascii_alphanumeric);
-            if has_content && lacks_slash || !self.has_engine_file() {
+            if !self.has_engine_file() {
                 let what = format!(
                     "{} lies outside of the checkpoint's directory; put a slash between the directory and the name, \
                      or delete it before `save` returns if it is temporary",
@@ -41,7 +37,7 @@ impl CheckpointWriter {
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
             }
-            if has_content {
+            if has_content(&stray) {
                 tolerated = Some(stray);
             }
         }

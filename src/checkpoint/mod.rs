@@ -390,8 +390,8 @@ impl CheckpointWriter {
     /// shard: another replica or node was ahead.
     ///
     /// # Errors
-    /// If a file cannot be read or written, if the directory contains anything but files, or if a file was written
-    /// beside it. Also in a forked child: it may write the files, but its parent saves them.
+    /// If a file cannot be read or written, if the directory contains anything but files, or if all files were
+    /// written beside it. Also in a forked child: it may write the files, but its parent saves them.
     pub fn save(self) -> io::Result<Checkpoint> {
         self.lock.check_process()?;
         self.check_strays()?;

@@ -323,11 +323,11 @@ fn abandoned_path_is_not_used_again_and_a_replaced_directory_stays() {
 }
 
 #[test]
-fn file_beside_the_directory_fails_the_checkpoint() {
+fn checkpoint_fails_if_all_files_are_beside_the_directory() {
     let store = TestStore::new();
     for (suffix, stray, has_other_file, is_saved) in [
         ("tables", "rows", false, false),
-        ("tables", "rows", true, false),
+        ("tmp", "rows", true, true),
         (".db", "rows", false, false),
         ("tables", "", true, true),
         (".tmp", "rows", true, true),
@@ -346,14 +346,14 @@ fn file_beside_the_directory_fails_the_checkpoint() {
 #[test]
 fn directory_beside_the_directory_counts_like_a_file() {
     let store = TestStore::new();
-    for (suffix, content, warns) in [("db", "rows", None), ("db", "", Some(false)), (".tmp", "rows", Some(true))] {
+    for (suffix, content, warns) in [("db", "rows", true), ("db", "", false), (".tmp", "rows", true)] {
         let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
         fs::write(writer.path().join("version"), "1").unwrap();
         let inner = PathBuf::from(format!("{}{suffix}/inner", writer.path().display()));
         fs::create_dir_all(&inner).unwrap();
         fs::write(inner.join("tables"), content).unwrap();
-        assert_eq!(writer.check_strays().ok().map(|stray| stray.is_some()), warns);
-        assert_eq!(writer.save().is_ok(), warns.is_some());
+        assert_eq!(writer.check_strays().unwrap().is_some(), warns);
+        writer.save().unwrap();
     }
 }
 

@@ -107,7 +107,8 @@ fn warn_of_no_file() {
 /// Warns once of content beside a checkpoint's directory. Only the engine's developer knows whether it is temporary.
 fn warn_of_stray(stray: &Path) {
     static WARNED: Once = Once::new();
-    let what = "lies outside of the checkpoint's directory, and is deleted; if `load` needs it, mend `save` at once";
+    let what = "lies outside of the checkpoint's directory, and is deleted; if `load` needs it, let `save` put a slash \
+                between the directory and the name";
     WARNED.call_once(|| log(Level::Warning, format_args!("{} {what}", stray.display())));
 }
 
@@ -227,9 +228,12 @@ impl Saver<'_> {
         }
         lock(&self.shared.state.ledger).has_blocking_save = true;
         let writer = replica.checkpoint()?;
-        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays().map(drop));
+        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays());
         writer.discard();
-        saved
+        if let Some(stray) = saved? {
+            warn_of_stray(&stray);
+        }
+        Ok(())
     }
 
     #[cold]

@@ -44,6 +44,8 @@ pub(super) struct Observed {
     pub(super) fails_saves: bool,
     pub(super) lacks_save: bool,
     pub(super) panics_in_save: bool,
+    /// Whether `save` writes a further file, and leaves `DIRECTORYtmp` behind.
+    pub(super) leaves_scratch_file: bool,
     /// The format of the engine's checkpoints. It refuses to load a later format.
     pub(super) format: u8,
     pub(super) apply_time: Duration,
@@ -109,6 +111,10 @@ impl Engine for Counter {
         assert!(!panics, "the test wants a panic");
         if self.0.lock().unwrap().lacks_save {
             return Err(io::ErrorKind::Unsupported.into());
+        }
+        if self.0.lock().unwrap().leaves_scratch_file {
+            fs::write(directory.join("version"), "1")?;
+            fs::write(format!("{}tmp", directory.display()), "sorted rows")?;
         }
         if std::mem::take(&mut self.0.lock().unwrap().is_trial_due) {
             self.0.lock().unwrap().trial_saves += 1;
