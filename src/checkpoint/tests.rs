@@ -327,10 +327,10 @@ fn checkpoint_fails_if_all_files_are_beside_the_directory() {
     let store = TestStore::new();
     for (suffix, stray, has_other_file, is_saved) in [
         ("tables", "rows", false, false),
-        ("tmp", "rows", true, true),
         (".db", "rows", false, false),
         ("tables", "", true, true),
         (".tmp", "rows", true, true),
+        ("tmp", "rows", true, true),
     ] {
         let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
         fs::write(format!("{}{suffix}", writer.path().display()), stray).unwrap();
