@@ -174,7 +174,8 @@ fn checkpoints_pass_between_users_and_nodes() {
     assert_eq!(engine.next_line(), "loaded 100");
     deployment.save_at(&mut engine, 102);
 
-    fs::remove_dir_all(deployment.checkpoints(2)).unwrap();
+    // A removal fails if the running node adds a file meanwhile.
+    wait_for("the removal of the checkpoints", || fs::remove_dir_all(deployment.checkpoints(2)).is_ok());
     wait_for("a fetch", || deployment.cluster.log(NodeId(2)).contains("fetched a checkpoint"));
     assert_eq!(deployment.start_engine(2).next_line(), "loaded 102");
 }
