@@ -7,16 +7,17 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 
+use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::config::LinkKind;
 use plimsoll::limits::FRAME_HEADER_BYTES;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::{Config, Node};
-use plimsoll::types::{LaneId, NodeId, StoreId};
+use plimsoll::types::{ClusterId, Index, LaneId, NodeId, StoreId};
 use plimsoll::wire::datagram::{self, Body, SessionHeader, SessionParameters};
 use plimsoll::wire::frame::ROW_BYTES;
 use plimsoll::wire::hello::{Extensions, GREETING_BYTES, Greeting, Hello, HelloError};
 
-use crate::support::{PATIENCE, cluster_dir, wait_for};
+use crate::support::{PATIENCE, cluster_dir, temp_dir, wait_for};
 
 /// Creates a cluster without starting its nodes. It reserves their directories and ports until it is dropped.
 fn cluster(name: &str, nodes: u32, links: &[LinkKind]) -> Cluster {
@@ -113,4 +114,18 @@ fn peer_that_lost_its_log_is_rejected_over_every_link() {
         assert_eq!(answer, rejected, "over TCP");
         assert_eq!(greet_by_datagram(address, hello_of_one(222, config)), rejected, "over UDP");
     });
+}
+
+#[test]
+fn program_that_saves_a_checkpoint_itself_is_warned_of_a_missing_slash() {
+    let (sender, lines) = std::sync::mpsc::channel();
+    plimsoll::node::set_log_sink(Some(Box::new(move |_, line| drop(sender.send(line.to_string())))));
+    let store = temp_dir();
+    let writer = CheckpointStore::new(store.path().to_owned()).begin(ClusterId(7), vec![Index(1)]).unwrap();
+    let stray = format!("{}db", writer.path().display());
+    std::fs::write(writer.path().join("version"), "1").unwrap();
+    std::fs::write(&stray, "rows").unwrap();
+    writer.save().unwrap();
+    wait_for("the warning", || lines.try_iter().any(|line| line.contains(&format!("{stray} lies outside"))));
+    plimsoll::node::set_log_sink(None);
 }

@@ -1,10 +1,12 @@
 //! Finds the mistakes that would leave a checkpoint without its tables, or give an engine wrong tables.
 
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::SystemTime;
 use std::{fs, io};
 
 use super::{AtPath as _, Checkpoint, CheckpointWriter, MANIFEST, REPLICA};
+use crate::logging::{Level, log};
 use crate::types::ClusterId;
 
 /// The length and the time of modification of each listed file, and then of the manifest. `None` for a missing file.
@@ -18,10 +20,26 @@ fn has_content(path: &Path) -> bool {
     path.metadata().is_ok_and(|found| found.len() > 0)
 }
 
+/// Warns once of content beside a checkpoint's directory. Only the engine's developer knows whether it is temporary.
+fn warn_of_stray(stray: &Path) {
+    static WARNED: Once = Once::new();
+    let what = "lies outside of the checkpoint's directory, and is deleted; if the engine needs it, put a slash \
+                between the directory and the name";
+    WARNED.call_once(|| log(Level::Warning, format_args!("{} {what}", stray.display())));
+}
+
 impl CheckpointWriter {
     /// Fails if the engine has written only beside the directory, where its files would be deleted. An engine with
-    /// files in the directory may leave temporary files beside it. Returns the path of such a file that has content.
-    pub(crate) fn check_strays(&self) -> io::Result<Option<PathBuf>> {
+    /// files in the directory may leave temporary files beside it, and gets a warning if they have content.
+    pub(crate) fn check_strays(&self) -> io::Result<()> {
+        if let Some(stray) = self.tolerated_stray()? {
+            warn_of_stray(&stray);
+        }
+        Ok(())
+    }
+
+    /// Returns a path beside the directory that has content. Fails if all files lie beside the directory.
+    pub(super) fn tolerated_stray(&self) -> io::Result<Option<PathBuf>> {
         let Some(wrapper) = self.path.parent() else { return Ok(None) };
         let mut tolerated = None;
         for entry in fs::read_dir(wrapper).at("read", wrapper)? {

@@ -389,6 +389,9 @@ impl CheckpointWriter {
     /// Returns the node's newest checkpoint. That is another one, and this one is deleted, if this one covers less of a
     /// shard: another replica or node was ahead.
     ///
+    /// Files beside the directory, such as `DIRECTORY.tmp`, are deleted. The first with content causes a warning in the
+    /// process's log.
+    ///
     /// # Errors
     /// If a file cannot be read or written, if the directory contains anything but files, or if all files were
     /// written beside it. Also in a forked child: it may write the files, but its parent saves them.

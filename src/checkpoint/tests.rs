@@ -352,7 +352,7 @@ fn directory_beside_the_directory_counts_like_a_file() {
         let inner = PathBuf::from(format!("{}{suffix}/inner", writer.path().display()));
         fs::create_dir_all(&inner).unwrap();
         fs::write(inner.join("tables"), content).unwrap();
-        assert_eq!(writer.check_strays().unwrap().is_some(), warns);
+        assert_eq!(writer.tolerated_stray().unwrap().is_some(), warns);
         writer.save().unwrap();
     }
 }

@@ -104,19 +104,9 @@ fn warn_of_no_file() {
         .call_once(|| log(Level::Warning, format_args!("the engine has written no file into a checkpoint; {advice}")));
 }
 
-/// Warns once of content beside a checkpoint's directory. Only the engine's developer knows whether it is temporary.
-fn warn_of_stray(stray: &Path) {
-    static WARNED: Once = Once::new();
-    let what = "lies outside of the checkpoint's directory, and is deleted; if `load` needs it, let `save` put a slash \
-                between the directory and the name";
-    WARNED.call_once(|| log(Level::Warning, format_args!("{} {what}", stray.display())));
-}
-
 fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
-    match writer.check_strays() {
-        Ok(Some(stray)) => warn_of_stray(&stray),
-        Ok(None) if !writer.has_engine_file() => warn_of_no_file(),
-        _ => {}
+    if !writer.has_engine_file() && writer.check_strays().is_ok() {
+        warn_of_no_file();
     }
     let covered = writer.covered().to_vec();
     match writer.save() {
@@ -230,10 +220,7 @@ impl Saver<'_> {
         let writer = replica.checkpoint()?;
         let saved = engine.save(writer.path()).and_then(|()| writer.check_strays());
         writer.discard();
-        if let Some(stray) = saved? {
-            warn_of_stray(&stray);
-        }
-        Ok(())
+        saved
     }
 
     #[cold]
