@@ -1,8 +1,12 @@
-# A log on a raw NVMe device: three nodes, first with one on the device, then with a part of the device each. The nodes
-# are killed, and their logs are recovered and verified.
+# A log on a raw NVMe device: tests the disk backends, then three nodes, first with one on the device, then with a part
+# of the device each. The nodes are killed, and their logs are recovered and verified.
 # bound_s: 420
 set -e
 device=/dev/nvme0n1
+
+# Runs every test of the disk on the device, on loop devices, and on files.
+PLIMSOLL_TEST_DEVICE=$device run-tests /tests/lib disk:: >output 2>&1 || { cat output; exit 1; }
+grep '^test result' output
 
 blank() {
     dd if=/dev/zero of="$1" bs=1M count=1 conv=notrunc 2>/dev/null
