@@ -93,6 +93,24 @@ fn node_that_catches_up_denies_no_topic() {
     });
 }
 
+/// Regression: the node took its catalog for current, because it had everything that the leader's last beat named.
+#[test]
+fn node_that_has_just_missed_a_topic_does_not_deny_it() {
+    let mut cluster = create(&shape(3));
+    let proxies = Proxies::between(&mut cluster);
+    restart(&mut cluster);
+    await_listed(&cluster, &[1, 2, 3]);
+    let controller = retry(&cluster, |it| it.committed("audit").map(|_| it.node)).unwrap();
+    let late = cluster.ids().into_iter().find(|node| *node != controller).unwrap();
+    proxies.cut(late);
+    wait_for(&cluster, "the topic exists", || {
+        let created = Connection::open(&cluster, controller).create_topic("later", 1, ("retention.ms", "0"));
+        matches!(created, Ok(()) | Err(ResponseError::TopicAlreadyExists)).then_some(())
+    });
+    let found = setting(&mut Connection::open(&cluster, late), "later", "retention.ms");
+    assert_eq!(found, Err(ResponseError::LeaderNotAvailable));
+}
+
 #[test]
 fn members_that_are_added_while_the_node_runs_become_brokers() {
     let mut cluster = create(&shape(3));

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
@@ -34,8 +34,8 @@ const BEAT_PERIOD: Duration = Duration::from_millis(200);
 /// Shortest time for which a request waits until this node can answer it. A longer election timeout replaces it.
 const HOLD_MIN: Duration = Duration::from_millis(500);
 
-/// Pause after which a request to the controller is sent again.
-const RESEND_PAUSE: Duration = Duration::from_millis(500);
+/// Pause after which a request to the catalog's leader is sent again, or goes to a new leader.
+const RESEND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time within which a change of a topic gets an answer.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,9 +50,10 @@ enum GatewayMessage {
     Request { controller: u32, id: u64, request: TopicRequest },
     Answer { id: u64, answer: ControllerAnswer },
     Settings(SharedSettings),
+    IndexRequest { leader: u32, id: u64 },
 }
 
-/// The catalog's index after a change, or an error's code and message.
+/// An index of the catalog that covers the request and all earlier changes, or an error's code and message.
 type ControllerAnswer = Result<u64, (i16, String)>;
 
 /// Passes a change of topics to the controller, with the channel for its result.
@@ -72,6 +73,8 @@ pub(super) struct GatewayCluster {
     was_current: Cell<bool>,
     /// An instant before which this node's copy of the catalog has all changes.
     current_at: Cell<Option<Instant>>,
+    /// The leader's last answer to a request for the index, and when this gateway has asked. Locked while it asks.
+    confirmed: Mutex<Option<(Index, Instant)>>,
     stalls: Cell<StallWatch>,
     /// Takes changes of topics while this node is the controller.
     controller: RefCell<Option<ControllerQueue>>,
@@ -99,6 +102,7 @@ impl GatewayCluster {
             other_lanes: lanes.map(|lane| ShardClient::new(rings, ShardId(lane))).collect(),
             was_current: Cell::new(false),
             current_at: Cell::default(),
+            confirmed: Mutex::default(),
             stalls: Cell::new(StallWatch::new(Instant::now())),
             controller: RefCell::default(),
             awaited: RefCell::default(),
@@ -163,10 +167,13 @@ impl GatewayCluster {
                     Ok(GatewayMessage::Request { controller, id, request }) if controller == self.node.0 => {
                         spawn_local(Rc::clone(&self).serve(id, request));
                     }
+                    Ok(GatewayMessage::IndexRequest { leader, id }) if leader == self.node.0 => {
+                        spawn_local(Rc::clone(&self).serve_index(id));
+                    }
                     Ok(GatewayMessage::Answer { id, answer }) => {
                         let _ = self.awaited.borrow_mut().remove(&id).map(|reply| reply.send(answer));
                     }
-                    Ok(GatewayMessage::Request { .. }) | Err(_) => {}
+                    Ok(GatewayMessage::Request { .. } | GatewayMessage::IndexRequest { .. }) | Err(_) => {}
                 }
             }
         }
@@ -232,8 +239,35 @@ impl GatewayCluster {
         let leader = status.leader.filter(|leader| *leader != self.node && status.last.term == status.term)?;
         // A leader that has connected since the last survey would pass for a node that sends no beats.
         self.survey().await.ok()?;
-        // The last entry may be a change that is committed, while the notice of that is still on its way.
+        if self.view.borrow().is_answering(leader) {
+            return self.ask_for_index(leader).await;
+        }
+        // A leader of an earlier release only sends beats, which lack its latest changes. The last entry may be such a
+        // change, while the notice of its commit is still on its way.
         Some(self.view.borrow().catalog_index(leader, Instant::now())?.max(status.last.index))
+    }
+
+    /// Asks the leader for an index that covers all changes so far. Callers that wait share the next request.
+    async fn ask_for_index(&self, leader: NodeId) -> Option<Index> {
+        let called_at = Instant::now();
+        let mut confirmed = self.confirmed.lock().await;
+        if confirmed.is_none_or(|(_, asked_at)| asked_at <= called_at) {
+            let asked_at = Instant::now();
+            let index = self.ask(leader, |id| GatewayMessage::IndexRequest { leader: leader.0, id }).await.ok()?;
+            *confirmed = Some((index, asked_at));
+        }
+        confirmed.map(|(index, _)| index)
+    }
+
+    /// Answers with the catalog's commit index if a majority confirms that this node leads.
+    async fn serve_index(self: Rc<GatewayCluster>, id: u64) {
+        let shard = &self.catalog.journal.shard;
+        let commit = async {
+            shard.confirm_leadership().await?;
+            shard.status().await.map(|status| status.commit.0)
+        };
+        let answer = commit.await.map_err(|error| (error.code(), String::new()));
+        self.send(&GatewayMessage::Answer { id, answer }).await;
     }
 
     /// Carries out changes of topics, one at a time. This node is the controller until the future is dropped.
@@ -292,18 +326,24 @@ impl GatewayCluster {
                 format!("the controller, node {controller}, runs an earlier release; ask that node, or upgrade it");
             return Err((ResponseError::NotController, what));
         }
+        let index =
+            self.ask(controller, |id| GatewayMessage::Request { controller: controller.0, id, request }).await?;
+        let _ = timeout(self.hold, self.catalog.await_applied(index)).await;
+        Ok(())
+    }
+
+    /// Repeats a request under one id until `leader` answers it, or no longer leads the catalog's shard.
+    async fn ask(&self, leader: NodeId, with_id: impl FnOnce(u64) -> GatewayMessage) -> Result<Index, ExplainedError> {
         let (id, (reply, mut answer)) = (random_id(), oneshot::channel());
         self.awaited.borrow_mut().retain(|_, reply| !reply.is_closed());
         self.awaited.borrow_mut().insert(id, reply);
-        let message = GatewayMessage::Request { controller: controller.0, id, request };
-        while self.catalog.journal.leader() == Some(controller) {
+        let message = with_id(id);
+        while self.catalog.journal.leader() == Some(leader) {
             self.send(&message).await;
             if let Ok(answer) = timeout(RESEND_PAUSE, &mut answer).await {
-                let index = answer.map_err(|_| not_controller())?.map_err(|(code, what)| {
+                return answer.map_err(|_| not_controller())?.map(Index).map_err(|(code, what)| {
                     (ResponseError::try_from_code(code).unwrap_or(ResponseError::UnknownServerError), what)
-                })?;
-                let _ = timeout(self.hold, self.catalog.await_applied(Index(index))).await;
-                return Ok(());
+                });
             }
         }
         Err(not_controller())

@@ -187,6 +187,11 @@ impl ClusterView {
         self.survey.relaying.contains(peer)
     }
 
+    /// Returns whether a node's gateway answers requests for the catalog's index.
+    pub(super) fn is_answering(&self, peer: NodeId) -> bool {
+        self.survey.answering.contains(peer)
+    }
+
     /// Returns this node, and the peers that it hears. A peer that sends no beats counts while it has a link.
     pub(in crate::kafka) fn live(&self, now: Instant) -> NodeSet {
         let heard =
@@ -208,7 +213,7 @@ impl ClusterView {
         in_sync
     }
 
-    /// Returns the index that a current copy of this leader's catalog has reached. `None` without a recent beat.
+    /// Returns the index that this leader's catalog had at its last beat. `None` without a recent beat.
     pub(super) fn catalog_index(&self, leader: NodeId, now: Instant) -> Option<Index> {
         if !self.is_relaying(leader) {
             return Some(Index::ZERO);

@@ -60,6 +60,7 @@ impl GatewayRelay {
             members: report.members,
             connected: report.connected,
             relaying: cx.peers_with(Feature::LaneFrames),
+            answering: cx.peers_with(Feature::Charters),
             behind: shards.iter().flat_map(Shard::followers_behind).collect(),
             holding: cx.connected_peers.features.without(Feature::AllowsJournal2),
             is_upgraded: (!shards[position].may_go_back(cx)).into(),

@@ -25,6 +25,8 @@ pub(crate) struct PeerSurvey {
     pub(crate) connected: NodeSet,
     /// Peers that have connected last with a build that relays messages.
     pub(crate) relaying: NodeSet,
+    /// Peers that have connected last with release 0.1.3 or later, whose gateways answer requests for an index.
+    pub(crate) answering: NodeSet,
     /// Followers that lack entries which this lane, as leader of any shard, committed a second ago or earlier.
     pub(crate) behind: NodeSet,
     /// Peers whose `compatible_with` holds version 2 of journals back.
