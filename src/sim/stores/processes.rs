@@ -91,6 +91,9 @@ impl StoreProcess {
         let plan = copy.access.env.borrow().plan.clone();
         let value_bytes = plan.stores.as_ref().map_or(0, |stores| stores.value_bytes);
         self.read(copy).await?;
+        if rests(&mut copy.access).await? {
+            return Ok(());
+        }
         // Such logs keep commands only from the first marker on.
         if plan.disk.reclaim == Reclaim::Oldest && copy.state.machine.iter().next().is_none() {
             copy.store().await?;
@@ -118,6 +121,9 @@ impl StoreProcess {
     async fn release(&self, copy: &mut SimCopy) -> ProcessResult {
         let pause = copy.access.below(20) as u32 * copy.access.election();
         copy.access.sleep(pause).await;
+        if rests(&mut copy.access).await? {
+            return Ok(());
+        }
         let reserved = copy.access.env.borrow().plan.reserved_shard().expect("runs with stores have it");
         if let Some(Outcome::Committed { .. } | Outcome::Accepted) = copy.access.release_reserved(reserved).await {
             self.fail(copy, "its operator releases the reserved shard");
@@ -148,6 +154,17 @@ impl StoreProcess {
         self.write(copy, LAST_KEY, Some(100_000)).await?;
         self.read(copy).await
     }
+}
+
+/// Returns whether a process leaves its store idle. Beside the indexes of an earlier release, it does so from the first
+/// state until the last third of the faults, because a start can overlook only a state that no later state follows.
+async fn rests(access: &mut SimAccess) -> Result<bool, CopyError<NoAnswer>> {
+    let may_rest = {
+        let env = access.env.borrow();
+        let has_earlier_indexes = env.plan.stores.as_ref().is_some_and(|stores| stores.has_earlier_indexes);
+        has_earlier_indexes && env.now_ns < env.plan.horizon_ns / 3 * 2
+    };
+    Ok(may_rest && access.kept_by_leader().await?.holds_state)
 }
 
 /// Appends some records and a snapshot, and releases the entries before it. The oracle checks what logs drop.
