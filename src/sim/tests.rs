@@ -44,6 +44,14 @@ fn checkpoint_waits_for_the_first_digests_of_restarted_engines() {
     assert!(clean(plan.seed, &Bounds::default()).counts.crashes > 0);
 }
 
+/// An engine of this run is to refuse an origin that needs no load. Later it gets wrong tables and a resync.
+#[test]
+fn injected_refusal_ends_with_its_load() {
+    let plan = Plan::draw(27_527_464_201_113, &Bounds::default());
+    assert!(plan.engine && plan.needs_checkpoints());
+    assert!(clean(plan.seed, &Bounds::default()).counts.checkpoints > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());

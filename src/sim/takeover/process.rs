@@ -476,7 +476,10 @@ impl EngineProcess {
         for (refused, replica) in origins.into_iter().enumerate() {
             self.applier.leave_tables(&self.state)?;
             self.applier.engine.refuses_load = refused + 1 < count && fails(env, world);
-            if self.applier.load(None, replica.replay.epochs(), &self.state).is_ok() {
+            let loaded = self.applier.load(None, replica.replay.epochs(), &self.state);
+            // An engine that keeps its tables is not asked to load, and must not refuse a later resync instead.
+            self.applier.engine.refuses_load = false;
+            if loaded.is_ok() {
                 self.origins.on_chosen(&replica.resumed, &newest, refused > 0);
                 self.replica = replica;
                 self.state.begin(ApplierTask::Applying);
