@@ -334,6 +334,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn slow_start_does_not_count_as_waiting_for_peers() {
+        let directory = crate::support::temp_dir();
+        let mut config =
+            Config::load(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/example/node1.toml").as_ref()).unwrap();
+        config.data_dir = directory.path().to_owned();
+        let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
+        founding.lock().started_at = Instant::now().checked_sub(FOUNDING_DELAY);
+        assert!(founding.may_found());
+        crate::support::wait_for("a new wait for the peers", || {
+            founding.restart_delay();
+            !founding.may_found()
+        });
+    }
+
+    #[test]
     fn history_has_format_2_until_its_founding_is_whole() {
         const FIXTURE: &str = include_str!("../../../tests/formats/history-2");
         let directory = crate::support::temp_dir();

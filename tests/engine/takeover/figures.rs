@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
@@ -122,6 +122,30 @@ fn followers_and_the_route_name_the_leading_engine() {
     wait_for("no leader", || members[2].takeover.leader_address().is_none() && routes() == [false; 3]);
 }
 
+/// Relays connections to a server after a pause, as if its machine were busy. Returns the relay's port.
+fn slow_relay(server: SocketAddr) -> u16 {
+    fn pass(mut from: &TcpStream, mut to: &TcpStream) {
+        _ = std::io::copy(&mut from, &mut to);
+        _ = to.shutdown(Shutdown::Both);
+    }
+    fn relay(client: &TcpStream, server: SocketAddr) {
+        std::thread::sleep(Duration::from_millis(300));
+        let Ok(server) = TcpStream::connect(server) else { return };
+        std::thread::scope(|scope| {
+            scope.spawn(|| pass(client, &server));
+            pass(&server, client);
+        });
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            std::thread::spawn(move || relay(&client, server));
+        }
+    });
+    port
+}
+
 #[test]
 fn haproxy_sends_clients_to_the_leading_engine() {
     if !has_program("haproxy") {
@@ -134,7 +158,7 @@ fn haproxy_sends_clients_to_the_leading_engine() {
     config = config.replace("/etc/haproxy/ca.pem", cluster.config(NODE).security.ca[0].to_str().unwrap());
     for id in 1..=3_u8 {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = cluster.config(NodeId(id.into())).admin.listen.unwrap().port();
+        let port = slow_relay(cluster.config(NodeId(id.into())).admin.listen.unwrap());
         let place = format!("{} check port {port}", server.local_addr().unwrap());
         config = config.replace(&format!("db{id}:5432 check port 9464"), &place);
         std::thread::spawn(move || server.incoming().flatten().for_each(|mut client| drop(client.write_all(&[id]))));

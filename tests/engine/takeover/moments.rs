@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
 use super::{LONG_BYTES, small};
+use crate::loop_device::LoopDevice;
 use crate::series::{await_moments, command, copy_series, follow, messages, plimsoll};
 use crate::support::{KillOnDrop, temp_dir, wait_for};
 use crate::*;
@@ -201,6 +202,18 @@ fn restore_fails_if_no_engine_can_lead() {
         let command = format!("restore {} --config {} {option}", early.display(), new.config_path(NODE).display());
         assert!(plimsoll(1, &command).contains("no engine will lead"));
     }
+
+    let Some(device) = LoopDevice::attach(134, 512) else { return };
+    let [former, new] = ["flawed-former", "flawed-device"].map(|name| {
+        let mut cluster = with_streams(name, small(1, 2));
+        cluster.reconfigure(NODE, |config| config.log.device.0 = vec![device.path().to_owned()]).unwrap();
+        cluster.reconfigure(NODE, |config| config.log.capacity_mib = None).unwrap();
+        cluster
+    });
+    commit(&start_all(&former), 1, 3, 10);
+    let command = format!("restore --format {} --config {}", early.display(), new.config_path(NODE).display());
+    assert!(plimsoll(2, &command).contains("no device was changed, because no engine will lead"));
+    assert_equal_tables(&start_all(&former), 3);
 }
 
 #[test]

@@ -179,6 +179,22 @@ fn joining_node_uses_a_kept_volume_only_if_it_is_from_its_cluster() {
 }
 
 #[test]
+fn backup_of_a_running_node_refuses_checkpoints_of_another_founding() {
+    let cluster = with_streams("takeover-backup-label", small(1, 1));
+    let config = cluster.config(NODE);
+    save_and_stop(&cluster, || config.checkpoints().join("founding").exists());
+    // The node would set foreign checkpoints in its own directory aside.
+    let mut elsewhere = config.clone();
+    elsewhere.data_dir.set_extension("elsewhere");
+    std::fs::create_dir(&elsewhere.data_dir).unwrap();
+    std::fs::rename(config.checkpoints(), elsewhere.checkpoints()).unwrap();
+    std::fs::write(elsewhere.checkpoints().join("founding"), FOREIGN_LABEL).unwrap();
+    let _node = Node::start(config.clone()).unwrap();
+    let refusal = crate::checkpoints::back_up(&elsewhere, &cluster.directory().join("backup")).unwrap_err();
+    assert!(refusal.contains("checkpoints of another cluster"), "{refusal}");
+}
+
+#[test]
 fn running_node_sets_foreign_checkpoints_aside() {
     let cluster = with_streams("takeover-late-volume", small(1, 1));
     let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
