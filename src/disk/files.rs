@@ -146,6 +146,15 @@ impl SegmentDirectory {
         Err(disk_failure("check the log", path.display(), "a copy has replaced the original that the node writes to"))
     }
 
+    /// Returns whether a segment's file has left the directory, or is truncated. Looks in the open directory, so a
+    /// renamed directory still has its segments.
+    pub(super) fn has_lost(&self, segment: SegmentId) -> bool {
+        match rustix::fs::statat(&*self.directory, segment_path(Path::new(""), segment), AtFlags::empty()) {
+            Ok(file) => (file.st_size as u64) < self.segment_bytes,
+            Err(error) => error == rustix::io::Errno::NOENT,
+        }
+    }
+
     /// Opens a segment. Every write to it is durable when the call returns.
     pub(super) fn open_segment(&self, segment: SegmentId) -> Result<File, DiskError> {
         let path = self.path_of(segment);

@@ -340,6 +340,11 @@ impl SegmentReader {
         self.0.open_segment(segment).err().filter(|error| !error.no_space).map_or(Ok(()), Err)
     }
 
+    /// Returns whether a segment's file has left the log's directory, or is truncated.
+    pub(crate) fn has_lost(&self, segment: SegmentId) -> bool {
+        matches!(&*self.0, Medium::Files(directory) if directory.has_lost(segment))
+    }
+
     /// Fails if a copy has replaced the log's directory, or an open segment from `first` on.
     pub(crate) fn check_originals(&self, first: SegmentId) -> Result<(), DiskError> {
         match &*self.0 {

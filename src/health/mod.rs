@@ -264,6 +264,8 @@ fn assess_leader(evidence: &ShardEvidence<'_>, leader: &Witness, verdict: &mut V
         // An inferred report rests on the caller's own connections.
         let is_certain = leader.report.is_some() || evidence.silent.is_empty();
         verdict.note(if is_certain { Problem::NoMajority } else { Problem::NoLeaderReached }, true);
+    } else if report.has(Symptom::NoSoundLog) {
+        verdict.note(Problem::NoSoundLog, true);
     } else if full.contains(leader.node) && !has_successor_with_room(&report, leader.node, full) {
         verdict.note(Problem::NoRoom, true);
     } else if report.has(Symptom::CommitStalled) {

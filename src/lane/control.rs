@@ -103,6 +103,12 @@ impl<P: Platform> Lane<P> {
         self.context.log.set_lost_files(has_lost_files);
     }
 
+    /// Notes whether the log's content would be lost if the process ended.
+    #[cfg(any(feature = "node", test))]
+    pub(crate) fn set_lost_log(&mut self, has_lost_log: bool) {
+        self.context.admission.has_lost_log = has_lost_log;
+    }
+
     /// Returns the number of repairs that the log has written since the lane started.
     pub(crate) fn repairs_written(&self) -> u64 {
         self.context.log.repairs_written()

@@ -18,7 +18,7 @@ pub enum Impairment {
     DiskSlow,
     /// The lane has been getting its core too late to keep its timers.
     CoreOverloaded,
-    /// An entry that the shard needs is damaged, and no peer has sent a copy.
+    /// An entry that the shard needs is damaged, and no peer has sent a copy. Or the log has lost its files.
     LogDamaged,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for Impairment {
             Impairment::DiskStalled => "the disk has finished no write for an election timeout",
             Impairment::DiskSlow => "the disk is much slower than those of the other nodes",
             Impairment::CoreOverloaded => "the lane gets its core too late to keep its timers",
-            Impairment::LogDamaged => "an entry is damaged, and no other node has sent a copy",
+            Impairment::LogDamaged => "a part of the log is damaged or deleted, and no other node has sent a copy",
         })
     }
 }

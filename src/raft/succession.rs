@@ -20,6 +20,8 @@ pub(crate) enum HandoverReason {
     LogFull(Index),
     /// The leader cannot read this entry.
     LogDamaged(Index),
+    /// The log's files are gone. The node still serves, because other voters store the entries.
+    LogLost,
     DiskStalled,
     /// The disk or the core is slow, but the node serves.
     Slow,
@@ -138,7 +140,9 @@ pub(crate) fn is_admitted(reason: HandoverReason, own: &Contender, next: &Conten
         HandoverReason::DiskStalled | HandoverReason::Blocked => is_fit,
         HandoverReason::LogDamaged(entry) => is_fit && next.durable >= entry,
         HandoverReason::LogFull(last) => is_fit && next.durable >= last && stays_there(EngineRank::Unknown),
-        HandoverReason::Slow => is_fit && next.is_responsive && stays_there(EngineRank::Saving),
+        HandoverReason::Slow | HandoverReason::LogLost => {
+            is_fit && next.is_responsive && stays_there(EngineRank::Saving)
+        }
         _ if !next.can_take_over() => false,
         HandoverReason::NoLeadingEngine { is_overdue } => {
             let is_better = is_overdue || own.is_impaired() || next.engine > own.engine;
@@ -180,7 +184,7 @@ mod tests {
         for reason in [Stopping, Leaving, DiskStalled, Blocked, LogDamaged(LAST)] {
             assert_eq!(chosen(reason, voter(1, Ready, true), &followers), [4, 3, 2], "{reason:?}");
         }
-        for reason in [LogFull(LAST), Slow, NoLeadingEngine { is_overdue: false }, EngineCrawls, Evacuation] {
+        for reason in [LogFull(LAST), LogLost, Slow, NoLeadingEngine { is_overdue: false }, EngineCrawls, Evacuation] {
             assert_eq!(chosen(reason, voter(1, Ready, true), &followers), [4], "{reason:?}");
         }
     }

@@ -5,13 +5,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use plimsoll::client::Client;
+use plimsoll::client::{Client, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
+use plimsoll::wire::client::BusyReason;
 
 use crate::ledger::Ledger;
 use crate::support::PATIENCE;
 use crate::{cluster, stable};
+
+/// The findings for a lone node whose log ends with its process.
+const LOST_LOG: [(&str, &[u32]); 3] = [("no_sound_log", &[]), ("directory_lost", &[1]), ("log_damaged", &[1])];
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -337,9 +341,29 @@ fn status_names_a_segment_that_has_vanished_until_it_is_back() {
     let segment = cluster.lane_directories(NodeId(1))[0].join("segment-00000000.log");
     let moved = cluster.directory().join("moved");
     fs::rename(&segment, &moved).unwrap();
-    crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
+    assert_eq!(crate::health::await_findings(&cluster, &LOST_LOG).0, Some(1));
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    assert_eq!(crate::health::submit(&mut client, b"refused"), SubmitOutcome::Busy(BusyReason::Damaged));
     fs::rename(&moved, &segment).unwrap();
     crate::health::await_findings(&cluster, &[]);
+    assert!(crate::health::submit(&mut client, b"kept").is_committed());
+}
+
+#[test]
+fn renamed_directory_takes_records_until_it_is_deleted() {
+    let cluster = crate::health::started("renamed-directory", ClusterOptions { nodes: 1, ..stable() });
+    // A node exits if it cannot create a segment.
+    crate::wait_for("the next segment", || {
+        cluster.lane_directories(NodeId(1))[0].join("segment-00000001.log").exists()
+    });
+    let moved = cluster.directory().join("moved");
+    fs::rename(&cluster.config(NodeId(1)).data_dir, &moved).unwrap();
+    crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    assert!(crate::health::submit(&mut client, b"kept").is_committed());
+    fs::remove_dir_all(moved).unwrap();
+    crate::health::await_findings(&cluster, &LOST_LOG);
+    assert_eq!(crate::health::submit(&mut client, b"refused"), SubmitOutcome::Busy(BusyReason::Damaged));
 }
 
 #[test]
@@ -397,12 +421,15 @@ fn files_that_copies_replace_are_lost_and_a_backup_saves_their_records() {
     let data_dir = cluster.config(node).data_dir.clone();
     replace_by_copy(&data_dir.join("lock"));
     crate::health::await_findings(&cluster, &[("directory_lost", &[1])]);
-    replace_by_copy(&cluster.lane_directories(node)[0].join("segment-00000000.log"));
-    crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
+    let segment = cluster.lane_directories(node)[0].join("segment-00000000.log");
+    let earlier = cluster.directory().join("earlier");
+    fs::copy(&segment, &earlier).unwrap();
+    Ledger::open(&cluster, 0).load(1, |ledger| ledger.acknowledged.len() >= 10);
+    fs::rename(earlier, segment).unwrap();
+    crate::health::await_findings(&cluster, &LOST_LOG);
     replace_by_copy(&data_dir.join("journal-0000-a"));
     crate::wait_for("the outdated journal is removed", || !data_dir.join("journal-0000-a").exists());
 
-    Ledger::open(&cluster, 0).load(1, |ledger| ledger.acknowledged.len() >= 10);
     let backup = crate::health::run(&cluster, &["backup", cluster.directory().join("saved").to_str().unwrap()]);
     assert!(backup.status.success(), "{backup:?}");
 

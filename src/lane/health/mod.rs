@@ -190,6 +190,9 @@ impl HealthCheck {
         }
         let before = self.impairment;
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
+        if cx.admission.has_lost_log && self.impairment != Some(Impairment::DiskStalled) {
+            self.impairment = Some(Impairment::LogDamaged);
+        }
         self.space.review_charters(shards, cx);
         self.space.review(shards, cx);
         report_due_releases(shards, cx);

@@ -207,6 +207,7 @@ impl Shard {
         let is_busy = !has_share(own, self.pending_submits(), SUBMITS_PENDING_MAX);
         self.append_rejection(cx)
             .or_else(|| self.term_rejection(term))
+            .or_else(|| self.lacks_sound_log(cx).then_some(Outcome::Busy(BusyReason::Damaged)))
             .or(is_busy.then_some(Outcome::Busy(BusyReason::Submits)))
     }
 

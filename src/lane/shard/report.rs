@@ -141,6 +141,7 @@ impl Shard {
         self.report_room(cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
+        report.note(Symptom::NoSoundLog, self.lacks_sound_log(cx));
         report.note(Symptom::PossibleLoss, cx.now < self.possible_loss_until);
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());

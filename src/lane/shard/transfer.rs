@@ -58,7 +58,7 @@ impl Shard {
         }
         let reason = match why {
             Impairment::LogFull => HandoverReason::LogFull(self.raft.last().index),
-            Impairment::LogDamaged => HandoverReason::LogDamaged(Index::ZERO),
+            Impairment::LogDamaged => HandoverReason::LogLost,
             Impairment::DiskStalled => HandoverReason::DiskStalled,
             Impairment::DiskSlow | Impairment::CoreOverloaded => HandoverReason::Slow,
         };
@@ -68,6 +68,15 @@ impl Shard {
         self.transfer_attempts = TransferAttempts { made: made + 1, next_at };
         cx.observer.leadership_released(self.id, Some(to), why);
         true
+    }
+
+    /// Returns whether this leader must reject records, because they might reach only logs that are lost. A voter
+    /// with a lost log reports an impairment, so a fit voter has a sound log.
+    #[inline]
+    pub(super) fn lacks_sound_log<P: Platform>(&self, cx: &Context<P>) -> bool {
+        cx.admission.has_lost_log
+            && self.raft.role() == Role::Leader
+            && !self.raft.members().voters.iter().any(|voter| self.raft.is_fit_follower(voter, cx.now))
     }
 
     /// Returns the answer to a submit for which the log has no room. [`Outcome::NotLeader`] if another node has room:

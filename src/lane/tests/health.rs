@@ -370,3 +370,28 @@ fn record_that_no_fit_node_would_accept_moves_no_leader() {
     assert_eq!(bench.run_turns(10, &[TWO, THREE]), []);
     assert_eq!(bench.received(ALICE), [(1, Outcome::LogFull)]);
 }
+
+#[test]
+fn leader_with_a_lost_log_commits_beside_fit_voters_and_transfers_leadership() {
+    let mut bench = settled_leader(16);
+    bench.lane.set_lost_log(true);
+    bench.send(ALICE, &[Request::Submit(submit(1, b"on the other disks"))]);
+    assert!(!bench.run_turns(10, &[TWO, THREE]).is_empty());
+    assert!(matches!(bench.received(ALICE)[..], [(1, Outcome::Committed { .. })]));
+}
+
+#[test]
+fn leader_with_a_lost_log_and_no_fit_voter_rejects_records() {
+    let mut bench = settled_leader(16);
+    let last = bench.lane.status(ShardId(0)).unwrap().last;
+    for _ in 0..10 {
+        turn_with_stuck_followers(&mut bench, last.index, Fitness::Impaired);
+    }
+    bench.lane.set_lost_log(true);
+    let long = [part(2, b"first", 4), part(2, b"last", 0)].map(Request::Submit);
+    bench.send(ALICE, &[Request::Submit(submit(1, b"short"))]);
+    assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Busy(BusyReason::Damaged))]);
+    bench.send(BOB, &long);
+    assert_eq!(bench.run_and_receive(BOB), [(2, Outcome::Busy(BusyReason::Damaged))]);
+    assert_eq!(bench.lane.status(ShardId(0)).unwrap().last, last);
+}

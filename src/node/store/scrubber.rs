@@ -105,6 +105,7 @@ impl Scrubber {
         // Called in every turn, so it swaps only if there is something.
         if self.shared.has_found.load(Ordering::Relaxed) && self.shared.has_found.swap(false, Ordering::Acquire) {
             lane.set_lost_files(self.shared.has_lost_files.load(Ordering::Relaxed));
+            lane.set_lost_log(self.shared.has_lost_log.load(Ordering::Relaxed));
             for damage in self.found.try_iter() {
                 lane.repair(damage);
             }

@@ -35,6 +35,8 @@ pub(super) struct ScrubSignals {
     pub(super) segments: [AtomicU64; 2],
     /// Whether a segment or the device would no longer open, or a copy has replaced an open segment.
     pub(super) has_lost_files: AtomicBool,
+    /// Whether the content of those files is lost, and not only the access to them.
+    pub(super) has_lost_log: AtomicBool,
 }
 
 pub(super) struct StorageWatcher {
@@ -51,6 +53,8 @@ pub(super) struct StorageWatcher {
 enum StoragePart {
     Device,
     File(SegmentId),
+    /// The path or the permissions of a segment whose file still exists.
+    Access(SegmentId),
     /// An open file or directory that a copy has replaced.
     Original,
 }
@@ -93,21 +97,32 @@ impl StorageWatcher {
             *next_segment = segments.start;
         }
         for segment in (*next_segment..segments.end).take(SEGMENTS_PER_ROUND).map(SegmentId) {
-            self.reader.check_file(segment).map_err(|error| (StoragePart::File(segment), error))?;
+            self.reader.check_file(segment).map_err(|error| (self.failed_part(segment), error))?;
             *next_segment += 1;
         }
         Ok(())
     }
 
+    /// Returns the part that keeps a segment from opening.
+    fn failed_part(&self, segment: SegmentId) -> StoragePart {
+        if self.reader.has_lost(segment) { StoragePart::File(segment) } else { StoragePart::Access(segment) }
+    }
+
     fn report(&self, loss: Option<(StoragePart, DiskError)>) {
         self.shared.has_lost_files.store(loss.is_some(), Ordering::Relaxed);
+        let has_lost_log = !matches!(loss, None | Some((StoragePart::Access(_), _)));
+        self.shared.has_lost_log.store(has_lost_log, Ordering::Relaxed);
         if let Some((part, error)) = loss {
             let effect = match part {
                 StoragePart::Device => "The node will not start again with this device",
-                StoragePart::File(_) => "The node will not start again without this file",
+                StoragePart::File(_) | StoragePart::Access(_) => "The node will not start again without this file",
                 StoragePart::Original => "The next start will lack the records since that copy was made",
             };
-            let advice = "Stop no node before you have paused the writers and made a backup. Then treat this disk as lost, and replace it";
+            let advice = if has_lost_log {
+                "Stop no node before you have paused the writers and made a backup. Then treat this disk as lost, and replace it"
+            } else {
+                "Give the file and its directories their former names and permissions, and check the disk"
+            };
             log(Level::Error, format_args!("lane {}: {error}. {effect}. {advice}", self.lane));
         }
         self.shared.has_found.store(true, Ordering::Release);

@@ -20,7 +20,7 @@ pub enum BusyReason {
     Room = 5,
     /// The target of a transfer is down or stopping, or its disk hangs.
     Target = 6,
-    /// The node's copy of the requested entries is damaged.
+    /// The node's copy of the requested entries is damaged. For a submit, the leader's log is damaged or deleted.
     Damaged = 7,
 }
 
@@ -50,7 +50,9 @@ impl fmt::Display for BusyReason {
             BusyReason::LargeRecords => "the node has no memory left for incomplete large records; retry later",
             BusyReason::Earlier => "the shard must first complete an earlier request; retry later",
             BusyReason::Room => "the log has no room for this change; release old entries, then retry",
-            BusyReason::Damaged => "the node's copy of these entries is damaged; read from another node",
+            BusyReason::Damaged => {
+                "the node's log is damaged; see `plimsoll status` before you stop a node, and read from another node"
+            }
             BusyReason::Target => {
                 "the target of the transfer is down or stopping, or its disk hangs; choose another node"
             }

@@ -29,6 +29,7 @@ mod figures;
 mod fixture;
 mod host;
 mod import;
+mod lost_logs;
 mod many_streams;
 mod moments;
 mod origins;
