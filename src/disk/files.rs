@@ -176,10 +176,10 @@ impl SegmentDirectory {
         let outcome = self.create_as(&path, &unfinished, pause);
         if !matches!(outcome, Ok(Some(_))) {
             // Best effort: otherwise the next opening of the directory removes the file.
-            let _ = std::fs::remove_file(&unfinished);
+            let _ = self.unlink(&unfinished);
         }
         let operation = format!("create segment of {} bytes", self.segment_bytes);
-        let created = outcome.map_err(|error| disk_error(operation, path.display(), error))?;
+        let created = outcome.map_err(|error| creation_error(operation, path.display(), error))?;
         if let Some(file) = &created {
             await_writers::lock_shared(file, &path)?;
         }
@@ -240,7 +240,7 @@ impl SegmentDirectory {
     /// Gives the segment `old` the number `segment`, durably. Its data stays.
     pub(super) fn renumber(&self, old: SegmentId, segment: SegmentId) -> Result<(), DiskError> {
         let (from, to) = (self.path_of(old), self.path_of(segment));
-        let failed = |error| disk_error(format!("rename segment to {}", to.display()), from.display(), error);
+        let failed = |error| creation_error(format!("rename segment to {}", to.display()), from.display(), error);
         match (from.try_exists().map_err(failed)?, to.try_exists().map_err(failed)?) {
             // An earlier attempt has renamed it.
             (false, true) => {}
@@ -249,6 +249,26 @@ impl SegmentDirectory {
             _ => std::fs::rename(&from, &to).map_err(failed)?,
         }
         self.sync()
+    }
+
+    /// Creates the segment `segment` in place of the unneeded segment `old`, whose file is missing or truncated.
+    pub(super) fn replace(
+        &self,
+        old: SegmentId,
+        segment: SegmentId,
+        pause: PauseFn<'_>,
+    ) -> Result<Option<File>, DiskError> {
+        let path = self.path_of(old);
+        self.unlink(&path).map_err(|error| disk_error("remove segment", path.display(), error))?;
+        self.create(segment, pause)
+    }
+
+    /// Removes a file, if it exists, from the open directory. The directory may have been renamed.
+    fn unlink(&self, file: &Path) -> io::Result<()> {
+        match rustix::fs::unlinkat(&*self.directory, file.file_name().unwrap_or_default(), AtFlags::empty()) {
+            Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Deletes a segment durably, and frees its space.
@@ -359,6 +379,14 @@ fn block_for(offset_align: u32, memory_align: u32) -> usize {
 /// Returns the path of a segment in `directory`.
 pub fn segment_path(directory: &Path, segment: SegmentId) -> PathBuf {
     directory.join(format!("segment-{:08}.log", segment.0))
+}
+
+/// Describes a failed attempt to make a segment. A missing path counts as a shortage, so the node waits instead of
+/// exiting: its open files may be the last copy of the log.
+fn creation_error(operation: String, place: impl ToString, error: io::Error) -> DiskError {
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let error = disk_error(operation, place, error);
+    DiskError { no_space: error.no_space || is_missing, ..error }
 }
 
 /// Returns the segment with this file name, or `None` if the name is not a segment's.

@@ -128,6 +128,22 @@ impl Medium {
         self.open_segment(segment)
     }
 
+    /// Like [`Medium::renumber`], but creates a zeroed segment if the file of `old` is lost.
+    pub(super) fn reuse(
+        &self,
+        old: SegmentId,
+        segment: SegmentId,
+        pause: PauseFn<'_>,
+    ) -> Result<Option<SegmentFile>, DiskError> {
+        match self {
+            // If `segment` exists, an earlier attempt has renamed the file.
+            Medium::Files(directory) if directory.has_lost(old) && directory.has_lost(segment) => {
+                Ok(directory.replace(old, segment, pause)?.map(SegmentFile::new))
+            }
+            _ => self.renumber(old, segment).map(Some),
+        }
+    }
+
     /// Deletes a segment durably.
     pub(super) fn remove(&self, segment: SegmentId) -> Result<(), DiskError> {
         match self {

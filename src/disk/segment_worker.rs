@@ -140,7 +140,7 @@ impl Job {
     ) -> Result<Option<SegmentFile>, DiskError> {
         let SegmentOrder { segment, old } = order;
         let opened = match (self, old) {
-            (Job::Create, Some(old)) => medium.renumber(old, segment).map(Some),
+            (Job::Create, Some(old)) => medium.reuse(old, segment, pause),
             (Job::Create, None) => medium.create(segment, pause),
             (Job::Open, _) => medium.open_segment(segment).map(Some),
         };

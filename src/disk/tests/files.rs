@@ -289,3 +289,37 @@ fn truncated_or_missing_file_reads_as_damage() {
         }
     });
 }
+
+#[test]
+fn segment_waits_for_its_renamed_directory() {
+    over_files(|case| {
+        let (fresh, mut bench) = case.start();
+        bench.prepare(0);
+        let moved = fresh.path().with_extension("moved");
+        for (segment, old) in [(SegmentId(1), None), (SegmentId(2), Some(SegmentId(0)))] {
+            std::fs::rename(fresh.path(), &moved).unwrap();
+            bench.disk.create_segment(segment, old);
+            let events = bench.events(1);
+            std::fs::rename(&moved, fresh.path()).unwrap();
+            assert!(matches!(events[..], [DiskEvent::SegmentDelayed { .. }]), "{events:?}");
+            assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentCreated(created)] if created == segment));
+        }
+        assert_eq!(bench.disk.segments().unwrap(), [1, 2].map(SegmentId));
+    });
+}
+
+#[test]
+fn lost_segment_is_replaced_instead_of_reused() {
+    over_files(|case| {
+        let (fresh, mut bench) = case.start();
+        bench.prepare(0);
+        bench.prepare(1);
+        std::fs::remove_file(segment_path(fresh.path(), SegmentId(0))).unwrap();
+        std::fs::write(segment_path(fresh.path(), SegmentId(1)), "truncated").unwrap();
+        for old in [0, 1] {
+            bench.disk.create_segment(SegmentId(old + 2), Some(SegmentId(old)));
+            assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentCreated(_)]));
+        }
+        assert_eq!(bench.disk.segments().unwrap(), [2, 3].map(SegmentId));
+    });
+}

@@ -85,7 +85,8 @@ impl Shard {
         let is_refused = room == Err(NoRoom::Full) || cx.is_short_of_room(Some(self.id));
         let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
         report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
-        report.note(Symptom::NoSpace, cx.log.lacks_space());
+        // A missing directory delays a segment just as a full filesystem does.
+        report.note(Symptom::NoSpace, cx.log.lacks_space() && !cx.log.has_lost_files());
     }
 
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
