@@ -71,7 +71,7 @@ problems! {
     NoLeader Outage "no_leader" "cannot commit: there is no leader. Start a majority of the voters, and check that they reach each other"
     NoMajority Outage "no_majority" "cannot commit: the leader hears no majority of voters that can write"
     NoRoom Outage "no_room" "cannot commit: the leader's log is full, and no voter with room can take over"
-    NoSoundLog Outage "no_sound_log" "cannot commit: the leader has lost its log, and no voter with a sound log can take over. Stop no node or engine before you have made a backup"
+    NoSoundLog Outage "no_sound_log" "cannot commit: the leader has lost its log, and too few voters with a sound log remain. Stop no node or engine before you have made a backup"
     CommitStalled Outage "commit_stalled" "cannot commit: records have waited for seconds, because no majority confirms them. Check the disks and logs of the voters"
     NoEngine Outage "no_engine" "has no leading engine, so no transaction commits. Start an engine beside a voter, or see the logs of the engines"
     NoLeaderReached Unknown "no_leader_reached" "may or may not commit: no leader with a majority was reached. Check the nodes that do not answer, and the way to them"

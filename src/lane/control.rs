@@ -103,7 +103,7 @@ impl<P: Platform> Lane<P> {
         self.context.log.set_lost_files(has_lost_files);
     }
 
-    /// Notes whether the log's content would be lost if the process ended.
+    /// Notes whether a log of the node would be lost if the process ended.
     #[cfg(any(feature = "node", test))]
     pub(crate) fn set_lost_log(&mut self, has_lost_log: bool) {
         self.context.admission.has_lost_log = has_lost_log;

@@ -253,7 +253,7 @@ impl LaneBuilder {
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
-        let scrubber = Scrubber::start(reader, log_options, &self.config, &lane);
+        let scrubber = Scrubber::start(reader, log_options, &self.config, &lane, Arc::clone(&self.peers.lost_logs));
         Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer))
     }
 

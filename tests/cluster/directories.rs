@@ -350,20 +350,28 @@ fn status_names_a_segment_that_has_vanished_until_it_is_back() {
 }
 
 #[test]
-fn renamed_directory_takes_records_until_it_is_deleted() {
-    let cluster = crate::health::started("renamed-directory", ClusterOptions { nodes: 1, ..stable() });
-    // A node exits if it cannot create a segment.
-    crate::wait_for("the next segment", || {
-        cluster.lane_directories(NodeId(1))[0].join("segment-00000001.log").exists()
-    });
+fn renamed_directory_takes_records_until_a_segment_is_deleted() {
+    let options = ClusterOptions { nodes: 1, preallocate: true, ..stable() };
+    let cluster = crate::health::started("renamed-directory", options);
+    crate::wait_for("three segments", || cluster.lane_directories(NodeId(1))[0].join("segment-00000002.log").exists());
     let moved = cluster.directory().join("moved");
     fs::rename(&cluster.config(NodeId(1)).data_dir, &moved).unwrap();
     crate::health::await_findings(&cluster, &[("directory_lost", &[1]), ("log_damaged", &[1])]);
     let mut client = Client::connect(cluster.client_options()).unwrap();
     assert!(crate::health::submit(&mut client, b"kept").is_committed());
-    fs::remove_dir_all(moved).unwrap();
+    fs::remove_file(moved.join("lane-0000/segment-00000001.log")).unwrap();
     crate::health::await_findings(&cluster, &LOST_LOG);
     assert_eq!(crate::health::submit(&mut client, b"refused"), SubmitOutcome::Busy(BusyReason::Damaged));
+}
+
+#[test]
+fn lost_log_of_one_lane_stops_the_other_lane() {
+    let cluster = crate::health::started("lost-lane", ClusterOptions { nodes: 1, lanes: 2, shards: 2, ..stable() });
+    fs::remove_file(cluster.lane_directories(NodeId(1))[1].join("segment-00000000.log")).unwrap();
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    crate::wait_for("a rejection in shard 0", || {
+        crate::health::submit(&mut client, b"record") == SubmitOutcome::Busy(BusyReason::Damaged)
+    });
 }
 
 #[test]

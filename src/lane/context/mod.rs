@@ -155,7 +155,7 @@ pub(super) struct AdmissionState {
     pub(super) is_log_busy: bool,
     /// Whether the log holds several machines, and this node may lack entries of one of them.
     pub(super) misses_machine: bool,
-    /// Whether the log ends with this process, because its files were deleted or its device was erased.
+    /// Whether a log of the node ends with this process, because its files were deleted or its device was erased.
     pub(super) has_lost_log: bool,
     /// The length of the last record that the log had no room for, and the time of its rejection.
     pub(super) shortage: Option<(usize, Time)>,

@@ -70,13 +70,18 @@ impl Shard {
         true
     }
 
-    /// Returns whether this leader must reject records, because they might reach only logs that are lost. A voter
-    /// with a lost log reports an impairment, so a fit voter has a sound log.
+    /// Returns whether this leader must reject records, because a majority of lost logs might commit them.
     #[inline]
     pub(super) fn lacks_sound_log<P: Platform>(&self, cx: &Context<P>) -> bool {
-        cx.admission.has_lost_log
-            && self.raft.role() == Role::Leader
-            && !self.raft.members().voters.iter().any(|voter| self.raft.is_fit_follower(voter, cx.now))
+        cx.admission.has_lost_log && self.raft.role() == Role::Leader && self.has_unfit_majority(cx.now)
+    }
+
+    /// Returns whether this leader and the voters that are silent or impaired form a majority. A voter with a lost log
+    /// reports an impairment.
+    #[cold]
+    fn has_unfit_majority(&self, now: Time) -> bool {
+        let voters = self.raft.members().voters;
+        voters.iter().filter(|voter| !self.raft.is_fit_follower(*voter, now)).count() >= voters.majority()
     }
 
     /// Returns the answer to a submit for which the log has no room. [`Outcome::NotLeader`] if another node has room:

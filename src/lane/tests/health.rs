@@ -381,12 +381,13 @@ fn leader_with_a_lost_log_commits_beside_fit_voters_and_transfers_leadership() {
 }
 
 #[test]
-fn leader_with_a_lost_log_and_no_fit_voter_rejects_records() {
+fn leader_with_a_lost_log_and_an_unfit_majority_rejects_records() {
     let mut bench = settled_leader(16);
     let last = bench.lane.status(ShardId(0)).unwrap().last;
     for _ in 0..10 {
         turn_with_stuck_followers(&mut bench, last.index, Fitness::Impaired);
     }
+    bench.run_turns(5, &[TWO]);
     bench.lane.set_lost_log(true);
     let long = [part(2, b"first", 4), part(2, b"last", 0)].map(Request::Submit);
     bench.send(ALICE, &[Request::Submit(submit(1, b"short"))]);

@@ -24,7 +24,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
@@ -89,6 +89,8 @@ pub(crate) struct SharedPeerRecords {
     pub(crate) founding: SharedFounding,
     /// Whether this node's own directory has vanished.
     pub(crate) is_directory_lost: Arc<AtomicCell<bool>>,
+    /// Number of this node's lanes that have lost their log.
+    pub(crate) lost_logs: Arc<AtomicU64>,
 }
 
 impl SharedPeerRecords {
@@ -217,7 +219,7 @@ impl DataDir {
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
         let peers =
-            SharedPeerRecords { records: Arc::new(Mutex::new(peers)), founding, is_directory_lost: Arc::default() };
+            SharedPeerRecords { records: Arc::new(Mutex::new(peers)), founding, ..SharedPeerRecords::default() };
         Ok(DataDir {
             path,
             store,

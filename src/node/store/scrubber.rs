@@ -4,7 +4,7 @@
 //! The lane repairs the damage that it reports.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -56,6 +56,7 @@ impl Scrubber {
         options: LogOptions,
         config: &Config,
         lane: &Lane<impl Platform>,
+        lost_logs: Arc<AtomicU64>,
     ) -> Scrubber {
         let (sender, found) = channel();
         let durable = lane.durable_write();
@@ -64,6 +65,7 @@ impl Scrubber {
         let watcher = StorageWatcher {
             reader: reader.clone(),
             lane: id,
+            lost_logs,
             mark_file: closing::file(&config.data_dir, id),
             opened: ClosingMark { sequence: durable, ..lane.closing_mark() },
             shared: Arc::clone(&shared),

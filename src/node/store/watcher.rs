@@ -35,7 +35,7 @@ pub(super) struct ScrubSignals {
     pub(super) segments: [AtomicU64; 2],
     /// Whether a segment or the device would no longer open, or a copy has replaced an open segment.
     pub(super) has_lost_files: AtomicBool,
-    /// Whether the content of those files is lost, and not only the access to them.
+    /// Whether any lane of the node has lost the content of such files, and not only the access to them.
     pub(super) has_lost_log: AtomicBool,
 }
 
@@ -46,6 +46,8 @@ pub(super) struct StorageWatcher {
     /// The log's incarnation, and its last batch when it opened.
     pub(super) opened: ClosingMark,
     pub(super) shared: Arc<CachePadded<ScrubSignals>>,
+    /// Number of the node's lanes that have lost their log. A start needs all logs, and so does an engine's replay.
+    pub(super) lost_logs: Arc<AtomicU64>,
 }
 
 /// A part of the storage without which the log does not open.
@@ -57,6 +59,13 @@ enum StoragePart {
     Access(SegmentId),
     /// An open file or directory that a copy has replaced.
     Original,
+}
+
+impl StoragePart {
+    /// Returns whether the log's content is lost with this part.
+    fn holds_content(self) -> bool {
+        !matches!(self, StoragePart::Access(_))
+    }
 }
 
 impl StorageWatcher {
@@ -77,8 +86,14 @@ impl StorageWatcher {
             // A part must fail twice, because the lane tells of a segment that it overwrites only after its turn.
             let earlier = std::mem::replace(&mut suspect, failure.as_ref().map(|(part, _)| *part));
             if suspect == earlier && suspect != reported {
+                self.lost_logs.fetch_add(suspect.is_some_and(StoragePart::holds_content).into(), Ordering::Relaxed);
+                self.lost_logs.fetch_sub(reported.is_some_and(StoragePart::holds_content).into(), Ordering::Relaxed);
                 reported = suspect;
                 self.report(failure);
+            }
+            let has_lost_log = self.lost_logs.load(Ordering::Relaxed) > 0;
+            if self.shared.has_lost_log.swap(has_lost_log, Ordering::Relaxed) != has_lost_log {
+                self.shared.has_found.store(true, Ordering::Release);
             }
         }
     }
@@ -103,22 +118,21 @@ impl StorageWatcher {
         Ok(())
     }
 
-    /// Returns the part that keeps a segment from opening.
+    /// Returns the part that is to blame for a segment that does not open. A renamed directory must hide no lost file.
     fn failed_part(&self, segment: SegmentId) -> StoragePart {
-        if self.reader.has_lost(segment) { StoragePart::File(segment) } else { StoragePart::Access(segment) }
+        let mut segments = [segment].into_iter().chain(self.segments().map(SegmentId));
+        segments.find(|it| self.reader.has_lost(*it)).map_or(StoragePart::Access(segment), StoragePart::File)
     }
 
     fn report(&self, loss: Option<(StoragePart, DiskError)>) {
         self.shared.has_lost_files.store(loss.is_some(), Ordering::Relaxed);
-        let has_lost_log = !matches!(loss, None | Some((StoragePart::Access(_), _)));
-        self.shared.has_lost_log.store(has_lost_log, Ordering::Relaxed);
         if let Some((part, error)) = loss {
             let effect = match part {
                 StoragePart::Device => "The node will not start again with this device",
                 StoragePart::File(_) | StoragePart::Access(_) => "The node will not start again without this file",
                 StoragePart::Original => "The next start will lack the records since that copy was made",
             };
-            let advice = if has_lost_log {
+            let advice = if part.holds_content() {
                 "Stop no node before you have paused the writers and made a backup. Then treat this disk as lost, and replace it"
             } else {
                 "Give the file and its directories their former names and permissions, and check the disk"

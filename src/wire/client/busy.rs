@@ -51,7 +51,7 @@ impl fmt::Display for BusyReason {
             BusyReason::Earlier => "the shard must first complete an earlier request; retry later",
             BusyReason::Room => "the log has no room for this change; release old entries, then retry",
             BusyReason::Damaged => {
-                "the node's log is damaged; see `plimsoll status` before you stop a node, and read from another node"
+                "the node's log is damaged; see `plimsoll status` before you stop any node. Readers can use another node"
             }
             BusyReason::Target => {
                 "the target of the transfer is down or stopping, or its disk hangs; choose another node"

@@ -98,7 +98,7 @@ pub(crate) enum Symptom {
     PossibleLoss = 45,
     /// The cluster has bundles or a takeover, or the node has a checkpoint.
     ExpectsCheckpoints = 46,
-    /// The node leads and rejects records, because it has lost its log and hears no fit voter.
+    /// The node leads and rejects records, because it has lost its log and hears too few fit voters.
     NoSoundLog = 47,
 }
 
