@@ -111,6 +111,8 @@ fn disk_failure_stops_the_node() {
     let lane_directory = alone.config.log_directory(FAILING);
     let away = alone.directory.path().join("away");
     std::fs::rename(&lane_directory, &away).unwrap();
+    // A node would wait for a directory that is only missing.
+    std::fs::write(&lane_directory, "").unwrap();
     let record = [7; ENTRY_PAYLOAD_BYTES_MAX / 2];
     let until = Instant::now() + PATIENCE;
     loop {
@@ -123,6 +125,7 @@ fn disk_failure_stops_the_node() {
         }
         failing.poll(|_| ());
     }
+    std::fs::remove_file(&lane_directory).unwrap();
     std::fs::rename(&away, &lane_directory).unwrap();
     match alone.wait_for_failure(&mut healthy) {
         NodeError::Disk { lane: FAILING, error } => assert!(error.location.contains("lane-0001"), "{error}"),
