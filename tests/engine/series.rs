@@ -200,7 +200,10 @@ fn overtaken_backup_names_its_gap_and_goes_on() {
     let follower = follow(&lost, &series, "");
     let before = append_followed(&lost, &series, "before");
     drop(follower);
-    append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(400));
+    // A log cannot drop uncommitted records, so a single burst could fill this small log.
+    for _ in 0..10 {
+        append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(40));
+    }
     let within = SystemTime::now();
     let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
     assert_eq!(await_moments(&series, |list| list.ranges.len() == 2).gaps.len(), 1);
