@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, FallocateFlags, StatxFlags};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, StatxFlags};
 use rustix::process::{Resource, getrlimit};
 
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
@@ -146,6 +146,16 @@ impl SegmentDirectory {
         Err(disk_failure("check the log", path.display(), "a copy has replaced the original that the node writes to"))
     }
 
+    /// Fails with a shortage while the path names another directory, such as a copy or a restored log. The caller then
+    /// waits, and leaves that directory unchanged.
+    fn check_path(&self) -> Result<(), DiskError> {
+        if !is_replaced(&self.directory, &self.path) {
+            return Ok(());
+        }
+        let cause = "another directory has taken the place of the one that this node opened";
+        Err(DiskError { no_space: true, ..disk_failure("add a segment", self.path.display(), cause) })
+    }
+
     /// Returns whether a segment's file has left the directory, or is truncated. Looks in the open directory, so a
     /// renamed directory still has its segments.
     pub(super) fn has_lost(&self, segment: SegmentId) -> bool {
@@ -171,6 +181,7 @@ impl SegmentDirectory {
 
     /// Creates a segment that reads as zeros, durably, and opens it. Returns `None` if `pause` returns [`Pace::Stop`].
     pub(super) fn create(&self, segment: SegmentId, pause: PauseFn<'_>) -> Result<Option<File>, DiskError> {
+        self.check_path()?;
         let path = self.path_of(segment);
         let unfinished = path.with_extension(format!("log{UNFINISHED}"));
         let outcome = self.create_as(&path, &unfinished, pause);
@@ -239,6 +250,7 @@ impl SegmentDirectory {
 
     /// Gives the segment `old` the number `segment`, durably. Its data stays.
     pub(super) fn renumber(&self, old: SegmentId, segment: SegmentId) -> Result<(), DiskError> {
+        self.check_path()?;
         let (from, to) = (self.path_of(old), self.path_of(segment));
         let failed = |error| creation_error(format!("rename segment to {}", to.display()), from.display(), error);
         match (from.try_exists().map_err(failed)?, to.try_exists().map_err(failed)?) {
@@ -271,11 +283,13 @@ impl SegmentDirectory {
         }
     }
 
-    /// Deletes a segment durably, and frees its space.
+    /// Deletes a segment from the open directory durably, and frees its space. The file may be gone already.
     pub(super) fn remove(&self, segment: SegmentId) -> Result<(), DiskError> {
         let path = self.path_of(segment);
-        let file = fork::own(|| self.options(0).open(&path));
-        std::fs::remove_file(&path).map_err(|error| disk_error("remove segment", path.display(), error))?;
+        let name = segment_path(Path::new(""), segment);
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = fork::own(|| rustix::fs::openat(&*self.directory, &name, flags, Mode::empty()).map(File::from));
+        self.unlink(&path).map_err(|error| disk_error("remove segment", path.display(), error))?;
         self.sync()?;
         // Best effort: io_uring keeps the file open, and its space in use, until another segment takes its slot.
         let _ = file.and_then(|file| file.set_len(0));

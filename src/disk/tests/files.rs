@@ -309,6 +309,52 @@ fn segment_waits_for_its_renamed_directory() {
 }
 
 #[test]
+fn other_directory_at_the_same_path_stays_unchanged() {
+    over_files(|case| {
+        // A new segment, a reused segment, and the replacement of a lost segment.
+        for (old, is_lost) in [(None, false), (Some(SegmentId(1)), false), (Some(SegmentId(1)), true)] {
+            let (fresh, mut bench) = case.start();
+            bench.prepare(0);
+            bench.prepare(1);
+            if is_lost {
+                std::fs::remove_file(segment_path(fresh.path(), SegmentId(1))).unwrap();
+            }
+            let moved = fresh.path().with_extension("moved");
+            std::fs::rename(fresh.path(), &moved).unwrap();
+            std::fs::create_dir(fresh.path()).unwrap();
+            let foreign = [0, 1].map(|segment| segment_path(fresh.path(), SegmentId(segment)));
+            foreign.iter().for_each(|file| std::fs::write(file, "foreign").unwrap());
+
+            bench.disk.discard_segment(SegmentId(0));
+            bench.disk.create_segment(SegmentId(2), old);
+            let events = bench.events(1);
+            assert!(matches!(events[..], [DiskEvent::SegmentDelayed { .. }]), "{events:?}");
+            assert_eq!(foreign.map(|file| std::fs::read_to_string(file).unwrap()), ["foreign"; 2]);
+            assert_eq!(std::fs::read_dir(fresh.path()).unwrap().count(), 2);
+
+            std::fs::remove_dir_all(fresh.path()).unwrap();
+            std::fs::rename(&moved, fresh.path()).unwrap();
+            assert!(matches!(bench.events(1)[..], [DiskEvent::SegmentCreated(SegmentId(2))]));
+            assert!(!bench.disk.segments().unwrap().contains(&SegmentId(0)));
+        }
+    });
+}
+
+#[test]
+fn discarding_a_lost_segment_is_no_failure() {
+    over_files(|case| {
+        let (fresh, mut bench) = case.start();
+        bench.prepare(0);
+        bench.prepare(1);
+        std::fs::remove_file(segment_path(fresh.path(), SegmentId(0))).unwrap();
+        bench.disk.discard_segment(SegmentId(0));
+        bench.disk.create_segment(SegmentId(2), None);
+        let events = bench.events(1);
+        assert!(matches!(events[..], [DiskEvent::SegmentCreated(SegmentId(2))]), "{events:?}");
+    });
+}
+
+#[test]
 fn lost_segment_is_replaced_instead_of_reused() {
     over_files(|case| {
         let (fresh, mut bench) = case.start();
