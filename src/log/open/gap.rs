@@ -36,7 +36,8 @@ impl fmt::Display for Gap {
         write!(
             f,
             "segment {} of the log is missing ({location}), although segment {} {state}. Put it back, because it may \
-             hold acknowledged records. Without it this node does not start; the other members continue",
+             hold acknowledged records. Without it this node does not start; the other members continue. If you have \
+             put back an older segment, which the node had already replaced, move that file away again",
             segment.0, next.0
         )
     }
