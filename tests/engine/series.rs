@@ -191,28 +191,54 @@ fn copy_with_any_missing_or_partial_file_restores_its_listed_moments_unchanged()
     assert!(refusals > 100, "{refusals}");
 }
 
-#[test]
-fn overtaken_backup_names_its_gap_and_goes_on() {
-    let mut lost = plain("series-gap");
+/// Lets shard 0 drop entries while no backup runs. Returns the last moment of the series.
+fn overtake(lost: &mut Cluster, series: &Path) -> SystemTime {
     lost.reconfigure(NODE, |config| config.log.reclaim = Reclaim::Oldest).unwrap();
-    start(&mut lost);
-    let series = lost.directory().join("series");
-    let follower = follow(&lost, &series, "");
-    let before = append_followed(&lost, &series, "before");
+    start(lost);
+    let follower = follow(lost, series, "");
+    append_followed(lost, series, "before");
     drop(follower);
     // A log cannot drop uncommitted records, so a single burst could fill this small log.
     for _ in 0..10 {
-        append(&lost, &format!("{}\n", "x".repeat(100_000)).repeat(40));
+        append(lost, &format!("{}\n", "x".repeat(100_000)).repeat(40));
     }
+    let last = *backup::moments(series, false).unwrap().ranges.remove(0).times.unwrap().end();
+    wait_for("an interruption that the backup notices", || last.elapsed().is_ok_and(|it| it.as_secs() >= 3));
+    last
+}
+
+#[test]
+fn gap_begins_at_the_last_whole_step_although_another_shard_goes_on() {
+    let mut lost = plain("series-gap-of-one-shard");
+    let series = lost.directory().join("series");
+    let before = overtake(&mut lost, &series);
+    let input = lost.directory().join("lines");
+    fs::write(&input, "other\n").unwrap();
+    on(&lost, 0, &format!("append --shard 1 --timeout 60 --input {}", input.display()));
+    let _follower = follow(&lost, &series, "");
+    await_moments(&series, |list| list.ranges.len() == 2);
+    let logged = messages(&series);
+    assert!(logged.contains(&format!("the backup has a gap after {}", Moment::Time(before))), "{logged}");
+}
+
+#[test]
+fn overtaken_backup_names_its_gap_and_goes_on() {
+    let mut lost = plain("series-gap");
+    let series = lost.directory().join("series");
+    let before = overtake(&mut lost, &series);
     let within = SystemTime::now();
     let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
-    assert_eq!(await_moments(&series, |list| list.ranges.len() == 2).gaps.len(), 1);
+    let list = await_moments(&series, |list| list.ranges.len() == 2);
+    assert_eq!(list.gaps.len(), 1);
+    assert_eq!(list.ranges[0].times.as_ref().map(|times| *times.end()), Some(before), "{list:?}");
     let open = |time| BackupImage::open(&series, Some(Moment::Time(time))).map_err(|error| error.to_string());
-    assert!(open(before).is_ok() && open(within).unwrap_err().contains("has missed entries"));
+    open(before).unwrap();
+    let refusal = open(within).unwrap_err();
+    assert!(refusal.contains("has missed entries"), "{refusal}");
     assert!(plimsoll(2, &format!("read --backup {}", series.display())).starts_with("before\n"));
 
     let logged = messages(&series);
-    assert!(logged.contains("the backup has a gap after"), "{logged}");
+    assert!(logged.contains(&format!("the backup has a gap after {}", Moment::Time(before))), "{logged}");
     let page = metrics(&series);
     assert!(
         page.contains("\nplimsoll_backup_gaps_total 1\n") && page.contains("\nplimsoll_backup_lag_seconds "),

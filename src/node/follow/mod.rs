@@ -180,11 +180,13 @@ impl BackupFollower {
         }
         self.fulls.review_tables(&mut next);
         let idle = Duration::from_millis(next.followed_ms - self.last.followed_ms);
+        let has_news = ends.are_after(&next.last);
+        let is_quiet = ends.doubt.is_none() && !has_news;
         let is_due = self.is_broken
             || next.table_event != self.last.table_event
             || self.fulls.wants_step(&self.last)
-            || ends.doubt.is_none() && (idle >= idle_max || self.last.time_before_jump(&next).is_some());
-        if is_due || ends.are_after(&next.last) {
+            || is_quiet && (idle >= idle_max || self.last.time_before_jump(&next).is_some());
+        if is_due || has_news {
             let mut step = early.map_or_else(|| OpenStep::after(&self.target.series, &next.last), Ok)?;
             let failure = self.copier.copy(&ends, &mut step, &mut next, is_due)?;
             if is_due || step.writer.pieces_bytes > 0 {
@@ -257,7 +259,8 @@ impl BackupFollower {
 
     /// Gives up the entries after the last step. Returns true, because the next step need not wait.
     fn break_off(&mut self, why: &str) -> bool {
-        let since = Moment::Time(self.last.time());
+        // The last steps may have lacked the dropped entries already.
+        let since = Moment::Time(self.last.time().min(self.figures().current_at));
         log(Level::Error, format_args!("the backup has a gap after {since}, and goes on with a full backup: {why}"));
         self.is_broken = true;
         self.last.gaps += 1;
