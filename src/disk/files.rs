@@ -152,7 +152,7 @@ impl SegmentDirectory {
         if !is_replaced(&self.directory, &self.path) {
             return Ok(());
         }
-        let cause = "another directory has taken the place of the one that this node opened";
+        let cause = "another directory has taken the place of the directory that this node opened";
         Err(DiskError { no_space: true, ..disk_failure("add a segment", self.path.display(), cause) })
     }
 

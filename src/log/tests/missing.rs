@@ -34,6 +34,7 @@ fn a_log_without_one_of_its_segments_does_not_open_and_names_it() {
         let named = format!("segment {missing} of the log is missing");
         assert!(matches!(&error, OpenError::Missing(found) if found == gap), "{error}");
         assert!(error.to_string().contains(&named), "{error}");
+        assert!(error.to_string().ends_with("had already replaced, move that file away again"), "{error}");
     }
 }
 
