@@ -10,6 +10,9 @@
 //!
 //! *Durable first.* A candidate requests votes once its own vote is durable, and a voter reports its vote once that is
 //! durable. No message names a term above the durable one, except the term that a pre-vote proposes.
+//!
+//! *Waits.* On a busy machine, the wait for a leader or for votes grows. The wait after a pre-vote does not: another
+//! pre-vote disturbs nobody, and this node may be the only one that a majority can elect.
 
 use core::time::Duration;
 
@@ -54,12 +57,17 @@ impl Raft {
         let result = votes.result(&self.members);
         self.leader = None;
         self.state = RoleState::PreCandidate(Campaign { votes, requested_by: None, retry_at: now });
-        self.reset_election_timer(now);
+        self.schedule_prevote(now, self.timeouts.election);
         if result == VoteResult::Won {
             self.start_election(now, None, effects);
         } else {
             self.request_votes(now, effects);
         }
+    }
+
+    fn give_up_prevote(&mut self, now: Time) {
+        self.state = RoleState::Follower(Follower::new(self.commit));
+        self.schedule_prevote(now, self.timeouts.election);
     }
 
     /// Asks the voters that have not answered, now and again after a heartbeat interval.
@@ -131,7 +139,7 @@ impl Raft {
         // continues, or with equal logs the one with the higher id; the other waits.
         let is_precandidate = matches!(self.state, RoleState::PreCandidate(_));
         if granted && is_precandidate && (last, from) > (self.log.last(), self.id) {
-            self.become_follower(now, self.vote.term, None, effects);
+            self.give_up_prevote(now);
         }
         self.answer_lost_follower(now, from, last, effects);
     }
@@ -172,7 +180,7 @@ impl Raft {
         campaign.votes.record(from, granted);
         match campaign.votes.result(&self.members) {
             VoteResult::Won => self.start_election(now, None, effects),
-            VoteResult::Lost if self.suspect(now).is_none() => self.become_follower(now, self.vote.term, None, effects),
+            VoteResult::Lost if self.suspect(now).is_none() => self.give_up_prevote(now),
             VoteResult::Lost | VoteResult::Pending => {}
         }
     }
@@ -280,7 +288,11 @@ impl Raft {
             self.election_at = now.plus(silence);
             return;
         }
-        let timeout: Duration = self.peer_timeout.get();
+        self.schedule_prevote(now, self.peer_timeout.get());
+    }
+
+    /// Sets the next pre-vote to `timeout` from now, plus a random delay of up to one configured timeout.
+    fn schedule_prevote(&mut self, now: Time, timeout: Duration) {
         self.election_at = now.plus(self.random.duration(timeout, timeout + self.timeouts.election));
     }
 }

@@ -52,6 +52,14 @@ fn injected_refusal_ends_with_its_load() {
     assert!(clean(plan.seed, &Bounds::default()).counts.checkpoints > 0);
 }
 
+/// The only node that a majority can elect has a grown timeout, and yields to a node that reaches no majority.
+#[test]
+fn majority_elects_a_node_that_has_yielded_in_vain() {
+    let plan = Plan::draw(196_050_726_867_880, &Bounds::default());
+    assert_eq!(plan.voters, 4);
+    assert!(clean(plan.seed, &Bounds::default()).counts.elections > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());

@@ -6,6 +6,7 @@ mod cluster;
 mod malformed;
 mod random;
 mod transcripts;
+mod waits;
 
 use crate::types::{EntryId, Index, Term};
 
