@@ -60,6 +60,14 @@ fn majority_elects_a_node_that_has_yielded_in_vain() {
     assert!(clean(plan.seed, &Bounds::default()).counts.elections > 0);
 }
 
+/// All nodes are in doubt, and wait for one that has no charter and needs the base of a peer.
+#[test]
+fn node_without_a_charter_takes_a_base_while_no_node_leads() {
+    let plan = Plan::draw(29_835_749_997_574, &Bounds::default());
+    assert!(plan.engine && !plan.needs_checkpoints() && plan.loses_sectors);
+    assert!(clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());

@@ -18,7 +18,7 @@
 //!                           which the log begins
 //! ```
 //! Fields that a kind does not use are zero. The rows' `body_bytes` add up to the frame's body.
-//! The table may begin with notes on charters, which `charter.rs` documents.
+//! The table may begin with notes on charters, which `charter.rs` documents. It may also consist of notes alone.
 
 use bytemuck::{Pod, Zeroable};
 

@@ -12,7 +12,9 @@ use crate::lane::{Observer, Platform};
 use crate::log::{LogSketch, RepairNote, ShardDamage};
 use crate::types::random::mix;
 use crate::types::{Index, NodeId, NodeSet, ShardId};
+use crate::wire::charter::CharterNote;
 use crate::wire::features::Feature;
+use crate::wire::frame::{FrameBuilder, FrameKind};
 use crate::wire::repair::RepairMessage;
 
 /// Maximum number of questions, and of answers, in one turn.
@@ -164,6 +166,10 @@ impl Surveys {
         sketch.keep_from(from);
         let has_checksum = cx.peers_with(Feature::CheckedSketches).contains(peer);
         let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode(), has_checksum });
+        // The note goes second, or its repeats could use up the room for which the sketch waits.
+        if is_sent && sketch.before().is_some() && cx.peers_with(Feature::Charters).contains(peer) {
+            send_note(link, peer, shards[position].charter.note(shard, [cx.options.node, peer]));
+        }
         self.questions.extend((!is_sent).then_some(question));
         is_sent
     }
@@ -258,6 +264,14 @@ impl Surveys {
             self.open.remove(&shard.position);
         }
     }
+}
+
+/// Sends a frame with only this note. If the link is full, the next answer repeats the note.
+fn send_note(link: &mut impl PeerTransport, to: NodeId, note: CharterNote) {
+    let mut head = FrameBuilder::new(FrameKind::Peer);
+    head.push(&note.encode(), 0);
+    let _ = link.send(to, &[head.finish()]);
+    link.flush();
 }
 
 /// Returns whether the link has taken the message.

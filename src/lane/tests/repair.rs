@@ -192,9 +192,10 @@ fn term_does_not_return_after_all_disks_have_lost_it() {
     }
 }
 
+/// Returns three nodes of which the last has just started with a hole. The others have dropped the lost entry, and
+/// their logs begin after the returned entry.
 #[cfg(feature = "node")]
-#[test]
-fn shard_stays_suspended_until_the_base_of_a_peer_is_durable() {
+fn trio_with_a_hole_before_the_bases() -> (Trio, EntryId) {
     let mut trio = Trio::new(1, crate::types::NodeSet::default());
     for payload in [&b"needle"[..], b"later", b"last"] {
         trio.submit(0, payload);
@@ -208,6 +209,25 @@ fn shard_stays_suspended_until_the_base_of_a_peer_is_durable() {
     let mut image = trio.lanes[2].context.log.disk().image.clone();
     image.erase_sector_with(b"needle");
     trio.restart(2, MemDisk::with(image, 512, SEGMENT_BYTES));
+    (trio, before)
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn base_of_a_follower_comes_with_its_charter() {
+    let (shard, (mut trio, before)) = (ShardId(0), trio_with_a_hole_before_the_bases());
+    let charters = |trio: &Trio| [1, 2].map(|node| trio.lanes[node].log().charter(shard));
+    assert_eq!(charters(&trio).map(|charter| charter.is_declared()), [true, false]);
+    trio.cuts = vec![(0, 2)];
+    trio.run_until(10 * TIMEOUT, |trio| trio.lanes[2].before(shard) == Some(before));
+    let [sent, received] = charters(&trio);
+    assert_eq!(received, sent);
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn shard_stays_suspended_until_the_base_of_a_peer_is_durable() {
+    let (shard, (mut trio, before)) = (ShardId(0), trio_with_a_hole_before_the_bases());
     trio.lanes[2].context.log.disk_mut().eager = false;
     trio.run_until(10 * TIMEOUT, |trio| trio.lanes[2].before(shard) == Some(before));
     trio.run_for(2 * TIMEOUT);

@@ -6,6 +6,9 @@
 //! - A version is as safe as the next entry. Once that commits, every later leader has the version.
 //!
 //! The notes also state the sender's file. A file alone can only make its own node keep more.
+//!
+//! A note also follows each sketch with a base. The receiver needs a charter or another node's file to tell whether it
+//! may begin with that base, and the shard may have no leader until it has done so.
 
 mod requests;
 pub(in crate::lane) mod table;
@@ -62,10 +65,16 @@ impl CharterCopy {
         if !peers.features.with(Feature::Charters).contains(to) {
             return;
         }
+        let note = self.note(shard, [own, to]);
+        outbox.push_note(to, note);
+        self.settled = with(self.settled, to, !note.wants_answer);
+    }
+
+    /// Returns this node's note for a peer.
+    pub(in crate::lane) fn note(&self, shard: ShardId, [own, to]: [NodeId; 2]) -> CharterNote {
         let wants_answer = !self.informed.contains(to);
         let [file_keeps, file_reserves] = [self.keeping, self.reserving].map(|nodes| nodes.contains(own));
-        outbox.push_note(to, CharterNote { shard, charter: self.held, wants_answer, file_keeps, file_reserves });
-        self.settled = with(self.settled, to, !wants_answer);
+        CharterNote { shard, charter: self.held, wants_answer, file_keeps, file_reserves }
     }
 }
 
