@@ -29,6 +29,9 @@ impl Observer for SimObserver {
     fn role_changed(&mut self, shard: ShardId, change: RoleChange) {
         let mut env = self.env.borrow_mut();
         env.record_event(self.node, TraceEvent::RoleChanged { shard, change });
+        if change.role == Role::Candidate {
+            env.aim_at_candidate(shard, self.node);
+        }
         if change.role != Role::Leader || env.calm {
             return;
         }

@@ -3,6 +3,7 @@
 //!
 //! - A voter loses the vote that it has just granted, and its candidate is cut off.
 //! - A leader is cut off as it appends members, so that the nodes disagree about them.
+//! - A candidate that some node's members omit reaches only one voter, so that no other node learns its term.
 //! - One node is cut off for a while. Then all nodes but one lose an entry that it has missed, often an entry with
 //!   members, and the node with the last copy is cut off instead.
 
@@ -15,7 +16,7 @@ use super::sectors::LostPart;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::log::record::RecordKind;
-use crate::types::{Index, ShardId, Term};
+use crate::types::{Index, NodeSet, ShardId, Term};
 
 /// The share of granted votes that are lost, in parts per million. A vote is always lost if some node's members omit
 /// its candidate, and in most runs the journal is then lost, too.
@@ -31,6 +32,10 @@ pub(super) enum Strike {
         shard: ShardId,
         term: Term,
         voter: usize,
+        candidate: usize,
+    },
+    Candidate {
+        shard: ShardId,
         candidate: usize,
     },
     /// Repairs all links.
@@ -66,6 +71,13 @@ impl Environment {
         }
     }
 
+    /// Notes that a node has become a candidate. It asks for votes once its own vote is durable.
+    pub(super) fn aim_at_candidate(&mut self, shard: ShardId, candidate: usize) {
+        if self.plan.aims_at_damage() && !self.calm {
+            self.schedule(self.now_ns, SimEvent::Strike(Strike::Candidate { shard, candidate }));
+        }
+    }
+
     /// Notes that a node has put other members in force. A leader has not sent them yet.
     pub(super) fn aim_at_members(&mut self, shard: ShardId, node: usize) {
         let leads = self.nodes[node].up && self.oracle.leader(shard) == Some(node);
@@ -89,15 +101,41 @@ impl Simulator {
         }
         match strike {
             Strike::Vote { shard, term, voter, candidate } => self.strike_vote(shard, term, voter, candidate),
+            Strike::Candidate { shard, candidate } => self.strike_candidate(shard, candidate),
             Strike::Heal => self.inject_fault(Fault::Heal, 0),
             Strike::Lag => self.let_node_lag(),
             Strike::Entry { shard, after, lagging } => self.strike_entry(shard, after, lagging),
         }
     }
 
+    /// Returns the voters according to a node, if it runs and knows some.
+    fn electors_of(&self, node: usize, shard: ShardId) -> Option<NodeSet> {
+        Some(self.lanes[node].as_ref()?.members(shard)?.electors()).filter(|electors| !electors.is_empty())
+    }
+
+    /// Returns whether some node's members omit this candidate.
+    fn is_omitted(&self, shard: ShardId, candidate: usize) -> bool {
+        (0..self.plan.nodes).filter_map(|node| self.electors_of(node, shard)).any(|it| !it.contains(node_id(candidate)))
+    }
+
+    fn strike_candidate(&mut self, shard: ShardId, candidate: usize) {
+        let others = (0..self.plan.nodes).filter(|node| *node != candidate);
+        let names_both = |node: &usize| {
+            self.electors_of(*node, shard)
+                .is_some_and(|it| it.contains(node_id(*node)) && it.contains(node_id(candidate)))
+        };
+        let env = &mut *self.env.borrow_mut();
+        let voters = Vec::from_iter(others.clone().filter(names_both).filter(|node| !env.net.is_cut(candidate, *node)));
+        if voters.is_empty() || !self.is_omitted(shard, candidate) {
+            return;
+        }
+        let voter = *env.random.pick(&voters);
+        env.record_event(candidate, TraceEvent::FaultInjected { fault: Fault::OneWay });
+        others.filter(|node| *node != voter).for_each(|node| env.net.cut(candidate, node, true));
+    }
+
     fn strike_vote(&mut self, shard: ShardId, term: Term, voter: usize, candidate: usize) {
-        let mut voters = self.lanes.iter().flatten().filter_map(|lane| Some(lane.members(shard)?.electors()));
-        let is_omitted = voters.any(|voters| !voters.is_empty() && !voters.contains(node_id(candidate)));
+        let is_omitted = self.is_omitted(shard, candidate);
         let is_aimed = is_omitted || self.env.borrow_mut().random.chance(VOTES_PPM);
         let place = self.env.borrow().nodes[voter].disk.sectors.first_vote(shard, term).filter(|_| is_aimed);
         if place.is_some_and(|place| self.restart_without(voter, place, LostPart::End)) {
