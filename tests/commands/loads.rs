@@ -45,8 +45,9 @@ fn engine_fills_its_logs_four_times_while_a_node_is_away() {
     assert!(result["laps"].as_f64() >= Some(4.0), "{result}");
     assert_eq!(result["kills"], 1, "{result}");
     assert!(result["installs"].as_u64() >= Some(1), "{result}");
-    // Three nodes, each of which saved at least one checkpoint in each lap that it was there for.
-    assert!(result["checkpoints"].as_u64() >= Some(10), "{result}");
+    // One engine saves, and the other nodes fetch its checkpoint. A checkpoint frees less than a whole log, so each lap
+    // needs one. How many more there are depends on the machine's speed.
+    assert!(result["checkpoints"].as_u64() >= Some(4), "{result}");
     assert_figures(&result["commit_us"]);
 }
 
