@@ -1,8 +1,11 @@
 //! `plimsoll demo` with the cluster that it starts itself.
 
-use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::path::Path;
 use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -12,11 +15,14 @@ use crate::{json, output_texts, plimsoll, run, run_expecting, run_failing, turn}
 
 /// Runs the demo, which must find nothing wrong and leave no file behind. Returns its report.
 fn demo(arguments: &[&str]) -> serde_json::Value {
+    demo_within(temp_dir().path(), arguments)
+}
+
+fn demo_within(within: &Path, arguments: &[&str]) -> serde_json::Value {
     let _turn = turn();
-    let within = temp_dir();
-    let directory = within.path().display().to_string();
+    let directory = within.display().to_string();
     let result = json(&run_expecting(0, &[&["demo", "--json", "--dir", &directory], arguments].concat()));
-    assert_eq!(fs::read_dir(&within).unwrap().count(), 0, "files were left behind");
+    assert_eq!(fs::read_dir(within).unwrap().count(), 0, "files were left behind");
     for what in ["lost", "duplicated", "reordered", "unknown"] {
         assert_eq!(result[what], 0, "{what}: {result}");
     }
@@ -39,15 +45,34 @@ fn file_is_replicated_without_errors_across_two_killed_leaders() {
     assert_figures(&result["commit_us"]);
 }
 
+/// Opens the log lines of a running demo's three nodes, so that they stay readable when the demo has deleted them.
+fn open_node_logs(within: &Path) -> Option<Vec<File>> {
+    let cluster = fs::read_dir(within).ok()?.next()?.ok()?.path();
+    (1..=3).map(|node| File::open(cluster.join(format!("node-{node}.log"))).ok()).collect()
+}
+
 #[test]
 fn engine_fills_its_logs_four_times_while_a_node_is_away() {
-    let result = demo(&["--laps", "4", "--kills", "1"]);
+    let within = temp_dir();
+    let (result, logs) = thread::scope(|scope| {
+        let demo = scope.spawn(|| demo_within(within.path(), &["--laps", "4", "--kills", "1"]));
+        let mut logs = None;
+        while logs.is_none() && !demo.is_finished() {
+            thread::sleep(Duration::from_millis(10));
+            logs = open_node_logs(within.path());
+        }
+        (demo.join().unwrap(), logs.expect("the demo has written no logs"))
+    });
     assert!(result["laps"].as_f64() >= Some(4.0), "{result}");
     assert_eq!(result["kills"], 1, "{result}");
     assert!(result["installs"].as_u64() >= Some(1), "{result}");
-    // One engine saves, and the other nodes fetch its checkpoint. A checkpoint frees less than a whole log, so each lap
-    // needs one. How many more there are depends on the machine's speed.
-    assert!(result["checkpoints"].as_u64() >= Some(4), "{result}");
+    // A checkpoint frees less than a whole log, so some engine must save one in each lap.
+    let saved = result["checkpoints"].as_u64().unwrap();
+    assert!(saved >= 4, "{result}");
+    // Three nodes, each of which saved or fetched at least one checkpoint in each lap that it was there for.
+    let lines: String = logs.iter().map(|log| io::read_to_string(log).unwrap()).collect();
+    let fetched = lines.matches("fetched a checkpoint of").count() as u64;
+    assert!(fetched > 0 && saved + fetched >= 10, "{fetched} fetched: {result}");
     assert_figures(&result["commit_us"]);
 }
 
