@@ -4,13 +4,14 @@
 #[path = "../engine/takeover/fixture.rs"]
 mod fixture;
 
+use plimsoll::client::Client;
 use plimsoll::local::{ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
-use plimsoll::types::NodeId;
+use plimsoll::types::{Index, NodeId, ShardId};
 
 use self::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
 use crate::health::await_page;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, wait_for};
 use crate::{cluster, small};
 
 const CAPACITY_MIB: u64 = 32;
@@ -36,6 +37,9 @@ fn engines_replace_each_other_while_the_logs_wrap_around() {
     await_page(&cluster, node, "/metrics", 200, "plimsoll_health_engine{state=\"absent\"} 1\n");
     await_page(&cluster, node, "/overview.json", 200, r#""engine":"leading""#);
     commit(&members, 1, RECORDS_PER_LAP, RECORD_BYTES);
+    // The records commit without this node, which may not have fetched a checkpoint yet.
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("the node drops records", || client.base(node, ShardId(1)).is_ok_and(|base| base.next > Index(1)));
     members.insert(stopped, Member::attach(&cluster, node.0, |_| {}));
     assert_equal_tables(&members, 10 + RECORDS_PER_LAP as u64);
     assert!(members[stopped].observed().loads > 0);
