@@ -179,6 +179,32 @@ fn uncommitted_and_damaged_entries_are_not_rewritten() {
     }
 }
 
+/// A long copy leaves the end of a segment unused. Whether the other copies still fit depends on that end's length.
+#[test]
+fn rewrite_of_long_entries_ends_or_leaves_room_for_a_snapshot() {
+    let (mut freed, mut blocked) = (0, 0);
+    for (len_bytes, short_entries) in [12_000, 15_000, 20_000].into_iter().flat_map(|it| (0..48).map(move |n| (it, n)))
+    {
+        let mut log = start_with(Image::default(), 4);
+        while await_room(&mut log) && log.room_for(len_bytes).is_ok() {
+            append_quiet(&mut log, len_bytes);
+        }
+        for _ in 0..short_entries {
+            append_durably(&mut log, BUSY.0, 1, &[7; 800]);
+        }
+        log.set_committed(BUSY, log.last(BUSY).index);
+        log.set_released(BUSY, log.last(BUSY).index);
+        for _ in 0..20 {
+            log.review_space(true);
+            await_room(&mut log);
+        }
+        assert_eq!(log.room_for_snapshot(1000), Ok(()), "{len_bytes} bytes, then {short_entries} short entries");
+        freed += usize::from(log.head.needed > 0);
+        blocked += usize::from(!log.can_rewrite());
+    }
+    assert!(freed > 0 && blocked > 0, "{freed} logs have freed a segment, and {blocked} could not");
+}
+
 #[test]
 fn patches_leave_a_full_log_the_room_to_free_itself() {
     let mut log = start(Image::default());

@@ -15,10 +15,12 @@ use alloc::vec::Vec;
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::REWRITTEN_LOG;
+use crate::log::format::index::index_offset;
 use crate::log::record::{self, RecordHeader};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::rewritten::push_copy;
+use crate::log::write::append::Placement;
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
 use crate::log::{Health, Log, LogEvent, NoRoom};
@@ -49,6 +51,8 @@ pub(in crate::log) struct Rewrites {
     pub(in crate::log) kept_bytes: u64,
     /// Number of reviews since a rewrite became due. `None` if none is due.
     due_reviews: Option<u32>,
+    /// The head's segment, if its rest is too short for the next copy.
+    too_short_in: Option<u32>,
     job: Option<SegmentRewrite>,
     /// Copies that are not durable yet, each with the position of its shard.
     written: Vec<(usize, DiskExtent)>,
@@ -198,8 +202,9 @@ impl<D: Disk> Log<D> {
     /// Decides whether to rewrite the oldest needed segment now.
     fn plan_rewrite(&mut self, segment: u32) -> Option<SegmentRewrite> {
         let is_due = self.needed.is_pressing(&self.head.lengths());
-        let room_bytes = self.head.rewrite_room_bytes();
-        let required = is_due.then(|| self.required_bytes(segment)).flatten().filter(|bytes| *bytes <= room_bytes);
+        let room_bytes = self.usable_room_bytes();
+        let required = is_due.then(|| self.copied_bytes(segment)).flatten().map(|bytes| self.copies_room_bytes(bytes));
+        let required = required.filter(|bytes| *bytes <= room_bytes);
         let has_garbage = self.needed.has_garbage(&self.head.lengths());
         let margin_bytes = self.margin_bytes();
         let rewrites = &mut self.rewrites;
@@ -226,8 +231,16 @@ impl<D: Disk> Log<D> {
         self.copies_room_bytes(needed_bytes) - needed_bytes + (ENTRY_BYTES_MAX as u64).min(segment_bytes / 8)
     }
 
-    /// Returns the room that the rewrite of a segment takes. `None` if a needed entry is uncommitted or unreadable.
-    fn required_bytes(&self, segment: u32) -> Option<u64> {
+    /// Returns the room for copies, without the rest of a segment that they cannot use.
+    fn usable_room_bytes(&self) -> u64 {
+        let next = self.head.next;
+        let rest_bytes = index_offset(self.head.segment_bytes).saturating_sub(next.offset.into());
+        let unused_bytes = if self.rewrites.too_short_in == Some(next.segment) { rest_bytes } else { 0 };
+        self.head.rewrite_room_bytes().saturating_sub(unused_bytes)
+    }
+
+    /// Returns the length of a segment's copies and bases. `None` if a needed entry is uncommitted or unreadable.
+    fn copied_bytes(&self, segment: u32) -> Option<u64> {
         for damage in self.shard_damage() {
             let log = &self.shards.logs[self.shards.position_of(damage.shard)];
             if damage.first > log.retention.droppable() && log.segment_of(damage.first) == Some(segment) {
@@ -247,12 +260,16 @@ impl<D: Disk> Log<D> {
             let lengths = lengths.chain(in_memory.filter(|extent| extent.end() > first).map(|extent| extent.len_bytes));
             bytes += lengths.map(u64::from).sum::<u64>() + (COPY_BYTES + log.base.len()) as u64;
         }
-        Some(self.copies_room_bytes(bytes))
+        Some(bytes)
     }
 
     /// Returns the room for copies of this length. Each write has padding, and may leave the end of a segment unused.
     pub(super) fn copies_room_bytes(&self, bytes: u64) -> u64 {
-        bytes + bytes / 64 + bytes.min(self.write_bytes() as u64) + 2 * self.head.block as u64
+        self.padded_bytes(bytes) + bytes.min(self.write_bytes() as u64)
+    }
+
+    fn padded_bytes(&self, bytes: u64) -> u64 {
+        bytes + bytes / 64 + 2 * self.head.block as u64
     }
 
     pub(in crate::log) fn write_bytes(&self) -> usize {
@@ -345,8 +362,20 @@ impl<D: Disk> Log<D> {
     /// Appends the staged copies, each run behind its marker.
     fn append_copies(&mut self, job: &mut SegmentRewrite) -> Step {
         let len_bytes = job.staged.len();
-        if let Err(no_room) = self.find_placement(len_bytes, Priority::Rewrite) {
-            return Step::of(no_room);
+        let placement = match self.find_placement(len_bytes, Priority::Rewrite) {
+            Ok(placement) => placement,
+            Err(no_room) => return Step::of(no_room),
+        };
+        // A long entry leaves more of a segment unused than the plan expects. A rewrite that failed at its last copy
+        // would leave no room for the entries that free the log.
+        let segment = self.head.next.segment;
+        if len_bytes > self.write_bytes()
+            && matches!(placement, Placement::Fresh { place, .. } if place.segment > segment)
+        {
+            self.rewrites.too_short_in = Some(segment);
+            if self.copied_bytes(job.segment).is_none_or(|bytes| self.padded_bytes(bytes) > self.usable_room_bytes()) {
+                return Step::Blocked;
+            }
         }
         self.rewrites.written = self.append_runs(&job.staged, &job.runs);
         job.runs.clear();
